@@ -32,6 +32,11 @@ fn text(value: &Bytes) -> String {
     String::from_utf8(value.to_vec()).unwrap()
 }
 
+/// The format of golden data, such as 9 for `store-9/killed`.
+pub(crate) fn format_in(golden: &str) -> u32 {
+    golden.split(['-', '/']).nth(1).unwrap().parse().unwrap()
+}
+
 /// A stopped server whose directory is a copy of golden data.
 pub(crate) fn server_on(golden: &str) -> (TempDir, Fleet) {
     let directory = tempfile::tempdir().unwrap();
@@ -55,25 +60,30 @@ pub(crate) async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
     assert_eq!(values("session").await, ["abc"], "{golden}");
     assert_eq!(values("gone").await, [""; 0], "{golden}");
     assert_eq!(values("siblings").await, ["two", "one"], "{golden}");
-    let has_more = has_both || golden.starts_with("store-2") || golden >= "store-4";
+    let has_more = has_both || format_in(golden) == 2 || format_in(golden) >= 4;
     if has_more {
         assert_eq!(values("long").await, ["0123456789".repeat(7_000)], "{golden}");
         assert_eq!(values("size").await, ["XL"], "{golden}");
     }
     let status = client.status(fleet.ring().servers().indices().next().unwrap()).await.unwrap();
     let items = items(&client).await;
-    assert_eq!(items, ["1red", "2grey"][..if golden >= "store-5" { 2 } else { 0 }], "{golden}");
-    let keys = if has_more { 5 } else { 3 } + items.len() as u64 + if golden >= "store-7" { 3 } else { 0 };
+    assert_eq!(items, ["1red", "2grey"][..if format_in(golden) >= 5 { 2 } else { 0 }], "{golden}");
+    let keys = if has_more { 5 } else { 3 } + items.len() as u64 + if format_in(golden) >= 7 { 3 } else { 0 };
     assert_eq!((status.keys, status.tombstones), (keys, 1), "{golden}");
-    if golden >= "store-3" {
+    if format_in(golden) >= 3 {
         has_registers(&client).await;
     }
-    if golden >= "store-6" {
+    if format_in(golden) >= 6 {
         has_paged_collections(&client).await;
-        let trees = 4 + usize::from(golden >= "store-8") + 2 * usize::from(golden >= "store-9");
+        let trees = match format_in(golden) {
+            ..8 => 4,
+            8 => 5,
+            9 => 7,
+            10.. => 9,
+        };
         assert_eq!(client.largest_collections().await.unwrap().collections.len(), trees);
     }
-    if golden >= "store-7" {
+    if format_in(golden) >= 7 {
         has_keys_that_merge(&client).await;
     }
     let starts = client.register(1, "starts").add(1).await.unwrap().result;

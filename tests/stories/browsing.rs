@@ -163,9 +163,11 @@ fn long_values_make_short_pages() {
         for key in 0..12 {
             repeat(&mut redis, &key.to_string(), 1, "'SET', KEYS[1], ('v'):rep(800000)").await;
         }
-        for space in [Space::Keys, Space::Database(16)] {
+        // A bundle lists its keys without reading long strings.
+        for (space, page_lens) in [(Space::Keys, 1..=8), (Space::Database(16), 12..=12)] {
             let browser = client.browse(space);
-            assert!(browser.list(&Bytes::new(), None, 50).await.unwrap().keys.len() <= 8, "{space:?}");
+            let page_len = browser.list(&Bytes::new(), None, 50).await.unwrap().keys.len();
+            assert!(page_lens.contains(&page_len), "{space:?}: {page_len}");
             assert_eq!(list(&browser, "", 50).await, sorted(numbers(12)));
         }
 
@@ -186,9 +188,9 @@ fn a_search_in_a_bundle_uses_most_of_what_it_fetches() {
         redis.ask("SELECT 16").await;
         // The ages of the pages are not in the order of their keys.
         for round in 'a'..='j' {
-            repeat(&mut redis, "k", 60, &format!("'SET', i .. '{round}', ('v'):rep(20000)")).await;
+            repeat(&mut redis, "k", 300, &format!("'SET', i .. '{round}', ('v'):rep(4000)")).await;
         }
         let page = client.browse(Space::Database(16)).list(&"none".into(), None, 50).await.unwrap();
-        assert!((100..300).contains(&page.scanned), "{}", page.scanned);
+        assert!((500..1_500).contains(&page.scanned), "{}", page.scanned);
     });
 }

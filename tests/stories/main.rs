@@ -31,6 +31,7 @@ mod large_readers;
 mod listings;
 mod long_jobs;
 mod long_steps;
+mod long_strings;
 mod merging;
 mod neighbors;
 mod page_commits;

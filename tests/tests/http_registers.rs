@@ -77,9 +77,9 @@ fn a_change_is_made_only_if_its_precondition_holds() {
         assert!(json["error"].as_str().unwrap().contains(reason), "{request}: {json}");
     }
     assert_eq!(ask(a, "POST 1/n?add=1", &[], b"5").status, 400, "a body is not ignored");
-    assert_eq!(ask(a, "PUT 1/k", &[], &vec![0; (1 << 20) + 1]).status, 413);
+    assert_eq!(ask(a, "PUT 1/k", &[], &vec![0; (8 << 20) + 1]).status, 413);
     assert_eq!(ask(a, "GET 1/k", &[], b"").body, b"next");
-    let longest = vec![7; 1 << 20];
+    let longest = vec![7; 8 << 20];
     assert_eq!(ask(a, "PUT 1/k", &[], &longest).status, 204);
     assert!(ask(b, "GET 1/k", &[], b"").body == longest);
 }

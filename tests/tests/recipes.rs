@@ -131,14 +131,14 @@ async fn a_rate_limit_is_exact_and_a_counter_keeps_its_value_after_an_error() {
     let requests = client.register(1, "requests:ada");
     assert!(matches!(requests.add(i64::MAX).await, Err(RegisterError::Rejected(CommandError::Overflow))));
     assert!(matches!(
-        requests.set(vec![0; (1 << 20) + 1]).await,
+        requests.set(vec![0; (8 << 20) + 1]).await,
         Err(RegisterError::Rejected(CommandError::TooLong))
     ));
     assert_eq!(requests.get().await.unwrap().unwrap().value, "150");
     cluster.advance_clocks(61_000);
     assert!(is_allowed(&client, "ada").await.unwrap());
 
-    let longest = Bytes::from(vec![7; 1 << 20]);
+    let longest = Bytes::from(vec![7; 8 << 20]);
     requests.set(&longest).await.unwrap();
     assert_eq!(requests.get().await.unwrap().unwrap().value, longest);
     assert!(matches!(requests.add(1).await, Err(RegisterError::Rejected(CommandError::NotInteger))));

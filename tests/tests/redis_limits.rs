@@ -100,8 +100,8 @@ async fn any_limit_undoes_a_script_even_under_pcall() {
     let table = [
         ("large", "redis.pcall('ZUNION', 1, k)"),
         ("small", "redis.pcall('RPUSH', k, ('y'):rep(2e6))"),
-        ("small", "redis.pcall('SET', k, ('y'):rep(2e6))"),
-        ("small", "redis.pcall('SETBIT', k, 1e7, 1)"),
+        ("small", "redis.pcall('SET', k, ('y'):rep(9e6))"),
+        ("small", "redis.pcall('SETBIT', k, 1e8, 1)"),
         ("small", "redis.call('SET', k, ('y'):rep(5000)) redis.pcall('LCS', k, k)"),
         ("small", "redis.pcall('PUBLISH', 'news', ('y'):rep(9e6))"),
         ("small", "redis.pcall('RPOPLPUSH', k, 'other')"),
@@ -132,9 +132,9 @@ async fn any_limit_discards_a_transaction() {
     let long = |len: usize| "y".repeat(len);
     let table = [
         format!("RPUSH k {}", long(2 << 20)),
-        format!("SET k {}", long(2 << 20)),
-        format!("SET other {}", long(2 << 20)),
-        "SETBIT k 9999999 1".into(),
+        format!("SET k {}", long(9 << 20)),
+        format!("SET other {}", long(9 << 20)),
+        "SETBIT k 99999999 1".into(),
         format!("SET k {}; LCS k k", long(5_000)),
         format!("SADD k {}; SUNION{}", long(900_000), " k".repeat(40)),
         "EVAL repeat\tuntil(false) 1 k".into(),

@@ -8,16 +8,19 @@ use dkvs_tests::eventually;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::redis::RawClient;
 
-use crate::common::releases::{check, format_of, has_all, server_on, side_by_side};
+use crate::common::releases::{check, format_in, format_of, has_all, server_on, side_by_side};
 
 /// Starts the server, checks and changes what only Redis clients reach, and stops it.
 async fn has_redis_keys(fleet: &mut Fleet, golden: &str) {
     let redis = fleet.configure_redis()[0];
     fleet.start(&[0]);
     has_bundle(redis).await;
-    if golden >= "store-9" {
+    if format_in(golden) >= 9 {
         has_streams(redis, 1).await;
         has_streams(redis, 17).await;
+    }
+    if format_in(golden) >= 10 {
+        has_long_strings(redis).await;
     }
     assert!(fleet.terminate(0).success());
 }
@@ -76,6 +79,22 @@ async fn has_streams(redis: SocketAddr, db: u8) {
     }
 }
 
+/// Reads across the ends of chunks also pin their length.
+async fn has_long_strings(redis: SocketAddr) {
+    let table = [
+        ("SELECT 1; STRLEN long-string", "1048580"),
+        ("GETRANGE long-string 8190 8195", "border"),
+        ("APPEND long-string !; GETRANGE long-string -5 -1", "last!"),
+        ("SELECT 18; GETRANGE paged 8190 8195", "border"),
+        ("EXPIRETIME paged", "5000000000"),
+        ("BITCOUNT paged", "39"),
+        ("GETRANGE inline -4 -1", "last"),
+        ("APPEND inline !; GETRANGE inline -5 -1", "last!"),
+        ("TYPE inline", "string"),
+    ];
+    RawClient::connect(redis).await.check(&table).await;
+}
+
 #[test]
 fn data_of_every_format_opens_whole() {
     let layouts = [
@@ -89,6 +108,7 @@ fn data_of_every_format_opens_whole() {
         "store-7",
         "store-8",
         "store-9",
+        "store-10",
     ];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
@@ -102,11 +122,11 @@ fn data_of_every_format_opens_whole() {
         for start in 1..=2 {
             assert_eq!(has_all(&mut fleet, &golden).await, start, "{golden}");
         }
-        if golden.as_str() >= "store-8" {
+        if format_in(&golden) >= 8 {
             has_redis_keys(&mut fleet, &golden).await;
         }
         check(&fleet);
-        assert_eq!(format_of(&fleet), "9\n");
+        assert_eq!(format_of(&fleet), "10\n");
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use dkvs::browse::{KeyKind, Space};
 use dkvs::register::{
-    Change, Changed, Collection, CommandError, Kind, Register, RegisterError, VALUE_LEN_MAX, Versioned,
+    Change, Changed, Collection, CommandError, Kind, Register, RegisterError, STRING_LEN_MAX, Versioned,
     Voting,
 };
 use dkvs::{Bytes, Client, Socket};
@@ -111,7 +111,7 @@ async fn execute(op: &RegisterOp, common: &Common, out: &mut Output<impl Write>)
             }
         }
         RegisterCommand::Set { value, ttl, if_absent, options, .. } => {
-            let value = input::load(value, VALUE_LEN_MAX)?;
+            let value = input::load(value, STRING_LEN_MAX)?;
             let (register, client) = open().await?;
             let Changed { version, .. } =
                 apply(&client, register.set(value), *if_absent, *ttl, options).await?;

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::error::{CommandError, ParseError};
 use crate::reply::Class;
 use crate::slot::Slot;
+use crate::stored_string::StringDraft;
+use crate::tree::Pager;
 use crate::words::{integer, is, number};
 
 /// The results of so many accesses fit a short reply.
@@ -99,20 +101,22 @@ impl Access {
     }
 
     /// A result for each access. `None` stands for an overflow that failed.
-    pub(crate) fn run_all(accesses: &[Self], slot: &mut Slot) -> Result<Vec<Option<i64>>, CommandError> {
-        let old = slot.string()?.map_or(&[][..], |string| string);
+    pub(crate) fn run_all(
+        accesses: &[Self],
+        slot: &mut Slot,
+        pager: Option<&Pager<'_>>,
+    ) -> Result<Vec<Option<i64>>, CommandError> {
+        let mut string = StringDraft::of(slot, pager)?;
         let writes = accesses.iter().filter(|access| access.action != Action::Get);
-        let len = match writes.map(|access| access.bits().end.div_ceil(8)).max() {
-            None => return Ok(accesses.iter().map(|access| access.read(old).try_into().ok()).collect()),
-            Some(len) if len > VALUE_LEN_MAX => return Err(CommandError::TooLong),
-            Some(len) => len.max(old.len()),
-        };
-        let mut new = Vec::with_capacity(len);
-        new.extend_from_slice(old);
-        new.resize(len, 0);
-        let results = accesses.iter().map(|access| access.run(&mut new)?.try_into().ok()).collect();
-        if new != old {
-            slot.rewrite(new.into());
+        let written_end = writes.map(|access| access.bytes().end).max();
+        // As in Redis, even a write that fails makes the string long enough.
+        string.grow(written_end.unwrap_or(0))?;
+        let mut results = Vec::with_capacity(accesses.len());
+        for access in accesses {
+            results.push(access.run(&mut string)?.and_then(|result| result.try_into().ok()));
+        }
+        if written_end.is_some() {
+            slot.replace_if_different(Some(string.finish(slot)?));
         }
         Ok(results)
     }
@@ -131,10 +135,14 @@ impl Access {
         Ok(Self { offset, width, is_signed: *sign == b'i', action: Action::Get })
     }
 
-    fn run(self, string: &mut [u8]) -> Option<i128> {
-        let old = self.read(string);
+    fn run(self, string: &mut StringDraft<'_>) -> Result<Option<i128>, CommandError> {
+        // The bytes around the field, as one number. They are at most nine.
+        let bytes = self.bytes();
+        let around = bytes.clone().fold(0, |around, offset| around << 8 | i128::from(string.byte(offset)));
+        let shift = 8 * bytes.end - self.bits().end;
+        let old = self.wrapped(around >> shift);
         let (wanted, overflow) = match self.action {
-            Action::Get => return Some(old),
+            Action::Get => return Ok(Some(old)),
             Action::Set(value, overflow) if !self.is_signed => (value.cast_unsigned().into(), overflow),
             Action::Set(value, overflow) => (value.into(), overflow),
             Action::Add(by, overflow) => (old + i128::from(by), overflow),
@@ -144,20 +152,16 @@ impl Access {
             Overflow::Wrap => self.wrapped(wanted),
             Overflow::Saturate => wanted.clamp(start, end - 1),
             Overflow::Fail if self.values().contains(&wanted) => wanted,
-            Overflow::Fail => return None,
+            Overflow::Fail => return Ok(None),
         };
-        for (shift, bit) in self.bits().rev().enumerate() {
-            let byte = &mut string[bit / 8];
-            let mask = 0x80 >> (bit % 8);
-            *byte = if (new >> shift) & 1 == 1 { *byte | mask } else { *byte & !mask };
-        }
-        Some(if matches!(self.action, Action::Set(..)) { old } else { new })
+        let mask = ((1 << self.bits().len()) - 1) << shift;
+        let around = (around & !mask | new << shift & mask).to_be_bytes();
+        string.write(bytes.start, &around[around.len() - bytes.len()..])?;
+        Ok(Some(if matches!(self.action, Action::Set(..)) { old } else { new }))
     }
 
-    /// Bits beyond the string are 0.
-    fn read(self, string: &[u8]) -> i128 {
-        let bit = |bit: usize| string.get(bit / 8).map_or(0, |byte| (byte >> (7 - bit % 8)) & 1);
-        self.wrapped(self.bits().fold(0, |value, index| value << 1 | i128::from(bit(index))))
+    fn bytes(self) -> Range<usize> {
+        self.bits().start / 8..self.bits().end.div_ceil(8)
     }
 
     /// The width from the network may be any.

@@ -10,6 +10,8 @@ use crate::error::{CommandError, ParseError};
 use crate::items::Item;
 use crate::reply::{Class, Reply};
 use crate::slot::Slot;
+use crate::stored_string::StoredString;
+use crate::tree::Pager;
 use crate::words::{is, number};
 use crate::work::WorkBudget;
 
@@ -65,34 +67,24 @@ impl BitCommand {
         if let Operation::Fields(accesses) = &self.0 { size_of_val(&accesses.0[..]) } else { 0 }
     }
 
-    pub(crate) fn run(&self, slot: &mut Slot, budget: WorkBudget<'_>) -> Result<Reply, CommandError> {
-        budget.spend_bytes(self.work_on(slot.string()?.map_or(&[], |string| string)))?;
-        match (&self.0, slot.string()?) {
+    pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
+        let budget = WorkBudget(pager);
+        budget.spend_bytes(self.carried_len())?;
+        match (&self.0, StoredString::of(slot.value.as_ref(), pager)?) {
             (Operation::One(access), _) => {
-                Ok(Access::run_all(&[*access], slot)?[0].map_or(Reply::Nil, Reply::Integer))
+                Ok(Access::run_all(&[*access], slot, pager)?[0].map_or(Reply::Nil, Reply::Integer))
             }
             (Operation::Fields(accesses), _) => {
-                let results = Access::run_all(&accesses.0, slot)?;
+                let results = Access::run_all(&accesses.0, slot, pager)?;
                 Reply::array(results.into_iter().map(|result| result.map_or(Item::Nil, Item::Integer)))
             }
             (Operation::Count(_), None) => Ok(Reply::Integer(0)),
             (Operation::Find(bit, _), None) => Ok(Reply::Integer(-i64::from(*bit))),
             (Operation::Count(span), Some(string)) => {
-                let ones =
-                    masked(string, (*span)?.bits(string), true).map(|(_, byte)| i64::from(byte.count_ones()));
-                Ok(Reply::Integer(ones.sum()))
+                let bytes = masked(&string, (*span)?.bits(string.len()), true, budget)?;
+                Ok(Reply::Integer(bytes.map(|(_, byte)| i64::from(byte.count_ones())).sum()))
             }
-            (Operation::Find(bit, span), Some(string)) => Ok(find(string, *bit, (*span)?)),
-        }
-    }
-
-    /// The bytes that it goes through.
-    fn work_on(&self, string: &[u8]) -> usize {
-        match &self.0 {
-            Operation::Count(span) | Operation::Find(_, span) => {
-                span.map_or(0, |span| span.bits(string).len() / 8)
-            }
-            Operation::One(_) | Operation::Fields(_) => self.carried_len(),
+            (Operation::Find(bit, span), Some(string)) => find(&string, *bit, (*span)?, budget),
         }
     }
 }
@@ -120,9 +112,9 @@ impl Span {
         Ok(Self { first: offset(0)?.unwrap_or(0), is_in_bits: is_in_bits(words.get(2))?, last: offset(1)? })
     }
 
-    fn bits(self, string: &[u8]) -> Range<usize> {
+    fn bits(self, string_len: usize) -> Range<usize> {
         let unit = if self.is_in_bits { 1 } else { 8 };
-        let len = string.len() * 8 / unit;
+        let len = string_len * 8 / unit;
         let index = |offset: i64| {
             let size = usize::try_from(offset.unsigned_abs()).unwrap_or(usize::MAX);
             if offset < 0 { len.saturating_sub(size) } else { size.min(len) }
@@ -143,22 +135,35 @@ fn is_in_bits(unit: Option<&Bytes>) -> Result<bool, CommandError> {
 }
 
 /// Without an end, the string counts as followed by zeros.
-fn find(string: &[u8], bit: bool, span: Span) -> Reply {
-    let bits = span.bits(string);
-    match masked(string, bits.clone(), bit).find(|(_, byte)| *byte != 0) {
+fn find(
+    string: &StoredString<'_>,
+    bit: bool,
+    span: Span,
+    budget: WorkBudget<'_>,
+) -> Result<Reply, CommandError> {
+    let bits = span.bits(string.len());
+    Ok(match masked(string, bits.clone(), bit, budget)?.find(|(_, byte)| *byte != 0) {
         Some((first, byte)) => Reply::length(first + byte.leading_zeros() as usize),
         None if !bit && span.last.is_none() && !bits.is_empty() => Reply::length(bits.end),
         None => Reply::Integer(-1),
-    }
+    })
 }
 
 /// For each byte, the offset of its first bit, and ones for those of `bits` that equal `bit`.
-fn masked(string: &[u8], bits: Range<usize>, bit: bool) -> impl Iterator<Item = (usize, u8)> {
-    (bits.start / 8..bits.end.div_ceil(8)).map(move |index| {
-        let first = index * 8;
-        let byte = if bit { string[index] } else { !string[index] };
+fn masked(
+    string: &StoredString<'_>,
+    bits: Range<usize>,
+    bit: bool,
+    budget: WorkBudget<'_>,
+) -> Result<impl Iterator<Item = (usize, u8)> + use<>, CommandError> {
+    budget.spend_bytes(bits.len() / 8)?;
+    let offsets = bits.start / 8..bits.end.div_ceil(8);
+    let bytes = string.read(offsets.clone())?;
+    Ok(offsets.enumerate().map(move |(index, offset)| {
+        let first = offset * 8;
+        let byte = if bit { bytes[index] } else { !bytes[index] };
         let mask =
             (u8::MAX >> bits.start.saturating_sub(first)) & (u8::MAX << (first + 8).saturating_sub(bits.end));
         (first, byte & mask)
-    })
+    }))
 }

@@ -3,19 +3,20 @@
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::state::Reading;
-use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
+use dkvs_core::register::{Kind, STRING_LEN_MAX, VALUE_LEN_MAX, Value};
 use dkvs_proto::codec;
 use dkvs_proto::page::Descriptor;
 use serde::{Deserialize, Serialize};
 
 use crate::bits::BitCommand;
 use crate::collections::{CollectionCommand, whole};
-use crate::error::{CommandError, ParseError};
+use crate::error::{CommandError, LONG_STEP_LEN_MAX, ParseError};
 use crate::items::Items;
 use crate::keys::KeyCommand;
 use crate::lock::LockCommand;
 use crate::reply::{Class, Reply};
 use crate::slot::{Slot, optional_value};
+use crate::stored_string::string_len_max;
 use crate::strings::StringCommand;
 use crate::transaction::PageCommit;
 use crate::tree::{Pager, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX};
@@ -30,7 +31,7 @@ type Parser = fn(&str, &[Bytes]) -> Result<Command, ParseError>;
 /// A command for one register. It does not know the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Replies with the [whole](Reply::Whole) value, and makes a large collection flat for that. A plain get or watch
+    /// Replies with the [whole](Reply::Whole) value, and makes one with pages flat for that. A plain get or watch
     /// of a register sends it, and so do Redis commands that combine the values of several registers.
     Fetch,
     /// Replaces a value of any kind, or deletes it. Replies 1 if there was a value, and otherwise 0.
@@ -211,7 +212,7 @@ impl Command {
     /// Whether no register can hold that value, so that there is no use in sending the command.
     #[must_use]
     pub fn is_too_long(&self) -> bool {
-        self.carried_len() > VALUE_LEN_MAX && !matches!(self, Self::Collection(it) if it.has_long_arguments())
+        self.carried_len() > if self.carries_string() { STRING_LEN_MAX } else { self.elements_len_max() }
     }
 
     /// The value that it stores as a whole.
@@ -220,10 +221,25 @@ impl Command {
         if let Self::Store { value, .. } | Self::Create(value) = self { value.as_ref() } else { None }
     }
 
-    /// Whether it is the commit of a transaction whose result will be stored in pages.
-    fn fits_pages(&self) -> bool {
-        let is_collection = self.stored_value().is_some_and(|value| value.kind != Kind::STRING);
-        (is_collection || matches!(self, Self::Replay { .. })) && self.carried_len() <= UNPAGED_LEN_MAX
+    fn carries_string(&self) -> bool {
+        matches!(self, Self::String(_)) || self.stored_value().is_some_and(|value| value.kind == Kind::STRING)
+    }
+
+    /// The most that it may carry. Pages allow long strings, and long commits of transactions.
+    fn carried_len_max(&self, pager: Option<&Pager<'_>>) -> usize {
+        if self.carries_string() {
+            string_len_max(pager)
+        } else if pager.is_some() && (self.stored_value().is_some() || matches!(self, Self::Replay { .. })) {
+            UNPAGED_LEN_MAX
+        } else {
+            self.elements_len_max()
+        }
+    }
+
+    /// A long step takes commands with very many elements.
+    fn elements_len_max(&self) -> usize {
+        let is_long = matches!(self, Self::Collection(command) if command.has_long_arguments());
+        if is_long { LONG_STEP_LEN_MAX } else { VALUE_LEN_MAX }
     }
 
     /// Runs the command on `slot`, which holds a whole value. A [`Runner`](crate::pages::Runner) runs it on a
@@ -237,7 +253,7 @@ impl Command {
         let reply = match self {
             // The limit of its proposal applies to it, and not that of a value.
             Self::Graft(page_commit) => page_commit.run(slot, pager),
-            _ if self.is_too_long() && !(pager.is_some() && self.fits_pages()) => Err(CommandError::TooLong),
+            _ if self.carried_len() > self.carried_len_max(pager) => Err(CommandError::TooLong),
             Self::Fetch => whole(value, pager).map(Reply::Whole),
             Self::FetchTimed => whole(value, pager).map(|value| Reply::Timed(value, slot.now)),
             Self::FetchStored => Ok(Reply::Timed(value.cloned(), slot.now)),
@@ -257,12 +273,12 @@ impl Command {
                 Ok(Reply::Integer(1))
             }
             Self::Store { value, ttl_ms } => Ok(store(slot, value.clone(), *ttl_ms)),
-            Self::Add { by, ttl_ms } => add(slot, *by, *ttl_ms),
+            Self::Add { by, ttl_ms } => add(slot, pager, *by, *ttl_ms),
             Self::Key(command) => command.run(slot),
-            Self::String(command) => command.run(slot),
+            Self::String(command) => command.run(slot, pager),
             Self::Collection(command) => command.run(slot, pager),
-            Self::Bits(command) => command.run(slot, WorkBudget(pager)),
-            Self::Lock(command) => command.run(slot),
+            Self::Bits(command) => command.run(slot, pager),
+            Self::Lock(command) => command.run(slot, pager),
         };
         reply.unwrap_or_else(Reply::Error)
     }
@@ -316,8 +332,14 @@ fn store(slot: &mut Slot, value: Option<Value>, ttl_ms: Option<u64>) -> Reply {
     Reply::Integer(existed.into())
 }
 
-fn add(slot: &mut Slot, by: i64, ttl_ms: Option<u64>) -> Result<Reply, CommandError> {
-    let before = slot.string()?.map_or(Some(0), |text| integer(text)).ok_or(CommandError::NotInteger)?;
+fn add(
+    slot: &mut Slot,
+    pager: Option<&Pager<'_>>,
+    by: i64,
+    ttl_ms: Option<u64>,
+) -> Result<Reply, CommandError> {
+    let before =
+        slot.string(pager)?.map_or(Some(0), |text| integer(&text)).ok_or(CommandError::NotInteger)?;
     let sum = before.checked_add(by).ok_or(CommandError::Overflow)?;
     let expires = slot.expires().or(ttl_ms.map(|ttl_ms| slot.after(ttl_ms)));
     slot.replace(Some(Value { expires, ..Value::string(Bytes::from(sum.to_string())) }));

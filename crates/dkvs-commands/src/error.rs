@@ -26,7 +26,7 @@ pub enum CommandError {
     /// The sum is no 64-bit integer.
     #[error("ERR increment or decrement would overflow")]
     Overflow,
-    /// The value would be longer than [`VALUE_LEN_MAX`](dkvs_core::register::VALUE_LEN_MAX).
+    /// The value would be longer than [`STRING_LEN_MAX`](dkvs_core::register::STRING_LEN_MAX).
     #[error("ERR string exceeds maximum allowed size (proto-max-bulk-len)")]
     TooLong,
     /// The value or an argument is no floating-point number.

@@ -64,7 +64,7 @@ impl KeyCommand {
         let end = slot.expires().map(signed);
         let now = signed(slot.now);
         let number = match self {
-            Self::Type => return Ok(Reply::Kind(slot.value.as_ref().map(|value| value.kind))),
+            Self::Type => return Ok(Reply::Kind(slot.value.as_ref().map(|value| value.kind.shown()))),
             Self::Exists => exists.into(),
             Self::Ttl(_) if !exists => NO_KEY,
             Self::Ttl(unit) => end.map_or(NO_EXPIRY, |end| unit.tell(end, now)),

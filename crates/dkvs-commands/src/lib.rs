@@ -25,6 +25,7 @@ mod bits;
 mod collections;
 mod keys;
 mod lock;
+mod stored_string;
 mod strings;
 
 mod merging;

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::CommandError;
 use crate::reply::{Class, Reply};
 use crate::slot::Slot;
+use crate::tree::Pager;
 
 const HEADER: &str = "dkvs-lock 1\n";
 
@@ -130,8 +131,8 @@ impl LockCommand {
         }
     }
 
-    pub(crate) fn run(&self, slot: &mut Slot) -> Result<Reply, CommandError> {
-        let value = slot.string()?.cloned().unwrap_or(Bytes::from_static(HEADER.as_bytes()));
+    pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
+        let value = slot.string(pager)?.unwrap_or(Bytes::from_static(HEADER.as_bytes()));
         let lines = str::from_utf8(&value).ok().and_then(|text| text.strip_prefix(HEADER));
         let lines = lines.ok_or(CommandError::WrongType)?;
         let (Self::Join { id, .. } | Self::Renew(id) | Self::Leave(id) | Self::Standing(id)) = self else {
@@ -223,7 +224,7 @@ mod tests {
         let mut slot = Slot::new(None, 0);
         for (command, standing, expires) in steps {
             assert_eq!(
-                (command.run(&mut slot), slot.expires()),
+                (command.run(&mut slot, None), slot.expires()),
                 (Ok(standing.reply()), expires),
                 "{command:?}"
             );
@@ -236,20 +237,23 @@ mod tests {
     fn those_who_join_again_keep_their_order_in_format_1() {
         let mut slot = Slot::new(None, 0);
         for (id, since) in [(1, 90), (2, 0), (3, 80), (4, 70)] {
-            joins(id, since).run(&mut slot).unwrap();
+            joins(id, since).run(&mut slot, None).unwrap();
         }
         let stored = "dkvs-lock 1\n0000000000000001 100 90 host 1\n0000000000000004 400 70 host 4\n\
                       0000000000000003 300 80 host 3\n0000000000000002 200 0 host 2\n";
-        assert_eq!(slot.string(), Ok(Some(&stored.into())));
-        assert_eq!(Holder.run(&mut slot), Ok(Reply::Bulk("host 1".into())));
+        assert_eq!(slot.string(None), Ok(Some(stored.into())));
+        assert_eq!(Holder.run(&mut slot, None), Ok(Reply::Bulk("host 1".into())));
     }
 
     #[test]
     fn other_values_and_full_queues_stay_as_they_are() {
         let mut slot = Slot::new(Some(Value::string("data")), 0);
-        assert_eq!((joins(1, 0).run(&mut slot), slot.is_changed), (Err(CommandError::WrongType), false));
+        assert_eq!(
+            (joins(1, 0).run(&mut slot, None), slot.is_changed),
+            (Err(CommandError::WrongType), false)
+        );
         let mut slot = Slot::new(None, 0);
-        let admitted = (1..).take_while(|id| joins(*id, 0).run(&mut slot) != Ok(Outside.reply()));
+        let admitted = (1..).take_while(|id| joins(*id, 0).run(&mut slot, None) != Ok(Outside.reply()));
         assert_eq!(admitted.count(), LockCommand::CONTENDERS_MAX);
     }
 }

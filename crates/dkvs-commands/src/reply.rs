@@ -92,8 +92,8 @@ impl Reply {
         Self::Integer(i64::try_from(len).unwrap_or(i64::MAX))
     }
 
-    pub(crate) fn bulk_or_nil(bytes: Option<&Bytes>) -> Self {
-        bytes.cloned().map_or(Self::Nil, Self::Bulk)
+    pub(crate) fn bulk_or_nil(bytes: Option<Bytes>) -> Self {
+        bytes.map_or(Self::Nil, Self::Bulk)
     }
 
     /// Copies, because a slice would keep the whole value in memory.

@@ -2,9 +2,11 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::register::{Kind, Value};
+use dkvs_core::register::Value;
 
 use crate::error::CommandError;
+use crate::stored_string::StoredString;
+use crate::tree::Pager;
 
 /// A register's value while commands run on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,12 +39,9 @@ impl Slot {
         }
     }
 
-    /// The value's bytes, if it is a string.
-    pub(crate) fn string(&self) -> Result<Option<&Bytes>, CommandError> {
-        match &self.value {
-            Some(value) if value.kind != Kind::STRING => Err(CommandError::WrongType),
-            value => Ok(value.as_ref().map(|value| &value.bytes)),
-        }
+    /// All bytes of the value, if it is a string.
+    pub(crate) fn string(&self, pager: Option<&Pager<'_>>) -> Result<Option<Bytes>, CommandError> {
+        StoredString::of(self.value.as_ref(), pager)?.map(|string| string.whole()).transpose()
     }
 
     /// Writes a string that keeps the present expiry.

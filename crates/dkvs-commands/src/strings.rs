@@ -1,7 +1,9 @@
 //! Commands for strings. `INCR` and its kin are [`Command::Add`](crate::Command::Add).
 
-use bytes::{Bytes, BytesMut};
-use dkvs_core::register::{VALUE_LEN_MAX, Value};
+use std::ops::Range;
+
+use bytes::Bytes;
+use dkvs_core::register::Value;
 use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
 
@@ -10,6 +12,8 @@ use crate::expiry::{Lifetime, Time, Unit};
 use crate::float;
 use crate::reply::{Class, Reply};
 use crate::slot::{Slot, signed};
+use crate::stored_string::{StoredString, StringDraft};
+use crate::tree::Pager;
 use crate::words::{is, number};
 
 /// A Redis command that reads or writes a string.
@@ -145,35 +149,38 @@ impl StringCommand {
         }
     }
 
-    pub(crate) fn run(&self, slot: &mut Slot) -> Result<Reply, CommandError> {
+    pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
+        let stored = |slot: &Slot| StoredString::of(slot.value.as_ref(), pager);
+        let len = |slot: &Slot| stored(slot).map(|string| string.map_or(0, |string| string.len()));
         match self {
-            Self::Get => Ok(Reply::bulk_or_nil(slot.string()?)),
-            Self::Set { value, only_if, lifetime, get } => set(slot, value, *only_if, *lifetime, *get),
+            Self::Get => Ok(Reply::bulk_or_nil(slot.string(pager)?)),
+            Self::Set { value, only_if, lifetime, get } => set(slot, pager, value, *only_if, *lifetime, *get),
             Self::SetNx(value) => {
-                let reply = set(slot, value, Some(Presence::Absent), Lifetime::Forever, false)?;
+                let reply = set(slot, pager, value, Some(Presence::Absent), Lifetime::Forever, false)?;
                 Ok(Reply::Integer((reply == Reply::Ok).into()))
             }
             Self::GetDel => {
-                let reply = Reply::bulk_or_nil(slot.string()?);
+                let reply = Reply::bulk_or_nil(slot.string(pager)?);
                 slot.replace(None);
                 Ok(reply)
             }
-            Self::GetEx(lifetime) => get_ex(slot, *lifetime),
-            Self::Append(tail) => overwrite(slot, slot.string()?.map_or(0, Bytes::len), tail),
+            Self::GetEx(lifetime) => get_ex(slot, pager, *lifetime),
+            Self::Append(tail) => overwrite(slot, pager, len(slot)?, tail),
             Self::SetRange(offset, part) if !part.is_empty() => {
-                overwrite(slot, usize::try_from(*offset).unwrap_or(usize::MAX), part)
+                overwrite(slot, pager, usize::try_from(*offset).unwrap_or(usize::MAX), part)
             }
-            Self::Len | Self::SetRange(..) => Ok(Reply::length(slot.string()?.map_or(0, Bytes::len))),
+            Self::Len | Self::SetRange(..) => Ok(Reply::length(len(slot)?)),
             Self::GetRange(start, end) => {
-                Ok(Reply::Bulk(slot.string()?.map(|value| range(value, *start, *end)).unwrap_or_default()))
+                let part = stored(slot)?.map(|string| string.read(range(string.len(), *start, *end)));
+                Ok(Reply::Bulk(part.transpose()?.unwrap_or_default()))
             }
             Self::AddFloat(by) => {
-                let sum = Bytes::from(float::add(slot.string()?.map_or(b"0", |text| text), by)?);
+                let sum = Bytes::from(float::add(slot.string(pager)?.as_deref().unwrap_or(b"0"), by)?);
                 slot.rewrite(sum.clone());
                 Ok(Reply::Bulk(sum))
             }
             Self::DelIfEq(expected) => {
-                let is_equal = slot.string()? == Some(expected);
+                let is_equal = len(slot)? == expected.len() && slot.string(pager)?.as_ref() == Some(expected);
                 if is_equal {
                     slot.replace(None);
                 }
@@ -227,6 +234,7 @@ impl<'a> Options<'a> {
 
 fn set(
     slot: &mut Slot,
+    pager: Option<&Pager<'_>>,
     value: &Bytes,
     only_if: Option<Presence>,
     lifetime: Lifetime,
@@ -236,7 +244,7 @@ fn set(
         Lifetime::Until(time) => Some(time.at(signed(slot.now))?),
         Lifetime::Keep | Lifetime::Forever => None,
     };
-    let old = if get { Some(Reply::bulk_or_nil(slot.string()?)) } else { None };
+    let old = if get { Some(Reply::bulk_or_nil(slot.string(pager)?)) } else { None };
     if only_if.is_some_and(|wanted| slot.value.is_some() != (wanted == Presence::Present)) {
         return Ok(old.unwrap_or(Reply::Nil));
     }
@@ -248,8 +256,12 @@ fn set(
     Ok(old.unwrap_or(Reply::Ok))
 }
 
-fn get_ex(slot: &mut Slot, lifetime: Result<Lifetime, CommandError>) -> Result<Reply, CommandError> {
-    let Some(value) = slot.string()?.cloned() else { return Ok(Reply::Nil) };
+fn get_ex(
+    slot: &mut Slot,
+    pager: Option<&Pager<'_>>,
+    lifetime: Result<Lifetime, CommandError>,
+) -> Result<Reply, CommandError> {
+    let Some(value) = slot.string(pager)? else { return Ok(Reply::Nil) };
     match lifetime? {
         Lifetime::Keep => {}
         Lifetime::Forever => _ = slot.persist(),
@@ -259,37 +271,28 @@ fn get_ex(slot: &mut Slot, lifetime: Result<Lifetime, CommandError>) -> Result<R
 }
 
 /// Writes `part` at `offset`, after zeros if the string is shorter. Replies with the new length.
-fn overwrite(slot: &mut Slot, offset: usize, part: &[u8]) -> Result<Reply, CommandError> {
-    let old_len = slot.string()?.map_or(0, Bytes::len);
-    let end =
-        offset.checked_add(part.len()).filter(|end| *end <= VALUE_LEN_MAX).ok_or(CommandError::TooLong)?;
-    let old = slot.value.as_mut().map(|value| std::mem::take(&mut value.bytes)).unwrap_or_default();
-    // The commands of a transaction edit their copy in place.
-    let mut new = old.try_into_mut().unwrap_or_else(|shared| {
-        let mut copy = BytesMut::with_capacity(old_len.max(end));
-        copy.extend_from_slice(&shared);
-        copy
-    });
-    new.resize(old_len.max(end), 0);
-    new[offset..end].copy_from_slice(part);
-    let reply = Reply::length(new.len());
-    slot.rewrite(new.into());
+fn overwrite(
+    slot: &mut Slot,
+    pager: Option<&Pager<'_>>,
+    offset: usize,
+    part: &[u8],
+) -> Result<Reply, CommandError> {
+    let mut draft = StringDraft::of(slot, pager)?;
+    draft.write(offset, part)?;
+    let reply = Reply::length(draft.len());
+    slot.replace(Some(draft.finish(slot)?));
     Ok(reply)
 }
 
-/// The bytes from `start` to `end`, inclusive. Negative offsets count from the end.
-fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
-    let len = i64::try_from(value.len()).unwrap_or(i64::MAX);
+/// The offsets from `start` to `end`, inclusive, in a string of this length. Negative ones count from the end.
+fn range(len: usize, start: i64, end: i64) -> Range<usize> {
+    let len = i64::try_from(len).unwrap_or(i64::MAX);
     let index = |index: i64| if index < 0 { index.saturating_add(len).max(0) } else { index };
     let is_reversed = start < 0 && end < 0 && start > end;
     let from = index(start);
     let to = index(end).min(len - 1);
     match (usize::try_from(from), usize::try_from(to)) {
-        (Ok(from), Ok(to)) if from <= to && !is_reversed => {
-            let part = value.slice(from..=to);
-            // A slice keeps the whole value in memory, so a small part is copied.
-            if part.len() < value.len() / 2 { Bytes::copy_from_slice(&part) } else { part }
-        }
-        _ => Bytes::new(),
+        (Ok(from), Ok(to)) if from <= to && !is_reversed => from..to + 1,
+        _ => 0..0,
     }
 }

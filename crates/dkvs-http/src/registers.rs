@@ -20,7 +20,7 @@ use axum::http::{HeaderName, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use dkvs::register::{
-    Change, Changed, CommandError, Kind, OperationId, Register, RegisterError, VALUE_LEN_MAX, Versioned,
+    Change, Changed, CommandError, Kind, OperationId, Register, RegisterError, STRING_LEN_MAX, Versioned,
 };
 use dkvs::{KeyPage, Operation, Partition};
 use dkvs_commands::Readable;
@@ -219,7 +219,7 @@ pub(crate) async fn put(
         let (head, body) = request.into_parts();
         let writing = RegisterWrite::parse(&front_end, &head)?;
         let ttl = request::ttl(settings(query)?.ttl)?;
-        let (len_max, limit) = (front_end.value_len_max, "value_len_max").min((VALUE_LEN_MAX, "a register"));
+        let (len_max, limit) = (front_end.value_len_max, "value_len_max").min((STRING_LEN_MAX, "a register"));
         let (value, _permit) = request::value(body, &front_end.memory, len_max, limit).await?;
         let changed = writing.send(writing.register.set(value), ttl).await?;
         Ok(done(StatusCode::NO_CONTENT, changed.version))

@@ -34,7 +34,8 @@ impl Database {
         *fetched = FetchedPages::default();
         loop {
             let pages =
-                RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits);
+                RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits)
+                    .with_paged_strings(true);
             let mut bundle = WorkingCopy::of_bundle(owner.value.clone(), clock, &pages);
             bundle.purge()?;
             bundle.savepoint();
@@ -105,7 +106,7 @@ type Step = (&'static str, usize, usize);
 
 /// Lower case is for what is no command on one key.
 const LINES: &str = "RPUSH a b c d e f|RPUSH g h i|LPOP 2|LRANGE 0 -1|LRANGE 0 -1|SET v|SET v PX 3|PEXPIRE 2|\
-    PERSIST|PTTL|DEL|ZADD 1 a 2 b 3 c|ZPOPMIN|rename|copy|list|watch|flush";
+    PERSIST|PTTL|DEL|SETRANGE 99 x|GET|ZADD 1 a 2 b 3 c|ZPOPMIN|rename|copy|list|watch|flush";
 
 fn step_in_bundle(bundle: &mut WorkingCopy<'_>, &(line, key, other): &Step) -> String {
     let [from, to] = [key, other].map(|number| name(&format!("k{number}")));
@@ -306,4 +307,24 @@ fn a_full_bundle_refuses_the_producers_of_a_stream_but_not_its_consumers() {
     assert_eq!((0..999).try_for_each(|_| attempt("XADD * f v")), Err(CommandError::BundleFull));
     assert_eq!(attempt("XREADGROUP GROUP g c COUNT 2 STREAMS s >"), Ok(()));
     assert_eq!(attempt("XADD MAXLEN 9 * f v"), Ok(()));
+}
+
+#[test]
+fn commands_on_names_neither_read_nor_write_long_strings() {
+    let mut database = Database::default();
+    database.fill(20, "SETRANGE 99999 x");
+    let works: [fn(&mut WorkingCopy<'_>); 6] = [
+        |bundle| assert!(list(bundle).len() == 20 || bundle.has_missed()),
+        |bundle| _ = run(bundle, "job:1", "PEXPIRE 9"),
+        |bundle| _ = run(bundle, "job:2", "STRLEN"),
+        |bundle| _ = run(bundle, "job:3", "DEL"),
+        |bundle| _ = run(bundle, "job:4", "SET short"),
+        |bundle| bundle.rename(&name("job:5"), &name("other")).unwrap(),
+    ];
+    for work in works {
+        database.owner.written = 0;
+        database.batch(work);
+        assert!(database.fetched.len < 4_000 && database.owner.written < 4_000);
+    }
+    assert_eq!(database.ask("other", "GETRANGE -2 -1"), Reply::Bulk("\0x".into()));
 }

@@ -5,6 +5,7 @@
 mod bundles;
 mod collections;
 mod costs;
+mod long_strings;
 mod merging;
 mod page_commits;
 mod pages;

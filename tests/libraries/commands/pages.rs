@@ -37,7 +37,8 @@ impl Owner {
     pub(super) fn run(&mut self, command: &Command) -> Reply {
         self.proposals += 1;
         let runner =
-            Runner::new(&self.pages, self.limits, PageIds::new(self.proposals, 0), self.value.as_ref());
+            Runner::new(&self.pages, self.limits, PageIds::new(self.proposals, 0), self.value.as_ref())
+                .with_paged_strings(true);
         let mut slot = Slot::new(self.value.take(), 0);
         let reply = if command.class() == Class::Read {
             runner.read(command, &mut slot)
@@ -97,7 +98,8 @@ pub(super) fn prepare<T>(owner: &Owner, code: impl Fn(&mut WorkingCopy<'_>) -> T
     let mut fetched = FetchedPages::default();
     loop {
         let pages =
-            RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits);
+            RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits)
+                .with_paged_strings(true);
         let mut copy = WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), Some(&pages));
         let result = code(&mut copy);
         let miss = match copy.finish() {

@@ -24,20 +24,24 @@ fn each_type_and_size_comes_back_and_commands_work_on_it() {
         lines.push(collection(&format!("paged-{kind}"), kind, 2_000, 0));
         lines.push(collection(&format!("large-{kind}"), kind, 120, 9_000));
     }
-    lines.extend([string(16, "", ""), string(31, "other", "bundle")]);
+    let long = "0123456789".repeat(110_000);
+    lines.insert(0, string(1, "long", &long));
+    lines.extend([string(16, "long", &long), string(16, "", ""), string(31, "other", "bundle")]);
     let old = lone_server();
     old.file("lines", file(&lines).as_bytes());
     old.run_all(&["import lines", "backup saved"]);
-    assert_eq!(old.run("verify --json saved").json()["databases"], json!({"16": 3_013, "31": 1}));
+    assert_eq!(old.run("verify --json saved").json()["databases"], json!({"1": 1, "16": 3_014, "31": 1}));
 
     let new = Cluster::start();
     new.file("saved", &old.read("saved"));
-    assert_eq!(new.run("restore --json saved").json()["added"]["keys"], 3_014);
+    assert_eq!(new.run("restore --json saved").json()["added"]["keys"], 3_016);
     new.file("lines", &old.read("lines"));
-    assert_eq!(new.run("import --json lines").json()["known"], 3_014);
+    // An import does not compare a register that has a value.
+    assert_eq!(new.run("import --json lines").json()["known"], 3_015);
     new.check_redis(&[
         ("SELECT 16", "OK"),
-        ("DBSIZE", "3013"),
+        ("DBSIZE", "3014"),
+        ("GETRANGE long -3 -1", "789"),
         ("PEXPIRETIME job:2999", "4102444800000"),
         ("HGET paged-hash 1", "1999"),
         ("ZRANK paged-zset 1", "1999"),
@@ -47,5 +51,5 @@ fn each_type_and_size_comes_back_and_commands_work_on_it() {
         ("DEL job:7", "1"),
     ]);
     let plan = new.run("restore --json --dry-run saved").json();
-    assert_eq!([&plan["added"]["keys"], &plan["replaced"]["keys"], &plan["unchanged"]], [1, 4, 3_009]);
+    assert_eq!([&plan["added"]["keys"], &plan["replaced"]["keys"], &plan["unchanged"]], [1, 4, 3_011]);
 }

@@ -73,7 +73,7 @@ fn a_faulty_file_stores_no_part_of_a_bundle() {
         (file(&[a()]).replace("{\"dkvs_export_end\":true}\n", ""), "cut off"),
         (file(&[a(), string(16, "b", "1"), a()]), "database 16 has the key a twice"),
         (file(&[a(), string(17, "a", "1"), string(16, "b", "1")]), "line 4: database 16 is a bundle"),
-        (file(&[a(), string(16, "b", &"x".repeat((1 << 20) + 1))]), "line 3: b has more than"),
+        (file(&[a(), string(16, "b", &"x".repeat((8 << 20) + 1))]), "line 3: b has more than"),
         (file(&[a(), string(16, &"k".repeat(70_000), "1")]), "line 3: "),
     ] {
         cluster.file("faulty", text.as_bytes());
@@ -126,7 +126,8 @@ fn a_bundle_stays_if_redis_is_empty_or_a_key_would_be_left_out() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let source = runtime.block_on(dkvs_tests::Cluster::start(Plan::of(1)));
     let front_end = runtime.block_on(RedisFrontEnd::open(&source));
-    let cluster = lone_server();
+    // In this protocol, a string in a bundle is shorter than one in the source.
+    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| config.protocol = 16);
     let import = format!("import --db 16 redis://{}", front_end.address());
     let forced = format!("{import} --yes");
     cluster.run_all(&[&import]);

@@ -88,13 +88,13 @@ fn with_a_database_strings_become_registers() {
     let Some(redis) = Redis::start(&[]) else { return };
     let cluster = Cluster::start();
     // Two spaces make an empty key.
-    for command in ["SET visits 41", "SET lock me EX 3600", "SET  blank", "SETRANGE long 1048576 x"] {
+    for command in ["SET visits 41", "SET lock me EX 3600", "SET  blank", "SETRANGE long 8388608 x"] {
         redis.ask(command);
     }
     let import = format!("import --db 4 {}", redis.url(0));
     let first = cluster.run(&import);
     assert!(first.code == 4 && first.text().starts_with("FAIL 3 keys in "), "{first:?}");
-    assert!(first.stderr.contains("whose values have more than 1048576 bytes: long\n"), "{first:?}");
+    assert!(first.stderr.contains("whose values have more than 8388608 bytes: long\n"), "{first:?}");
     assert!(first.stderr.ends_with("\n1 key was not imported\n"), "{first:?}");
     cluster.run("keys --count").is(0, "0\n", "");
     cluster.run("register add --db 4 visits").is(0, "OK 42\n", "");

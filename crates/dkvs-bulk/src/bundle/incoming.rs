@@ -8,7 +8,7 @@ use std::cell::LazyCell;
 use std::io;
 
 use dkvs::Bytes;
-use dkvs::register::{COLLECTION_LEN_MAX, Kind, Register, RegisterError, VALUE_LEN_MAX, Value};
+use dkvs::register::{COLLECTION_LEN_MAX, Kind, Register, RegisterError, STRING_LEN_MAX, Value};
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
 use dkvs_core::register::state::NO_TIMEKEEPER;
@@ -78,8 +78,8 @@ impl BundleCollector {
     /// Servers do not look into an upload, so this checks what they would check in a command.
     pub(crate) async fn push(&mut self, key: ImportedKey) -> Result<(), InputError> {
         let ImportedKey { key, kind, value, expires } = key;
-        if kind == Kind::STRING && value.len() > VALUE_LEN_MAX {
-            return Err(format!("{} has more than a string's {VALUE_LEN_MAX} bytes", key_text(&key)).into());
+        if kind == Kind::STRING && value.len() > STRING_LEN_MAX {
+            return Err(format!("{} has more than a string's {STRING_LEN_MAX} bytes", key_text(&key)).into());
         }
         if has_expired(expires, now_ms()) {
             self.expired += 1;

@@ -3,7 +3,7 @@
 use std::io;
 
 use dkvs::Bytes;
-use dkvs::register::Download;
+use dkvs::register::{Download, Kind};
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
 
@@ -63,19 +63,34 @@ impl OutgoingKeys<'_> {
         self.pacer.passed(&entry).await;
         let (name, record) = KeyRecord::decode(&entry).ok_or_else(unreadable_spool)?;
         let element_count = Download::element_count(&record.value);
-        let stored = Download::versioned(record.value, self.version);
-        let value = if let Some(count) = element_count {
-            let mut sorter = Outgoing::sorter(stored.kind);
-            for _ in 0..count {
-                let element = self.reader.next()?.ok_or_else(unreadable_spool)?;
-                self.pacer.passed(&element).await;
-                sorter.push(&element)?;
+        let mut stored = Download::versioned(record.value, self.version);
+        let value = match element_count {
+            None => Fetched::Flat(stored),
+            Some(count) if stored.kind == Kind::PAGED_STRING => {
+                let mut string = Vec::new();
+                for _ in 0..count {
+                    string.extend(self.next_element().await?);
+                }
+                stored.kind = Kind::STRING;
+                stored.value = string.into();
+                Fetched::Flat(stored)
             }
-            Fetched::Large(Outgoing::new(stored, sorter)?)
-        } else {
-            Fetched::Flat(stored)
+            Some(count) => {
+                let mut sorter = Outgoing::sorter(stored.kind);
+                for _ in 0..count {
+                    sorter.push(&self.next_element().await?)?;
+                }
+                Fetched::Large(Outgoing::new(stored, sorter)?)
+            }
         };
         let order = EntryOrder::Directory.key(&entry);
         Ok(Some(OutgoingKey { order, name: Bytes::copy_from_slice(name), value }))
+    }
+
+    /// The next entry in the tree of the present key.
+    async fn next_element(&mut self) -> io::Result<Vec<u8>> {
+        let element = self.reader.next()?.ok_or_else(unreadable_spool)?;
+        self.pacer.passed(&element).await;
+        Ok(element)
     }
 }

@@ -7,9 +7,9 @@ mod write;
 
 use std::time::{Duration, Instant};
 
-use dkvs::register::BUNDLES;
+use dkvs::register::{BUNDLES, STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs::{Bytes, Client, Durability, Got};
-use dkvs_core::membership::features::{BUNDLES_PROTOCOL, STREAMS_PROTOCOL};
+use dkvs_core::membership::features::{BUNDLES_PROTOCOL, PAGED_STRINGS_PROTOCOL, STREAMS_PROTOCOL};
 use tokio::time::sleep;
 
 pub(crate) use self::listing::ListedKeys;
@@ -72,6 +72,15 @@ impl Cluster {
     /// The view must be fresh.
     pub(crate) fn supports_streams(&self) -> bool {
         self.client.ring().features().speaks(STREAMS_PROTOCOL)
+    }
+
+    /// The longest string in a register or a bundle. The view must be fresh.
+    pub(crate) fn string_len_max(&self) -> usize {
+        if self.client.ring().features().speaks(PAGED_STRINGS_PROTOCOL) {
+            STRING_LEN_MAX
+        } else {
+            VALUE_LEN_MAX
+        }
     }
 
     /// Waits a moment for a new cluster, and fails if it still cannot have bundles.

@@ -229,6 +229,7 @@ async fn has_parts(cluster: &Cluster) -> Result<bool, Error> {
         return Ok(false);
     }
     let largest = cluster.retry(|| cluster.client.largest_collections()).await?;
+    // Long strings need no parts, but they may have pushed a collection off the list.
     Ok(largest.collections.iter().any(|collection| collection.len > VALUE_LEN_MAX as u64))
 }
 

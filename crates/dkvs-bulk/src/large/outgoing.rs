@@ -52,9 +52,10 @@ pub(crate) async fn fetch(register: &Register) -> Result<Option<Fetched>, Error>
             Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
             got => return Ok(got?.map(Fetched::Flat)),
         }
-        // It may have shrunk between the two reads.
-        if let Some(large) =
-            Download::of(register.open().await?).filter(|large| large.flat_len > VALUE_LEN_MAX)
+        // It may have shrunk or become a string between the two reads.
+        if let Some(large) = Download::of(register.open().await?)
+            && large.flat_len > VALUE_LEN_MAX
+            && large.stored.kind != Kind::PAGED_STRING
         {
             return Ok(Some(Fetched::Large(large.into())));
         }

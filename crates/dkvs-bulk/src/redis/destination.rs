@@ -1,6 +1,6 @@
 //! Where the keys of a Redis go: the limits there, and the write that replaces a value unless it is equal.
 
-use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
+use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Kind, STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs::{Bytes, ClientConfig, WallMs};
 
 use crate::cluster::{Cluster, put, set};
@@ -15,7 +15,7 @@ const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keyspace {
     Quorum,
-    Registers { collection_len_max: usize, has_streams: bool },
+    Registers { string_len_max: usize, collection_len_max: usize, has_streams: bool },
 }
 
 /// The quorum keys of a cluster, or one of its databases.
@@ -29,8 +29,11 @@ pub(super) struct Destination<'a> {
 
 impl Keyspace {
     /// Those of this release.
-    pub(super) const REGISTERS: Self =
-        Self::Registers { collection_len_max: COLLECTION_LEN_MAX, has_streams: true };
+    pub(super) const REGISTERS: Self = Self::Registers {
+        string_len_max: STRING_LEN_MAX,
+        collection_len_max: COLLECTION_LEN_MAX,
+        has_streams: true,
+    };
 
     pub(super) fn takes(self, kind: Kind) -> bool {
         self.is_registers() || kind == Kind::STRING
@@ -43,7 +46,7 @@ impl Keyspace {
     pub(super) fn value_len_max(self, kind: Kind) -> usize {
         match self {
             Self::Quorum => ClientConfig::default().value_len_max,
-            Self::Registers { .. } if kind == Kind::STRING => VALUE_LEN_MAX,
+            Self::Registers { string_len_max, .. } if kind == Kind::STRING => string_len_max,
             Self::Registers { collection_len_max, .. } => collection_len_max,
         }
     }
@@ -75,10 +78,15 @@ impl Destination<'_> {
         match self.db {
             None => Keyspace::Quorum,
             Some(_) if self.cluster.client.has_large_collections() => Keyspace::Registers {
+                string_len_max: self.cluster.string_len_max(),
                 collection_len_max: COLLECTION_LEN_MAX,
                 has_streams: self.cluster.supports_streams(),
             },
-            Some(_) => Keyspace::Registers { collection_len_max: VALUE_LEN_MAX, has_streams: false },
+            Some(_) => Keyspace::Registers {
+                string_len_max: VALUE_LEN_MAX,
+                collection_len_max: VALUE_LEN_MAX,
+                has_streams: false,
+            },
         }
     }
 

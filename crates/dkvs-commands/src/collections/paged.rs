@@ -53,7 +53,8 @@ struct PlacedEntry<'a> {
 impl<'a> Paged<'a> {
     /// `None` unless the value is a collection's descriptor.
     pub(crate) fn of(value: Option<&Value>, pager: Option<&'a Pager<'a>>) -> Option<Self> {
-        let (value, pager) = value.filter(|value| value.kind != Kind::BUNDLE).zip(pager)?;
+        let is_collection = |value: &&Value| !matches!(value.kind, Kind::BUNDLE | Kind::PAGED_STRING);
+        let (value, pager) = value.filter(is_collection).zip(pager)?;
         let descriptor = Descriptor::of(value)?;
         Some(Self { kind: value.kind, pager, descriptor, tree: Tree::new(descriptor.root, pager) })
     }

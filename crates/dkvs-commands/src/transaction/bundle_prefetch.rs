@@ -16,6 +16,7 @@ use crate::collections::bundle::entry::Timeline;
 use crate::command::Command;
 use crate::items::Word;
 use crate::slot::Slot;
+use crate::strings::StringCommand;
 use crate::tree::Pager;
 
 /// Most bytes of the pages that other front ends have written. Their lower levels may be of no use to this one.
@@ -30,7 +31,7 @@ enum PrefetchItem {
     Due(WallMs),
     /// The entries of a key.
     Key(Word),
-    /// The paths of a command in a key's large collection.
+    /// The paths of a command in a key's tree.
     Command(Word, Command),
 }
 
@@ -51,7 +52,9 @@ impl BundlePrefetch {
     }
 
     pub(super) fn offer_command(&mut self, name: &Bytes, command: &Command) {
-        if matches!(command, Command::Collection(_)) {
+        let reads_string =
+            matches!(command, Command::String(StringCommand::Get | StringCommand::GetRange(..)));
+        if reads_string || matches!(command, Command::Collection(_) | Command::Bits(_)) {
             self.offer(&PrefetchItem::Command(name.into(), command.clone()));
         }
     }

@@ -45,6 +45,7 @@ pub struct RunPages {
     /// For new pages. `None` in a cluster without page commits.
     pub(super) ids: Option<PageIds>,
     pub(super) limits: PageLimits,
+    pub(super) has_paged_strings: bool,
     /// The pages that the run has read. Its page commit needs them again, whatever the cache evicts.
     pub(super) read: RefCell<PageMap>,
     /// The rest of the budget, in bytes of pages. `None` once the run is over budget.
@@ -68,11 +69,18 @@ impl RunPages {
             cache,
             ids,
             limits,
+            has_paged_strings: false,
             read: RefCell::default(),
             work_left: Cell::new(Some(usize::MAX)),
             commands_max: None,
             long_run: None,
         }
+    }
+
+    /// Lets long strings get pages, if all servers know those.
+    #[must_use]
+    pub fn with_paged_strings(self, are_known: bool) -> Self {
+        Self { has_paged_strings: are_known, ..self }
     }
 
     /// Gives a run on an event loop a budget of work, in bytes of pages.

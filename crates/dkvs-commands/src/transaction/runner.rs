@@ -13,12 +13,13 @@ use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::page::{Descriptor, Page, PageId, PageIds, reachable, total_len};
 
-use crate::collections::Paged;
+use crate::collections::{Paged, whole};
 use crate::command::Command;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::items::ITEMS_LEN_MAX;
 use crate::reply::Reply;
 use crate::slot::Slot;
+use crate::stored_string::{flat_string_len_max, paginate_string};
 use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, PageSource, Pager};
 
 /// A sweep is due when the garbage has this many bytes, and half as many as the collection.
@@ -42,12 +43,20 @@ impl<'a> Runner<'a> {
         }
     }
 
+    /// Lets long strings get pages, if all servers know those.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_paged_strings(mut self, are_known: bool) -> Self {
+        self.pager.flat_string_len_max = are_known.then(|| flat_string_len_max(self.pager.limits, false));
+        self
+    }
+
     /// A runner that makes no pages.
     pub fn for_reads(source: &'a dyn PageSource) -> Self {
         Self::new(source, PageLimits::default(), PageIds::default(), None)
     }
 
-    /// Runs a command that changes nothing. A reply beyond 2 MiB is left to the client.
+    /// Runs a command that changes nothing. A reply with more than 2 MiB of elements is left to the client.
     pub fn read(&self, command: &Command, slot: &mut Slot) -> Reply {
         self.pager.guard(slot, ITEMS_LEN_MAX, |slot| command.run_with(slot, Some(&self.pager)))
     }
@@ -129,10 +138,14 @@ impl<'a> Runner<'a> {
     }
 }
 
-/// Gives pages to a flat collection that has grown beyond the limit.
+/// Gives pages to a flat value that has grown beyond the limit.
 pub(super) fn paginate_if_long(value: &mut Value, pager: &Pager<'_>) -> Result<(), CommandError> {
     let len = value.bytes.len();
-    if len <= pager.limits.flat_len_max || value.kind == Kind::STRING || Descriptor::of(value).is_some() {
+    if value.kind == Kind::STRING {
+        let is_long = pager.flat_string_len_max.is_some_and(|len_max| len > len_max);
+        return if is_long { paginate_string(value, pager) } else { Ok(()) };
+    }
+    if len <= pager.limits.flat_len_max || Descriptor::of(value).is_some() {
         return Ok(());
     }
     match Paged::from_flat(value, pager) {
@@ -144,14 +157,18 @@ pub(super) fn paginate_if_long(value: &mut Value, pager: &Pager<'_>) -> Result<(
     Ok(())
 }
 
-/// Turns a flat collection of any size into a descriptor. Returns its root and all its pages.
+/// Turns a flat collection of any size, or a string, into a descriptor. Returns its root and all its pages.
 ///
 /// # Errors
-/// If the value is no collection.
+/// If the value is malformed or empty, or a string that is too long.
 pub fn paginate(value: &mut Value, ids: PageIds) -> Result<(PageId, PageMap), CommandError> {
     let source = PageMap::new();
     let pager = Pager::new(&source, PageLimits::default(), ids);
-    value.bytes = Paged::from_flat(value, &pager)?;
+    if value.kind == Kind::STRING {
+        paginate_string(value, &pager)?;
+    } else {
+        value.bytes = Paged::from_flat(value, &pager)?;
+    }
     Ok((Descriptor::root_of(Some(value)).ok_or(CommandError::Malformed)?, pager.made.take()))
 }
 
@@ -163,6 +180,8 @@ pub fn flatten(value: &mut Value, pages: &PageMap) -> Result<(), CommandError> {
     let pager = Pager::new(pages, PageLimits::default(), PageIds::default());
     if let Some(paged) = Paged::of(Some(value), Some(&pager)) {
         value.bytes = paged.to_flat()?;
+    } else if let Some(flat) = whole(Some(value), Some(&pager))? {
+        *value = flat;
     }
     Ok(())
 }

@@ -19,6 +19,7 @@ use crate::command::Command;
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::reply::Reply;
 use crate::slot::Slot;
+use crate::stored_string::flat_string_len_max;
 use crate::tree::{CHANGE_LEN_MAX, LongRun, PageLimits, PageMap, Pager};
 
 /// A run drops the new pages that later commands have replaced, once they may have this many bytes.
@@ -129,6 +130,16 @@ impl<'a> TreeTransaction<'a> {
             pager
         });
         Self { pager, pages, ..Self::default() }
+    }
+
+    /// Lets long strings get pages, if its pages allow that.
+    pub(super) fn with_paged_strings(mut self, is_bundle: bool) -> Self {
+        if self.pages.is_some_and(|pages| pages.has_paged_strings)
+            && let Some(pager) = &mut self.pager
+        {
+            pager.flat_string_len_max = Some(flat_string_len_max(pager.limits, is_bundle));
+        }
+        self
     }
 
     pub(super) fn long_run(&self) -> Option<&'a LongRun> {

@@ -90,6 +90,8 @@ pub(crate) struct Pager<'a> {
     /// With this, it misses no page, and the limits on the pages of a command do not apply.
     pub(crate) long_run: Option<&'a LongRun>,
     pub(crate) limits: PageLimits,
+    /// A longer string gets pages. `None` while some server does not know such strings.
+    pub(crate) flat_string_len_max: Option<usize>,
     pub(crate) ids: Cell<PageIds>,
     /// The new pages. None of them is stored yet.
     pub(crate) made: RefCell<PageMap>,
@@ -112,6 +114,7 @@ impl<'a> Pager<'a> {
             source,
             long_run: None,
             limits,
+            flat_string_len_max: None,
             ids: Cell::new(ids),
             made: RefCell::default(),
             made_len: Cell::new(0),
@@ -310,5 +313,5 @@ pub(crate) fn proposal_len_max(before: Option<&Value>, after: Option<&Value>) ->
 }
 
 fn collection_len(slot: &Slot) -> usize {
-    slot.value.as_ref().filter(|value| value.kind != Kind::STRING).map_or(0, Descriptor::flat_len_of)
+    slot.value.as_ref().filter(|value| value.kind.shown() != Kind::STRING).map_or(0, Descriptor::flat_len_of)
 }

@@ -72,6 +72,9 @@ pub const EFFECTS_PROTOCOL: u16 = 17;
 /// The protocol in which a long step holds its register for as long as it runs, and uploads its pages ahead.
 pub const LONG_STEPS_PROTOCOL: u16 = 17;
 
+/// The protocol in which long strings are trees of pages.
+pub const PAGED_STRINGS_PROTOCOL: u16 = 17;
+
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
 #[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
 pub const THIRD_PROTOCOL: u16 = REGISTER_CLOCKS_PROTOCOL;

@@ -54,8 +54,11 @@ use crate::ring::position::Partition;
 /// The number of namespaces. They are the databases of Redis clients.
 pub const DATABASES: u8 = 16;
 
-/// Longest value that is read or written as a whole, in bytes.
+/// Longest value without pages, and longest collection that is read as a whole, in bytes.
 pub const VALUE_LEN_MAX: usize = 1 << 20;
+
+/// Longest string, in bytes. Below protocol 17 it is [`VALUE_LEN_MAX`].
+pub const STRING_LEN_MAX: usize = 8 << 20;
 
 /// Largest hash, list, set or sorted set, in bytes of its flat encoding.
 pub const COLLECTION_LEN_MAX: usize = 1 << 30;
@@ -97,6 +100,9 @@ impl Kind {
     pub const BUNDLE: Self = Self(6);
     /// Entries in the order of their ids, with consumer groups.
     pub const STREAM: Self = Self(7);
+    /// A long string, whose value is the descriptor of its pages. Users see it as a [string](Self::shown).
+    #[doc(hidden)]
+    pub const PAGED_STRING: Self = Self(8);
 
     const NAMES: [(Self, &'static str); 7] = [
         (Self::STRING, "string"),
@@ -108,10 +114,17 @@ impl Kind {
         (Self::STREAM, "stream"),
     ];
 
+    /// The type that users see, which does not tell how a string is stored.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shown(self) -> Self {
+        if self == Self::PAGED_STRING { Self::STRING } else { self }
+    }
+
     /// Its name, as Redis has it.
     #[must_use]
     pub fn name(self) -> &'static str {
-        Self::NAMES.into_iter().find(|(kind, _)| *kind == self).map_or("unknown", |(_, name)| name)
+        Self::NAMES.into_iter().find(|(kind, _)| *kind == self.shown()).map_or("unknown", |(_, name)| name)
     }
 
     /// The type with this name.

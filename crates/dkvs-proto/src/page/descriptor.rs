@@ -1,4 +1,4 @@
-//! The value of a register whose collection is a tree of pages.
+//! The value of a register whose collection or string is a tree of pages.
 //!
 //! ```text
 //!   u32 0 | u8 layout version, 1 | the root, as a child | u32 flat length
@@ -24,7 +24,7 @@ pub struct Descriptor {
     /// The bytes that the collection would have as one value. Limits and totals count these.
     pub flat_len: usize,
     /// How many fields a hash has ever gained. Each field keeps its number, which orders the replies. A bundle
-    /// stores its number of keys in these bytes.
+    /// stores its number of keys in these bytes, and a string the length of its chunks.
     pub insertions: u64,
     /// About how many bytes of pages were replaced in this generation.
     pub garbage: usize,
@@ -47,7 +47,21 @@ impl Descriptor {
         self.insertions
     }
 
-    /// `None` for a string and for a flat collection.
+    /// The descriptor of a long string, whose tree has chunks of this length.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_string(root: Child, chunk_len: usize) -> Self {
+        Self { root, flat_len: root.len, insertions: chunk_len as u64, garbage: 0, generation: 0 }
+    }
+
+    /// The length of all chunks but the last, if it describes a string.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn chunk_len(&self) -> usize {
+        usize::try_from(self.insertions).unwrap_or(0)
+    }
+
+    /// `None` for a flat string or collection.
     #[must_use]
     #[inline]
     pub fn of(value: &Value) -> Option<Self> {

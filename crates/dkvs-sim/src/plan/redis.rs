@@ -141,7 +141,7 @@ impl RedisPlan {
         }
     }
 
-    /// All keys become collections, which get pages at once or after a few elements.
+    /// All keys become collections or long strings, which get pages at once or after a few elements.
     pub(super) fn with_collections(self, plan: &Plan) -> Self {
         let random = &mut seed::random(plan.seed, "collections", 0);
         let keys = (0..*pick(&[1, 2], random))
@@ -164,7 +164,7 @@ impl RedisPlan {
             // Sweeps begin two seconds after a change, and should meet further ones.
             think: self.think * 3,
             rush: self.rush * 2,
-            shape: *pick(&[Shape::List, Shape::Hash, Shape::SortedSet], random),
+            shape: *pick(&[Shape::List, Shape::Hash, Shape::SortedSet, Shape::String], random),
             page_limits: Some(page_limits),
             slow_timekeeper: None,
             ..self

@@ -162,7 +162,8 @@ impl Order {
     /// The checkers do not know which faults excuse the copy's own key. So only a copy that can be read counts.
     fn outcome_of_copy(&self, replies: &[Reply]) -> Outcome {
         match replies {
-            [Reply::Integer(1), read @ Reply::Array(elements), _] if !elements.is_empty() => self
+            [_, Reply::Array(elements), _] if elements.is_empty() => Outcome::Aborted,
+            [Reply::Integer(1), read @ (Reply::Array(_) | Reply::Bulk(_)), _] => self
                 .main_answer(read)
                 .map_or_else(|| Outcome::Malformed(format!("{replies:?}")), Outcome::Done),
             _ => Outcome::Aborted,

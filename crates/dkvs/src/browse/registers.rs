@@ -28,11 +28,18 @@ impl RegisterVersion {
             Kind::HASH | Kind::SET => self.open_by_scan(summary, paging).await?,
             Kind::LIST | Kind::SORTED_SET => self.open_by_rank(summary, paging).await?,
             Kind::STREAM => self.open_stream(summary, paging).await?,
-            _ => ContentsPage { summary, contents: string_or_lock(value), next: None },
+            _ => self.open_string(summary).await?,
         }))
     }
 
-    /// The value, or the descriptor of a large collection.
+    async fn open_string(&mut self, summary: Summary) -> Result<ContentsPage, Error> {
+        let Reply::Whole(Some(value)) = self.ask(&summary.key, Command::Fetch).await? else {
+            return Err(unreadable());
+        };
+        Ok(ContentsPage { summary, contents: string_or_lock(value), next: None })
+    }
+
+    /// The value, or the descriptor of its pages.
     async fn stored(&mut self, key: &Bytes) -> Result<Option<Value>, Error> {
         let Reply::Timed(value, _) = self.ask(key, Command::FetchStored).await? else {
             return Err(unreadable());

@@ -75,7 +75,7 @@ impl KeyKind {
     }
 
     pub(super) fn of(kind: Kind) -> Result<Self, Error> {
-        Ok(match kind {
+        Ok(match kind.shown() {
             Kind::STRING => Self::String,
             Kind::HASH => Self::Hash,
             Kind::LIST => Self::List,

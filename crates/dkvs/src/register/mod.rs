@@ -65,7 +65,9 @@ pub use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::name_of;
 use dkvs_core::register::state::Condition;
-pub use dkvs_core::register::{Ballot, COLLECTION_LEN_MAX, DATABASES, Kind, Round, VALUE_LEN_MAX, Value};
+pub use dkvs_core::register::{
+    Ballot, COLLECTION_LEN_MAX, DATABASES, Kind, Round, STRING_LEN_MAX, VALUE_LEN_MAX, Value,
+};
 use dkvs_net::{Port, Socket};
 pub use dkvs_proto::message::refused::RefusalReason;
 pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};

@@ -4,8 +4,8 @@ use std::future::ready;
 
 use bytes::Bytes;
 use dkvs_commands::transaction::{Changes, RunPages};
-use dkvs_commands::{Command, CommandError, Reply, Slot};
-use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
+use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
+use dkvs_core::register::{STRING_LEN_MAX, VALUE_LEN_MAX, Value};
 use dkvs_net::Socket;
 
 use super::transaction::Transaction;
@@ -22,24 +22,31 @@ impl<S: Socket> Register<S> {
         &self,
         mut change: impl FnMut(Option<&Bytes>) -> Option<Bytes> + Send,
     ) -> Result<Changed<Option<Bytes>>, RegisterError> {
-        let mut update = |slot: &mut Slot| {
-            let before = slot.value.as_ref();
-            if before.is_some_and(|value| value.kind != Kind::STRING) {
-                return Err(CommandError::WrongType);
+        let mut update = |slot: &mut Slot, found: Reply| {
+            if let Reply::Error(error) = found {
+                return Err(error);
             }
-            let after = change(before.map(|value| &value.bytes));
-            let expires = before.and_then(|value| value.expires);
-            if after.as_ref().is_some_and(|after| after.len() > VALUE_LEN_MAX) {
+            let before = if let Reply::Bulk(bytes) = &found { Some(bytes) } else { None };
+            let after = change(before);
+            let len_max = if self.core.client.has_paged_strings() { STRING_LEN_MAX } else { VALUE_LEN_MAX };
+            if after.as_ref().is_some_and(|after| after.len() > len_max) {
                 return Err(CommandError::TooLong);
             }
-            slot.is_changed = before.is_some() || after.is_some();
-            slot.value = after.clone().map(|bytes| Value { expires, ..Value::string(bytes) });
+            let expires = slot.value.as_ref().and_then(|value| value.expires);
+            slot.replace(after.clone().map(|bytes| Value { expires, ..Value::string(bytes) }));
             Ok(after)
         };
         let mut transaction = self.core.contended();
         loop {
-            let mut slot = transaction.read().await?.slot;
-            let result = update(&mut slot);
+            let snapshot = transaction.read().await?;
+            let get = |pages: Option<RunPages>| {
+                let mut copy = snapshot.working_copy(pages.as_ref());
+                let found = copy.run(&self.core.name, &Command::String(StringCommand::Get));
+                ready(copy.discard().map(|()| found))
+            };
+            let Some(found) = transaction.run(get).await? else { continue };
+            let mut slot = snapshot.slot;
+            let result = update(&mut slot, found);
             if let Some(version) = transaction.end(slot, Changes::default()).await? {
                 return Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? });
             }

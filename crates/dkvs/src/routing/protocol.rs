@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::Command;
 use dkvs_core::membership::features::{
-    BUNDLES_PROTOCOL, ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGE_COMMITS_PROTOCOL, PAGES_PROTOCOL,
-    REGISTERS_PROTOCOL,
+    BUNDLES_PROTOCOL, ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGE_COMMITS_PROTOCOL, PAGED_STRINGS_PROTOCOL,
+    PAGES_PROTOCOL, REGISTERS_PROTOCOL,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -61,6 +61,10 @@ impl ClientCore {
 
     pub(crate) fn has_pages(&self) -> bool {
         self.snapshot().ring.features().speaks(PAGES_PROTOCOL)
+    }
+
+    pub(crate) fn has_paged_strings(&self) -> bool {
+        self.snapshot().ring.features().speaks(PAGED_STRINGS_PROTOCOL)
     }
 
     /// Encodes a command that may be a read, in a form that all servers know.

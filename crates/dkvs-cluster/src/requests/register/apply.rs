@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use dkvs_commands::transaction::Runner;
 use dkvs_commands::tree::PageSource;
-use dkvs_commands::{Command, CommandError, Reply, Slot};
+use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
 use dkvs_core::register::state::{
     Answer, Applied, COMMANDS_MAX, NO_TIMEKEEPER, Now, Proposal, Ran, Reading, State,
 };
-use dkvs_core::register::{Kind, Value};
+use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Effect, Outcome, Purpose};
@@ -20,6 +20,9 @@ use super::backpressure::PROPOSAL_BYTES_MAX;
 use super::pages::INLINE_LEN_MAX;
 use super::queue::{Change, Job, QueuedCommand};
 use crate::shared::millis::ms;
+
+/// Once the replies of a batch have this many bytes, its further reads wait for the next.
+const REPLIES_LEN_MAX: usize = 64 << 20;
 
 /// The result of a batch. It has an entry for each command.
 #[derive(Default)]
@@ -50,16 +53,17 @@ impl Registers {
     ) -> Option<AppliedBatch> {
         let (proposal, clock) = self.begin_proposal(state);
         let jobs = commands.iter().map(QueuedCommand::job_in_time);
-        let has_collection = collection_len(&proposal.state).is_some()
-            || commands.iter().any(|command| makes_collection(&command.job));
+        let may_have_pages = collection_len(&proposal.state).is_some()
+            || commands.iter().any(|command| may_make_pages(&command.job));
         let reads_bits = commands.iter().any(|command| matches!(command.job, Job::Read(Command::Bits(_))));
         // Only a runner counts work. The other commands on strings do no more than copy them.
-        if !(has_collection || reads_bits) || !self.has_pages() {
+        if !(may_have_pages || reads_bits) || !self.has_pages() {
             return Some(AppliedBatch::of(jobs, proposal, clock, None));
         }
         let ids = PageIds::new(clock.now, self.views.random());
         self.owners.replica.with_pages_now(name, INLINE_LEN_MAX * COMMANDS_MAX / 2, |source| {
-            let runner = Runner::new(source, self.config.page_limits, ids, proposal.state.value.as_ref());
+            let runner = Runner::new(source, self.config.page_limits, ids, proposal.state.value.as_ref())
+                .with_paged_strings(self.has_paged_strings());
             AppliedBatch::of(jobs, proposal, clock, Some(runner))
         })
     }
@@ -83,8 +87,10 @@ impl Registers {
                 in_time_before = jobs.iter().flatten().count();
                 let ids = PageIds::new(clock.now, self.views.random());
                 let limits = self.config.page_limits;
+                let has_paged_strings = self.has_paged_strings();
                 move |source: &dyn PageSource| {
-                    let runner = Runner::new(source, limits, ids, proposal.state.value.as_ref());
+                    let runner = Runner::new(source, limits, ids, proposal.state.value.as_ref())
+                        .with_paged_strings(has_paged_strings);
                     AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, clock, Some(runner))
                 }
             };
@@ -136,8 +142,16 @@ impl AppliedBatch {
         runner: Option<Runner<'_>>,
     ) -> Self {
         let len_before = collection_len(&proposal.state);
-        let entries: Vec<_> =
-            jobs.clone().map(|job| apply(&mut proposal, job, clock, runner.as_ref())).collect();
+        let mut entries = Vec::new();
+        let mut replies_len = 0;
+        for job in jobs.clone() {
+            let job = job.filter(|job| replies_len < REPLIES_LEN_MAX || !matches!(job, Job::Read(_)));
+            let entry = apply(&mut proposal, job, clock, runner.as_ref());
+            if let Outcome::Done { reply, .. } = &entry.outcome {
+                replies_len += reply.len();
+            }
+            entries.push(entry);
+        }
         let delta =
             runner.zip(proposal.state.value.as_mut()).and_then(|(runner, value)| runner.finish(value));
         let has_reproposal = jobs.clone().any(|job| matches!(job, Some(Job::Repropose)));
@@ -206,13 +220,16 @@ fn is_of_worker(job: &Job) -> bool {
     told_effect(job).is_some_and(|effect| effect != Effect::Put)
 }
 
+/// A string with pages counts as a collection here.
 fn collection_len(state: &State) -> Option<usize> {
     state.value.as_ref().filter(|value| value.kind != Kind::STRING).map(Descriptor::flat_len_of)
 }
 
-fn makes_collection(job: &Job) -> bool {
+fn may_make_pages(job: &Job) -> bool {
     let Job::Change(Change { command, .. }) = job else { return false };
-    matches!(command, Command::Collection(_) | Command::Graft(_))
+    matches!(command, Command::Collection(_) | Command::Graft(_) | Command::Bits(_))
+        || matches!(command, Command::String(StringCommand::Append(_) | StringCommand::SetRange(..)))
+        || command.carried_len() > VALUE_LEN_MAX
         || command.stored_value().is_some_and(|value| value.kind != Kind::STRING)
 }
 

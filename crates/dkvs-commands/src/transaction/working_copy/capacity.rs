@@ -58,7 +58,7 @@ impl Growth {
         self.len_after = self.len_after.saturating_add(len_after.unwrap_or(0));
         self.has_set = true;
         self.frees |= change.is_lt();
-        self.adds_work |= after.is_some_and(|after| match after.kind {
+        self.adds_work |= after.is_some_and(|after| match after.kind.shown() {
             Kind::LIST => self.reserves_left < 2 && change.is_gt(),
             _ if self.reserves_left > 0 => false,
             Kind::SORTED_SET => change.is_gt(),

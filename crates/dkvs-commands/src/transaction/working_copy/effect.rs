@@ -113,9 +113,9 @@ impl EffectTally {
         self.locks |= after.expires.is_some() || is_heartbeat;
         // A producer's `XADD` may trim its stream.
         let is_produced = after.kind == Kind::STREAM && self.has_run_xadd;
-        self.frees |= change.is_lt() && after.kind != Kind::STRING && !is_produced;
+        self.frees |= change.is_lt() && after.kind.shown() != Kind::STRING && !is_produced;
         self.renews |= before.is_some_and(|before| before.kind == Kind::HASH && before.expires.is_some());
-        match after.kind {
+        match after.kind.shown() {
             Kind::STREAM => self.consumes |= before.is_some() && !is_produced,
             Kind::LIST => self.adds_job |= change.is_gt(),
             Kind::SORTED_SET => self.adds_score |= change.is_gt(),

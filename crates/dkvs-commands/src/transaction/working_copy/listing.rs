@@ -89,7 +89,7 @@ impl WorkingCopy<'_> {
                 && !record.value.expires.is_some_and(|expires| clock.has_passed(expires, NO_TIMEKEEPER))
         };
         let mut visit_entry = |_, entry: &[u8]| match KeyRecord::split(entry) {
-            Some((name, record, _)) if is_live(&record) => visit(name, record.value.kind),
+            Some((name, record, _)) if is_live(&record) => visit(name, record.value.kind.shown()),
             Some(_) | None => true,
         };
         self.search(|directory| directory.tree.pass(&Route::Forward(positions), &mut visit_entry)).map(drop)

@@ -127,7 +127,7 @@ impl<'a> WorkingCopy<'a> {
             is_bundle,
             snapshot,
             clock,
-            tree: TreeTransaction::on(pages),
+            tree: TreeTransaction::on(pages).with_paged_strings(is_bundle),
             contents: Contents { root, touched: TouchedKeys::new() },
             totals,
             transaction_number: 0,

@@ -128,7 +128,7 @@ impl RegisterReport {
             StateReport {
                 ballot: head.ballot,
                 version: head.version,
-                kind: head.kind,
+                kind: head.kind.map(Kind::shown),
                 len: state.value.map_or(0, |value| Descriptor::flat_len_of(&value) as u64),
                 expires: head.expires,
                 changes: u32::try_from(state.changes.len()).unwrap_or(u32::MAX),

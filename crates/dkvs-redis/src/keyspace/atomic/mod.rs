@@ -29,7 +29,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs::Client;
-use dkvs::register::{Changed, PageMemory, VALUE_LEN_MAX};
+use dkvs::register::{Changed, PageMemory, STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_core::membership::features::{LONG_STEPS_PROTOCOL, STREAMS_PROTOCOL};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
@@ -210,10 +210,18 @@ impl Registers {
             return Ok(read);
         }
         let Reply::Integer(len) = read.result else { return Ok(read) };
-        let permit =
-            self.backpressure.admit_read(usize::try_from(len).unwrap_or(0).min(VALUE_LEN_MAX)).await?;
+        let len = usize::try_from(len).unwrap_or(0).min(read_len_max(command));
+        let permit = self.backpressure.admit_read(len).await?;
         Ok(name.register(&self.cluster, Some(permit.timeout)).run(command).await?)
     }
+}
+
+/// What such a read counts as at most, however long its value is.
+fn read_len_max(command: &Command) -> usize {
+    if let Command::String(StringCommand::GetRange(start @ 0.., end @ 0..)) = command {
+        return usize::try_from(end - start).unwrap_or(0).min(STRING_LEN_MAX);
+    }
+    if matches!(command, Command::Collection(_)) { VALUE_LEN_MAX } else { STRING_LEN_MAX }
 }
 
 /// Whether the reply to a read may be as long as the value.

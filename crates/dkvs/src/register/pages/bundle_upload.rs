@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{KeyRecord, describe_bundle, paginate};
 use dkvs_commands::tree::{PageLimits, TreeBuilder};
-use dkvs_core::register::Kind;
+use dkvs_core::register::{Kind, VALUE_LEN_MAX};
 use dkvs_proto::message::pages::PAGES_LEN_MAX;
 use dkvs_proto::page::{Page, PageId};
 
@@ -57,10 +57,14 @@ impl BundleUpload {
     /// Adds a key with the elements before it, or else with its flat value.
     pub async fn push_key(&mut self, name: &[u8], mut record: KeyRecord) -> Result<(), Error> {
         let value = &mut record.value;
+        let may_have_pages = value.kind != Kind::STRING || self.client.has_paged_strings();
+        if !may_have_pages && value.bytes.len() > VALUE_LEN_MAX {
+            return Err(rejected(CommandError::TooLong));
+        }
         if let Some((descriptor, batches)) = self.collection.take().and_then(|tree| tree.finish(value.kind)) {
             value.bytes = descriptor.encode();
             self.add(batches).await?;
-        } else if value.kind != Kind::STRING && value.bytes.len() > PageLimits::default().flat_len_max {
+        } else if may_have_pages && value.bytes.len() > PageLimits::default().flat_len_max {
             let (_, pages) = paginate(value, self.client.page_ids()).map_err(rejected)?;
             // Parents sort before their children.
             self.add(vec![pages.into_values().rev().collect()]).await?;

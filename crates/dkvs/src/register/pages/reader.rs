@@ -116,7 +116,7 @@ impl PageReader {
         let ids = if has_page_commits { Some(client.page_ids()) } else { None };
         let cache = self.memory().map(|memory| memory.cache.clone());
         let limits = self.memory().map_or_else(PageLimits::default, |memory| memory.limits);
-        RunPages::new(self.fetched.clone(), cache, ids, limits)
+        RunPages::new(self.fetched.clone(), cache, ids, limits).with_paged_strings(client.has_paged_strings())
     }
 
     pub(in crate::register) fn has_fetched(&self) -> bool {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs_commands::transaction::{Runner, prefetch};
 use dkvs_commands::tree::{PageMap, PageSource};
 use dkvs_commands::{Command, Slot};
-use dkvs_core::membership::features::PAGES_PROTOCOL;
+use dkvs_core::membership::features::{PAGED_STRINGS_PROTOCOL, PAGES_PROTOCOL};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::{IDS_MAX, PAGES_LEN_MAX, ReadPages, WritePages};
 use dkvs_proto::message::register::Effect;
@@ -42,6 +42,11 @@ impl Registers {
     /// Whether all servers know pages.
     pub(in crate::requests::register) fn has_pages(&self) -> bool {
         self.owners.peers.ring.features().speaks(PAGES_PROTOCOL)
+    }
+
+    /// Whether all servers know strings with pages.
+    pub(in crate::requests::register) fn has_paged_strings(&self) -> bool {
+        self.owners.peers.ring.features().speaks(PAGED_STRINGS_PROTOCOL)
     }
 
     /// The encoded reply to a read. `None` if that would hold up the event loop.

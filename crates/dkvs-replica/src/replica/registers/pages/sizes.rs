@@ -37,7 +37,7 @@ impl<T: Store> Replica<T> {
                 self.state.borrow_mut().registers.pages.has_news = true;
             }
             if let Some((descriptor, kind)) = descriptor.zip(head.and_then(|head| head.kind)) {
-                sizes.push(CollectionSize { name, kind, len: descriptor.flat_len as u64 });
+                sizes.push(CollectionSize { name, kind: kind.shown(), len: descriptor.flat_len as u64 });
             }
         }
         sizes.sort_by_key(|size| Reverse(size.len));

@@ -1,0 +1,236 @@
+//! The two forms of a string, behind one interface.
+//!
+//! A short string is the bytes of its value. A long one has the kind [`PAGED_STRING`](Kind::PAGED_STRING), and its value
+//! is the descriptor of a [tree](crate::tree) whose entries are *chunks*. All but the last have the same length, so an
+//! offset tells its chunk. A command reads and writes only the chunks that it touches, and one on the key alone touches
+//! none.
+//!
+//! | in | a string gets pages beyond | because |
+//! |---|---|---|
+//! | a bundle | 4 KiB | its neighbors in the directory would pay for its bytes |
+//! | a register | 1 MiB | it has no neighbors, most are read and written whole, and every client knows the flat form |
+//!
+//! No command shortens a string, so it keeps its pages until it is replaced.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use dkvs_core::register::{Kind, STRING_LEN_MAX, VALUE_LEN_MAX, Value};
+use dkvs_proto::page::Descriptor;
+
+use crate::error::CommandError;
+use crate::slot::Slot;
+use crate::tree::{PageLimits, Pager, Splice, Tree, build};
+use crate::work::WorkBudget;
+
+/// The length of new chunks. Each descriptor tells its own, so the small limits of tests give short ones.
+const CHUNK_LEN_MAX: usize = 8 << 10;
+const CHUNK_LEN_MIN: usize = 5;
+
+/// A string, as a command finds it.
+pub(crate) enum StoredString<'a> {
+    Flat(Bytes),
+    Paged(Descriptor, Tree<'a>),
+}
+
+/// A string while a command changes parts of it. A flat one is the case with a single chunk.
+pub(crate) struct StringDraft<'a> {
+    stored: StoredString<'a>,
+    pager: Option<&'a Pager<'a>>,
+    len: usize,
+    /// The chunks that the command has written, by their positions.
+    written: BTreeMap<usize, Vec<u8>>,
+}
+
+impl<'a> StoredString<'a> {
+    /// `None` without a value.
+    pub(crate) fn of(
+        value: Option<&Value>,
+        pager: Option<&'a Pager<'a>>,
+    ) -> Result<Option<Self>, CommandError> {
+        let Some(value) = value else { return Ok(None) };
+        match value.kind {
+            Kind::STRING => Ok(Some(Self::Flat(value.bytes.clone()))),
+            Kind::PAGED_STRING => {
+                let descriptor = Descriptor::of(value).filter(describes_string);
+                let (descriptor, pager) = descriptor.zip(pager).ok_or(CommandError::Malformed)?;
+                Ok(Some(Self::Paged(descriptor, Tree::new(descriptor.root, pager))))
+            }
+            _ => Err(CommandError::WrongType),
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        match self {
+            Self::Flat(bytes) => bytes.len(),
+            Self::Paged(descriptor, _) => descriptor.flat_len,
+        }
+    }
+
+    pub(crate) fn whole(&self) -> Result<Bytes, CommandError> {
+        self.read(0..self.len())
+    }
+
+    /// The range must lie within the string.
+    pub(crate) fn read(&self, range: Range<usize>) -> Result<Bytes, CommandError> {
+        let bytes = match self {
+            _ if range.is_empty() => return Ok(Bytes::new()),
+            Self::Flat(bytes) => bytes,
+            Self::Paged(descriptor, tree) => return read_chunks(tree, descriptor.chunk_len(), range),
+        };
+        // A slice keeps the whole value in memory, so a small part is copied.
+        let is_small = range.len() < bytes.len() / 2;
+        Ok(if is_small { Bytes::copy_from_slice(&bytes[range]) } else { bytes.slice(range) })
+    }
+
+    fn chunk_len(&self) -> usize {
+        match self {
+            Self::Flat(_) => usize::MAX,
+            Self::Paged(descriptor, _) => descriptor.chunk_len(),
+        }
+    }
+
+    /// Empty beyond the end, or if its page is missing.
+    fn chunk(&self, position: usize) -> &[u8] {
+        match self {
+            Self::Flat(bytes) => bytes,
+            Self::Paged(_, tree) if position < tree.root.count => tree.entry(position),
+            Self::Paged(..) => &[],
+        }
+    }
+}
+
+impl<'a> StringDraft<'a> {
+    /// A key without a value has the empty string.
+    pub(crate) fn of(slot: &Slot, pager: Option<&'a Pager<'a>>) -> Result<Self, CommandError> {
+        let stored = StoredString::of(slot.value.as_ref(), pager)?;
+        let stored = stored.unwrap_or(StoredString::Flat(Bytes::new()));
+        Ok(Self { len: stored.len(), stored, pager, written: BTreeMap::new() })
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Zero beyond the end. After a page miss it goes on with zeros, so that one run finds all missing pages.
+    pub(crate) fn byte(&self, offset: usize) -> u8 {
+        let chunk_len = self.stored.chunk_len();
+        let position = offset / chunk_len;
+        let chunk = self.written.get(&position).map_or_else(|| self.stored.chunk(position), Vec::as_slice);
+        chunk.get(offset % chunk_len).copied().unwrap_or(0)
+    }
+
+    /// Adds zeros, if the string is shorter.
+    pub(crate) fn grow(&mut self, len: usize) -> Result<(), CommandError> {
+        if len <= self.len {
+            return Ok(());
+        }
+        let is_paged = matches!(self.stored, StoredString::Paged(..));
+        if len > if is_paged { STRING_LEN_MAX } else { string_len_max(self.pager) } {
+            return Err(CommandError::TooLong);
+        }
+        WorkBudget(self.pager).spend_copy(len - self.len)?;
+        let chunk_len = self.stored.chunk_len();
+        let positions = self.len / chunk_len..len.div_ceil(chunk_len);
+        self.len = len;
+        for position in positions {
+            self.chunk_mut(position);
+        }
+        Ok(())
+    }
+
+    /// Writes `part` at `offset`, after zeros if the string is shorter.
+    pub(crate) fn write(&mut self, mut offset: usize, mut part: &[u8]) -> Result<(), CommandError> {
+        self.grow(offset.saturating_add(part.len()))?;
+        let chunk_len = self.stored.chunk_len();
+        while !part.is_empty() {
+            let target = &mut self.chunk_mut(offset / chunk_len)[offset % chunk_len..];
+            let len = target.len().min(part.len());
+            target[..len].copy_from_slice(&part[..len]);
+            part = &part[len..];
+            offset += len;
+        }
+        Ok(())
+    }
+
+    /// The new value, which keeps the expiry of the slot's.
+    pub(crate) fn finish(mut self, slot: &Slot) -> Result<Value, CommandError> {
+        let expires = slot.expires();
+        let (descriptor, tree) = match self.stored {
+            StoredString::Flat(old) => {
+                let bytes = self.written.remove(&0).map_or(old, Bytes::from);
+                return Ok(Value { kind: Kind::STRING, bytes, expires });
+            }
+            StoredString::Paged(descriptor, tree) => (descriptor, tree),
+        };
+        let count = tree.root.count;
+        let removed = self.written.range(..count).map(|(position, _)| *position..position + 1).collect();
+        let added = self.written.into_iter().map(|(position, chunk)| (position.min(count), chunk)).collect();
+        let root = Splice { removed, added }.apply(&tree, 2 * STRING_LEN_MAX)?;
+        let root = root.ok_or(CommandError::Malformed)?;
+        let bytes = Descriptor { root, flat_len: root.len, ..descriptor }.encode();
+        Ok(Value { kind: Kind::PAGED_STRING, bytes, expires })
+    }
+
+    /// A chunk within the string, at its full length.
+    fn chunk_mut(&mut self, position: usize) -> &mut [u8] {
+        let chunk_len = self.stored.chunk_len();
+        let len = chunk_len.min(self.len - position * chunk_len);
+        let chunk = self.written.entry(position).or_insert_with(|| {
+            let mut copy = Vec::with_capacity(len);
+            copy.extend_from_slice(self.stored.chunk(position));
+            copy
+        });
+        chunk.resize(len, 0);
+        chunk
+    }
+}
+
+/// The longest string that stays flat, in a cluster that has paged ones.
+pub(crate) fn flat_string_len_max(limits: PageLimits, is_in_bundle: bool) -> usize {
+    let factor = if is_in_bundle { 1 } else { VALUE_LEN_MAX / PageLimits::default().flat_len_max };
+    limits.flat_len_max.saturating_mul(factor).min(VALUE_LEN_MAX)
+}
+
+/// The longest string that a command may make.
+pub(crate) fn string_len_max(pager: Option<&Pager<'_>>) -> usize {
+    if pager.is_some_and(|pager| pager.flat_string_len_max.is_some()) {
+        STRING_LEN_MAX
+    } else {
+        VALUE_LEN_MAX
+    }
+}
+
+/// Gives pages to a flat string that is not empty.
+pub(crate) fn paginate_string(value: &mut Value, pager: &Pager<'_>) -> Result<(), CommandError> {
+    if value.bytes.len() > STRING_LEN_MAX {
+        return Err(CommandError::TooLong);
+    }
+    WorkBudget(Some(pager)).spend_bytes(value.bytes.len())?;
+    let chunk_len = pager.limits.flat_len_max.saturating_mul(2).clamp(CHUNK_LEN_MIN, CHUNK_LEN_MAX);
+    let root = build(value.bytes.chunks(chunk_len).map(<[u8]>::to_vec), pager);
+    value.bytes = Descriptor::for_string(root.ok_or(CommandError::Malformed)?, chunk_len).encode();
+    value.kind = Kind::PAGED_STRING;
+    Ok(())
+}
+
+/// A client may store any descriptor.
+fn describes_string(descriptor: &Descriptor) -> bool {
+    let Descriptor { root, flat_len, .. } = *descriptor;
+    let chunk_len = descriptor.chunk_len();
+    flat_len <= STRING_LEN_MAX && chunk_len >= CHUNK_LEN_MIN && root.count == flat_len.div_ceil(chunk_len)
+}
+
+fn read_chunks(tree: &Tree<'_>, chunk_len: usize, range: Range<usize>) -> Result<Bytes, CommandError> {
+    WorkBudget(Some(tree.pager)).spend_copy(range.len())?;
+    let chunks = tree.entries(&(range.start / chunk_len..range.end.div_ceil(chunk_len)));
+    tree.pager.check()?;
+    let mut bytes = Vec::with_capacity(range.len());
+    for chunk in chunks {
+        let start = (range.start + bytes.len()) % chunk_len;
+        let end = chunk_len.min(start + range.len() - bytes.len());
+        bytes.extend_from_slice(chunk.get(start..end).ok_or(CommandError::Malformed)?);
+    }
+    Ok(bytes.into())
+}
