@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs::register::PageMemory;
 use dkvs::{Client, WallMs};
-use dkvs_commands::tree::StepLimits;
+use dkvs_commands::tree::{PageLimits, StepLimits};
 use dkvs_redis::Config;
 use dkvs_redis::testing::{ByteStream, Machine, serve};
 use futures::{StreamExt, stream};
@@ -17,12 +18,15 @@ use crate::stage::{CALLER, CLIENT, address};
 use dkvs_testkit::network::Port;
 
 const REPLY_LEN_MAX: usize = 1 << 16;
+const PAGE_CACHE_LEN: usize = 1 << 20;
 
 pub(crate) struct Redis(DuplexStream);
 
+#[derive(Default)]
 struct StoryMachine {
     work_time: Duration,
     step_limits: StepLimits,
+    page_limits: Option<PageLimits>,
 }
 
 impl Redis {
@@ -41,19 +45,20 @@ impl Redis {
         work_time: Duration,
         step_limits: StepLimits,
     ) -> Self {
+        Self::on(client, StoryMachine { work_time, step_limits, ..StoryMachine::default() }).await
+    }
+
+    pub(crate) async fn with_page_limits(client: &Client<Port>, limits: PageLimits) -> Self {
+        Self::on(client, StoryMachine { page_limits: Some(limits), ..StoryMachine::default() }).await
+    }
+
+    async fn on(client: &Client<Port>, machine: StoryMachine) -> Self {
         client.refresh().await.unwrap();
         let (ours, theirs) = duplex(REPLY_LEN_MAX);
         let connection = Ok((Box::new(theirs) as Box<dyn ByteStream>, address(CALLER)));
         let connections = stream::iter([connection]).chain(stream::pending()).boxed();
         let (config, stop) = (Config { flush: true, ..Config::default() }, CancellationToken::new());
-        spawn_local(serve(
-            Arc::new(StoryMachine { work_time, step_limits }),
-            address(CLIENT),
-            connections,
-            client.clone(),
-            config,
-            stop,
-        ));
+        spawn_local(serve(Arc::new(machine), address(CLIENT), connections, client.clone(), config, stop));
         Self(ours)
     }
 
@@ -92,5 +97,9 @@ impl Machine for StoryMachine {
 
     fn step_limits(&self) -> StepLimits {
         self.step_limits
+    }
+
+    fn page_memory(&self) -> Option<PageMemory> {
+        Some(PageMemory::new(PAGE_CACHE_LEN, self.page_limits?))
     }
 }

@@ -132,12 +132,13 @@ async fn run(
         front_end.config.metrics.count_refusals(RefusalReason::QuorumKeys, &command, 0);
     }
     let front_end = Arc::new(front_end);
-    // Its task ends when the set is dropped.
+    // Its tasks end when the set is dropped.
     let mut background = JoinSet::new();
     let following = front_end.clone();
     background.spawn(async move {
         following.databases.follow(&following.config.inbox, || drop(following.peers.follow_ring())).await;
     });
+    background.spawn(front_end.registers.clone().patrol());
     let threads = Threads::new(front_end.clone(), others);
     let mut probes = interval(PROBE_INTERVAL);
     probes.set_missed_tick_behavior(MissedTickBehavior::Skip);

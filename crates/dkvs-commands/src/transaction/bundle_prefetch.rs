@@ -91,8 +91,8 @@ pub(super) fn prefetch_bundle(root: Child, items: &[Bytes], pager: &Pager<'_>) {
         match item {
             PrefetchItem::Younger(time) => read_younger(root.id, time, pager),
             PrefetchItem::Due(time) => {
-                directory.first_due(Timeline::Values, time);
-                directory.first_due(Timeline::Placeholders, time);
+                directory.first_due(Timeline::Values, time, 1);
+                directory.first_due(Timeline::Placeholders, time, 1);
             }
             PrefetchItem::Key(name) => {
                 if let Some(key) = record(&name).and_then(|record| record.expiry_key()) {

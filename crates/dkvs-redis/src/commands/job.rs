@@ -91,8 +91,8 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Fi
     match done {
         Done::Command(reply) => finished(front_end, finish.expect("a command has a plan"), [reply]).await,
         Done::Procedure(returned) => finish_script(front_end, returned).await,
-        Done::Revisions(_) | Done::Popped(..) | Done::Streams(_) => {
-            unreachable!("`WATCH` and blocking commands make their own replies")
+        Done::Revisions(_) | Done::Popped(..) | Done::Streams(_) | Done::Purged { .. } => {
+            unreachable!("`WATCH` and blocking commands make their own replies, and a purge has no client")
         }
     }
 }

@@ -13,14 +13,22 @@ use dkvs_proto::page::{Child, DIRECTORY_LEVEL, key_of};
 use super::entry::{KeyRecord, Timeline, order};
 use crate::collections::partition_point;
 use crate::error::CommandError;
-use crate::tree::{CHANGE_LEN_MAX, Pager, Splice, Tree, build_from};
+use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager, Splice, Tree, build_from};
 
-/// Limits for what one batch removes from each timeline. It has to read those keys.
-const PURGED_COUNT_MAX: usize = 256;
-const PURGED_LEN_MAX: usize = 1 << 20;
+/// Expired keys are removed in *portions*, because that reads them. One has as many keys as a page may have entries, or
+/// this many bytes.
+const PORTION_LEN: usize = 1 << 20;
 
 pub(crate) struct Directory<'a> {
     pub(crate) tree: Tree<'a>,
+}
+
+/// The first keys on a timeline that are due.
+#[derive(Default)]
+pub(crate) struct DueKeys {
+    pub(crate) names: Vec<Bytes>,
+    /// Whether further ones are due.
+    pub(crate) has_more: bool,
 }
 
 /// The keys that a run has looked up, by name.
@@ -77,24 +85,25 @@ impl<'a> Directory<'a> {
         self.seek(timeline.key(0))..self.seek(timeline.key(time))
     }
 
-    /// The first names on a timeline that expire before `time`: as many as one batch may purge.
-    pub(crate) fn first_due(&self, timeline: Timeline, time: WallMs) -> Vec<Bytes> {
+    /// The first portions of the keys on a timeline that expire before `time`.
+    pub(crate) fn first_due(&self, timeline: Timeline, time: WallMs, portions: usize) -> DueKeys {
         let due = self.due(timeline, time);
         if self.tree.pager.has_fault() {
-            return Vec::new();
+            return DueKeys::default();
         }
+        let count = due.len().min(portions * self.tree.pager.limits.entries_max);
         let mut names = Vec::new();
         let mut len = 0;
-        for entry in self.tree.entries(&(due.start..due.end.min(due.start + PURGED_COUNT_MAX))) {
+        for entry in self.tree.entries(&(due.start..due.start + count)) {
             let name = KeyRecord::name_in(entry);
             names.push(Bytes::copy_from_slice(name));
             let position = self.seek(order(name));
             len += self.tree.len_of(&(position..position + 1));
-            if len > PURGED_LEN_MAX {
+            if len > portions * PORTION_LEN {
                 break;
             }
         }
-        names
+        DueKeys { has_more: names.len() < due.len(), names }
     }
 
     /// The position where this entry is or belongs, and the entry if it is there.
@@ -108,6 +117,11 @@ impl<'a> Directory<'a> {
         }
         (position, entry.filter(|entry| KeyRecord::name_in(entry) == name))
     }
+}
+
+/// The portions that so many keys of so many bytes make.
+pub(crate) fn portions_of(count: usize, len: usize, limits: PageLimits) -> usize {
+    count.div_ceil(limits.entries_max).max(len.div_ceil(PORTION_LEN))
 }
 
 /// The root of the directory that has the written keys. `None` if no entry is left.

@@ -1,37 +1,89 @@
-//! Removes the expired keys of a bundle. No server does that, so an idle bundle keeps them until its next command.
+//! Removes the expired keys of a bundle. No server does that, so front ends purge them in their transactions.
 
+use bytes::Bytes;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
+use dkvs_proto::page::Descriptor;
 
 use super::WorkingCopy;
-use crate::collections::bundle::directory::Directory;
+use crate::collections::bundle::directory::{Directory, portions_of};
 use crate::collections::bundle::entry::{KeyRecord, Timeline};
 use crate::error::CommandError;
+use crate::tree::PageLimits;
 
 /// This long after an expiry, each server has ended the value: that covers its grace, a clock that is behind, and the
 /// lateness of one that goes by the cluster's time.
 const FRESH_MS: u64 = 3 * EXPIRY_GRACE_MS;
 
+/// Writers owe the purging of this many times what they add, so that a backlog shrinks.
+const DEBT_FACTOR: usize = 2;
+
+/// What a run has written with an expiry, and so leaves for later purges.
+pub(super) struct PurgeDebt {
+    limits: PageLimits,
+    count: usize,
+    len: usize,
+    /// A purge of this run has left nothing that could be purged now.
+    is_caught_up: bool,
+}
+
+impl PurgeDebt {
+    pub(super) fn new(limits: PageLimits) -> Self {
+        Self { limits, count: 0, len: 0, is_caught_up: false }
+    }
+
+    pub(super) fn note(&mut self, before: Option<&KeyRecord>, after: Option<&KeyRecord>) {
+        let expiring_len = |record: Option<&KeyRecord>| {
+            let record = record.filter(|record| record.value.expires.is_some())?;
+            Some(Descriptor::flat_len_of(&record.value))
+        };
+        let Some(len) = expiring_len(after) else { return };
+        let len_before = expiring_len(before);
+        self.count += usize::from(len_before.is_none());
+        self.len += len.saturating_sub(len_before.unwrap_or(0));
+    }
+}
+
 impl WorkingCopy<'_> {
-    /// Deletes the first keys and placeholders that have expired. It uses the time if any is due.
+    /// Deletes one portion of the keys and placeholders that have expired. It uses the time if any is due.
     ///
     /// # Errors
     /// If the directory is malformed.
     pub fn purge(&mut self) -> Result<(), CommandError> {
+        self.purge_portions(1).map(drop)
+    }
+
+    /// Like [`purge`](Self::purge), for several portions. Returns whether another purge would probably delete more.
+    #[doc(hidden)]
+    pub fn purge_portions(&mut self, portions: usize) -> Result<bool, CommandError> {
         let earliest = self.clock.earliest;
         let both = |directory: &Directory<'_>| {
             Ok([Timeline::Values, Timeline::Placeholders]
-                .map(|timeline| directory.first_due(timeline, earliest)))
+                .map(|timeline| directory.first_due(timeline, earliest, portions)))
         };
-        let Some(names) = self.search(both)? else {
+        let Some(timelines) = self.search(both)? else {
             self.prefetch.offer_due(earliest);
-            return Ok(());
+            return Ok(false);
         };
-        for name in names.iter().flatten() {
-            if self.record(name)?.is_some_and(|record| self.has_expired(&record)) {
-                self.write(name, None)?;
+        let mut has_more = false;
+        for due in timelines {
+            for name in &due.names {
+                // A key that is due may still have its grace.
+                has_more |= self.delete_if_expired(name)? && due.has_more;
             }
         }
-        Ok(())
+        self.purge_debt.is_caught_up = !has_more;
+        Ok(has_more)
+    }
+
+    /// The portions that should be purged after this run, beside its own, to keep pace with its writes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn portions_owed(&self) -> usize {
+        let PurgeDebt { limits, count, len, is_caught_up } = self.purge_debt;
+        if !self.is_bundle || is_caught_up {
+            return 0;
+        }
+        portions_of(DEBT_FACTOR * count, DEBT_FACTOR * len, limits).saturating_sub(1)
     }
 
     /// Whether the run has found a key expired that another server may still take for live.
@@ -45,5 +97,13 @@ impl WorkingCopy<'_> {
         self.uses_time = true;
         self.has_fresh_expiry |= (expires..=expires.saturating_add(FRESH_MS)).contains(&self.clock.earliest);
         self.clock.has_passed(expires, record.timekeeper)
+    }
+
+    /// Returns whether the key is gone.
+    fn delete_if_expired(&mut self, name: &Bytes) -> Result<bool, CommandError> {
+        match self.record(name)? {
+            Some(record) if self.has_expired(&record) => self.write(name, None).map(|()| true),
+            record => Ok(record.is_none()),
+        }
     }
 }

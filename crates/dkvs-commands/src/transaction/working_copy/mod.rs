@@ -34,6 +34,7 @@ use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor};
 
 use self::capacity::Growth;
+use self::expiry::PurgeDebt;
 use super::bundle_prefetch::BundlePrefetch;
 use super::miss::Miss;
 use super::run_pages::RunPages;
@@ -66,6 +67,7 @@ pub struct WorkingCopy<'a> {
     transaction_number: usize,
     undo: Undo,
     growth: Growth,
+    purge_debt: PurgeDebt,
     /// Since the last savepoint.
     has_run_xadd: bool,
     command_count: usize,
@@ -133,6 +135,7 @@ impl<'a> WorkingCopy<'a> {
             transaction_number: 0,
             undo: Undo { totals, ..Undo::default() },
             growth: Growth::new(root.map_or(0, |root| root.len), limits),
+            purge_debt: PurgeDebt::new(limits),
             has_run_xadd: false,
             command_count: 0,
             prefetch: BundlePrefetch::default(),
@@ -304,6 +307,7 @@ impl<'a> WorkingCopy<'a> {
         }
         let key_count = (self.totals.key_count + count(&record)).saturating_sub(count(&key.record));
         self.totals = Totals { key_count, written_len, is_changed: true };
+        self.purge_debt.note(key.record.as_ref(), record.as_ref());
         key.record = record;
         key.written_in = Some(self.transaction_number);
         Ok(())

@@ -9,6 +9,7 @@
 //!
 //! A transaction that reaches a [limit](Failure::is_limit) is undone as a whole. Some limits apply to the whole write,
 //! so only the first transaction of a batch fails for one. Any other runs again, as the first of the next batch.
+//! The same holds for a bundle that is full while it has expired keys, which are then [purged](super::purge) first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +44,7 @@ pub(super) struct Batch {
     pub(super) transactions: Vec<Arc<Transaction>>,
     /// How many of them are older than the snapshot. The others are latecomers.
     pub(super) older_len: usize,
-    /// Whether it repeats a failed transaction, which must then get only its own error.
+    /// Whether it is a purge, or repeats a failed transaction. That must get only its own error.
     pub(super) is_alone: bool,
     /// Whether all servers know streams.
     pub(super) has_streams: bool,
@@ -61,6 +62,8 @@ pub(super) struct Ran {
     pub(super) has_only_read: bool,
     /// See [`WorkingCopy::has_fresh_expiry`].
     pub(super) has_fresh_expiry: bool,
+    /// See [`WorkingCopy::portions_owed`].
+    pub(super) portions_owed: usize,
 }
 
 impl Batch {
@@ -72,7 +75,8 @@ impl Batch {
     ) -> Result<Result<Ran, CommandError>, Miss> {
         let mut copy = self.snapshot.working_copy(pages);
         copy.has_streams = self.has_streams;
-        let mut has_used_time = !self.is_alone && self.purge(&mut copy);
+        let has_due_keys = !self.is_alone && self.purge(&mut copy);
+        let mut has_used_time = has_due_keys;
         let start = Instant::now();
         let mut outcomes = Vec::new();
         let mut effect = None;
@@ -92,13 +96,15 @@ impl Batch {
                 copy.roll_back();
                 break;
             }
+            let mut needs_purge = false;
             if let Err(failure) = &outcome {
                 // A long step fetches what it needs, so the pages that this run has missed do not matter.
                 if index == 0 && failure.kind() == FailureKind::Oversized && copy.may_become_long() {
                     return Ok(Ok(self.failed(failure.clone())));
                 }
                 copy.roll_back();
-                if index > 0 && failure.is_limit() && !copy.has_missed() {
+                needs_purge = has_due_keys && failure.kind() == FailureKind::BundleFull;
+                if index > 0 && (failure.is_limit() || needs_purge) && !copy.has_missed() {
                     break;
                 }
             }
@@ -108,7 +114,8 @@ impl Batch {
             jobs += transaction.jobs.len();
             replies_len += outcome.as_ref().map_or(0, |(_, len)| *len);
             outcomes.push(outcome);
-            if jobs >= JOBS_MAX
+            if needs_purge
+                || jobs >= JOBS_MAX
                 || replies_len >= REPLIES_LEN_MAX
                 || copy.is_full()
                 || start.elapsed() >= TIME_MAX
@@ -117,7 +124,9 @@ impl Batch {
             }
         }
         let has_fresh_expiry = copy.has_fresh_expiry();
-        let has_only_read = copy.is_bundle() && self.older_len > 0 && effect.is_none();
+        let portions_owed = copy.portions_owed();
+        let is_purge = self.transactions.first().is_some_and(|first| first.is_purge());
+        let has_only_read = copy.is_bundle() && self.older_len > 0 && effect.is_none() && !is_purge;
         Ok(copy.finish()?.map(|(slot, mut changes)| {
             changes.effect = effect;
             if !slot.is_changed {
@@ -131,6 +140,7 @@ impl Batch {
                 has_used_time,
                 has_only_read,
                 has_fresh_expiry,
+                portions_owed,
             }
         }))
     }
@@ -145,6 +155,7 @@ impl Batch {
             has_used_time: false,
             has_only_read: false,
             has_fresh_expiry: false,
+            portions_owed: 0,
         }
     }
 

@@ -55,11 +55,12 @@ const OUTPACED: Failure = Failure::of(
 
 impl Registers {
     /// The outcomes of a prefix of `queue`, after at most one write. The rest stay for the next call, so without any
-    /// outcome all run again.
+    /// outcome all run again. A write sets `portions_owed` to what should be [purged](super::purge) after it.
     pub(super) async fn decide(
         &self,
         name: &RegisterName,
         queue: &mut VecDeque<QueuedTransaction>,
+        portions_owed: &mut usize,
     ) -> Vec<Outcome> {
         let permit = match self.wait_for_memory(name, queue).await {
             Ok(permit) => permit,
@@ -111,8 +112,9 @@ impl Registers {
                 return run_again(queue, 1, StepSize::Long);
             }
             let is_slow = began.elapsed() > SHORT_TIME_MAX;
-            let Ran { slot, changes, mut outcomes, took, has_used_time, has_only_read, has_fresh_expiry } =
-                ran;
+            let Ran {
+                slot, changes, mut outcomes, took, has_used_time, has_only_read, has_fresh_expiry, ..
+            } = ran;
             overruns +=
                 usize::from(batch.snapshot.is_bundle && took > RESERVED_RUN_MAX && !self.has_long_steps());
 
@@ -135,6 +137,7 @@ impl Registers {
             };
             match ended {
                 Ok(Some(_)) => {
+                    *portions_owed = ran.portions_owed;
                     // The next batch probably needs the time too, which a guess lacks.
                     let forecast = transaction.into_forecast();
                     let forecast = if has_used_time { forecast.without_guess() } else { forecast };
@@ -186,6 +189,7 @@ impl Registers {
     ) -> Batch {
         let is_alone = queue[0].size != StepSize::Shared;
         let shared = queue.iter().take(if is_alone { 1 } else { JOBS_MAX });
+        let shared = shared.take_while(|queued| is_alone || queued.size == StepSize::Shared);
         let batch = Batch {
             key: name.key.clone(),
             transactions: shared.map(|queued| queued.transaction.clone()).collect(),

@@ -75,6 +75,10 @@ pub(crate) enum Job {
     },
     /// Deletes all keys of a bundle.
     Flush,
+    /// Deletes so many portions of a bundle's expired keys.
+    Purge {
+        portions: usize,
+    },
 }
 
 /// Code that runs several commands on the working copy: a script with its arguments, or a command such as `LMOVE`.
@@ -137,6 +141,9 @@ pub(crate) enum Done {
     /// With the key that had the elements.
     Popped(Bytes, Reply),
     Streams(Vec<Reply>),
+    Purged {
+        has_more: bool,
+    },
 }
 
 impl Returned {
@@ -152,7 +159,7 @@ impl Done {
             Self::Command(reply) | Self::Popped(_, reply) => reply.carried_len(),
             Self::Procedure(returned) => returned.reply_len(),
             Self::Streams(replies) => replies.iter().map(Reply::carried_len).sum(),
-            Self::Revisions(_) => 0,
+            Self::Revisions(_) | Self::Purged { .. } => 0,
         }
     }
 
@@ -164,7 +171,7 @@ impl Done {
             }
             Self::Procedure(returned) => returned.answer.as_ref().is_ok_and(has_string),
             Self::Streams(_) => self.reply_len() > 0,
-            Self::Revisions(_) => false,
+            Self::Revisions(_) | Self::Purged { .. } => false,
         }
     }
 }
@@ -213,8 +220,14 @@ impl Transaction {
         self.jobs.iter().any(|job| match job {
             Job::Command { command, .. } => command.class() != Class::Read,
             Job::Procedure(procedure) => !procedure.is_read_only(),
-            Job::Watch { .. } | Job::Pop(..) | Job::ReadStreams { .. } | Job::Flush => true,
+            Job::Watch { .. } | Job::Pop(..) | Job::ReadStreams { .. } | Job::Flush | Job::Purge { .. } => {
+                true
+            }
         })
+    }
+
+    pub(super) fn is_purge(&self) -> bool {
+        matches!(self.jobs[..], [Job::Purge { .. }])
     }
 
     /// What is at stake in the commit of a run that has had this outcome.
@@ -251,7 +264,11 @@ impl Job {
         match self {
             Self::Command { command, .. } => command.carried_len(),
             Self::Procedure(procedure) => procedure.carried_len(),
-            Self::Watch { .. } | Self::Pop(..) | Self::ReadStreams { .. } | Self::Flush => 0,
+            Self::Watch { .. }
+            | Self::Pop(..)
+            | Self::ReadStreams { .. }
+            | Self::Flush
+            | Self::Purge { .. } => 0,
         }
     }
 
@@ -262,7 +279,7 @@ impl Job {
             Self::Procedure(_) => matches!(done, Done::Procedure(returned) if returned.may_have_written),
             Self::Pop(..) => done.has_data(),
             Self::ReadStreams { read, .. } => read.group.is_some(),
-            Self::Watch { .. } => false,
+            Self::Watch { .. } | Self::Purge { .. } => false,
             Self::Flush => true,
         }
     }
@@ -295,6 +312,7 @@ impl Job {
                 copy.flush();
                 Ok((Done::Command(Reply::Ok), 0))
             }
+            Self::Purge { portions } => Ok((Done::Purged { has_more: copy.purge_portions(*portions)? }, 0)),
         }
     }
 }

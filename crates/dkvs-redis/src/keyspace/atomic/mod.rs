@@ -19,6 +19,8 @@ mod undecided;
 
 mod long_steps;
 
+mod purge;
+
 mod large;
 
 mod forecasts;

@@ -14,7 +14,8 @@ use dkvs_core::key_queue::KeyQueue;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::jobs::{Done, Job, QueuedTransaction, Results, StepSize, Transaction, Watched};
+use super::jobs::{Done, Job, Outcome, QueuedTransaction, Results, StepSize, Transaction, Watched};
+use super::purge::Reprieve;
 use super::{Charged, RETRY_PAUSE, Registers};
 use crate::failure::Failure;
 use crate::requests::RegisterName;
@@ -91,7 +92,6 @@ impl Registers {
         transaction: Transaction,
         pipeline: Option<u64>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
-        let name = name.home();
         let (caller, outcome) = oneshot::channel();
         let queued = QueuedTransaction {
             transaction: Arc::new(transaction),
@@ -99,28 +99,41 @@ impl Registers {
             pipeline,
             size: StepSize::Shared,
         };
+        self.push(name.home(), queued);
+        async { outcome.await.map_err(|_| Failure::STOPPING)? }
+    }
+
+    pub(super) fn push(self: &Arc<Self>, name: RegisterName, queued: QueuedTransaction) {
         let was_idle = lock(&self.arrivals.0).push(name.clone(), queued);
         if was_idle {
             tokio::spawn(self.clone().serve(name));
         }
-        async { outcome.await.map_err(|_| Failure::STOPPING)? }
     }
 
     /// Answers a key's transactions until none is left.
     async fn serve(self: Arc<Self>, name: RegisterName) {
         let mut queue = VecDeque::new();
+        let mut reprieve = Reprieve::default();
         loop {
             self.take_arrivals(&name, &mut queue);
-            let outcomes = self.decide(&name, &mut queue).await;
-            for (QueuedTransaction { caller, .. }, outcome) in queue.drain(..outcomes.len()).zip(outcomes) {
-                let charged =
-                    outcome.map(|(results, len)| (results, reply_budget::charge(&self.budget, len)));
-                // A connection may have ended meanwhile.
-                drop(caller.send(charged));
+            let mut portions_owed = 0;
+            let outcomes = self.decide(&name, &mut queue, &mut portions_owed).await;
+            if !self.purge_before_refusal(&name, &mut queue, &outcomes, &mut reprieve).await {
+                self.answer(&mut queue, outcomes);
+                self.purge_ahead(&name, &mut queue, portions_owed).await;
             }
             if queue.is_empty() && lock(&self.arrivals.0).try_release(&name) {
                 return;
             }
+        }
+    }
+
+    /// Removes the first transactions from `queue`, and gives them these outcomes.
+    pub(super) fn answer(&self, queue: &mut VecDeque<QueuedTransaction>, outcomes: Vec<Outcome>) {
+        for (QueuedTransaction { caller, .. }, outcome) in queue.drain(..outcomes.len()).zip(outcomes) {
+            let charged = outcome.map(|(results, len)| (results, reply_budget::charge(&self.budget, len)));
+            // A connection may have ended meanwhile.
+            drop(caller.send(charged));
         }
     }
 
