@@ -53,6 +53,7 @@ mod bundle_steps_are_atomic;
 mod bundle_steps_count_once;
 mod bundle_watches_abort_only_for_writes;
 mod bundle_watches_miss_no_write;
+mod bundles_empty_exactly_at_flushes;
 mod expired_bundle_keys_never_return;
 
 mod blocked_stream_readers_are_woken;
@@ -78,7 +79,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 50] = [
+const ALL: [Invariant; 51] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -114,6 +115,7 @@ const ALL: [Invariant; 50] = [
     ("bundle_steps_count_once", bundle_steps_count_once::check),
     ("bundle_watches_miss_no_write", bundle_watches_miss_no_write::check),
     ("bundle_watches_abort_only_for_writes", bundle_watches_abort_only_for_writes::check),
+    ("bundles_empty_exactly_at_flushes", bundles_empty_exactly_at_flushes::check),
     ("bundle_keys_never_expire_early", bundle_keys_never_expire_early::check),
     ("expired_bundle_keys_never_return", expired_bundle_keys_never_return::check),
     ("blocked_moves_are_woken", blocked_moves_are_woken::check),

@@ -1,5 +1,7 @@
 //! Sorts the calls on the [bank](crate::history::bank). A bundle that may have gone back counts only up to that moment.
 
+use std::collections::BTreeSet;
+
 use super::redis::by_key;
 use crate::history::History;
 use crate::history::bank::{BankKey, Snapshot, Step, Token};
@@ -41,6 +43,20 @@ impl Bank {
             .iter()
             .filter_map(Call::step)
             .filter(|step| step.receipt().is_some_and(|token| read.shows(token)))
+    }
+
+    /// The flushes that have run, or may have.
+    pub(crate) fn flushes(&self) -> impl Iterator<Item = &Call> {
+        self.changes().filter(|(_, step)| *step == Step::Flush).map(|(call, _)| call)
+    }
+
+    pub(crate) fn may_flush_between(&self, first: &Call, last: &Call) -> bool {
+        self.flushes().any(|flush| !flush.precedes(first) && !last.precedes(flush))
+    }
+
+    /// The eras that replies have named.
+    pub(crate) fn eras(&self) -> BTreeSet<Token> {
+        self.calls.iter().filter_map(Call::era).collect()
     }
 
     pub(crate) fn guarded(&self) -> impl Iterator<Item = Guarded<'_>> {

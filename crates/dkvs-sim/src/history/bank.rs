@@ -2,6 +2,8 @@
 //!
 //! A step that brings something new also appends its token to a list of *receipts*. So a snapshot of all keys tells
 //! which of these steps it has seen, and what the other keys must hold.
+//!
+//! A flush deletes the receipts with all else. The time between two flushes is an *era*, which its first receipt names.
 
 use super::Micros;
 
@@ -52,6 +54,10 @@ pub enum Step {
     Add(Token, usize),
     /// Makes a key of its own, which expires after so many milliseconds.
     Lease(Token, u64),
+    /// Makes a string of its own with so many bytes, which expires after so many milliseconds. It has no receipt.
+    Fill(Token, usize, u64),
+    /// Deletes all keys.
+    Flush,
     /// Moves the first element of a list.
     MoveElement(Route),
     /// Waits long for an element of [`INBOX`], and moves it.
@@ -96,7 +102,7 @@ impl Step {
         (self == Self::Await).then_some(Route { from: INBOX, to: OUTBOX })
     }
 
-    /// Whether it writes this key, if it changes anything.
+    /// Whether it writes this key, if it changes anything. A flush may find the key absent.
     pub(crate) fn writes(self, key: BankKey) -> bool {
         let is_on =
             |route: Route, kind: fn(usize) -> BankKey| key == kind(route.from) || key == kind(route.to);
@@ -108,7 +114,7 @@ impl Step {
             }
             Self::MoveMember(_, route) | Self::Rename(route) => is_on(route, BankKey::Set),
             Self::Swap(route) => key == BankKey::Spare || is_on(route, BankKey::Set),
-            Self::Lease(..) | Self::Watch(_) => false,
+            Self::Lease(..) | Self::Fill(..) | Self::Flush | Self::Watch(_) => false,
         }
     }
 }

@@ -14,6 +14,9 @@ use super::stream::{Consumer, EntryId, GroupStep, StreamEntry, StreamSnapshot, S
 /// In the reply to a change that has left its register's list of changes.
 const FORGOTTEN: &str = "too many changes have followed";
 
+/// In the reply to a step for which its bundle has no space.
+const BUNDLE_FULL: &str = "OOM this database is full";
+
 /// The use that clients make of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyUse {
@@ -99,6 +102,8 @@ pub struct Answer {
     pub time_ms: Option<WallMs>,
     /// The expiry of the lock that was taken or read.
     pub expires: Option<WallMs>,
+    /// The first receipt of the bank, after a step that has appended one.
+    pub first_receipt: Option<Token>,
     /// What a read of the bank has found.
     pub snapshot: Option<Box<Snapshot>>,
     /// The entries of a stream that the call has added, read or claimed.
@@ -149,6 +154,11 @@ impl Call {
         self.answer()?.snapshot.as_deref()
     }
 
+    /// The [era](super::bank) of the bank in which the call has run, if its reply tells.
+    pub(crate) fn era(&self) -> Option<Token> {
+        if self.snapshot().is_some() { self.tokens()?.first().copied() } else { self.answer()?.first_receipt }
+    }
+
     pub(crate) fn step(&self) -> Option<Step> {
         if let Request::Step(step) = self.request { Some(step) } else { None }
     }
@@ -189,6 +199,10 @@ impl Call {
     pub fn is_given_up(&self) -> bool {
         let Outcome::Unknown(reason) = &self.outcome else { return false };
         reason.starts_with("UNKNOWN") && !reason.contains(FORGOTTEN)
+    }
+
+    pub(crate) fn has_found_bundle_full(&self) -> bool {
+        matches!(&self.outcome, Outcome::NothingDone(error) if error.contains(BUNDLE_FULL))
     }
 
     /// Whether this call has run before another one on its key: it returned first, or was ahead in their pipeline.

@@ -1,13 +1,14 @@
 //! An acknowledged step in a bundle counts once, one with an unknown outcome at most once, and a refused one never.
 //!
-//! The receipts must be a linearizable journal. Moves between lists have no receipts, but their replies name the
-//! element: it is in a list exactly if it has arrived there once more than it has left.
+//! The receipts of each era must be a linearizable journal. Moves between lists have no receipts, but their replies name
+//! the element: it is in a list exactly if it has arrived there once more than it has left.
 //!
 //! Not checked: which set a member is in.
 
 use std::ops::RangeInclusive;
 
-use super::{Findings, redis_journals_are_linearizable};
+use super::Findings;
+use super::redis_journals_are_linearizable::check_journal;
 use crate::checkers::bank::Bank;
 use crate::checkers::evidence::Evidence;
 use crate::history::bank::{Step, Token};
@@ -16,8 +17,20 @@ use crate::history::redis::{Call, Request};
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     let bank = Bank::of(evidence.history);
     let journal: Vec<_> = bank.calls.iter().filter_map(on_receipts).collect();
-    redis_journals_are_linearizable::check_journal(&journal, findings);
+    if bank.flushes().next().is_none() {
+        check_journal(&journal, findings);
+    } else {
+        for era in bank.eras() {
+            let may_belong = |call: &&Call| call.answer().is_none() || call.era() == Some(era);
+            check_journal(&Vec::from_iter(journal.iter().filter(may_belong).cloned()), findings);
+        }
+    }
     for (read, snapshot) in bank.snapshots() {
+        let shares_receipt =
+            |other: &Call| other.tokens().into_iter().flatten().any(|token| read.shows(*token));
+        let repeated = bank.snapshots().find(|(other, _)| other.era() != read.era() && shares_receipt(other));
+        findings
+            .claim(repeated.is_none(), || format!("two eras have one receipt: {read:?} and {repeated:?}"));
         for step in bank.seen_by(read) {
             let Step::Add(element, first_list) = step else { continue };
             for (list, elements) in snapshot.lists.iter().enumerate() {

@@ -1,7 +1,7 @@
 //! `EXEC` aborts only if the watched key may have been written after its `WATCH`. Writes of other keys, other watches
 //! and failovers are no cause.
 //!
-//! Excused: a watch whose placeholder may have expired.
+//! Excused: a watch whose placeholder may have expired. A flush counts as a write of every key.
 
 use super::Findings;
 use crate::checkers::bank::{Bank, Guarded};
@@ -19,7 +19,8 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
         let age_ms = (exec.returned - watch.called) / 1_000
             + cluster_time::shortening_ms(evidence.history, exec.returned);
         if exec.outcome == Outcome::Aborted && age_ms < ABSENT_WATCH_MS {
-            let has_cause = bank.writes(key).any(|write| may_lie_between(&bank, write, watch, exec));
+            let has_cause = bank.may_flush_between(watch, exec)
+                || bank.writes(key).any(|write| may_lie_between(&bank, write, watch, exec));
             findings.claim(has_cause, || format!("nobody has written between {watch:?} and {exec:?}"));
         }
     }
@@ -29,7 +30,11 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
 fn may_lie_between(bank: &Bank, write: &Call, watch: &Call, exec: &Call) -> bool {
     let is_ruled_out = write.step().and_then(Step::receipt).is_some_and(|receipt| {
         bank.snapshots().any(|(read, _)| {
-            if read.shows(receipt) { read.precedes(watch) } else { exec.returned < read.called }
+            if read.shows(receipt) {
+                read.precedes(watch)
+            } else {
+                exec.returned < read.called && !bank.may_flush_between(watch, read)
+            }
         })
     });
     !is_ruled_out && !write.precedes(watch) && write.called <= exec.returned

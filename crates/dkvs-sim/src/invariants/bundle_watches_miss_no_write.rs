@@ -10,7 +10,8 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     for Guarded { key, watch, exec } in bank.guarded() {
         let Some(exec_place) = receipt_place(exec) else { continue };
         let is_before_exec = |write: &Call| {
-            write.precedes(exec) || receipt_place(write).is_some_and(|place| place < exec_place)
+            let has_earlier_receipt = receipt_place(write).is_some_and(|place| place < exec_place);
+            write.precedes(exec) || write.era() == exec.era() && has_earlier_receipt
         };
         let missed = bank.writes(key).find(|write| watch.precedes(write) && is_before_exec(write));
         findings.claim(missed.is_none(), || format!("{exec:?} has run after {watch:?} and {missed:?}"));

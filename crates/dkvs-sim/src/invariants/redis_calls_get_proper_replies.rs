@@ -1,7 +1,7 @@
 //! Each reply fits its call, and the replies within one script or transaction fit each other. Some time after the
 //! faults, no call fails.
 //!
-//! Excused are the failures that `register_calls_succeed_after_healing` excuses.
+//! Excused are the failures that `register_calls_succeed_after_healing` excuses, and the refusals of a small bundle.
 
 use super::Findings;
 use crate::checkers::cluster_time;
@@ -24,7 +24,7 @@ pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
         let may_fail = call.called < settled || registers.stuck.contains(&call.name.register());
         let is_proper = match call.outcome {
             Outcome::Done(_) | Outcome::Aborted => true,
-            Outcome::NothingDone(_) => may_fail,
+            Outcome::NothingDone(_) => may_fail || registers.has_small_bundle && call.has_found_bundle_full(),
             Outcome::Unknown(_) => may_fail || history.servers_change || was_ahead,
             Outcome::Malformed(_) => false,
         };

@@ -31,6 +31,13 @@ const LOCKS: usize = 8;
 /// Many connections with long pauses, so that new calls arrive at a front end while a fault holds up earlier ones.
 const CONNECTIONS: u16 = 12;
 
+/// Part of the runs with a bank that fill their bundle, and part of those that flush it.
+const FILLED_BUNDLES: f64 = 0.4;
+const FLUSHED_BUNDLES: f64 = 0.3;
+
+/// The capacity of a bundle that is filled. The bank alone takes a small part of it.
+const SMALL_BUNDLE_LEN: usize = 8 << 10;
+
 /// The ways to send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -99,6 +106,10 @@ pub struct RedisPlan {
     pub page_limits: Option<PageLimits>,
     /// The register that holds all keys, in runs with a bundle.
     pub bundle: Option<Name>,
+    /// Whether the bundle is small, and clients fill it with keys that expire.
+    pub fills: bool,
+    /// Whether clients flush the bundle. They then use only the bank.
+    pub flushes: bool,
 }
 
 impl RedisPlan {
@@ -179,7 +190,14 @@ impl RedisPlan {
         if random.random_bool(0.6) {
             redis = Self { keys: self.keys, forms: self.forms, shape: self.shape, ..redis };
         }
+        let capacity = &mut seed::random(plan.seed, "bundle's capacity", 0);
+        let fills = capacity.random_bool(FILLED_BUNDLES);
+        if fills && let Some(limits) = &mut redis.page_limits {
+            limits.collection_len_max = SMALL_BUNDLE_LEN;
+        }
         Self {
+            fills,
+            flushes: capacity.random_bool(FLUSHED_BUNDLES),
             keys: vec![(Name { db, ..name(0) }, redis.keys[0].1)],
             bundle: Some(Name::of_bundle(db)),
             pipeline_max: *pick(&[1, 3], random),

@@ -33,7 +33,7 @@ pub(super) fn commands(request: Request, form: Form) -> Vec<Words> {
     let Request::Step(step) = request else { return in_one_step(snapshot_lines(), form) };
     let plain = |line: String| vec![words(&line)];
     let with_receipt = |token: Token, first: String, second: String| {
-        in_one_step(vec![first, second, format!("RPUSH receipts {token}")], form)
+        in_one_step(vec![first, second, format!("RPUSH receipts {token}"), "LINDEX receipts 0".into()], form)
     };
     match step {
         Step::Transfer(token, Route { from, to }) => with_receipt(
@@ -50,6 +50,9 @@ pub(super) fn commands(request: Request, form: Form) -> Vec<Words> {
             format!("RPUSH lease:{token} a b c d"),
             format!("PEXPIRE lease:{token} {ttl_ms}"),
         ),
+        Step::Fill(token, len, ttl_ms) => plain(format!("SET fill:{token} {} PX {ttl_ms}", "x".repeat(len))),
+        Step::Flush if form == Form::Plain => plain("FLUSHDB".into()),
+        Step::Flush => in_one_step(vec!["FLUSHDB".into()], form),
         Step::MoveElement(Route { from, to }) => match form {
             Form::Script | Form::TimedScript => eval(MOVE, words(&format!("list:{from} list:{to}"))),
             Form::Blocking => plain(format!("BLMOVE list:{from} list:{to} LEFT RIGHT 0.2")),
@@ -110,11 +113,17 @@ fn step_answer(step: Step, reply: &Reply) -> Option<Answer> {
     let changed = Answer { is_granted: true, ..Answer::default() };
     match (step, reply) {
         (Step::Transfer(..) | Step::Add(..) | Step::Lease(..), Reply::Array(replies)) => {
-            let [Reply::Integer(_), Reply::Integer(_), Reply::Integer(len)] = replies[..] else {
+            let [Reply::Integer(_), Reply::Integer(_), Reply::Integer(len), first] = &replies[..] else {
                 return None;
             };
-            Some(Answer { len: Some(usize::try_from(len).ok()?), ..changed })
+            Some(Answer {
+                len: Some(usize::try_from(*len).ok()?),
+                first_receipt: Some(token(first)?),
+                ..changed
+            })
         }
+        (Step::Fill(..) | Step::Flush, Reply::Status(_)) => Some(changed),
+        (Step::Flush, Reply::Array(replies)) if replies[..] == [Reply::OK] => Some(changed),
         (Step::MoveElement(_) | Step::Await, Reply::Null | Reply::NullArray)
         | (Step::MoveMember(..) | Step::Rename(_) | Step::Swap(_), Reply::Integer(0))
         | (Step::Watch(_), Reply::Status(_)) => Some(Answer::default()),

@@ -105,7 +105,7 @@ pub(crate) async fn run(
         });
         let local = SocketAddr::new(shared.ips[host], PORT);
         let end = stop.child_token();
-        let config = Config::default();
+        let config = Config { flush: true, ..Config::default() };
         config.inbox.watch(vec![server.metrics()]);
         let serving = testing::serve(machine, local, connections.boxed(), client, config, end.clone());
         let watching = end.run_until_cancelled(async {

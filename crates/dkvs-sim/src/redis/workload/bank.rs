@@ -11,7 +11,7 @@ use super::Worker;
 use crate::history::bank::{BankKey, INBOX, Route, Step, Token, WIDTH};
 use crate::history::redis::{KeyUse, Outcome, Request};
 use crate::history::registers::Name;
-use crate::plan::{Form, Shape};
+use crate::plan::{Form, RedisPlan, Shape};
 use crate::redis::requests::Order;
 use crate::seed::pick;
 use crate::trace::micros;
@@ -24,11 +24,27 @@ const SINGLE_KEYS: f64 = 0.25;
 /// Part of the other steps that use `WATCH`.
 const WATCHES: f64 = 0.25;
 
+/// Part of the steps that fill the bundle, and that flush it, in runs that do so.
+const FILLS: f64 = 0.25;
+const FLUSHES: f64 = 0.04;
+
+/// A client that fills the bundle sends ever shorter strings, so that they also reach its reserves.
+const FILL_LENS: [usize; 4] = [2_000, 1_000, 400, 200];
+
 impl Worker {
     pub(super) async fn step_in_bundle(&mut self, bundle: &Name, index: usize) {
+        let RedisPlan { fills, flushes, .. } = self.shared.plan.redis;
         if index < SLEEPERS {
             self.call(&[order(bundle, Request::Step(Step::Await), Form::Blocking)]).await;
-        } else if self.random.random_bool(SINGLE_KEYS) {
+        } else if fills && self.random.random_bool(FILLS) {
+            let orders = FILL_LENS.map(|len| self.fill_order(bundle, len));
+            self.call(&orders).await;
+        } else if flushes && self.random.random_bool(FLUSHES) {
+            let form = *pick(&[Form::Plain, Form::Script, Form::Multi], &mut self.random);
+            let flush = order(bundle, Request::Step(Step::Flush), form);
+            let orders = [self.bank_order(bundle), flush, self.bank_order(bundle)];
+            self.call(&orders).await;
+        } else if !flushes && self.random.random_bool(SINGLE_KEYS) {
             self.step().await;
         } else if self.random.random_bool(WATCHES) {
             self.transfer_under_watch(bundle).await;
@@ -72,12 +88,11 @@ impl Worker {
     fn bank_order(&mut self, bundle: &Name) -> Order {
         let token = self.shared.recorder.new_register_write();
         let route = self.route(0);
-        let ttl_ms_max = micros(self.shared.plan.redis.ttl_max) / 1_000;
         let mut form = *pick(&[Form::Script, Form::Multi], &mut self.random);
         let step = match self.random.random_range(0..20) {
             0..2 => Step::Transfer(token, route),
             2..4 => Step::Add(token, route.to),
-            4..6 => Step::Lease(token, self.random.random_range(1..=ttl_ms_max)),
+            4..6 => Step::Lease(token, self.ttl_ms()),
             6..10 => {
                 form = *pick(&[Form::Plain, Form::Script, Form::Blocking], &mut self.random);
                 Step::MoveElement(self.route(INBOX + 1))
@@ -88,6 +103,15 @@ impl Worker {
             _ => return order(bundle, Request::Read, form),
         };
         order(bundle, Request::Step(step), form)
+    }
+
+    fn fill_order(&mut self, bundle: &Name, len: usize) -> Order {
+        let fill = Step::Fill(self.shared.recorder.new_register_write(), len, self.ttl_ms());
+        order(bundle, Request::Step(fill), Form::Plain)
+    }
+
+    fn ttl_ms(&mut self) -> u64 {
+        self.random.random_range(1..=micros(self.shared.plan.redis.ttl_max) / 1_000)
     }
 
     fn route(&mut self, from_min: usize) -> Route {

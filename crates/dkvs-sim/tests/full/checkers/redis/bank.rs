@@ -95,6 +95,25 @@ fn a_lease_lasts_its_time_and_ends_for_good() {
 }
 
 #[test]
+fn the_receipts_go_with_a_flush_and_only_then() {
+    let after = |flush, receipts: &[Token]| {
+        let leased = Answer { len: Some(1), first_receipt: Some(1), is_granted: true, ..Answer::default() };
+        verdict(&[
+            (Request::Step(Step::Flush), granted()),
+            (Request::Step(Step::Lease(1, 1)), Outcome::Done(leased)),
+            (Request::Step(Step::Flush), flush),
+            (Read, finds(receipts, Snapshot::default())),
+        ])
+    };
+    let wrong = Some("bundles_empty_exactly_at_flushes");
+    assert_eq!(after(granted(), &[]), None);
+    assert_eq!(after(unknown(), &[]), None);
+    assert_eq!(after(unknown(), &[1]), None);
+    assert_eq!(after(granted(), &[1]), wrong);
+    assert_eq!(after(refused(), &[]), wrong);
+}
+
+#[test]
 fn a_blocked_move_may_miss_only_a_late_element() {
     let added_at = |ms| {
         let calls = [
