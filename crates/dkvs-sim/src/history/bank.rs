@@ -54,6 +54,8 @@ pub enum Step {
     Add(Token, usize),
     /// Makes a key of its own, which expires after so many milliseconds.
     Lease(Token, u64),
+    /// Reads a lease that was acknowledged before. Unlike the listing in a snapshot, that touches its key.
+    Probe(Token),
     /// Makes a string of its own with so many bytes, which expires after so many milliseconds. It has no receipt.
     Fill(Token, usize, u64),
     /// Deletes all keys.
@@ -114,7 +116,7 @@ impl Step {
             }
             Self::MoveMember(_, route) | Self::Rename(route) => is_on(route, BankKey::Set),
             Self::Swap(route) => key == BankKey::Spare || is_on(route, BankKey::Set),
-            Self::Lease(..) | Self::Fill(..) | Self::Flush | Self::Watch(_) => false,
+            Self::Lease(..) | Self::Probe(_) | Self::Fill(..) | Self::Flush | Self::Watch(_) => false,
         }
     }
 }

@@ -50,6 +50,7 @@ pub(super) fn commands(request: Request, form: Form) -> Vec<Words> {
             format!("RPUSH lease:{token} a b c d"),
             format!("PEXPIRE lease:{token} {ttl_ms}"),
         ),
+        Step::Probe(token) => plain(format!("EXISTS lease:{token}")),
         Step::Fill(token, len, ttl_ms) => plain(format!("SET fill:{token} {} PX {ttl_ms}", "x".repeat(len))),
         Step::Flush if form == Form::Plain => plain("FLUSHDB".into()),
         Step::Flush => in_one_step(vec!["FLUSHDB".into()], form),
@@ -121,6 +122,10 @@ fn step_answer(step: Step, reply: &Reply) -> Option<Answer> {
                 first_receipt: Some(token(first)?),
                 ..changed
             })
+        }
+        (Step::Probe(lease), Reply::Integer(count @ (0 | 1))) => {
+            let found = if *count == 1 { vec![lease] } else { Vec::new() };
+            Some(Answer { tokens: Some(found), ..Answer::default() })
         }
         (Step::Fill(..) | Step::Flush, Reply::Status(_)) => Some(changed),
         (Step::Flush, Reply::Array(replies)) if replies[..] == [Reply::OK] => Some(changed),

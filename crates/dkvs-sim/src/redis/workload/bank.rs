@@ -3,6 +3,8 @@
 //! The first clients are *sleepers*, which only wait for the inbox. As many others add an element to it in the end, so
 //! that a wait that has lasted through the faults must still end.
 
+use std::time::Duration;
+
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use tokio::time::sleep;
@@ -23,6 +25,13 @@ const SINGLE_KEYS: f64 = 0.25;
 
 /// Part of the other steps that use `WATCH`.
 const WATCHES: f64 = 0.25;
+
+/// Part of the other steps that take a lease, and read it until it ends.
+const FOLLOWED_LEASES: f64 = 0.1;
+
+/// Servers disagree about an expiry only during its grace. So these reads cover that time.
+const PROBES: usize = 4;
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Part of the steps that fill the bundle, and that flush it, in runs that do so.
 const FILLS: f64 = 0.25;
@@ -48,6 +57,8 @@ impl Worker {
             self.step().await;
         } else if self.random.random_bool(WATCHES) {
             self.transfer_under_watch(bundle).await;
+        } else if self.random.random_bool(FOLLOWED_LEASES) {
+            self.follow_lease(bundle).await;
         } else {
             let len = self.random.random_range(1..=self.shared.plan.redis.pipeline_max);
             let orders: Vec<_> = (0..len).map(|_| self.bank_order(bundle)).collect();
@@ -83,6 +94,22 @@ impl Worker {
         sleep(self.shared.plan.redis.think * self.random.random_range(0..2)).await;
         let transfer = Step::Transfer(self.shared.recorder.new_register_write(), route);
         self.call(&[order(bundle, Request::Step(transfer), Form::Watch)]).await;
+    }
+
+    async fn follow_lease(&mut self, bundle: &Name) {
+        let token = self.shared.recorder.new_register_write();
+        let ttl_ms = self.ttl_ms();
+        let outcomes =
+            self.call(&[order(bundle, Request::Step(Step::Lease(token, ttl_ms)), Form::Multi)]).await;
+        if !matches!(outcomes[..], [Outcome::Done(_)]) {
+            return;
+        }
+        sleep(Duration::from_millis(ttl_ms)).await;
+        for _ in 0..PROBES {
+            let request = *pick(&[Request::Step(Step::Probe(token)), Request::Read], &mut self.random);
+            self.call(&[order(bundle, request, Form::Multi)]).await;
+            sleep(PROBE_PAUSE).await;
+        }
     }
 
     fn bank_order(&mut self, bundle: &Name) -> Order {

@@ -5,7 +5,7 @@ use dkvs_sim::history::bank::{BankKey, INBOX, Route, Snapshot, Step, Token};
 use dkvs_sim::history::redis::Request::Read;
 use dkvs_sim::history::redis::{Answer, KeyUse, Outcome, Request};
 
-use super::{broken, done, granted, history, refused, sequential, unknown};
+use super::{broken, done, granted, history, refused, sequential, shows, unknown};
 
 const ATOMIC: Option<&str> = Some("bundle_steps_are_atomic");
 const ONCE: Option<&str> = Some("bundle_steps_count_once");
@@ -89,9 +89,14 @@ fn exec_aborts_exactly_after_a_write_of_the_watched_key() {
 fn a_lease_lasts_its_time_and_ends_for_good() {
     let read = |leases| (Read, finds(&[1], Snapshot { leases, ..Snapshot::default() }));
     let lease = |ttl_ms| (Request::Step(Step::Lease(1, ttl_ms)), first_receipt());
+    let returned = Some("expired_bundle_keys_never_return");
     assert_eq!(verdict(&[lease(200), read(vec![1]), read(vec![])]), None);
     assert_eq!(verdict(&[lease(200), read(vec![])]), Some("bundle_keys_never_expire_early"));
-    assert_eq!(verdict(&[lease(10), read(vec![]), read(vec![1])]), Some("expired_bundle_keys_never_return"));
+    assert_eq!(verdict(&[lease(10), read(vec![]), read(vec![1])]), returned);
+    let probe = |found| (Request::Step(Step::Probe(1)), shows(found));
+    assert_eq!(verdict(&[lease(10), probe(&[1]), read(vec![1]), probe(&[]), read(vec![])]), None);
+    assert_eq!(verdict(&[lease(10), probe(&[]), read(vec![1])]), returned);
+    assert_eq!(verdict(&[lease(10), read(vec![]), probe(&[1])]), returned);
 }
 
 #[test]
