@@ -165,8 +165,9 @@ groups:
         annotations:
           summary: "The bundle of Redis database {{ $labels.db }} has three quarters of its 1 GiB"
           description: >-
-            From 960 MiB on it refuses new work with OOM. Let job queues delete their finished jobs, as Bull does with
-            removeOnComplete and removeOnFail, or move a program to another of the databases 16 to 31.
+            From 960 MiB on it refuses new work with OOM. 'dkvs-client largest --db {{ $labels.db }}' shows the keys and
+            prefixes that fill it, such as a queue's finished jobs or its stream of events. Delete or trim them, or
+            move a program to another of the databases 16 to 31.
 
       - alert: DkvsCacheCannotEvict
         expr: dkvs_eviction_stuck == 1

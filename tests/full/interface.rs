@@ -176,7 +176,7 @@ const COMMANDS: &str = "put --json text value; put --json --ttl 1h bytes @bytes;
     explain --json bytes; cluster status --json; cluster copies 2 --dry-run --json; bench --json --ops 20 --keys 5; \
     counter add --json hits; counter get --json hits; members add --json cart tea; members get --json cart; \
     hash add --json sold tea 1; hash get --json sold; item put --json room first hello; item range --json room; \
-    keys --json --long; largest --json";
+    keys --json --long; largest --json; largest --json --db 16";
 
 const REQUESTS: &str = "/health /ready /v1/status /v1/ring /v1/ring?key=text /v1/explain/text /v1/explain/bytes \
     /v1/keys/none /v1/keys/twins /v1/keys/text?r=3 /v1/registers/1 /v1/explain/lock?db=1 \

@@ -84,7 +84,7 @@ fn a_bundle_that_is_nearly_full_is_named_with_its_cure() {
         let mut redis = fill(&stage.register_client(), 16).await;
         sleep(30 * A_MOMENT).await;
         let reason = stage.server('A').metrics().health().unwrap().reason;
-        assert!(reason.contains("database 16") && reason.contains("removeOnComplete"), "{reason}");
+        assert!(reason.contains("database 16") && reason.contains("largest --db 16"), "{reason}");
         assert_eq!(redis.ask("DEL list").await, ":1");
         sleep(30 * A_MOMENT).await;
         assert_eq!(stage.health('A'), "ok");

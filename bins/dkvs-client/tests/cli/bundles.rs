@@ -1,4 +1,4 @@
-//! A backup and a restore of the databases 16 to 31.
+//! The databases 16 to 31: their backup and restore, and what fills them.
 
 use serde_json::{Value, json};
 
@@ -52,4 +52,32 @@ fn each_type_and_size_comes_back_and_commands_work_on_it() {
     ]);
     let plan = new.run("restore --json --dry-run saved").json();
     assert_eq!([&plan["added"]["keys"], &plan["replaced"]["keys"], &plan["unchanged"]], [1, 4, 3_011]);
+}
+
+#[test]
+fn largest_leads_to_the_keys_and_prefixes_that_fill_a_bundle() {
+    let job =
+        |number| json!({"db": 16, "key": format!("bull:mail:{number}"), "value": "v", "expires": YEAR_2100});
+    let mut lines: Vec<_> = (100..1_000).map(job).collect();
+    lines.push(collection("bull:pages:events", "list", 100, 1_000));
+    lines.extend([string(16, "\u{1b}[2J:a", &"v".repeat(600)), string(16, "\u{1b}[2J:b", &"v".repeat(300))]);
+    let cluster = lone_server();
+    cluster.file("lines", file(&lines).as_bytes());
+    cluster.run_all(&["import lines"]);
+    cluster.run("largest").says(0, "dkvs-client largest --db 16");
+    let report = r"Database 16 has 903 keys in 165,135 bytes, and is 0% full.
+
+  BYTES  SHARE    VALUE  TYPE    KEY
+100,285    60%  100,596  list    bull:pages:events
+    625     0%      600  string  \x1b[2J:a
+    325     0%      300  string  \x1b[2J:b
+
+  BYTES  SHARE  KEYS  PREFIX
+164,185    99%   901  bull:*
+ 63,900    38%   900  bull:mail:*
+    950     0%     2  \x1b[2J:*
+";
+    cluster.run("largest --db 16 --limit 3").is(0, report, "");
+    assert_eq!(cluster.run("largest --db 17 --json").json()["key_count"], 0);
+    cluster.run("largest --db 1").says(2, "database 1 is no bundle");
 }

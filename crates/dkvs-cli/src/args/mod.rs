@@ -212,10 +212,16 @@ pub(crate) enum InspectOp {
     /// Below the servers are the slowest Redis commands of the last two minutes, and the busiest keys of the last
     /// seconds. With --json, it prints these two lists once.
     Top,
-    /// List the largest collections, streams and bundles
+    /// List the largest collections and bundles, or what fills a bundle
     ///
     /// FULL is the share of their limit, 1 GiB. Servers keep an index, so this scans nothing.
+    ///
+    /// With --db, it reads all keys of that bundle, and lists the largest keys and prefixes. BYTES is the space that they
+    /// take there, SHARE their part of the bundle, and VALUE the size of a key's value alone.
     Largest {
+        /// List the keys and prefixes that fill this bundle, 16 to 31
+        #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]
+        db: Option<u8>,
         /// How many to list, up to 100
         #[arg(long, value_name = "COUNT", default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..=100))]
         limit: u8,

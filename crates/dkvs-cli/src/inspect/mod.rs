@@ -79,7 +79,10 @@ pub(crate) async fn run(
         InspectOp::Ring { key: None } => ring::nodes(&cluster.client.ring(), out),
         InspectOp::Ring { key: Some(key) } => ring::preference_list(&cluster, key, out),
         InspectOp::Status { .. } => status::run(&cluster.client, has_waited_in_vain, out).await,
-        InspectOp::Largest { limit } => largest::run(&cluster.client, *limit, out).await,
+        InspectOp::Largest { limit, db: None } => largest::run(&cluster.client, *limit, out).await,
+        InspectOp::Largest { limit, db: Some(db) } => {
+            largest::bundle::run(&cluster.client, *db, *limit, out).await
+        }
         InspectOp::Top => top_activity::write_json(&cluster.client, out).await,
         InspectOp::Explain { key, db: None } => explain::run(&cluster, key, common, out).await,
         InspectOp::Explain { key, db: Some(db) } => {

@@ -81,6 +81,8 @@ pub use self::lease::LockGuard;
 pub use self::lock::Lock;
 #[doc(hidden)]
 pub use self::page_memory::PageMemory;
+#[doc(hidden)]
+pub use self::pages::key_sizes::{KeySize, KeySizes};
 pub use self::pages::largest::{LargeCollection, LargestCollections};
 #[doc(hidden)]
 pub use self::pages::{

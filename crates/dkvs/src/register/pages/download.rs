@@ -29,6 +29,7 @@ pub struct Download {
     pub flat_len: usize,
     reader: PageReader,
     read_at: WallMs,
+    has_elements: bool,
     /// What is left, in its order.
     pieces: VecDeque<Piece>,
 }
@@ -50,7 +51,19 @@ impl Download {
         let value = slot.value?;
         let pieces = VecDeque::from([Piece::of(&value)?]);
         let flat_len = Descriptor::flat_len_of(&value);
-        Some(Self { stored: Versioned::new(value, version), flat_len, reader, read_at, pieces })
+        Some(Self {
+            stored: Versioned::new(value, version),
+            flat_len,
+            reader,
+            read_at,
+            has_elements: true,
+            pieces,
+        })
+    }
+
+    /// Lets a bundle give only the entries of its keys.
+    pub(super) fn without_elements(self) -> Self {
+        Self { has_elements: false, ..self }
     }
 
     /// How many entries a collection gives. `None` unless it has pages.
@@ -93,7 +106,7 @@ impl Download {
             {
                 opened.extend(match id.level() {
                     0 => vec![elements_in(page, count)],
-                    DIRECTORY_LEVEL => keys_in(page, self.read_at),
+                    DIRECTORY_LEVEL => keys_in(page, self.read_at, self.has_elements),
                     _ => subtrees_in(page, count),
                 });
             } else {
@@ -128,7 +141,7 @@ fn elements_in(leaf: &Page, count: usize) -> Piece {
     Piece::Entries(leaf.entries().take(count).map(|entry| leaf.bytes().slice_ref(entry)).collect())
 }
 
-fn keys_in(leaf: &Page, now: WallMs) -> Vec<Piece> {
+fn keys_in(leaf: &Page, now: WallMs, has_elements: bool) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut keys = Vec::new();
     for entry in leaf.entries() {
@@ -137,7 +150,7 @@ fn keys_in(leaf: &Page, now: WallMs) -> Vec<Piece> {
             continue;
         }
         keys.push(leaf.bytes().slice_ref(entry));
-        if let Some(elements) = Piece::of(&record.value) {
+        if has_elements && let Some(elements) = Piece::of(&record.value) {
             pieces.extend([Piece::Entries(std::mem::take(&mut keys)), elements]);
         }
     }

@@ -8,10 +8,11 @@
 //! - [`download`] reads all entries in their order, and keeps none.
 //! - [`upload`] gives a tree to a register's owners, before one change stores its descriptor.
 //! - [`bundle_upload`] does that for all trees of a bundle.
-//! - [`largest`] lists the largest collections.
+//! - [`largest`] lists the largest collections, and [`key_sizes`] the keys of a bundle.
 
 pub(super) mod bundle_upload;
 pub(super) mod download;
+pub(super) mod key_sizes;
 pub(super) mod largest;
 pub(super) mod reader;
 pub(super) mod upload;
@@ -19,6 +20,7 @@ pub(super) mod upload;
 use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
 use dkvs_net::Socket;
@@ -86,6 +88,15 @@ impl<S: Socket> Register<S> {
     #[doc(hidden)]
     pub async fn open(&self) -> Result<Opened, Error> {
         self.core.open().await
+    }
+
+    /// Like [`open`](Self::open) without a request, for a value that a read or a watch has told. Its version and its
+    /// time are 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn open_known(&self, value: Option<Value>) -> Opened {
+        let reader = PageReader::new(self.core.clone(), value.as_ref());
+        Opened { slot: Slot::new(value, 0), version: 0, reader, read_at: 0 }
     }
 
     /// Begins to give a new tree to the owners.

@@ -31,8 +31,8 @@ impl Largest {
         let size = format!("{} of {} MiB", self.len >> 20, COLLECTION_LEN_MAX >> 20);
         Some(match self.bundle {
             Some(db) => format!(
-                "the bundle of Redis database {db} has reached {size}. A job queue must delete its finished jobs, as \
-                 Bull does with removeOnComplete"
+                "the bundle of Redis database {db} has reached {size}. 'dkvs-client largest --db {db}' shows \
+                 the keys and prefixes that fill it"
             ),
             None => format!("the register {name} has reached {size}"),
         })

@@ -1,4 +1,8 @@
-//! `largest`: the collections that are nearest to the limit of their size.
+//! `largest`: the collections that are nearest to the limit of their size, and what fills a [`bundle`].
+
+pub(super) mod bundle;
+
+mod prefixes;
 
 use std::io::Write;
 
@@ -30,11 +34,20 @@ pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>
         return Ok(());
     }
     let row = |LargeCollection { db, key, kind, len, .. }: &LargeCollection| {
-        let percent = len.saturating_mul(100) / COLLECTION_LEN_MAX as u64;
+        let full = percent(*len, COLLECTION_LEN_MAX as u64);
         let key = if *kind == Kind::BUNDLE { "(all keys)".into() } else { escaped(key) };
-        vec![grouped(*len), format!("{percent}%"), db.to_string(), kind.name().into(), key]
+        vec![grouped(*len), full, db.to_string(), kind.name().into(), key]
     };
     let header = ["BYTES", "FULL", "DB", "TYPE", "KEY"].map(String::from).to_vec();
     let rows: Vec<_> = [header].into_iter().chain(largest.collections.iter().map(row)).collect();
-    aligned(&rows, &[0, 1, 2]).try_for_each(|line| out.text(format_args!("{line}\n")))
+    aligned(&rows, &[0, 1, 2]).try_for_each(|line| out.text(format_args!("{line}\n")))?;
+    if let Some(LargeCollection { db, .. }) = largest.collections.iter().find(|it| it.kind == Kind::BUNDLE) {
+        out.finish()?;
+        note(&format!("to see which keys and prefixes fill database {db}: dkvs-client largest --db {db}"));
+    }
+    Ok(())
+}
+
+fn percent(part: u64, whole: u64) -> String {
+    format!("{}%", part.saturating_mul(100) / whole.max(1))
 }

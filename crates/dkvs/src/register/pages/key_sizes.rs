@@ -1,0 +1,64 @@
+//! Reads how much of a bundle each key takes. It reads only the directory, a few pages at a time.
+
+use bytes::Bytes;
+use dkvs_commands::transaction::KeyRecord;
+use dkvs_core::register::Kind;
+use dkvs_proto::page::Descriptor;
+
+use super::Opened;
+use super::download::Download;
+use crate::error::Error;
+
+/// The keys of one version of a bundle, in no useful order.
+#[derive(Debug)]
+pub struct KeySizes {
+    /// The bytes that count against the bundle's limit. Some may belong to expired keys, which are not listed.
+    pub bundle_len: u64,
+    /// `None` for an empty bundle.
+    download: Option<Download>,
+}
+
+/// A key of a bundle.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeySize {
+    /// Its name.
+    pub key: Bytes,
+    /// Its type.
+    pub kind: Kind,
+    /// Its part of the bundle's bytes: its name, its expiry, and its value as that is stored.
+    pub len: u64,
+    /// The bytes of its value, as users see them.
+    pub value_len: u64,
+}
+
+impl KeySizes {
+    /// For the register of a bundle.
+    #[must_use]
+    pub fn of(opened: Opened) -> Self {
+        let download = Download::of(opened).map(Download::without_elements);
+        Self { bundle_len: download.as_ref().map_or(0, |download| download.flat_len as u64), download }
+    }
+
+    /// Some more keys, or `None` after the last.
+    ///
+    /// # Errors
+    /// If no owner gives a page.
+    pub async fn next_keys(&mut self) -> Result<Option<Vec<KeySize>>, Error> {
+        let Some(download) = &mut self.download else { return Ok(None) };
+        let entries = download.next_entries().await?;
+        Ok(entries.map(|entries| entries.iter().filter_map(size_in).collect()))
+    }
+}
+
+fn size_in(entry: &Bytes) -> Option<KeySize> {
+    let (name, record) = KeyRecord::decode(entry)?;
+    let expiry_len = record.encode_expiry(name).map_or(0, |expiry| expiry.len());
+    let tree_len = Descriptor::of(&record.value).map_or(0, |descriptor| descriptor.root.len);
+    Some(KeySize {
+        // A copy, because a slice would pin the whole page.
+        key: Bytes::copy_from_slice(name),
+        kind: record.value.kind,
+        len: (entry.len() + expiry_len + tree_len) as u64,
+        value_len: Descriptor::flat_len_of(&record.value) as u64,
+    })
+}
