@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use dkvs::Client;
 use dkvs_commands::tree::StepLimits;
-use dkvs_core::register::bundle::bundle_key;
-use dkvs_core::register::{name_of, partition_of};
 use dkvs_testkit::network::{Link, Port};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::full_disks::{NO_PUTS, fill};
-use crate::redis_stage::Redis;
+use crate::redis_stage::{Redis, bundle_owners};
 use crate::register_stage::play;
-use crate::stage::{A_MOMENT, CLIENT, LONG, Stage, index, layout};
+use crate::stage::{A_MOMENT, CLIENT, LONG, Stage, layout};
 use crate::sweeps::count_whole_pages;
 
 const LIMITS: StepLimits =
@@ -58,13 +56,6 @@ async fn until_uploaded(stage: &Stage) {
         assert!(Instant::now() < deadline, "no page was uploaded");
         sleep(A_MOMENT / 10).await;
     }
-}
-
-fn proposer(client: &Client<Port>) -> char {
-    let ring = client.ring();
-    let name = name_of(16, &bundle_key(16));
-    let first = ring.group(partition_of(&name)).owners[0];
-    "ABC".chars().find(|server| index(&ring, *server) == first).unwrap()
 }
 
 #[test]
@@ -130,7 +121,7 @@ fn a_step_whose_front_end_is_lost_leaves_neither_changes_nor_pages() {
 fn a_step_outlasts_its_proposer_and_counts_once() {
     play(layout(3, "ABC"), async |stage, client| {
         let mut slow = with_jobs(&client).await;
-        let proposer = proposer(&client);
+        let proposer = bundle_owners(&client, 16).remove(0);
         let survivor = if proposer == 'A' { 'B' } else { 'A' };
         let before = count_whole_pages(stage, survivor);
         let kill = async {

@@ -58,5 +58,6 @@ mod tombstone_gc;
 mod transactions;
 mod uploads;
 mod waiting;
+mod wake_ups;
 
 mod stage;

@@ -6,6 +6,8 @@ use std::time::Duration;
 use dkvs::register::PageMemory;
 use dkvs::{Client, WallMs};
 use dkvs_commands::tree::{PageLimits, StepLimits};
+use dkvs_core::register::bundle::bundle_key;
+use dkvs_core::register::{name_of, partition_of};
 use dkvs_redis::Config;
 use dkvs_redis::testing::{ByteStream, Machine, serve};
 use futures::{StreamExt, stream};
@@ -14,7 +16,7 @@ use tokio::task::spawn_local;
 use tokio_util::sync::CancellationToken;
 
 use crate::register_stage::wall_ms;
-use crate::stage::{CALLER, CLIENT, address};
+use crate::stage::{CALLER, CLIENT, address, index};
 use dkvs_testkit::network::Port;
 
 const REPLY_LEN_MAX: usize = 1 << 16;
@@ -26,7 +28,7 @@ pub(crate) struct Redis(DuplexStream);
 struct StoryMachine {
     work_time: Duration,
     step_limits: StepLimits,
-    page_limits: Option<PageLimits>,
+    page_memory: Option<PageMemory>,
 }
 
 impl Redis {
@@ -49,7 +51,14 @@ impl Redis {
     }
 
     pub(crate) async fn with_page_limits(client: &Client<Port>, limits: PageLimits) -> Self {
-        Self::on(client, StoryMachine { page_limits: Some(limits), ..StoryMachine::default() }).await
+        let page_memory = Some(PageMemory::new(PAGE_CACHE_LEN, limits));
+        Self::on(client, StoryMachine { page_memory, ..StoryMachine::default() }).await
+    }
+
+    /// Each page that it looks at shows as traffic.
+    pub(crate) async fn without_page_cache(client: &Client<Port>) -> Self {
+        let page_memory = Some(PageMemory::new(0, PageLimits::default()));
+        Self::on(client, StoryMachine { page_memory, ..StoryMachine::default() }).await
     }
 
     async fn on(client: &Client<Port>, machine: StoryMachine) -> Self {
@@ -82,6 +91,14 @@ impl Redis {
     }
 }
 
+/// Their letters, with the proposer first.
+pub(crate) fn bundle_owners(client: &Client<Port>, db: u8) -> String {
+    let ring = client.ring();
+    let group = ring.group(partition_of(&name_of(db, &bundle_key(db))));
+    let letter = |owner: &_| ('A'..).find(|server| index(&ring, *server) == *owner).unwrap();
+    group.owners.iter().map(letter).collect()
+}
+
 impl Machine for StoryMachine {
     fn wall_ms(&self) -> WallMs {
         wall_ms()
@@ -100,6 +117,6 @@ impl Machine for StoryMachine {
     }
 
     fn page_memory(&self) -> Option<PageMemory> {
-        Some(PageMemory::new(PAGE_CACHE_LEN, self.page_limits?))
+        self.page_memory.clone()
     }
 }

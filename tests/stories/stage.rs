@@ -148,8 +148,13 @@ impl Stage {
     }
 
     pub(crate) fn client_with(&self, config: ClientConfig) -> Client<Port> {
+        self.client_at(CLIENT, config)
+    }
+
+    /// A client with links of its own.
+    pub(crate) fn client_at(&self, letter: char, config: ClientConfig) -> Client<Port> {
         let ring = Ring::of_layout(self.first.clone());
-        let (port, addresses, quorum) = (self.network.port(address(CLIENT)), addresses(&ring), quorum(&ring));
+        let (port, addresses, quorum) = (self.network.port(address(letter)), addresses(&ring), quorum(&ring));
         let config = ClientConfig { endpoint: endpoint(), seed: Some(self.number()), ..config };
         Client::with_socket(port, ring, addresses, Some(quorum), config).unwrap()
     }

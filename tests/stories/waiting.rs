@@ -8,11 +8,11 @@ use crate::redis_stage::Redis;
 use crate::register_stage::play;
 use crate::stage::{A_MOMENT, LONG, layout};
 
-async fn at_once<A>(work: impl Future<Output = A>) -> A {
+pub(crate) async fn at_once<A>(work: impl Future<Output = A>) -> A {
     timeout(A_MOMENT, work).await.expect("it has stopped waiting")
 }
 
-async fn keeps_waiting(work: impl Future) {
+pub(crate) async fn keeps_waiting(work: impl Future) {
     assert!(timeout(LONG, work).await.is_err(), "it has ended too early");
 }
 

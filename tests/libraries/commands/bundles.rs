@@ -19,8 +19,8 @@ use super::pages::Owner;
 
 /// A front end that begins each batch without pages.
 #[derive(Default)]
-struct Database {
-    owner: Owner,
+pub(super) struct Database {
+    pub(super) owner: Owner,
     now: u64,
     timekeeper: u64,
     /// Of the last batch.
@@ -60,7 +60,7 @@ impl Database {
         }
     }
 
-    fn batch<T>(&mut self, code: impl Fn(&mut WorkingCopy<'_>) -> T) -> T {
+    pub(super) fn batch<T>(&mut self, code: impl Fn(&mut WorkingCopy<'_>) -> T) -> T {
         self.try_batch(code).unwrap()
     }
 
@@ -68,7 +68,7 @@ impl Database {
         self.batch(|bundle| run(bundle, key, line))
     }
 
-    fn fill(&mut self, count: usize, line: &str) {
+    pub(super) fn fill(&mut self, count: usize, line: &str) {
         self.batch(|bundle| (0..count).for_each(|number| _ = run(bundle, &format!("job:{number}"), line)));
     }
 
@@ -81,7 +81,7 @@ fn name(key: &str) -> Bytes {
     key.to_owned().into()
 }
 
-fn run(bundle: &mut WorkingCopy<'_>, key: &str, line: &str) -> Reply {
+pub(super) fn run(bundle: &mut WorkingCopy<'_>, key: &str, line: &str) -> Reply {
     bundle.run(&name(key), &parse(line).unwrap())
 }
 

@@ -4,6 +4,7 @@
 
 mod bundles;
 mod collections;
+mod comparisons;
 mod costs;
 mod long_strings;
 mod merging;

@@ -85,9 +85,13 @@ mod cached_run;
 
 mod runner;
 
+mod comparison;
+
 pub use self::across::SortAcross;
 pub use self::bundle_prefetch::younger_pages;
 pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};
+#[doc(hidden)]
+pub use self::comparison::BundleComparer;
 pub use self::miss::Miss;
 pub use self::owner_prefetch::prefetch;
 pub use self::page_commit::PageCommit;
@@ -97,3 +101,5 @@ pub use self::tree_transaction::{Changes, TreeTransaction};
 pub use self::working_copy::WorkingCopy;
 pub use crate::collections::bundle::describe_bundle;
 pub use crate::collections::bundle::entry::KeyRecord;
+#[doc(hidden)]
+pub use crate::collections::bundle::entry::order as key_order;

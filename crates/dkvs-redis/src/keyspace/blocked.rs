@@ -1,7 +1,7 @@
 //! The clients that wait for elements of a key, longest first.
 //!
-//! A key's queue follows the number of its elements, with one watch. It wakes as many clients as there are elements
-//! for, so a push wakes one of a thousand. Front ends do not know each other's queues: their first clients race.
+//! A key's queue follows the number of its elements. It wakes as many clients as there are elements for, so a push
+//! wakes one of a thousand. Front ends do not know each other's queues: their first clients race.
 //!
 //! A stream has a queue for each group, and one for each id after which `XREAD` waits. Those count its new entries.
 
@@ -114,7 +114,7 @@ impl Blocked {
 
     pub(crate) fn join(
         self: &Arc<Self>,
-        registers: &Arc<Registers>,
+        registers: &Registers,
         Wanted { lengths, count, wakes_on_error }: Wanted,
         db: u8,
         ticket: u64,
@@ -131,7 +131,7 @@ impl Blocked {
         for (key, length) in lengths {
             let name = QueueName { register: RegisterName { db, key }, length: length.encode() };
             let queue = queues.entry(name.clone()).or_insert_with(|| {
-                let lengths = registers.watch_reply(name.register.clone(), length);
+                let lengths = registers.watch_count(name.register.clone(), length);
                 let watch =
                     tokio::spawn(self.clone().follow(name.clone(), lengths, wakes_on_error)).abort_handle();
                 WaiterQueue { waiters: BTreeMap::new(), len: Ok(0), watch }

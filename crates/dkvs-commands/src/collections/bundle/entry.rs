@@ -135,7 +135,8 @@ impl Timeline {
 ///   17   a hash of the whole name
 /// ```
 /// So consecutive jobs and their locks share leaves, and a commit writes fewer pages.
-pub(crate) fn order(name: &[u8]) -> u64 {
+#[must_use]
+pub fn order(name: &[u8]) -> u64 {
     let whole = xxh3_64(name);
     let Some(last) = name.iter().rposition(u8::is_ascii_digit) else { return whole >> 12 };
     let first = if last > 0 && name[last - 1].is_ascii_digit() { last - 1 } else { last };

@@ -27,6 +27,8 @@ mod forecasts;
 
 mod work_queue;
 
+mod wake_up;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -35,15 +37,13 @@ use dkvs::register::{Changed, PageMemory, STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_core::membership::features::{LONG_STEPS_PROTOCOL, STREAMS_PROTOCOL};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
-use futures::stream::BoxStream;
-use futures::{StreamExt, TryStreamExt};
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
 
 use self::forecasts::Forecasts;
 pub(crate) use self::jobs::{Done, Job, Procedure, Returned, Revisions, Watched};
 use self::long_steps::LongSteps;
 use self::transactions::Arrivals;
+use self::wake_up::Followed;
 use self::work_queue::WorkQueue;
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::backpressure::{Backpressure, SHORT_LEN};
@@ -61,9 +61,6 @@ pub(crate) const FETCH_VERSION: Command = Command::FetchShort(0);
 /// Before a commit is tried again, because some failures return at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Between the attempts of a read for blocked clients.
-const READ_PAUSE: Duration = Duration::from_millis(100);
-
 pub(crate) struct Registers {
     cluster: Client,
     backpressure: Backpressure,
@@ -75,6 +72,7 @@ pub(crate) struct Registers {
     pub(crate) long_steps: Arc<LongSteps>,
     arrivals: Arc<Arrivals>,
     forecasts: Arc<Mutex<Forecasts>>,
+    followed: Arc<Followed>,
     page_memory: PageMemory,
     /// The length of the values that recent transactions have found.
     transacted_len: LenEstimate,
@@ -100,6 +98,7 @@ impl Registers {
             long_steps: Arc::new(LongSteps::new(machine::step_limits())),
             arrivals: Arc::default(),
             forecasts: Arc::default(),
+            followed: Arc::default(),
             page_memory,
             transacted_len: LenEstimate::new(0),
         }
@@ -113,6 +112,7 @@ impl Registers {
             long_steps: self.long_steps.clone(),
             arrivals,
             forecasts,
+            followed: self.followed.clone(),
             ..Self::new(cluster, self.backpressure.clone(), workers, self.page_memory.clone())
         })
     }
@@ -136,33 +136,6 @@ impl Registers {
             unreachable!("a command has a reply");
         };
         Ok((reply, charge))
-    }
-
-    /// The reply to a read: now, and after each change. For a pop, the register's owners run the read themselves. They
-    /// cannot for a key in a bundle, and each reader of a stream has another command. Those share one watch of the
-    /// register's version, and read again after each change.
-    pub(crate) fn watch_reply(
-        self: &Arc<Self>,
-        name: RegisterName,
-        read: Command,
-    ) -> BoxStream<'static, Result<Reply, Failure>> {
-        let register = name.register(&self.cluster, None);
-        if !name.is_bundled() && !read.is_for_streams() {
-            return register.watch_reply(&read).err_into().boxed();
-        }
-        let registers = self.clone();
-        let read_again = move |_| registers.clone().read_with_retries(name.clone(), read.clone());
-        register.watch_reply(&FETCH_VERSION).err_into().and_then(read_again).boxed()
-    }
-
-    /// Like a watch, it outlasts an outage.
-    async fn read_with_retries(self: Arc<Self>, name: RegisterName, read: Command) -> Result<Reply, Failure> {
-        loop {
-            match self.run(name.clone(), read.clone()).await {
-                Err(failure) if failure.may_pass() => sleep(READ_PAUSE).await,
-                ran => return ran.map(|(reply, _)| reply),
-            }
-        }
     }
 
     /// Runs a read or a short change, and tells the version too.

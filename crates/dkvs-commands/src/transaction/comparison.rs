@@ -1,0 +1,139 @@
+//! Finds the keys in which two versions of a bundle differ.
+//!
+//! ```text
+//!   before ──> root ──┬──> leaf a            Both directories are opened level by level. Leaf b is in both, so
+//!                     └──> leaf b <──┐       nobody reads it. Only the entries of a and a' are compared.
+//!   after ───> root' ─┬──> leaf a'   │
+//!                     └──────────────┘
+//! ```
+//! Each write gives its key a new revision, so the trees of large collections need no look. Keys are known by their
+//! [order](crate::transaction::key_order), which several may share.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use dkvs_core::register::Value;
+use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, Page, PageId, key_of};
+
+use super::bundle_prefetch::{BundlePrefetch, younger_pages};
+use super::miss::Miss;
+use crate::tree::{FILL_MAX, PageMap, PageSource};
+
+/// Most bytes of pages that a comparison reads, and that are kept for the next ones.
+const COMPARED_LEN_MAX: usize = 2 << 20;
+const KEPT_LEN_MAX: usize = 4 << 20;
+
+/// Compares each version of a bundle with the one before.
+#[derive(Debug, Default)]
+pub struct BundleComparer {
+    /// The pages of the last version that comparisons have read. A cache drops a page once a commit replaces it, which
+    /// is just when it is needed here.
+    kept: PageMap,
+    kept_len: usize,
+}
+
+/// One version during a comparison.
+struct Side {
+    /// The subtrees that may differ and are not read yet, each with the orders that it covers.
+    open: BTreeMap<PageId, RangeInclusive<u64>>,
+    read: Vec<Page>,
+}
+
+impl BundleComparer {
+    /// The orders of the keys that were written or deleted, or `None` if that takes too many pages. It looks only at
+    /// the ranges of orders that `is_wanted` accepts.
+    ///
+    /// # Errors
+    /// If it has missed a page.
+    pub fn changed_keys(
+        &mut self,
+        before: Option<&Value>,
+        after: Option<&Value>,
+        is_wanted: impl Fn(RangeInclusive<u64>) -> bool,
+        source: &dyn PageSource,
+    ) -> Result<Option<BTreeSet<u64>>, Miss> {
+        let mut old = Side::new(before);
+        let mut new = Side::new(after);
+        let mut compared_len = 0;
+        // Parents sort before their children.
+        while let Some(level) = old.open.keys().chain(new.open.keys()).min().map(|id| id.level()) {
+            old.open.retain(|id, _| new.open.remove(id).is_none());
+            let mut missing = Vec::new();
+            for side in [&mut old, &mut new] {
+                for (id, orders) in side.take_level(level).filter(|(_, orders)| is_wanted(orders.clone())) {
+                    let page = self.kept.page(id).or_else(|| source.page(id));
+                    compared_len += page.as_ref().map_or(FILL_MAX, |page| page.bytes().len());
+                    if compared_len > COMPARED_LEN_MAX {
+                        return Ok(None);
+                    }
+                    match page {
+                        Some(page) => side.add(page, *orders.end()),
+                        None => missing.push(id),
+                    }
+                }
+            }
+            if !missing.is_empty() {
+                return Err(miss(before, after, missing));
+            }
+        }
+        let old_entries = old.entries(&is_wanted);
+        let new_entries = new.entries(&is_wanted);
+        let changed = old_entries.symmetric_difference(&new_entries).map(|entry| key_of(entry)).collect();
+        self.keep(&old.read, new.read);
+        Ok(Some(changed))
+    }
+
+    fn keep(&mut self, replaced: &[Page], added: Vec<Page>) {
+        for page in replaced.iter().filter_map(|page| self.kept.remove(&page.id())) {
+            self.kept_len -= page.bytes().len();
+        }
+        // A page that is replaced while no key in it is wanted goes only here.
+        if self.kept_len > KEPT_LEN_MAX - COMPARED_LEN_MAX {
+            *self = Self::default();
+        }
+        for page in added {
+            let len = page.bytes().len();
+            if self.kept.insert(page.id(), page).is_none() {
+                self.kept_len += len;
+            }
+        }
+    }
+}
+
+impl Side {
+    fn new(bundle: Option<&Value>) -> Self {
+        let open = Descriptor::root_of(bundle).map(|root| (root, 0..=u64::MAX));
+        Self { open: open.into_iter().collect(), read: Vec::new() }
+    }
+
+    fn take_level(&mut self, level: u8) -> impl Iterator<Item = (PageId, RangeInclusive<u64>)> + use<> {
+        let (taken, lower): (BTreeMap<_, _>, _) =
+            std::mem::take(&mut self.open).into_iter().partition(|(id, _)| id.level() == level);
+        self.open = lower;
+        taken.into_iter()
+    }
+
+    /// Keys with the same order may lie on both sides of a border, so the ranges of neighbors overlap there.
+    fn add(&mut self, page: Page, last_order: u64) {
+        let ends = page.subtrees().skip(1).map(|next| next.key).chain([last_order]);
+        self.open
+            .extend(page.subtrees().zip(ends).map(|(child, end)| (child.id, child.key..=end.max(child.key))));
+        self.read.push(page);
+    }
+
+    fn entries(&self, is_wanted: impl Fn(RangeInclusive<u64>) -> bool) -> BTreeSet<&[u8]> {
+        let leaves = self.read.iter().filter(|page| page.id().level() == DIRECTORY_LEVEL);
+        leaves.flat_map(Page::entries).filter(|entry| is_wanted(key_of(entry)..=key_of(entry))).collect()
+    }
+}
+
+/// With the new root, an owner also sends the other new pages.
+fn miss(before: Option<&Value>, after: Option<&Value>, ids: Vec<PageId>) -> Miss {
+    if let Some(known) = Descriptor::root_of(before)
+        && let Some((snapshot, root)) = after.zip(Descriptor::root_of(after))
+        && ids.contains(&root)
+    {
+        return Miss { ids, ..younger_pages(snapshot, root, known) };
+    }
+    BundlePrefetch::default().into_miss(after.cloned(), ids)
+}

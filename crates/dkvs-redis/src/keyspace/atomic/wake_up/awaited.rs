@@ -1,0 +1,124 @@
+//! The counts that blocked clients wait for in one register, and which of them are due to be taken again.
+//!
+//! A count is due when it is new, and when its key has changed. One that was not 0 is due after any change: the clients
+//! that it has woken may have seen a later version, and the key may have gone back to the same state since.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
+
+use bytes::Bytes;
+use dkvs_commands::transaction::key_order;
+use dkvs_commands::{Command, Reply};
+use tokio::sync::watch;
+
+use crate::failure::Failure;
+
+/// `None` until it is first taken.
+pub(super) type Counted = Option<Result<Reply, Failure>>;
+
+#[derive(Default)]
+pub(super) struct Awaited {
+    counts: BTreeMap<CountId, Count>,
+    last_number: u64,
+    /// The longest due first. Some may have been removed.
+    due: VecDeque<CountId>,
+    nonzero: BTreeSet<CountId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CountId {
+    /// The key's place in a bundle.
+    order: u64,
+    number: u64,
+}
+
+struct Count {
+    key: Bytes,
+    command: Command,
+    is_due: bool,
+    counted: watch::Sender<Counted>,
+}
+
+impl Awaited {
+    pub(super) fn add(&mut self, key: Bytes, command: Command, counted: watch::Sender<Counted>) -> CountId {
+        self.last_number += 1;
+        let id = CountId { order: key_order(&key), number: self.last_number };
+        self.counts.insert(id, Count { key, command, is_due: false, counted });
+        self.mark(id);
+        id
+    }
+
+    pub(super) fn remove(&mut self, id: CountId) {
+        self.counts.remove(&id);
+        self.nonzero.remove(&id);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.counts.is_empty()
+    }
+
+    pub(super) fn has_key_in(&self, orders: RangeInclusive<u64>) -> bool {
+        self.ids_in(orders).next().is_some()
+    }
+
+    /// Takes note of a new version, in which the keys with these orders have changed.
+    pub(super) fn mark_changed(&mut self, orders: &BTreeSet<u64>) {
+        let mut ids = std::mem::take(&mut self.nonzero);
+        ids.extend(orders.iter().flat_map(|order| self.ids_in(*order..=*order)));
+        for id in ids {
+            self.mark(id);
+        }
+    }
+
+    pub(super) fn mark_all(&mut self) {
+        self.due.retain(|id| self.counts.contains_key(id));
+        for id in Vec::from_iter(self.counts.keys().copied()) {
+            self.mark(id);
+        }
+    }
+
+    pub(super) fn mark(&mut self, id: CountId) {
+        if let Some(count) = self.counts.get_mut(&id)
+            && !count.is_due
+        {
+            count.is_due = true;
+            self.due.push_back(id);
+        }
+    }
+
+    /// At least the number of counts that are due.
+    pub(super) fn due_len(&self) -> usize {
+        self.due.len()
+    }
+
+    /// The next count to take, with its key and its command.
+    pub(super) fn pop_due(&mut self) -> Option<(CountId, Bytes, Command)> {
+        loop {
+            let id = self.due.pop_front()?;
+            if let Some(count) = self.counts.get_mut(&id) {
+                count.is_due = false;
+                return Some((id, count.key.clone(), count.command.clone()));
+            }
+        }
+    }
+
+    pub(super) fn tell(&mut self, id: CountId, counted: Result<Reply, Failure>) {
+        let Some(count) = self.counts.get(&id) else { return };
+        if !matches!(counted, Ok(Reply::Integer(0))) {
+            self.nonzero.insert(id);
+        }
+        count.counted.send_replace(Some(counted));
+    }
+
+    pub(super) fn fail_all(&self, failure: &Failure) {
+        for count in self.counts.values() {
+            count.counted.send_replace(Some(Err(failure.clone())));
+        }
+    }
+
+    fn ids_in(&self, orders: RangeInclusive<u64>) -> impl Iterator<Item = CountId> {
+        let first = CountId { order: *orders.start(), number: 0 };
+        let last = CountId { order: *orders.end(), number: u64::MAX };
+        self.counts.range(first..=last).map(|(id, _)| *id)
+    }
+}

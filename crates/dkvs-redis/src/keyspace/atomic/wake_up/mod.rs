@@ -1,0 +1,207 @@
+//! Keeps the counts that blocked clients wait for up to date, with work in proportion to the changes.
+//!
+//! The owners of a register run one command for a watch. That serves a pop on a register, but not the keys of a bundle,
+//! nor the readers of a stream, who each have another command. For those, one task follows the register's [`states`].
+//! It compares each state of a bundle with the one before, and runs the commands of the [`awaited`] keys that differ.
+//! They run on that state, with the front end's cached pages.
+//!
+//! # Invariants
+//! - Each count is that of the task's present state, or else it is due. So skipping states loses no wake-up.
+//! - If two states cannot be compared, all counts are due.
+//! - The counts take no key for expired. A client that is woken in vain deletes it with its try.
+
+mod awaited;
+
+mod states;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::future::{pending, ready};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::Register;
+use dkvs::register::Value;
+use dkvs_commands::transaction::{BundleComparer, RunPages};
+use dkvs_commands::{Command, Reply};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
+use tokio::sync::{Notify, watch};
+use tokio::task::AbortHandle;
+use tokio::task::coop::consume_budget;
+use tokio::time::sleep;
+
+use self::awaited::{Awaited, CountId, Counted};
+use self::states::States;
+use super::Registers;
+use crate::failure::Failure;
+use crate::lock;
+use crate::requests::RegisterName;
+
+/// Before a read for blocked clients is tried again.
+const READ_PAUSE: Duration = Duration::from_millis(100);
+
+/// The registers that have a task. Whoever takes two locks takes this one first.
+#[derive(Default)]
+pub(super) struct Followed(Mutex<BTreeMap<RegisterName, (Arc<Counts>, AbortHandle)>>);
+
+/// What a register's task shares with the receivers of its counts.
+#[derive(Default)]
+struct Counts {
+    awaited: Mutex<Awaited>,
+    added: Notify,
+}
+
+/// Receives one count, until it is dropped.
+struct CountReceiver {
+    followed: Arc<Followed>,
+    home: RegisterName,
+    id: CountId,
+    counted: watch::Receiver<Counted>,
+}
+
+/// The task of one register.
+struct Follower {
+    register: Register,
+    is_bundle: bool,
+    counts: Arc<Counts>,
+    comparer: BundleComparer,
+}
+
+impl Registers {
+    /// The reply to a command that counts a key's elements: now, and after each change of the key.
+    pub(crate) fn watch_count(
+        &self,
+        name: RegisterName,
+        command: Command,
+    ) -> BoxStream<'static, Result<Reply, Failure>> {
+        let register = name.register(&self.cluster, None);
+        if !name.is_bundled() && !command.is_for_streams() {
+            return register.watch_reply(&command).err_into().boxed();
+        }
+        let receiver = self.followed.add(register, name, command);
+        let replies = stream::unfold(receiver, |mut receiver| async {
+            receiver.counted.changed().await.ok()?;
+            let counted = receiver.counted.borrow_and_update().clone()?;
+            Some((counted, receiver))
+        });
+        replies.boxed()
+    }
+}
+
+impl Followed {
+    fn add(self: &Arc<Self>, register: Register, name: RegisterName, command: Command) -> CountReceiver {
+        let home = name.clone().home();
+        let mut followed = lock(&self.0);
+        let (counts, _) = followed.entry(home.clone()).or_insert_with(|| {
+            let counts = Arc::<Counts>::default();
+            let follower = Follower {
+                register,
+                is_bundle: name.is_bundled(),
+                counts: counts.clone(),
+                comparer: BundleComparer::default(),
+            };
+            (counts, tokio::spawn(follower.run()).abort_handle())
+        });
+        let (sender, counted) = watch::channel(None);
+        let id = lock(&counts.awaited).add(name.key, command, sender);
+        counts.added.notify_one();
+        CountReceiver { followed: self.clone(), home, id, counted }
+    }
+}
+
+impl Drop for CountReceiver {
+    fn drop(&mut self) {
+        let mut followed = lock(&self.followed.0);
+        let Some((counts, task)) = followed.get(&self.home) else { return };
+        let mut awaited = lock(&counts.awaited);
+        awaited.remove(self.id);
+        if awaited.is_empty() {
+            task.abort();
+            drop(awaited);
+            followed.remove(&self.home);
+        }
+    }
+}
+
+impl Follower {
+    async fn run(mut self) {
+        loop {
+            let Err(failure) = self.follow().await;
+            lock(&self.counts.awaited).fail_all(&failure);
+            sleep(READ_PAUSE).await;
+        }
+    }
+
+    /// Goes on until an outage has lasted too long.
+    async fn follow(&mut self) -> Result<Infallible, Failure> {
+        let mut states = States::new(self.register.clone());
+        let mut state = states.next().await?;
+        lock(&self.counts.awaited).mark_all();
+        loop {
+            // Boxed, like the comparison, to keep the task of an idle register small.
+            let has_failed = Box::pin(self.count_due(state.as_ref())).await.is_err();
+            let retry = async { if has_failed { sleep(READ_PAUSE).await } else { pending().await } };
+            let next = tokio::select! {
+                biased;
+                next = states.next() => next?,
+                () = retry => continue,
+                () = self.counts.added.notified() => continue,
+            };
+            let changed = Box::pin(self.changed_keys(state.as_ref(), next.as_ref())).await;
+            match &changed {
+                Some(orders) => lock(&self.counts.awaited).mark_changed(orders),
+                None => lock(&self.counts.awaited).mark_all(),
+            }
+            if changed.is_none_or(|orders| !orders.is_empty()) {
+                states.note_awaited_change();
+            } else {
+                states.note_other_state(next != state);
+            }
+            state = next;
+        }
+    }
+
+    /// The orders of the awaited keys that differ. `None` if any may.
+    async fn changed_keys(&mut self, before: Option<&Value>, after: Option<&Value>) -> Option<BTreeSet<u64>> {
+        if !self.is_bundle {
+            return None;
+        }
+        let mut opened = self.register.open_known(after.cloned());
+        let compare = |pages: RunPages| {
+            let awaited = lock(&self.counts.awaited);
+            ready(self.comparer.changed_keys(before, after, |orders| awaited.has_key_in(orders), &pages))
+        };
+        // After an outage, the owners may have swept the earlier state.
+        opened.reader.run(compare).await.ok()?
+    }
+
+    /// Takes the counts that are due now. It stops at a failure that may pass, since a later state may be the cure.
+    async fn count_due(&self, state: Option<&Value>) -> Result<(), Failure> {
+        let due_len = lock(&self.counts.awaited).due_len();
+        for _ in 0..due_len {
+            let Some((id, key, command)) = lock(&self.counts.awaited).pop_due() else { break };
+            match self.count(state, &key, &command).await {
+                Err(failure) if failure.may_pass() => {
+                    lock(&self.counts.awaited).mark(id);
+                    return Err(failure);
+                }
+                counted => lock(&self.counts.awaited).tell(id, counted),
+            }
+            consume_budget().await;
+        }
+        Ok(())
+    }
+
+    async fn count(&self, state: Option<&Value>, key: &Bytes, command: &Command) -> Result<Reply, Failure> {
+        let mut opened = self.register.open_known(state.cloned());
+        let snapshot = opened.snapshot();
+        let run = |pages: RunPages| {
+            let mut copy = snapshot.working_copy(Some(&pages));
+            let reply = copy.run(key, command);
+            ready(copy.discard().map(|()| reply))
+        };
+        Ok(opened.reader.run(run).await?)
+    }
+}
