@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use dkvs_commands::tree::PageLimits;
+use dkvs_commands::tree::{PageLimits, StepLimits};
 use dkvs_core::register::bundle::BUNDLES;
 use rand::RngExt;
 use rand::seq::SliceRandom;
@@ -37,6 +37,12 @@ const FLUSHED_BUNDLES: f64 = 0.3;
 
 /// The capacity of a bundle that is filled. The bank alone takes a small part of it.
 const SMALL_BUNDLE_LEN: usize = 8 << 10;
+
+/// Part of the runs with tiny pages in which most scripts and transactions are long steps.
+const LONG_STEPS: f64 = 0.3;
+
+/// Such a step takes a round trip for each page or two, so its clients pause this many times longer.
+const LONG_STEP_SLOWDOWN: u32 = 6;
 
 /// The ways to send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +110,8 @@ pub struct RedisPlan {
     pub shape: Shape,
     /// Set in runs with collections, a bundle or a stream.
     pub page_limits: Option<PageLimits>,
+    /// Set in some of those. A few commands then make a long step, which keeps a few pages and keys at most.
+    pub step_limits: Option<StepLimits>,
     /// The register that holds all keys, in runs with a bundle.
     pub bundle: Option<Name>,
     /// Whether the bundle is small, and clients fill it with keys that expire.
@@ -168,7 +176,7 @@ impl RedisPlan {
         for form in [Form::Plain, Form::Script, Form::Multi, Form::Copy] {
             forms.extend(std::iter::repeat_n(form, *pick(&[0, 1, 2], random)));
         }
-        Self {
+        let redis = Self {
             keys,
             forms,
             pipeline_max: *pick(&[1, 2], random),
@@ -179,7 +187,33 @@ impl RedisPlan {
             page_limits: Some(page_limits),
             slow_timekeeper: None,
             ..self
+        };
+        redis.perhaps_with_long_steps(plan)
+    }
+
+    fn perhaps_with_long_steps(self, plan: &Plan) -> Self {
+        let random = &mut seed::random(plan.seed, "long steps", 0);
+        if !random.random_bool(LONG_STEPS) {
+            return self;
         }
+        let step_limits = StepLimits {
+            short_commands_max: random.random_range(2..8),
+            new_len_max: random.random_range(0..8_000),
+            kept_len_max: random.random_range(0..4_000),
+            touched_keys_max: random.random_range(0..4),
+        };
+        Self {
+            step_limits: Some(step_limits),
+            think: self.think * LONG_STEP_SLOWDOWN,
+            rush: self.rush * LONG_STEP_SLOWDOWN / 2,
+            ..self
+        }
+    }
+
+    /// The unit of a client's waits for a reply. A long step may also have to wait for those of all other clients.
+    pub(crate) fn patience(&self, front_end_timeout: Duration) -> Duration {
+        let slowdown = if self.step_limits.is_some() { LONG_STEP_SLOWDOWN.pow(2) } else { 1 };
+        front_end_timeout * slowdown
     }
 
     /// One key stays, as a collection or with the usual forms. It shares a bundle of tiny pages with the bank.

@@ -65,17 +65,7 @@ impl Machine for SimMachine {
     }
 
     fn step_limits(&self) -> StepLimits {
-        if self.shared.plan.redis.page_limits.is_none() || self.random().is_multiple_of(2) {
-            return StepLimits::default();
-        }
-        // Most scripts and transactions become long steps, which keep a few pages and keys at most.
-        let mut random = self.random.lock().expect("nobody panics with the lock");
-        StepLimits {
-            short_commands_max: random.random_range(2..8),
-            new_len_max: random.random_range(0..8_000),
-            kept_len_max: random.random_range(0..4_000),
-            touched_keys_max: random.random_range(0..4),
-        }
+        self.shared.plan.redis.step_limits.unwrap_or_default()
     }
 }
 

@@ -201,7 +201,8 @@ impl Worker {
         for ((order, commands), number) in orders.iter().zip(&commands).zip(numbers) {
             let mut replies = Vec::new();
             while broken.is_none() && replies.len() < commands.len() {
-                let time_max = reply_timeout(shared.plan.timeout, order.request, id);
+                let time_max =
+                    reply_timeout(shared.plan.redis.patience(shared.plan.timeout), order.request, id);
                 let reply =
                     timeout(time_max, connection.read()).await.unwrap_or_else(|late| Err(late.into()));
                 broken = reply.map(|reply| replies.push(reply)).err();
@@ -256,11 +257,11 @@ impl Worker {
     }
 }
 
-fn reply_timeout(front_end_timeout: Duration, request: Request, connection: u32) -> Duration {
+fn reply_timeout(patience: Duration, request: Request, connection: u32) -> Duration {
     // Half of the connections wait out an outage for a pop. The others leave.
     let is_patient = request == Request::Pop && connection.is_multiple_of(2);
     let blocked = if request.waits_long() { AWAIT_TIMEOUT } else { 0 };
-    Duration::from_micros(blocked) + front_end_timeout * if is_patient { POP_TIMEOUTS } else { TIMEOUTS }
+    Duration::from_micros(blocked) + patience * if is_patient { POP_TIMEOUTS } else { TIMEOUTS }
 }
 
 /// Puts a call into the history, and returns its number.
