@@ -7,6 +7,7 @@ use std::time::Duration;
 use dkvs::register::{Command, Reply};
 use dkvs::{Bytes, Client, Socket};
 use dkvs_tests::eventually;
+use dkvs_tests::redis::RawClient;
 use futures::future::{LocalBoxFuture, join_all};
 
 /// Each worker goes round so many keys, so that every server is likely to coordinate some.
@@ -78,6 +79,27 @@ impl<'a> Load<'a> {
             while !values.next().await.unwrap().unwrap().siblings().contains(&Some(value.clone())) {}
             client.register(1, watched.clone()).set(value.clone()).await.unwrap();
             while versions.next().await.unwrap().unwrap().is_none_or(|seen| seen.value != value) {}
+        });
+    }
+
+    /// Adds a worker that changes several keys of a bundle in one step. One is a string that is long enough for pages.
+    pub(crate) fn add_bundle(&mut self, mut client: RawClient) {
+        self.add("steps".into(), async move |Step { key, visit }| {
+            let tail = "x".repeat(5_000);
+            let step = format!("MULTI; INCR {key}-count; APPEND {key}-text {tail}; EXEC");
+            assert_eq!(client.last(&step).await, format!("[{visit}, {}]", visit * 5_000));
+        });
+    }
+
+    /// Adds a worker that produces and consumes the entries of streams.
+    pub(crate) fn add_stream(&mut self, mut client: RawClient) {
+        self.add("stream".into(), async move |Step { key, visit }| {
+            if visit == 1 {
+                assert_eq!(client.ask(&format!("XGROUP CREATE {key} workers $ MKSTREAM")).await, "OK");
+            }
+            let read = format!("XADD {key} {visit}-0 n 1; XREADGROUP GROUP workers ada STREAMS {key} >");
+            assert_eq!(client.last(&read).await, format!("[[{key}, [[{visit}-0, [n, 1]]]]]"));
+            assert_eq!(client.ask(&format!("XACK {key} workers {visit}-0")).await, "1");
         });
     }
 

@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::register::{RegisterError, Voting};
-use dkvs::{Bytes, Client, ClientConfig};
-use dkvs_core::membership::features::MERGING_PROTOCOL;
+use dkvs::{Bytes, Client, ClientConfig, ServerIndex};
+use dkvs_core::membership::features::{ACTIVITY_PROTOCOL, MERGING_PROTOCOL};
 use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::Port;
 use dkvs_proto::PROTOCOL;
 use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store};
+use dkvs_tests::redis::RedisFrontEnd;
 use dkvs_tests::{Cluster, GOLDEN, PATIENCE, Plan, SILENCE_MAX, eventually};
 use dkvs_tests::{WALL_MS, name};
 use futures::future::join_all;
@@ -196,63 +197,115 @@ async fn entries_of(golden: &str) -> Vec<(Keyspace, Vec<(Bytes, Bytes)>)> {
     entries
 }
 
-/// The servers run in this process, because only there can the names in their view lead to free ports.
-#[tokio::test]
-async fn a_cluster_with_every_kind_of_key_is_upgraded_under_load_and_fails_no_request() {
-    // The kit starts servers with the newest protocol. This shift makes that the one of the golden data.
-    const SHIFT: u16 = PROTOCOL - MERGING_PROTOCOL;
-    // Shortly after the data was written.
-    const NOW_MS: i64 = 1_798_830_000_000;
+/// A cluster on golden directories, which speaks their `SPOKEN` protocol. Its servers run in this process, because only
+/// there can the names in their view lead to free ports.
+async fn golden_cluster<const SPOKEN: u16>(golden: &str, now_ms: i64) -> Cluster {
     let servers = (7_301..=7_303).map(|port| ServerEntry::new(name("localhost", port), 16));
-    let plan = Plan { configure: |config| config.protocol -= SHIFT, ..Plan::with(servers.collect()) };
+    // The kit starts servers with the newest protocol.
+    let plan =
+        Plan { configure: |config| config.protocol -= PROTOCOL - SPOKEN, ..Plan::with(servers.collect()) };
     let mut cluster = Cluster::start(plan).await;
     let servers = cluster.servers();
     servers.iter().for_each(|&server| cluster.kill(server));
-    cluster.advance_clocks(NOW_MS - WALL_MS);
     for (&server, number) in servers.iter().zip(1..) {
-        cluster.restart_with(server, entries_of(&format!("cluster-7/{number}")).await).await;
+        cluster.skew_clock(server, now_ms - WALL_MS);
+        cluster.restart_with(server, entries_of(&format!("{golden}/{number}")).await).await;
     }
     cluster.settle().await;
+    cluster
+}
 
-    let addresses: Vec<_> = servers.iter().map(|&server| cluster.address(server)).collect();
+/// A client of a golden cluster, once all its servers vote.
+async fn golden_client(cluster: &Cluster, spoken: u16) -> Client {
+    let addresses: Vec<_> = cluster.servers().iter().map(|&server| cluster.address(server)).collect();
     let port = Port::for_calls(&addresses).unwrap();
     let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
     let client = Client::with_socket(port, (**cluster.ring()).clone(), addresses, None, config).unwrap();
+    join_all(cluster.servers().into_iter().map(|server| await_vote(&client, server))).await;
+    assert_eq!(client.cluster().await.unwrap().view.features().protocol(), spoken);
+    client
+}
+
+async fn await_vote(client: &Client, server: ServerIndex) {
+    let voting = async || client.register_status(server).await.ok()?.filter(|it| it.voting == Voting::Yes);
+    eventually("the server to vote", voting).await;
+}
+
+async fn upgrade_one_at_a_time(cluster: &mut Cluster, client: &Client, spoken: u16) {
+    // One above the newest, so that the cluster always has a protocol to move to.
+    let next = PROTOCOL + 1;
+    for server in cluster.servers() {
+        cluster.stop_within(server, PATIENCE).await;
+        // The plan lowers each protocol by this much.
+        cluster.upgrade(server, next + (PROTOCOL - spoken)).await.unwrap();
+        await_vote(client, server).await;
+    }
+    let has_moved = async || client.cluster().await.ok().filter(|it| it.view.features().protocol() == next);
+    eventually("the cluster to speak the new protocol", has_moved).await;
+}
+
+#[tokio::test]
+async fn a_cluster_with_every_kind_of_key_is_upgraded_under_load_and_fails_no_request() {
+    // Shortly after the data was written.
+    const NOW_MS: i64 = 1_798_830_000_000;
+    let mut cluster = golden_cluster::<MERGING_PROTOCOL>("cluster-7", NOW_MS).await;
+    let client = golden_client(&cluster, MERGING_PROTOCOL).await;
     client.set_wall_clock(Arc::new(|| NOW_MS.unsigned_abs()));
-    let has_golden_keys = async || {
+
+    let mut load = Load::default();
+    load.add_library("load", &client);
+    load.add("golden".into(), async |_| {
         assert_eq!(client.get("color").await.unwrap().value().unwrap().unwrap(), "green");
         assert_eq!(items(&client).await, ["1red", "2grey"]);
         has_registers(&client).await;
         has_paged_collections(&client).await;
         has_keys_that_merge(&client).await;
-    };
-    let votes = async |server| {
-        let voting =
-            async || client.register_status(server).await.ok()?.filter(|it| it.voting == Voting::Yes);
-        eventually("the server to vote", voting).await;
-    };
-    join_all(servers.iter().map(|&server| votes(server))).await;
-    assert_eq!(client.cluster().await.unwrap().view.features().protocol(), MERGING_PROTOCOL);
-
-    let mut load = Load::default();
-    load.add_library("load", &client);
-    load.add("golden".into(), async |_| has_golden_keys().await);
-    let upgrade = async {
-        // One above the newest, so that the cluster always has a protocol to move to.
-        let next = PROTOCOL + 1;
-        for &server in &servers {
-            cluster.stop_within(server, PATIENCE).await;
-            cluster.upgrade(server, next + SHIFT).await.unwrap();
-            votes(server).await;
-        }
-        let has_moved =
-            async || client.cluster().await.ok().filter(|it| it.view.features().protocol() == next);
-        eventually("the cluster to speak the new protocol", has_moved).await;
-    };
-    load.during(upgrade).await;
+    });
+    load.during(upgrade_one_at_a_time(&mut cluster, &client, MERGING_PROTOCOL)).await;
 
     assert_eq!(client.merging("visits").w(3).add(1).await.unwrap(), 18);
     let pop = dkvs::register::Command::parse(b"LPOP", &[]).unwrap();
     let popped = client.register(3, "list").run(&pop).await.unwrap().result;
     assert_eq!(popped, dkvs::register::Reply::Bulk("element-0299".into()));
+}
+
+#[tokio::test]
+async fn a_cluster_with_bundles_and_streams_is_upgraded_under_load_and_then_has_long_strings_and_steps() {
+    // The front end then sets the clocks to the present.
+    const NOW_MS: i64 = 1_799_055_000_000;
+    const LONG_STRING: &str = "SETRANGE result 2000000 !";
+    let mut cluster = golden_cluster::<ACTIVITY_PROTOCOL>("cluster-9", NOW_MS).await;
+    let client = golden_client(&cluster, ACTIVITY_PROTOCOL).await;
+    let redis = RedisFrontEnd::open(&cluster).await;
+    let mut bundle = redis.select(16).await;
+    bundle.check(&[(LONG_STRING, "ERR string exceeds…")]).await;
+
+    let mut load = Load::default();
+    load.add_bundle(redis.select(16).await);
+    for db in [1, 16] {
+        load.add_stream(redis.select(db).await);
+        let mut reader = redis.select(db).await;
+        load.add("golden".into(), async move |_| {
+            let table = [
+                ("XLEN events", "300"),
+                ("XPENDING events workers", "[5, 1-1, 5-1, [[ada, 5]]]"),
+                ("GETRANGE result -4 -1", "last"),
+                ("ZRANK delayed job:7", "7"),
+            ];
+            reader.check(&table).await;
+        });
+    }
+    load.during(upgrade_one_at_a_time(&mut cluster, &client, ACTIVITY_PROTOCOL)).await;
+
+    // Below protocol 17, this has too many instructions.
+    let drain = "for _, job in ipairs(redis.call('ZRANGE', 'delayed', 0, -1)) do \
+                 for i = 1, 20000 do end redis.call('DEL', job) end return redis.call('DEL', 'delayed')";
+    let table = [
+        ("HGET job:299 name", "mail"),
+        (&format!("EVAL \"{drain}\" 0"), "1"),
+        ("EXISTS job:0 job:299 delayed", "0"),
+        (LONG_STRING, "2000001"),
+        ("GETRANGE result 10000 10003", "last"),
+    ];
+    bundle.check(&table).await;
 }

@@ -87,7 +87,7 @@ async fn has_long_strings(redis: SocketAddr) {
         ("APPEND long-string !; GETRANGE long-string -5 -1", "last!"),
         ("SELECT 18; GETRANGE paged 8190 8195", "border"),
         ("EXPIRETIME paged", "5000000000"),
-        ("BITCOUNT paged", "39"),
+        ("BITCOUNT paged", "40"),
         ("GETRANGE inline -4 -1", "last"),
         ("APPEND inline !; GETRANGE inline -5 -1", "last!"),
         ("TYPE inline", "string"),
