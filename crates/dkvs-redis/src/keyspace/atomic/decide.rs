@@ -96,8 +96,13 @@ impl Registers {
             self.take_arrivals(name, queue);
             let batch = Arc::new(self.next_batch(name, queue, snapshot, before_read));
             let began = Instant::now();
-            let ran = match self.run_once(&mut transaction, long_step.as_deref(), &batch).await {
+            let ran = self.run_once(&mut transaction, long_step.as_deref(), &batch).await;
+            let is_too_slow =
+                began.elapsed() > SHORT_TIME_MAX && long_step.is_none() && self.has_long_steps();
+            let ran = match ran {
                 Ok(Some(ran)) => ran,
+                // The owners have swept the snapshot meanwhile, and would sweep the next one too.
+                Ok(None) if is_too_slow => return run_again_outpaced(queue, batch.transactions.len()),
                 // The snapshot was a guess, or is out of date.
                 Ok(None) => continue,
                 Err(failure) => {
@@ -111,7 +116,6 @@ impl Registers {
             {
                 return run_again(queue, 1, StepSize::Long);
             }
-            let is_slow = began.elapsed() > SHORT_TIME_MAX;
             let Ran {
                 slot, changes, mut outcomes, took, has_used_time, has_only_read, has_fresh_expiry, ..
             } = ran;
@@ -144,10 +148,7 @@ impl Registers {
                     lock(&self.forecasts).put(name, forecast);
                     return outcomes;
                 }
-                Ok(None) if is_slow && long_step.is_none() && self.has_long_steps() => {
-                    let size = if outcomes.len() == 1 { StepSize::Long } else { StepSize::Alone };
-                    return run_again(queue, outcomes.len(), size);
-                }
+                Ok(None) if is_too_slow => return run_again_outpaced(queue, outcomes.len()),
                 Ok(None) if overruns >= OVERRUNS_MAX && outcomes.len() == 1 => return vec![Err(OUTPACED)],
                 Ok(None) if overruns >= OVERRUNS_MAX => {
                     return self.fail_or_separate(&batch, queue, outcomes.len(), OUTPACED);
@@ -274,6 +275,11 @@ fn is_for_full_disk(ended: &Result<Option<u64>, Error>) -> bool {
 fn fail_unless_held(len: usize, error: Error) -> Vec<Outcome> {
     let failure = Failure::from(error);
     if failure.kind() == FailureKind::Held { Vec::new() } else { vec![Err(failure); len] }
+}
+
+/// Of several transactions, only the slow one should become long.
+fn run_again_outpaced(queue: &mut VecDeque<QueuedTransaction>, len: usize) -> Vec<Outcome> {
+    run_again(queue, len, if len == 1 { StepSize::Long } else { StepSize::Alone })
 }
 
 /// Leaves the first `len` transactions without an outcome, for another try.
