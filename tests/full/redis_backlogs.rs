@@ -1,9 +1,11 @@
-//! A small form of `benches/backlogs`, in which queue libraries make the same calls on three real servers and on Redis.
+//! Commands and queue libraries meet large backlogs.
 
 use std::process::Command;
 
 use dkvs_tests::processes::binary;
+use dkvs_tests::redis::RedisFrontEnd;
 use dkvs_tests::tools::has_tool;
+use dkvs_tests::{Cluster, Plan};
 
 /// Each of these calls is one script with two or more commands for each job.
 const CALLS: [&str; 5] = [
@@ -16,6 +18,7 @@ const CALLS: [&str; 5] = [
 /// Enough for over 50,000 commands in each script, which makes it a long step.
 const JOBS: &str = "26000";
 
+/// A small form of `benches/backlogs`, in which the libraries make the same calls on three real servers and on Redis.
 #[test]
 fn queues_remove_and_move_a_backlog_as_in_redis() {
     let has_tools = has_tool("redis-server", &["--version"])
@@ -33,4 +36,20 @@ fn queues_remove_and_move_a_backlog_as_in_redis() {
     let table = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{table}{}", String::from_utf8_lossy(&output.stderr));
     assert!(CALLS.iter().all(|call| table.contains(call)), "{table}");
+}
+
+#[tokio::test]
+async fn a_reader_gets_fewer_entries_if_its_count_does_not_fit_a_reply() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    for db in [1, 16] {
+        let mut client = front_end.select(db).await;
+        for id in 1..=286 {
+            let len = if id <= 16 { 1 } else { 1_000_000 };
+            let add = format!("EVAL \"return redis.call('xadd','s',{id},'f',string.rep('v',{len}))\" 1 s");
+            assert_eq!(client.ask(&add).await, format!("{id}-0"));
+        }
+        let reply = client.ask("XREAD COUNT 300 STREAMS s 0").await;
+        assert!(reply.ends_with("[16-0, [f, v]]]]]"), "{reply}");
+    }
 }

@@ -154,19 +154,3 @@ async fn tools_get_the_answers_of_redis_about_streams() {
     ];
     RedisFrontEnd::open(&cluster).await.select(1).await.check(&table).await;
 }
-
-#[tokio::test]
-async fn a_reader_gets_fewer_entries_if_its_count_does_not_fit_a_reply() {
-    let cluster = Cluster::start(Plan::of(1)).await;
-    let front_end = RedisFrontEnd::open(&cluster).await;
-    for db in [1, 16] {
-        let mut client = front_end.select(db).await;
-        for id in 1..=84 {
-            let len = if id <= 16 { 1 } else { 1_000_000 };
-            let add = format!("EVAL \"return redis.call('xadd','s',{id},'f',string.rep('v',{len}))\" 1 s");
-            assert_eq!(client.ask(&add).await, format!("{id}-0"));
-        }
-        let reply = client.ask("XREAD COUNT 100 STREAMS s 0").await;
-        assert!(reply.ends_with("[16-0, [f, v]]]]]"), "{reply}");
-    }
-}
