@@ -85,7 +85,7 @@ fn each_obstacle_is_named_and_fails_the_check() {
 }
 
 #[test]
-fn a_long_string_fits_only_while_quorum_keys_do() {
+fn a_long_string_fits_quorum_keys_and_registers() {
     let Some(redis) = Redis::start(&[]) else { return };
     redis.eval("redis.call('SET','long',string.rep('x',2e6))");
     redis.ask("CONFIG RESETSTAT");
@@ -93,7 +93,7 @@ fn a_long_string_fits_only_while_quorum_keys_do() {
     assert_eq!((quorum.code, &quorum.json()["redis_db0"]), (0, &json!("quorum")), "{quorum:?}");
     redis.ask("INCR visits");
     let atomic = check(&redis, ":secret", " --json");
-    assert_eq!((atomic.code, &atomic.json()["redis_db0"]), (4, &json!("atomic")), "{atomic:?}");
+    assert_eq!((atomic.code, &atomic.json()["redis_db0"]), (0, &json!("atomic")), "{atomic:?}");
 }
 
 #[test]

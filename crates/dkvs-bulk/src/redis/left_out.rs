@@ -26,8 +26,6 @@ pub(super) const NO_MEMORY: &str = "for whose elements Redis has too little memo
 pub(super) const KEPT_CHANGING: &str =
     "which changed during each read (stop their writers, or give Redis the memory to send them at once)";
 
-pub(super) static NONE_LEFT_OUT: LeftOut = LeftOut(BTreeMap::new());
-
 /// A reason is the end of "3 keys, …".
 #[derive(Default, Serialize)]
 pub(super) struct LeftOut(BTreeMap<String, Keys>);

@@ -129,7 +129,7 @@ impl Survey {
                 source.retry(async |source| measure(source, &keys, Keyspace::REGISTERS).await).await?
             {
                 self.databases.entry(number).or_default().add(&found);
-                if let Ok(kind) = found.fit(Keyspace::REGISTERS).or_else(|_| found.fit(Keyspace::Quorum)) {
+                if let Ok(kind) = found.fit(Keyspace::REGISTERS) {
                     needs.add(&found, kind, budget);
                 }
             }

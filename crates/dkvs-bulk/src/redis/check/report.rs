@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::commands::{Classes, Used};
 use super::verdict::Verdict;
 use super::{Amount, Check};
-use crate::redis::left_out::{LeftOut, NONE_LEFT_OUT};
+use crate::redis::left_out::LeftOut;
 use crate::terminal::{counted, grouped, stacked};
 
 /// Lists of commands are wrapped at this column.
@@ -52,9 +52,10 @@ impl Check {
 
     pub fn json(&self) -> CheckJson<'_> {
         let Self { survey, verdict } = self;
-        let databases = survey.databases.iter().map(|(&db, database)| {
-            let left_out = if verdict.is_quorum(db) { &NONE_LEFT_OUT } else { &database.left_out };
-            DatabaseJson { db, types: &database.types, left_out }
+        let databases = survey.databases.iter().map(|(&db, database)| DatabaseJson {
+            db,
+            types: &database.types,
+            left_out: &database.left_out,
         });
         let commands = (!survey.lacks_calls).then(|| survey.calls.classes());
         CheckJson { masters: survey.masters, databases: databases.collect(), commands, verdict }

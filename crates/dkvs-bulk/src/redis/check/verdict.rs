@@ -44,7 +44,7 @@ impl Verdict {
         for (&number, database) in &survey.databases {
             let Some(target) = verdict.target(number) else { continue };
             let keys: u64 = database.types.values().map(|amount| amount.keys).sum();
-            if keys == database.left_out.keys() && !verdict.is_quorum(number) {
+            if keys == database.left_out.keys() {
                 continue;
             }
             let db = if verdict.is_quorum(number) { String::new() } else { format!(" --db {target}") };
@@ -58,7 +58,7 @@ impl Verdict {
         self.obstacles.is_empty()
     }
 
-    /// Whether a database is to become quorum keys. Then all its keys fit.
+    /// Whether a database is to become quorum keys.
     pub(super) fn is_quorum(&self, number: i64) -> bool {
         number == 0 && self.redis_db0 == Some(Db0::Quorum.name())
     }
@@ -72,8 +72,7 @@ impl Verdict {
     }
 
     fn add_obstacles(&mut self, survey: &Survey, classes: &Classes<'_>) {
-        let atomic = survey.databases.iter().filter(|(number, _)| !self.is_quorum(**number));
-        let keys: u64 = atomic.map(|(_, database)| database.left_out.keys()).sum();
+        let keys: u64 = survey.databases.values().map(|database| database.left_out.keys()).sum();
         if keys > 0 {
             self.obstacles.push(format!("{} cannot be copied", counted(keys, "key")));
         }
@@ -181,7 +180,7 @@ impl Verdict {
     }
 }
 
-/// Quorum keys are the default and faster, so they are chosen if they are known to do, or if only they hold all keys.
+/// Quorum keys are the default and faster, so they are chosen if they are known to do.
 fn db0_mode(survey: &Survey, classes: &Classes<'_>, url: &RedisUrl) -> Option<&'static str> {
     let empty = Database::default();
     // A Redis without keys still needs a mode, which then follows from its commands alone.
@@ -191,8 +190,7 @@ fn db0_mode(survey: &Survey, classes: &Classes<'_>, url: &RedisUrl) -> Option<&'
         return Some(Db0::Bundle.name());
     }
     let needs_registers = db0.needs_registers || !classes.atomic.is_empty() || !classes.one_key.is_empty();
-    let may_need_registers = survey.lacks_calls && db0.left_out.keys() == 0;
-    Some(if needs_registers || may_need_registers { Db0::Atomic.name() } else { Db0::Quorum.name() })
+    Some(if needs_registers || survey.lacks_calls { Db0::Atomic.name() } else { Db0::Quorum.name() })
 }
 
 fn names(commands: &[Used<'_>]) -> String {
