@@ -77,6 +77,18 @@ async fn a_step_that_is_too_large_for_one_proposal_has_its_whole_effect() {
 }
 
 #[tokio::test]
+async fn bitop_and_sort_go_on_beyond_the_work_of_a_short_step() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(16).await;
+    client.ask("SETRANGE long 1000000 x").await;
+    assert_eq!(client.ask(&format!("BITOP OR result long{}", " absent".repeat(70))).await, "1000001");
+    assert_eq!(client.ask("GETRANGE result -1 -1").await, "x");
+    client.ask(&format!("RPUSH list{}", " long".repeat(70))).await;
+    assert_eq!(client.ask("SORT list BY * ALPHA LIMIT 0 1").await, "[long]");
+}
+
+#[tokio::test]
 async fn a_command_may_have_megabytes_of_elements_but_no_longer_element() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;

@@ -69,13 +69,13 @@ fn largest_leads_to_the_keys_and_prefixes_that_fill_a_bundle() {
 
   BYTES  SHARE    VALUE  TYPE    KEY
 100,285    60%  100,596  list    bull:pages:events
-    625     0%      600  string  \x1b[2J:a
-    325     0%      300  string  \x1b[2J:b
+    625     0%      600  string  $'\x1b\x5b2J:a'
+    325     0%      300  string  $'\x1b\x5b2J:b'
 
   BYTES  SHARE  KEYS  PREFIX
 164,185    99%   901  bull:*
  63,900    38%   900  bull:mail:*
-    950     0%     2  \x1b[2J:*
+    950     0%     2  $'\x1b\x5b2J:'*
 ";
     cluster.run("largest --db 16 --limit 3").is(0, report, "");
     assert_eq!(cluster.run("largest --db 17 --json").json()["key_count"], 0);

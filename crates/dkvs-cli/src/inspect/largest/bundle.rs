@@ -5,7 +5,7 @@ use std::io::Write;
 
 use dkvs::Client;
 use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Db0, KeySize, KeySizes};
-use dkvs_bulk::terminal::{Progress, aligned, escaped, grouped, note};
+use dkvs_bulk::terminal::{Progress, aligned, grouped, note, shell_word};
 use dkvs_commands::ReadableBytes;
 use serde_json::json;
 
@@ -97,19 +97,21 @@ impl Contents {
         out.text(format_args!("Database {db} has {keys} in {} bytes, and is {full} full.\n", grouped(len)))?;
 
         let key_row = |KeySize { key, kind, len, value_len }: &KeySize| {
-            [grouped(*len), percent(*len, self.len), grouped(*value_len), kind.name().into(), escaped(key)]
+            [grouped(*len), percent(*len, self.len), grouped(*value_len), kind.name().into(), shell_word(key)]
         };
         write_table(["BYTES", "SHARE", "VALUE", "TYPE", "KEY"], self.keys.iter().map(key_row), out)?;
 
         let prefix_row = |PrefixSize { prefix, keys, len }: &PrefixSize| {
-            [grouped(*len), percent(*len, self.len), grouped(*keys), format!("{}*", escaped(prefix))]
+            [grouped(*len), percent(*len, self.len), grouped(*keys), format!("{}*", shell_word(prefix))]
         };
         write_table(["BYTES", "SHARE", "KEYS", "PREFIX"], self.prefixes.iter().map(prefix_row), out)?;
 
         if self.expired_len > len / 100 {
             out.finish()?;
             let share = percent(self.expired_len, len);
-            note(&format!("{share} of the bytes belong to keys that have expired, and are yet to be purged"));
+            note(&format!(
+                "{share} of the bytes belong to expired keys or to placeholders of WATCH, which are yet to be purged"
+            ));
         }
         Ok(())
     }

@@ -90,17 +90,28 @@ impl Tally {
     }
 }
 
-/// Any punctuation is a separator. A name without any, such as `user17`, has what comes before its first digit.
+/// Any punctuation is a separator. The first word may also end in an id, so `user17:name` has `user` too.
 fn prefixes_of(name: &[u8]) -> impl Iterator<Item = &[u8]> {
     let name = &name[..name.len().min(PREFIX_LEN_MAX)];
-    let mut ends = (1..=name.len()).filter(|end| name[end - 1].is_ascii_punctuation());
-    let first = ends.next().or_else(|| name.iter().position(u8::is_ascii_digit).filter(|end| *end > 0));
-    first.into_iter().chain(ends).take(DEPTH_MAX).map(|end| &name[..end])
+    let mut first_word = name.iter().take_while(|byte| !byte.is_ascii_punctuation());
+    let before_id = first_word.position(u8::is_ascii_digit).filter(|end| *end > 0);
+    let ends = (1..=name.len()).filter(|end| name[end - 1].is_ascii_punctuation());
+    before_id.into_iter().chain(ends).take(DEPTH_MAX).map(|end| &name[..end])
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_prefix_ends_at_punctuation_or_before_an_id_in_the_first_word() {
+        for (name, expected) in
+            [("bull:mail:17", "bull: bull:mail:"), ("user17:name", "user user17:"), ("17", "")]
+        {
+            let prefixes = Vec::from_iter(prefixes_of(name.as_bytes()).map(String::from_utf8_lossy));
+            assert_eq!(prefixes.join(" "), expected);
+        }
+    }
 
     #[test]
     fn many_small_keys_are_found_among_more_prefixes_than_fit() {

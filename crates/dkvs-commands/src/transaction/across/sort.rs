@@ -15,7 +15,7 @@ use crate::reply::{Reply, Shape};
 use crate::transaction::WorkingCopy;
 use crate::tree::CHANGE_LEN_MAX;
 
-/// Most bytes of keys that one command looks up. Each counts with its memory in the run.
+/// Most bytes of keys that one command looks up in a short step. Each counts with its memory in the run.
 const LOOKED_UP_LEN_MAX: usize = 64 << 20;
 const TOUCHED_KEY_LEN: usize = 128;
 
@@ -123,8 +123,8 @@ impl<'a> SortAcross<'a> {
         element: &[u8],
     ) -> Result<Option<Bytes>, ParseError> {
         self.looked_up_len += TOUCHED_KEY_LEN + pattern.len() + element.len();
-        if self.looked_up_len > LOOKED_UP_LEN_MAX {
-            return Err(CommandError::TooMuchWork.into());
+        if self.looked_up_len > bundle.flat_len_max(LOOKED_UP_LEN_MAX) {
+            return Err(CommandError::ReadTooLarge.into());
         }
         let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
             return Ok(if pattern == b"#" { Some(Bytes::copy_from_slice(element)) } else { None });

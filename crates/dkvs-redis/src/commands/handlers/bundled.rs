@@ -17,7 +17,7 @@ use crate::failure::Failure;
 /// Most keys that `KEYS` returns as a long step.
 const LONG_STEP_KEYS_MAX: usize = 2_000_000;
 
-/// Most bytes that `BITOP` reads.
+/// Most bytes that `BITOP` combines in a short step.
 const BITOP_LEN_MAX: usize = 64 << 20;
 
 /// `BLPOP` and its kin in a script or a transaction, where they do not block.
@@ -102,20 +102,21 @@ pub(crate) fn bitop(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContex
         _ => return Err(Failure::SYNTAX),
     };
     let keys = &words[3..];
-    let mut sources = Vec::new();
-    let mut len = 0;
-    for key in keys {
+    let mut result = Vec::new();
+    for (index, key) in keys.iter().enumerate() {
         let found = answer(&bundle.run(key, &Command::String(StringCommand::Get)))?;
         let source = if let Reply::Bulk(bytes) = found { bytes } else { Bytes::new() };
-        len = len.max(source.len());
-        if len * keys.len() > BITOP_LEN_MAX {
-            return Err(CommandError::TooMuchWork.into());
+        let beyond_earlier_sources = if index == 0 { start } else { 0 };
+        result.resize(result.len().max(source.len()), beyond_earlier_sources);
+        if result.len() * keys.len() > BITOP_LEN_MAX && !bundle.is_long() {
+            return Err(CommandError::ReadTooLarge.into());
         }
-        sources.push(source);
+        for (byte, other) in result.iter_mut().zip(source.into_iter().chain(std::iter::repeat(0))) {
+            *byte = combine(*byte, other);
+        }
     }
-    let byte_at =
-        |index| sources.iter().map(|source| source.get(index).copied().unwrap_or(0)).fold(start, combine);
-    let value = if len == 0 { None } else { Some(Value::string(Vec::from_iter((0..len).map(byte_at)))) };
+    let len = result.len();
+    let value = if len == 0 { None } else { Some(Value::string(result)) };
     bundle.store(&words[2], value)?;
     Ok(Reply::count(len))
 }
