@@ -35,7 +35,8 @@ pub trait Host {
         None
     }
 
-    /// A measure of the replies to the script's commands on data, in bytes. Each such command adds to it.
+    /// A measure of the script's arguments and of the replies to its commands on data, in bytes. Each such command adds
+    /// to it.
     #[doc(hidden)]
     fn data_len(&self) -> usize {
         0
@@ -69,8 +70,15 @@ impl HostLink {
         let cancellation = host.cancellation();
         let is_long = cancellation.is_some();
         meter.cancel_with(cancellation);
+        let renew = |data_len| {
+            meter.renew(data_len);
+            lua.set_memory_limit(meter.memory_bytes_max())
+        };
+        if is_long {
+            renew(host.data_len())?;
+        }
         lua.scope(|scope| {
-            let serve = scope.create_function_mut(|lua, ()| {
+            let serve = scope.create_function_mut(|_, ()| {
                 let data_len = host.data_len();
                 self.answer.replace(self.request.take().map(|request| match request {
                     Request::Call(words) => host.call(&words),
@@ -81,8 +89,7 @@ impl HostLink {
                 if host.has_page_miss() {
                     meter.limit_after_page_miss();
                 } else if is_long && host.data_len() > data_len {
-                    meter.renew(host.data_len());
-                    lua.set_memory_limit(meter.memory_bytes_max())?;
+                    renew(host.data_len())?;
                 }
                 Ok(())
             })?;

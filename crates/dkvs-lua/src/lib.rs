@@ -40,6 +40,8 @@ use dkvs_resp::{Reply, Version};
 
 pub use self::cache::{SHA_LEN, ScriptCache};
 pub use self::host::Host;
+#[doc(hidden)]
+pub use self::meter::DATA_LEN_PER_ALLOWANCE;
 use self::meter::{CPU_TIME_MAX, Meter};
 pub use self::script::Script;
 use self::vm::Vm;

@@ -8,7 +8,7 @@
 //! among colliding keys. A limit on the thread's CPU time backs the steps up for those.
 //!
 //! In a *long step* the steps and the time begin anew after each command on data, and all limits grow with the data
-//! that commands have returned. So a script on a million keys ends only at its host's limit, and a mere loop soon.
+//! that the script has got. So a script on a million keys ends only at its host's limit, and a mere loop soon.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -24,8 +24,10 @@ pub(crate) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// Lua's heap, with garbage that is not collected yet.
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 << 20;
 const LONG_MEMORY_BYTES_MAX: usize = 1 << 30;
-/// A long step gets each limit once more for so many bytes of replies.
-const DATA_LEN_PER_ALLOWANCE: usize = 1 << 20;
+/// A long step gets the steps and the time once more for so many bytes of data. That is enough to sort or decode it.
+pub const DATA_LEN_PER_ALLOWANCE: usize = 64 << 10;
+/// It gets the memory once more with so many of those allowances.
+const ALLOWANCES_PER_MEMORY: usize = 16;
 
 /// Instructions between two looks at the clock. They are few because each may be a slow one.
 pub(crate) const HOOK_INSTRUCTIONS: u16 = 8;
@@ -50,7 +52,7 @@ pub(crate) struct Meter {
     next_cpu_check: Cell<Instant>,
     cpu_time_max: Duration,
     cpu_deadline: Cell<Option<Duration>>,
-    /// How many times the usual limits it has.
+    /// How many times the usual steps and time it has.
     allowances: Cell<u32>,
     cancellation: RefCell<Option<Arc<AtomicBool>>>,
     reason: RefCell<Option<String>>,
@@ -89,7 +91,7 @@ impl Meter {
         self.cancellation.replace(cancellation);
     }
 
-    /// Follows each command of a long step. `data_len` are the bytes of all its replies so far.
+    /// Begins a long step, and follows each of its commands. `data_len` is [its data](crate::Host::data_len) so far.
     pub(crate) fn renew(&self, data_len: usize) {
         let allowances = u16::try_from(1 + data_len / DATA_LEN_PER_ALLOWANCE).unwrap_or(u16::MAX);
         self.allowances.set(allowances.into());
@@ -101,7 +103,8 @@ impl Meter {
     }
 
     pub(crate) fn memory_bytes_max(&self) -> usize {
-        MEMORY_BYTES_MAX.saturating_mul(self.allowances.get() as usize).min(LONG_MEMORY_BYTES_MAX)
+        let multiple = (self.allowances.get() as usize).div_ceil(ALLOWANCES_PER_MEMORY);
+        MEMORY_BYTES_MAX.saturating_mul(multiple).min(LONG_MEMORY_BYTES_MAX)
     }
 
     /// Limits the steps until the next command after a [page miss](crate::Host::has_page_miss). The run may double its

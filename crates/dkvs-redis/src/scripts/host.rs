@@ -8,6 +8,7 @@ use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_commands::StreamRead;
 use dkvs_commands::transaction::WorkingCopy;
+use dkvs_lua::DATA_LEN_PER_ALLOWANCE;
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
@@ -22,8 +23,11 @@ use crate::keyspace::atomic::Returned;
 use crate::keyspace::databases;
 use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
 
-/// What a reply counts as, beside its values.
+/// What a reply or an argument counts as, beside its values.
 const REPLY_LEN: usize = 16;
+
+/// Most bytes of a long step's messages. So many may wait for another server.
+const LONG_MESSAGES_LEN_MAX: usize = 64 << 20;
 
 pub(super) struct Host<'a, 'p> {
     invocation: &'a Invocation,
@@ -32,7 +36,7 @@ pub(super) struct Host<'a, 'p> {
     copy: &'a mut WorkingCopy<'p>,
     /// How many commands the script has run.
     calls: u64,
-    /// The bytes of their replies.
+    /// The bytes of their replies, and of its arguments.
     data_len: usize,
     may_have_written: bool,
     /// The key that such a run has found.
@@ -51,12 +55,13 @@ impl<'a, 'p> Host<'a, 'p> {
         key: Option<&'a Bytes>,
         copy: &'a mut WorkingCopy<'p>,
     ) -> Self {
+        let arguments = invocation.keys.iter().chain(&invocation.arguments);
         Self {
             invocation,
             key,
             copy,
             calls: 0,
-            data_len: 0,
+            data_len: arguments.map(|argument| REPLY_LEN + argument.len()).sum(),
             may_have_written: false,
             touched: None,
             messages: Vec::new(),
@@ -76,13 +81,9 @@ impl<'a, 'p> Host<'a, 'p> {
             // Unless this host has ended the script, the sandbox has, at one of its own limits. In a long step those
             // grow with the work on data. After a page miss, made-up replies may have kept the script in a loop.
             Err(text) => {
-                let may_fit_long_step =
-                    self.calls > 0 && self.copy.may_become_long() && !self.copy.has_missed();
-                let kind = if may_fit_long_step {
-                    FailureKind::Oversized
-                } else {
-                    FailureKind::Refused(RefusalReason::Limit)
-                };
+                let has_data = self.calls > 0 || self.data_len >= DATA_LEN_PER_ALLOWANCE;
+                let may_fit_long_step = has_data && self.copy.may_become_long() && !self.copy.has_missed();
+                let kind = limit_kind(may_fit_long_step);
                 return Err(self.refusal.take().unwrap_or_else(|| Failure::new(kind, text)));
             }
         };
@@ -184,15 +185,19 @@ impl<'a, 'p> Host<'a, 'p> {
     /// The message leaves later, so only the subscribers of this front end can be counted.
     fn publish(&mut self, message: Published) -> Answer {
         self.messages_len += message_len(&message);
-        if self.messages_len > MESSAGE_LEN_MAX {
-            let text =
-                format_args!("the script had no effect: its messages have more than {MESSAGE_LEN_MAX} bytes");
-            return Err(Failure::limit(text));
+        let len_max = if self.copy.is_long() { LONG_MESSAGES_LEN_MAX } else { MESSAGE_LEN_MAX };
+        if self.messages_len > len_max {
+            let text = format!("ERR the script had no effect: its messages have more than {len_max} bytes");
+            return Err(Failure::new(limit_kind(self.copy.may_become_long()), text));
         }
         let receivers = self.invocation.subscriptions.deliveries(&message.topic);
         self.messages.push(message);
         Ok(Reply::count(receivers))
     }
+}
+
+fn limit_kind(may_fit_long_step: bool) -> FailureKind {
+    if may_fit_long_step { FailureKind::Oversized } else { FailureKind::Refused(RefusalReason::Limit) }
 }
 
 /// Refuses a script outside a bundle that needs more than one key.
