@@ -1,7 +1,7 @@
 //! Scripts, where they go beyond one connection or differ from Redis. `redis_replies` compares the rest with Redis.
 
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
-use dkvs_tests::{Cluster, Plan};
+use dkvs_tests::{Cluster, Plan, eventually};
 use futures::future::join_all;
 
 /// Admits a call while fewer than `ARGV[1]` were admitted.
@@ -90,6 +90,42 @@ async fn a_script_goes_on_while_it_works_on_data_and_until_it_is_killed() {
     }
     assert!(busy.reply().await.starts_with("ERR Script killed by user"));
     busy.check(&[("INCR n", "13")]).await;
+}
+
+#[tokio::test]
+async fn long_values_of_other_databases_do_not_wait_for_a_long_step_with_long_arguments() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let (mut busy, mut other) = (front_end.select(1).await, front_end.select(2).await);
+    let endless = "while true do redis.call('incr', 'n') local _ = ('x'):rep(8e6) end";
+    let long = "x".repeat(8 << 20);
+    let words =
+        ["EVAL", endless, "1", "n", &long, &long].map(|word| format!("${}\r\n{word}\r\n", word.len()));
+    busy.send(format!("*6\r\n{}", words.concat())).await;
+    // A change fails only once the step has reserved the register.
+    let register = cluster.client().await.register(1, "n").unless_held();
+    eventually("the step is long", async || {
+        register.set("0").await.err().filter(|error| error.to_string().contains("holds the key"))
+    })
+    .await;
+    other.check(&[(&format!("SET k {}", "v".repeat(40_000)), "OK"), ("SCRIPT KILL", "OK")]).await;
+    assert!(busy.reply().await.starts_with("ERR Script killed by user"));
+}
+
+#[tokio::test]
+async fn a_script_may_work_and_publish_in_proportion_to_its_data() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let work = "for i = 1, 11 do local _ = ('x'):rep(8e6) end return 1";
+    let publish = "for i = 1, 9 do redis.call('publish', 'news', ('x'):rep(1e6)) end return 1";
+    let table = [
+        ("SETRANGE k 200000 x", "200001"),
+        (&eval(&format!("redis.call('get', 'k') {work}"), "1 k"), "1"),
+        (&eval(work, &format!("1 k{}", " argument".repeat(6_000))), "1"),
+        (&eval(work, "1 k"), "ERR the script passed its limit…"),
+        (&eval(publish, "1 k"), "1"),
+    ];
+    front_end.select(16).await.check(&table).await;
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind, Write};
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -185,9 +186,12 @@ async fn run(
     }
     // A client that reconnects is refused at once, and tries another server.
     drop(accepted);
-    let ended = async { while connections.join_next().await.is_some() {} };
-    // Connections that are left are closed when the set is dropped.
-    let _ = timeout(STOP_GRACE, ended).await;
+    let mut ended = pin!(async { while connections.join_next().await.is_some() {} });
+    if timeout(STOP_GRACE / 2, &mut ended).await.is_err() {
+        front_end.registers.long_steps.stop();
+        // Connections that are left are closed when the set is dropped.
+        let _ = timeout(STOP_GRACE / 2, ended).await;
+    }
 }
 
 /// Has idle threads catch up with the first one's view. Busy ones learn it from their requests.

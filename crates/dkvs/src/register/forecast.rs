@@ -20,12 +20,13 @@ pub(super) enum SnapshotSource {
 }
 
 impl Forecast {
-    pub(super) const CONTENDED: Self = Self { written: None, source: SnapshotSource::Reservation };
+    /// For a transaction that other writers keep from its commit.
+    pub const CONTENDED: Self = Self { written: None, source: SnapshotSource::Reservation };
 
     /// Whether it has nothing to tell.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.written.is_none()
+        self.written.is_none() && matches!(self.source, SnapshotSource::Read)
     }
 
     /// The bytes of the value that it keeps.

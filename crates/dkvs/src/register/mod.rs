@@ -112,6 +112,8 @@ pub(crate) struct RegisterCore {
     /// The database, then the key.
     name: Bytes,
     timeout: Duration,
+    /// Whether a change waits for another client's long step, until its timeout.
+    waits_if_held: bool,
 }
 
 /// The value of a register.
@@ -227,6 +229,7 @@ impl ClientCore {
             client: self.clone(),
             name: name_of(db, &key.into_bytes()),
             timeout: self.register_timeout(),
+            waits_if_held: true,
         }
     }
 
@@ -242,6 +245,15 @@ impl<S: Socket> Register<S> {
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.core.timeout = timeout;
+        self
+    }
+
+    /// Lets changes fail at once while a long step holds the register. Their caller can then wait without the memory
+    /// and the place in the window that other keys need.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unless_held(mut self) -> Self {
+        self.core.waits_if_held = false;
         self
     }
 

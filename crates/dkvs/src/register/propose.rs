@@ -32,7 +32,7 @@ use crate::read::order::Owners;
 use crate::routing::failover::{Attempt, Attempts, Operation};
 use crate::routing::snapshot::Snapshot;
 
-/// The pause after all owners have failed.
+/// The pause after all owners have failed, or behind a long step.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 /// The pause before the same proposer is asked again, or after two redirections in a row.
@@ -163,7 +163,7 @@ impl Operation for Submission<'_> {
     }
 
     async fn attempt(&mut self, owner: ServerIndex, attempts: &mut Attempts) -> Attempt<Executed> {
-        let RegisterCore { client, name, timeout } = self.register;
+        let RegisterCore { client, name, timeout, .. } = self.register;
         let Route { snapshot, passed_over, .. } = &self.route;
         let to =
             || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout, was_late: self.was_late };
@@ -213,8 +213,11 @@ impl Submission<'_> {
             Ok(Outcome::Elsewhere(other)) if other == owner => {
                 self.route.snapshot.trust(owner);
                 self.report(owner, OwnerReport::Failed(HELD.into()), attempts);
+                if !self.register.waits_if_held && !attempts.maybe_done {
+                    return Attempt::Failed(attempts.error());
+                }
                 self.route.next = Some(owner);
-                pause(RETRY_PAUSE, attempts).await;
+                pause(ROUND_PAUSE, attempts).await;
             }
             Ok(Outcome::Elsewhere(other))
                 if self.route.snapshot.knows(other) && !self.route.passed_over.contains(&other) =>

@@ -259,8 +259,9 @@ impl WindowPermit {
 
     /// Notes the operation's error.
     pub(crate) fn failed(&mut self, error: &Error) {
-        self.has_failed =
-            matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown | ErrorKind::Overloaded);
+        let is_held = matches!(error, Error::Unavailable(report) if report.is_held());
+        self.has_failed = !is_held
+            && matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown | ErrorKind::Overloaded);
     }
 }
 

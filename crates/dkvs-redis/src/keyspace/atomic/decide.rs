@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::{RegisterSnapshot, Transaction};
+use dkvs::register::{Forecast, RegisterSnapshot, Transaction};
 use dkvs::{Error, ErrorKind};
 use dkvs_commands::transaction::{Miss, RunPages};
 use dkvs_commands::{CommandError, Reply};
@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use super::batch::{Batch, JOBS_MAX, Ran};
 use super::jobs::{Job, Outcome, QueuedTransaction, StepSize};
 use super::long_steps::LongStep;
-use super::{FETCH_SHORT, Registers};
+use super::{FETCH_SHORT, RETRY_PAUSE, Registers};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::backpressure::LongPermit;
 use crate::requests::RegisterName;
@@ -62,22 +62,44 @@ impl Registers {
         queue: &mut VecDeque<QueuedTransaction>,
         portions_owed: &mut usize,
     ) -> Vec<Outcome> {
+        let outcomes = self.run_and_commit(name, queue, portions_owed).await;
+        let is_held = matches!(&outcomes[..], [Err(failure), ..] if failure.kind() == FailureKind::Held);
+        if !is_held || self.long_steps.is_stopping() {
+            return outcomes;
+        }
+        // They wait for another front end's long step, and take nothing that other keys need. They ask again with a
+        // reservation, which is shorter than their commit.
+        lock(&self.forecasts).put(name, Forecast::CONTENDED);
+        sleep(RETRY_PAUSE).await;
+        Vec::new()
+    }
+
+    async fn run_and_commit(
+        &self,
+        name: &RegisterName,
+        queue: &mut VecDeque<QueuedTransaction>,
+        portions_owed: &mut usize,
+    ) -> Vec<Outcome> {
         let permit = match self.wait_for_memory(name, queue).await {
             Ok(permit) => permit,
             Err(failure) => return vec![Err(failure); queue.len()],
         };
-        let long_step = match &queue[0] {
-            QueuedTransaction { size: StepSize::Long, transaction, .. } => {
-                Some(self.long_steps.begin(name.db, transaction.may_write()).await)
-            }
-            QueuedTransaction { size: StepSize::Shared | StepSize::Alone, .. } => None,
-        };
+        let register = name.register(&self.cluster, permit.as_ref().map(|permit| permit.timeout));
         let forecast = lock(&self.forecasts).take(name);
-        let timeout = permit.as_ref().map(|permit| permit.timeout);
-        let mut transaction = name.register(&self.cluster, timeout).transaction(forecast);
-        if long_step.is_some() {
-            transaction.make_long(queue[0].transaction.may_write());
-        }
+        let (mut transaction, long_step) = if queue[0].size == StepSize::Long {
+            // It has memory of its own, and the long values of other keys must not wait for it.
+            drop(permit);
+            let may_write = queue[0].transaction.may_write();
+            let long_step = match self.long_steps.begin(name.db, may_write).await {
+                Ok(long_step) => long_step,
+                Err(failure) => return vec![Err(failure)],
+            };
+            let mut transaction = register.transaction(forecast);
+            transaction.make_long(may_write);
+            (transaction, Some(long_step))
+        } else {
+            (register.unless_held().transaction(forecast), None)
+        };
         let mut overruns = 0;
         let mut long_runs = 0;
         loop {
@@ -90,13 +112,13 @@ impl Registers {
             let before_read = queue.len();
             let snapshot = match transaction.read().await {
                 Ok(snapshot) => snapshot,
-                Err(error) => return fail_unless_held(before_read, error),
+                Err(error) => return vec![Err(error.into()); before_read],
             };
             // The latecomers may still share the commit, which saves them a sync.
             self.take_arrivals(name, queue);
             let batch = Arc::new(self.next_batch(name, queue, snapshot, before_read));
             let began = Instant::now();
-            let ran = self.run_once(&mut transaction, long_step.as_deref(), &batch).await;
+            let ran = self.run_once(&mut transaction, long_step.as_ref(), &batch).await;
             let is_too_slow =
                 began.elapsed() > SHORT_TIME_MAX && long_step.is_none() && self.has_long_steps();
             let ran = match ran {
@@ -160,7 +182,7 @@ impl Registers {
                     return self.fail_or_separate(&batch, queue, outcomes.len(), error.into());
                 }
                 // The owners are away, so each would meet the same error alone.
-                Err(error) => return fail_unless_held(outcomes.len(), error),
+                Err(error) => return vec![Err(error.into()); outcomes.len()],
             }
         }
     }
@@ -269,12 +291,6 @@ impl Registers {
 
 fn is_for_full_disk(ended: &Result<Option<u64>, Error>) -> bool {
     matches!(ended, Err(Error::Unavailable(report) | Error::Unknown(report)) if report.has_full_disk())
-}
-
-/// The outcomes of `len` transactions that have had no effect. Behind another front end's long step they try again.
-fn fail_unless_held(len: usize, error: Error) -> Vec<Outcome> {
-    let failure = Failure::from(error);
-    if failure.kind() == FailureKind::Held { Vec::new() } else { vec![Err(failure); len] }
 }
 
 /// Of several transactions, only the slow one should become long.

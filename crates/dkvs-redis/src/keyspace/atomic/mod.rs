@@ -139,7 +139,7 @@ impl Registers {
     }
 
     /// Runs a read or a short change, and tells the version too.
-    pub(crate) async fn run_directly(
+    async fn run_directly(
         &self,
         name: &RegisterName,
         command: &Command,
@@ -150,7 +150,8 @@ impl Registers {
             self.read_value(name, command).await?
         } else {
             let permit = self.backpressure.admit_write(command.carried_len()).await;
-            name.register(&self.cluster, permit.as_ref().map(|permit| permit.timeout)).run(command).await?
+            let timeout = permit.as_ref().map(|permit| permit.timeout);
+            name.register(&self.cluster, timeout).unless_held().run(command).await?
         };
         let is_too_long = matches!(ran.result, Reply::Error(CommandError::ReplyTooLong));
         // Boxed, so that this rare path does not enlarge every command's future.
