@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 from helpers.queue_libraries import Failure
 from helpers.servers import Redis, Server
 
-# A batch of Celery's messages stays below the 1 MiB that a command's arguments may have.
+# A large transaction writes each page of a bundle once, and pipelines would write it many times.
+FILL_TRANSACTION = 40_000
 FILL_BATCH = 500
 READ_BATCH = 5_000
 SCORE_STEP = 0.001
@@ -102,6 +103,10 @@ def write(key: Key) -> list[bytes]:
     return [encode(command) for command in commands]
 
 
+def parts(numbers: range, size: int) -> Iterator[range]:
+    return (numbers[start : start + size] for start in range(0, len(numbers), size))
+
+
 def is_bookkeeping(key: Key) -> bool:
     """Shared keys that expire are locks and heartbeats, which depend on the moment."""
     return key.name == EVENTS or key.ttl_ms != -1
@@ -139,14 +144,19 @@ class Backlog:
     def fill(self, database: Database) -> None:
         database.ask("FLUSHDB")
         database.send([command for key in self.other_keys for command in write(key)])
+        for numbers in parts(range(len(self.ids)), FILL_TRANSACTION):
+            database.ask("MULTI")
+            for batch in parts(numbers, FILL_BATCH):
+                database.send(self.commands(batch))
+            database.ask("EXEC")
+
+    def commands(self, numbers: range) -> list[bytes]:
         own = [command for key in self.own_keys for command in write(key)]
-        for start in range(0, len(self.ids), FILL_BATCH):
-            numbers = range(start, min(start + FILL_BATCH, len(self.ids)))
-            commands = [command.replace(self.job_id, self.ids[number]) for number in numbers for command in own]
-            for key in self.shared_keys:
-                elements = [self.copy(key.kind, element, number) for number in numbers for element in key.elements]
-                commands += write(key._replace(elements=elements))
-            database.send(commands)
+        commands = [command.replace(self.job_id, self.ids[number]) for number in numbers for command in own]
+        for key in self.shared_keys:
+            elements = [self.copy(key.kind, element, number) for number in numbers for element in key.elements]
+            commands += write(key._replace(elements=elements))
+        return commands
 
     def copy(self, kind: bytes, element: Element, number: int) -> Element:
         words = [word.replace(self.job_id, self.ids[number]) for word in element]
