@@ -263,7 +263,8 @@ impl Simulation {
             return false;
         }
         // A Redis client may wait for several replies in a row, and the last one then reads all keys.
-        if !self.wait("Redis clients finish", 10 * WIND_UP, Shared::is_redis_done) {
+        let asked = self.shared.plan.redis.patience(10 * WIND_UP);
+        if !self.wait("Redis clients finish", asked, Shared::is_redis_done) {
             return false;
         }
         // Background work of the last operation ends by its deadline.

@@ -210,10 +210,10 @@ impl RedisPlan {
         }
     }
 
-    /// The unit of a client's waits for a reply. A long step may also have to wait for those of all other clients.
-    pub(crate) fn patience(&self, front_end_timeout: Duration) -> Duration {
+    /// Stretches a wait for replies. A long step may also have to wait for those of all other clients.
+    pub(crate) fn patience(&self, usual: Duration) -> Duration {
         let slowdown = if self.step_limits.is_some() { LONG_STEP_SLOWDOWN.pow(2) } else { 1 };
-        front_end_timeout * slowdown
+        usual * slowdown
     }
 
     /// One key stays, as a collection or with the usual forms. It shares a bundle of tiny pages with the bank.
