@@ -53,3 +53,18 @@ async fn a_reader_gets_fewer_entries_if_its_count_does_not_fit_a_reply() {
         assert!(reply.ends_with("[16-0, [f, v]]]]]"), "{reply}");
     }
 }
+
+/// RQ returns all abandoned jobs to their queue in one transaction.
+#[tokio::test]
+async fn a_transaction_may_be_longer_than_a_request() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(16).await;
+    assert_eq!(client.ask("MULTI").await, "OK");
+    let append = format!("*3\r\n$6\r\nAPPEND\r\n$1\r\nk\r\n$1000000\r\n{}\r\n", "v".repeat(1_000_000));
+    for _ in 0..280 {
+        client.send(append.clone()).await;
+        assert_eq!([client.reply().await, client.ask("DEL k").await], ["QUEUED"; 2]);
+    }
+    assert!(client.ask("EXEC").await.ends_with("1000000, 1]"));
+}

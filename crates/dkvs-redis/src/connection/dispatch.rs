@@ -95,7 +95,7 @@ impl Connection {
             Err(failure) => return self.reject(Some(spec), failure).await,
         }
         if let Some(queue) = &mut self.queue {
-            queue.push(spec, arguments).map_err(End::Protocol)?;
+            queue.push(spec, arguments);
             self.session.client.about().queued = Some(queue.commands.len());
             pace_commands(queue.commands.len()).await;
         }

@@ -1,14 +1,13 @@
 //! The commands between `MULTI` and `EXEC`.
 
 use bytes::Bytes;
-use dkvs_resp::{ProtocolError, REQUEST_LEN_MAX};
 
 use crate::commands::spec::Spec;
 use crate::keyspace::databases;
 
 pub(crate) struct Queue {
     pub(crate) commands: Vec<Queued>,
-    /// Bytes of their arguments.
+    /// Bytes of their arguments. They count against the budget for long requests, which is their only limit.
     pub(crate) len: usize,
     /// The database of the next command, which a queued `SELECT` changes.
     pub(crate) db: u8,
@@ -27,16 +26,11 @@ impl Queue {
         Self { commands: Vec::new(), len: 0, db, is_broken: false }
     }
 
-    /// Adds a command, unless the transaction would exceed the size limit of a request.
-    pub(crate) fn push(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), ProtocolError> {
+    pub(crate) fn push(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) {
         self.len += arguments.iter().map(|argument| argument.len() + size_of::<Bytes>()).sum::<usize>();
-        if self.len > REQUEST_LEN_MAX {
-            return Err(ProtocolError::TooBig("transaction"));
-        }
         if spec.name == "select" {
             self.db = databases::parse(&arguments[1]).unwrap_or(self.db);
         }
         self.commands.push(Queued { spec, db: self.db, arguments });
-        Ok(())
     }
 }
