@@ -20,6 +20,8 @@ READ_BATCH = 5_000
 SCORE_STEP = 0.001
 # BullMQ's log of events is no part of the backlog, and DKVS trims it in other blocks than Redis.
 EVENTS = b"bull:mails:events"
+# BullMQ's worker pops this key once it is idle, unless its process ends first.
+MARKER = b"bull:mails:marker"
 WORD = re.compile(rb"[\w-]+")
 
 # The arguments that add one element to a key, such as a score and a member.
@@ -109,7 +111,7 @@ def parts(numbers: range, size: int) -> Iterator[range]:
 
 def is_bookkeeping(key: Key) -> bool:
     """Shared keys that expire are locks and heartbeats, which depend on the moment."""
-    return key.name == EVENTS or key.ttl_ms != -1
+    return key.name in (EVENTS, MARKER) or key.ttl_ms != -1
 
 
 def similar_ids(job_id: bytes, count: int) -> list[bytes]:
