@@ -24,8 +24,11 @@ use super::cache::queue::Queue;
 use super::cache::table::{Key, Row, Table};
 use crate::kind::RecordKind;
 
-/// Memory per entry beyond its key and value: hash table, queue and reference counts.
-const CELL_LEN: usize = 240;
+/// Memory per entry beyond its key and value: its row, the hash table, the queue and reference counts.
+const CELL_LEN: usize = 144;
+
+/// A larger cache could have more entries than its table has row numbers.
+const LEN_MAX: u64 = (CELL_LEN as u64) << 31;
 
 /// The most second chances per eviction pass.
 const SPARED_MAX: usize = 16;
@@ -38,8 +41,8 @@ const READS_PER_ADMISSION: u8 = 7;
 #[derive(Debug, Default)]
 struct CacheEntry {
     committed: Bytes,
-    under_way: Option<Bytes>,
-    staged: Option<Bytes>,
+    /// Boxed, because few of the millions of entries have any.
+    uncommitted: Option<Box<Uncommitted>>,
     /// The commit of the newest version; 0 if it was loaded from the store.
     commit: u64,
     /// Set at its first use.
@@ -48,14 +51,23 @@ struct CacheEntry {
     is_queued: bool,
 }
 
+/// At least one of the two is there.
+#[derive(Debug, Default)]
+struct Uncommitted {
+    under_way: Option<Bytes>,
+    staged: Option<Bytes>,
+}
+
 impl CacheEntry {
     fn newest(&self) -> &Bytes {
-        self.staged.as_ref().or(self.under_way.as_ref()).unwrap_or(&self.committed)
+        let uncommitted =
+            self.uncommitted.as_ref().and_then(|it| it.staged.as_ref().or(it.under_way.as_ref()));
+        uncommitted.unwrap_or(&self.committed)
     }
 
     /// Whether the entry is clean.
     fn is_settled(&self) -> bool {
-        self.under_way.is_none() && self.staged.is_none()
+        self.uncommitted.is_none()
     }
 
     fn len(&self, key: &[u8]) -> usize {
@@ -277,7 +289,7 @@ impl Cache {
         }
         cell.commit = commit;
         cell.is_used = true;
-        if cell.staged.replace(entry).is_none() {
+        if cell.uncommitted.get_or_insert_default().staged.replace(entry).is_none() {
             self.staged.push(row);
         }
     }
@@ -294,8 +306,9 @@ impl Cache {
         let mut changes = Vec::with_capacity(self.under_way.len());
         for &row in &self.under_way {
             let (key, cell) = &mut self.cache[row];
-            cell.under_way = cell.staged.take();
-            let after = cell.under_way.clone().unwrap_or_default();
+            let uncommitted = cell.uncommitted.as_mut().expect("a staged row has a version");
+            uncommitted.under_way = uncommitted.staged.take();
+            let after = uncommitted.under_way.clone().unwrap_or_default();
             let partition = *cell.partition.get_or_insert_with(|| self.partitions.of(key));
             let before = cell.committed.clone();
             changes.push(Change { key: Key::from_slice(key), partition, before, after });
@@ -307,9 +320,10 @@ impl Cache {
     pub(crate) fn finish_commit(&mut self) {
         for row in std::mem::take(&mut self.under_way) {
             let (_, cell) = &mut self.cache[row];
-            if let Some(entry) = cell.under_way.take() {
+            if let Some(entry) = cell.uncommitted.as_mut().and_then(|it| it.under_way.take()) {
                 cell.committed = entry;
             }
+            cell.uncommitted.take_if(|it| it.staged.is_none());
             self.settled(row);
         }
         self.evict();
@@ -321,9 +335,7 @@ impl Cache {
         let staged = std::mem::take(&mut self.staged);
         for row in under_way.into_iter().chain(staged) {
             let (_, cell) = &mut self.cache[row];
-            if !cell.is_settled() {
-                cell.under_way = None;
-                cell.staged = None;
+            if cell.uncommitted.take().is_some() {
                 self.settled(row);
             }
         }
@@ -344,7 +356,7 @@ impl Cache {
     /// Evicts clean entries until the rest fits.
     fn evict(&mut self) {
         let mut spared = 0;
-        while self.len > self.len_max
+        while (self.len > self.len_max || self.len as u64 > LEN_MAX)
             && let Some(row) = self.queue.pop_front()
         {
             let (key, cell) = &mut self.cache[row];

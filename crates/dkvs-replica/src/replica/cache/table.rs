@@ -24,12 +24,23 @@ pub(crate) type Key = SmallVec<[u8; 24]>;
 
 /// A handle to a key and its value, valid until they are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Row(usize);
+pub(crate) struct Row(u32);
+
+/// The half of a key's hash that its map keeps, so that growing reads no keys.
+#[derive(Clone, Copy, Debug)]
+struct ShortHash(u32);
+
+impl ShortHash {
+    /// A map uses both ends of a hash.
+    fn doubled(self) -> u64 {
+        u64::from(self.0) << 32 | u64::from(self.0)
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct Table<V> {
     /// Rows with the hashes of their keys.
-    maps: Vec<HashTable<(u64, Row)>>,
+    maps: Vec<HashTable<(ShortHash, Row)>>,
     hasher: RandomState,
     pages: Vec<Vec<(Key, V)>>,
     free: Vec<Row>,
@@ -43,20 +54,21 @@ impl<V: Default> Table<V> {
         Self { maps, hasher: RandomState::new(), pages: Vec::new(), free: Vec::new(), last: Cell::new(None) }
     }
 
-    /// The hash of a key, and the number of its map. The maps themselves use both ends of the hash.
-    fn hash(&self, key: &[u8]) -> (u64, usize) {
+    /// The hash of a key, and the number of its map.
+    fn hash(&self, key: &[u8]) -> (ShortHash, usize) {
         // `hash_one` would hash the length first, which doubles the cost of a short key.
         let mut hasher = self.hasher.build_hasher();
         hasher.write(key);
         let hash = hasher.finish();
-        (hash, usize::try_from(hash >> 32 & (MAPS - 1)).expect("it is less than the number of maps"))
+        let map = usize::try_from(hash % MAPS).expect("it is less than the number of maps");
+        (ShortHash((hash >> 32) as u32), map)
     }
 
     pub(crate) fn find(&self, key: &[u8]) -> Option<Row> {
         let has_key = |row: &Row| self[*row].0[..] == *key;
         self.last.get().filter(has_key).or_else(|| {
             let (hash, map) = self.hash(key);
-            self.last.set(self.maps[map].find(hash, |(_, row)| has_key(row)).map(|&(_, row)| row));
+            self.last.set(self.maps[map].find(hash.doubled(), |(_, row)| has_key(row)).map(|&(_, row)| row));
             self.last.get()
         })
     }
@@ -65,7 +77,9 @@ impl<V: Default> Table<V> {
     /// before the next one, and their misses overlap.
     pub(crate) fn find_all(&self, keys: &[impl AsRef<[u8]>]) -> SmallVec<[Option<Row>; 64]> {
         let hashes: SmallVec<[_; 64]> = keys.iter().map(|key| self.hash(key.as_ref())).collect();
-        let by_hash = |&(hash, map): &(u64, usize)| self.maps[map].find(hash, |_| true).map(|&(_, row)| row);
+        let by_hash = |&(hash, map): &(ShortHash, usize)| {
+            self.maps[map].find(hash.doubled(), |_| true).map(|&(_, row)| row)
+        };
         let mut rows: SmallVec<[_; 64]> = hashes.iter().map(by_hash).collect();
         std::hint::black_box(rows.iter().flatten().map(|&row| self[row].0.len()).sum::<usize>());
         for (row, key) in rows.iter_mut().zip(keys) {
@@ -81,7 +95,7 @@ impl<V: Default> Table<V> {
         let row = self.free.pop().unwrap_or_else(|| self.new_row());
         self[row] = (Key::from_slice(key), value);
         let (hash, map) = self.hash(key);
-        self.maps[map].insert_unique(hash, (hash, row), |&(hash, _)| hash);
+        self.maps[map].insert_unique(hash.doubled(), (hash, row), |(hash, _)| hash.doubled());
         row
     }
 
@@ -90,16 +104,16 @@ impl<V: Default> Table<V> {
             self.pages.push(Vec::with_capacity(PAGE_LEN));
         }
         let last = self.pages.len() - 1;
-        let row = Row(last * PAGE_LEN + self.pages[last].len());
+        let number = last * PAGE_LEN + self.pages[last].len();
         self.pages[last].push(Default::default());
-        row
+        Row(u32::try_from(number).expect("no cache is large enough for more rows"))
     }
 
     pub(crate) fn remove(&mut self, row: Row) {
         self.last.set(None);
         let (key, _) = std::mem::take(&mut self[row]);
         let (hash, map) = self.hash(&key);
-        if let Ok(entry) = self.maps[map].find_entry(hash, |&(_, other)| other == row) {
+        if let Ok(entry) = self.maps[map].find_entry(hash.doubled(), |&(_, other)| other == row) {
             entry.remove();
             self.free.push(row);
         }
@@ -115,13 +129,13 @@ impl<V> Index<Row> for Table<V> {
     type Output = (Key, V);
 
     fn index(&self, Row(row): Row) -> &(Key, V) {
-        &self.pages[row / PAGE_LEN][row % PAGE_LEN]
+        &self.pages[row as usize / PAGE_LEN][row as usize % PAGE_LEN]
     }
 }
 
 impl<V> IndexMut<Row> for Table<V> {
     fn index_mut(&mut self, Row(row): Row) -> &mut (Key, V) {
-        &mut self.pages[row / PAGE_LEN][row % PAGE_LEN]
+        &mut self.pages[row as usize / PAGE_LEN][row as usize % PAGE_LEN]
     }
 }
 
