@@ -11,7 +11,6 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use clap::ValueEnum;
 use dkvs_cluster::SiblingLimits;
-use dkvs_cluster::config::TABLE_BYTES_MAX_DEFAULT;
 use dkvs_core::eviction::{Cache, CacheError};
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
 use dkvs_core::membership::view::Db0;
@@ -62,9 +61,9 @@ pub(crate) struct Config {
     pub(crate) memory: bool,
     pub(crate) durability: DurabilityLevel,
     pub(crate) flush_interval_ms: u64,
-    pub(crate) cache_bytes_max: u64,
-    pub(crate) table_bytes_max: usize,
-    pub(crate) log_bytes_max: u64,
+    pub(crate) cache_bytes_max: Option<u64>,
+    pub(crate) table_bytes_max: Option<usize>,
+    pub(crate) log_bytes_max: Option<u64>,
     pub(crate) disk_free_bytes_min: u64,
     pub(crate) evict_from: Vec<CacheName>,
     pub(crate) evict_above_bytes: u64,
@@ -218,9 +217,9 @@ impl Default for Config {
             memory: false,
             durability: DurabilityLevel::Fsync,
             flush_interval_ms: millis(store.flush_interval),
-            cache_bytes_max: store.cache_bytes_max,
-            table_bytes_max: TABLE_BYTES_MAX_DEFAULT,
-            log_bytes_max: store.log_bytes_max,
+            cache_bytes_max: None,
+            table_bytes_max: None,
+            log_bytes_max: None,
             disk_free_bytes_min: 256 << 20,
             evict_from: Vec::new(),
             evict_above_bytes: 0,

@@ -9,7 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use dkvs::register::Db0;
+use dkvs::register::{Db0, PageMemory};
 use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::Source;
@@ -87,6 +87,7 @@ struct Setup {
     /// Metrics of the Redis front end and of the log queue.
     other_metrics: Vec<Arc<dyn Source>>,
     redis: dkvs_redis::Config,
+    page_cache_bytes: usize,
     http_hosts: Vec<String>,
     http_connections_max: usize,
 }
@@ -101,7 +102,10 @@ impl Setup {
         stop: CancellationToken,
     ) {
         match protocol {
-            Protocol::Redis => dkvs_redis::serve_on(listener, client, others, self.redis, stop).await,
+            Protocol::Redis => {
+                client.set_page_memory(PageMemory::with_cache_of(self.page_cache_bytes));
+                dkvs_redis::serve_on(listener, client, others, self.redis, stop).await;
+            }
             Protocol::Http => {
                 let config = dkvs_http::Config {
                     client,
@@ -256,6 +260,7 @@ impl Ports {
             metrics,
             other_metrics,
             redis,
+            page_cache_bytes: settings.caches.front_end_page_bytes,
             http_hosts: settings.config.http_hosts.clone(),
             http_connections_max: settings.connections.http,
         };

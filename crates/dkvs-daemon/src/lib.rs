@@ -36,6 +36,8 @@ mod load_credential;
 
 mod settings;
 
+mod memory;
+
 mod descriptors;
 
 mod logging;
@@ -97,6 +99,7 @@ use crate::banner::Banner;
 use crate::descriptors::Process;
 use crate::far_link::FarLink;
 use crate::front_ends::{Ports, Protocol};
+use crate::memory::Memory;
 use crate::reload::Reload;
 use crate::running::Running;
 use crate::settings::Settings;
@@ -148,7 +151,11 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     config.deprecations().for_each(|warning| tracing::warn!("{warning}"));
     environment::check_names(&config)?;
     config.data_dir.as_deref().into_iter().for_each(owner::create_files_as_owner_of);
-    let mut settings = Settings::new(config)?;
+    let count = match &servers {
+        Servers::Local(local) => local.servers.into(),
+        Servers::Single(_) => config.servers_per_machine.into(),
+    };
+    let mut settings = Settings::new(config, Memory::of_process(count))?;
     let starting = notify::starting();
 
     // Each server has its own thread and runtime. This runtime waits for signals.
@@ -161,10 +168,6 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
         if has_datacenters {
             ports.push(Ports::bind(&settings.config, is_local, 1).await?);
         }
-        let count = match &servers {
-            Servers::Local(local) => local.servers.into(),
-            Servers::Single(_) => settings.config.servers_per_machine.into(),
-        };
         let threads = settings
             .config
             .front_end_threads

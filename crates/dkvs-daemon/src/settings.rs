@@ -27,6 +27,7 @@ use dkvs_tls::Tls;
 
 use crate::config::{Config, check_path, millis};
 use crate::descriptors::ConnectionLimits;
+use crate::memory::{CacheSizes, Memory};
 
 /// Upper bound on counts. A larger value is surely a typo.
 const COUNT_MAX: usize = 1 << 24;
@@ -44,6 +45,7 @@ pub(crate) struct Settings {
     pub(crate) config: Config,
     /// The engine's settings; `None` to keep data in memory.
     pub(crate) store: Option<DiskConfig>,
+    pub(crate) caches: CacheSizes,
     /// How long a stop waits for requests in flight.
     pub(crate) stop_grace: Duration,
     /// The front ends' certificate; `None` without TLS.
@@ -66,7 +68,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Checks all ranges, and loads the cluster key and the certificate.
-    pub(crate) fn new(mut config: Config) -> anyhow::Result<Self> {
+    pub(crate) fn new(mut config: Config, memory: Memory) -> anyhow::Result<Self> {
         // Shells leave the ~ in --data-dir=~/dkvs alone.
         config.paths().try_for_each(|(key, path)| check_path(key, path, Path::new("")))?;
         within("value_len_max", config.value_len_max, 1..=RECORD_LEN_MAX)?;
@@ -84,8 +86,9 @@ impl Settings {
         within("front_end_threads", config.front_end_threads.unwrap_or(1), 1..=THREADS_MAX)?;
         within("calls_max", config.calls_max, 1..=COUNT_MAX)?;
         within("requests_max", config.requests_max, 1..=COUNT_MAX)?;
-        within("table_bytes_max", config.table_bytes_max, 1 << 20..=usize::MAX)?;
-        within("log_bytes_max", config.log_bytes_max, 1 << 16..=u64::MAX)?;
+        let caches = CacheSizes::new(&config, memory);
+        within("table_bytes_max", caches.table_bytes_max, 1 << 20..=usize::MAX)?;
+        within("log_bytes_max", caches.log_bytes_max, 1 << 16..=u64::MAX)?;
         within("sessions_max", config.sessions_max, 1..=COUNT_MAX)?;
         within("streams_max", config.streams_max, 1..=COUNT_MAX)?;
         within("stream_bytes_max", config.stream_bytes_max, 1..=usize::MAX)?;
@@ -115,14 +118,15 @@ impl Settings {
             ..EndpointConfig::default()
         };
         let store = DiskConfig {
-            cache_bytes_max: config.cache_bytes_max,
+            cache_bytes_max: caches.cache_bytes_max,
             flush_interval: Duration::from_millis(config.flush_interval_ms),
-            log_bytes_max: config.log_bytes_max,
+            log_bytes_max: caches.log_bytes_max,
             free_bytes_min: config.disk_free_bytes_min,
             ..DiskConfig::default()
         };
         Ok(Self {
             store: if config.memory { None } else { Some(store) },
+            caches,
             stop_grace: Duration::from_millis(config.stop_grace_ms),
             endpoint: endpoint.validated()?,
             tls: tls(&config)?,
@@ -217,7 +221,7 @@ impl Settings {
             scrub_bytes_per_s: self.config.scrub_bytes_per_s,
             scrub_pause: Duration::from_millis(self.config.scrub_pause_ms),
             hint_bytes_max: self.config.hint_bytes_max,
-            table_bytes_max: self.config.table_bytes_max,
+            table_bytes_max: self.caches.table_bytes_max,
             repair_interval: Duration::from_millis(self.config.repair_interval_ms),
             repair_bytes_per_s_max: self.config.repair_bytes_per_s_max,
             reap_interval: Duration::from_millis(self.config.reap_interval_ms),
@@ -314,13 +318,15 @@ mod tests {
 
     use super::*;
 
+    const MEMORY: Memory = Memory { bytes: crate::memory::USUAL_BYTES, servers: 1 };
+
     fn ring() -> Arc<Ring> {
         let list = parse("127.0.0.1 1 1\n127.0.0.1 2 1\n127.0.0.1 3 1\n", "test").unwrap();
         Arc::new(Ring::new(list))
     }
 
     fn server(config: Config) -> anyhow::Result<ServerConfig> {
-        Settings::new(config)?.server(&ring(), ServerIndex::new(0), Vec::new(), None)
+        Settings::new(config, MEMORY)?.server(&ring(), ServerIndex::new(0), Vec::new(), None)
     }
 
     #[test]
@@ -362,7 +368,7 @@ mod tests {
         };
         assert_eq!(rest(&ours), rest(&theirs));
         let store = DiskConfig { free_bytes_min: theirs.disk_free_bytes_min, ..DiskConfig::default() };
-        assert_eq!(Settings::new(Config::default()).unwrap().store, Some(store));
+        assert_eq!(Settings::new(Config::default(), MEMORY).unwrap().store, Some(store));
     }
 
     #[test]

@@ -84,7 +84,7 @@ impl FrontEnd {
             cluster.clone(),
             backpressure.clone(),
             workers.clone(),
-            machine::page_memory(),
+            cluster.page_memory().unwrap_or_else(machine::page_memory),
         ));
         let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
         let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());

@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use dkvs::WallMs;
 use dkvs::register::PageMemory;
-use dkvs_commands::tree::{PageLimits, StepLimits};
+use dkvs_commands::tree::StepLimits;
 use tokio::runtime::{Handle, Id};
 
-/// The bytes of the page cache, which all threads of a front end share.
+/// The bytes of the page cache, which all threads of a front end share, unless its client brings one.
 const PAGE_CACHE_LEN: usize = 32 << 20;
 
 /// A simulated machine.
@@ -72,7 +72,7 @@ pub(crate) fn random() -> u64 {
 
 pub(crate) fn page_memory() -> PageMemory {
     let simulated = simulated().and_then(|machine| machine.page_memory());
-    simulated.unwrap_or_else(|| PageMemory::new(PAGE_CACHE_LEN, PageLimits::default()))
+    simulated.unwrap_or_else(|| PageMemory::with_cache_of(PAGE_CACHE_LEN))
 }
 
 pub(crate) fn step_limits() -> StepLimits {

@@ -221,6 +221,13 @@ impl<S: Socket> Client<S> {
     pub fn set_page_memory(&self, memory: PageMemory) {
         self.core.registers().page_memory.get_or_init(|| memory);
     }
+
+    /// What [`set_page_memory`](Self::set_page_memory) has given it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn page_memory(&self) -> Option<PageMemory> {
+        self.core.registers().page_memory.get().cloned()
+    }
 }
 
 impl ClientCore {

@@ -22,13 +22,19 @@ pub struct PageMemory {
     pub(super) large_permit: Arc<Semaphore>,
     /// What the other large readers share meanwhile.
     pub(super) shared_budget: Budget,
-    /// Fetches of the pages that reads from the cache have lacked.
+    /// Fetches of the pages and roots that reads from the cache have lacked.
     pub(super) background_fetches: Budget,
     /// For each bundle, the last root that a transaction has read or written.
     pub(super) bundle_roots: Arc<Mutex<BTreeMap<u8, PageId>>>,
 }
 
 impl PageMemory {
+    /// For pages of the usual sizes.
+    #[must_use]
+    pub fn with_cache_of(len_max: usize) -> Self {
+        Self::new(len_max, PageLimits::default())
+    }
+
     /// `limits` shape the pages that transactions make.
     #[must_use]
     pub fn new(cache_len_max: usize, limits: PageLimits) -> Self {
