@@ -2,10 +2,12 @@
 
 use std::cell::Cell;
 
+use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageId, PageIds};
 
 use super::miss::{Miss, Prefetch, read_ahead};
+use crate::collections::bundle::directory::Directory;
 use crate::command::Command;
 use crate::reply::Reply;
 use crate::slot::Slot;
@@ -57,6 +59,21 @@ pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageC
     }
     // An error may come from these narrow limits, so only an owner gives one.
     if matches!(reply, Reply::Error(_)) { CachedRun::OverBudget } else { CachedRun::Done(reply) }
+}
+
+/// Looks a key up in a bundle, whose register has this value. `None` if a transaction has to do that. The key's value
+/// may have expired.
+#[doc(hidden)]
+#[must_use]
+pub fn find_cached(name: &[u8], bundle: Option<&Value>, pages: &PageCache) -> Option<Option<Value>> {
+    if name.len() > KEY_LEN_MAX {
+        return None;
+    }
+    let Some(bundle) = bundle else { return Some(None) };
+    let pager = Pager::new(pages, PageLimits::default(), PageIds::default());
+    let key = Directory::new(Descriptor::of(bundle)?.root, &pager).look_up(name).ok()?;
+    pager.check().ok()?;
+    Some(key.record.filter(|record| !record.is_placeholder()).map(|record| record.value))
 }
 
 /// What to fetch for a command that has [missed](CachedRun::PageMiss) pages, and for later ones like it.

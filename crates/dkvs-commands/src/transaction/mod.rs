@@ -61,7 +61,7 @@
 //!
 //! Most single commands on a register need none of this. They go to the proposer, which has all pages, and runs them
 //! with a [`Runner`]. The exceptions are changes with long replies, and pipelined changes of one key, which share a
-//! commit.
+//! commit. Nor do most reads, also in a bundle: a front end [runs](run_cached) them on the state in its read cache.
 
 mod working_copy;
 
@@ -89,6 +89,8 @@ mod comparison;
 
 pub use self::across::SortAcross;
 pub use self::bundle_prefetch::younger_pages;
+#[doc(hidden)]
+pub use self::cached_run::find_cached;
 pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};
 #[doc(hidden)]
 pub use self::comparison::BundleComparer;

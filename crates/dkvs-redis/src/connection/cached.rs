@@ -3,7 +3,8 @@
 //! Such a read has no task, future or channel. Its reply is made at once, and the connection waits only once for the
 //! barriers of its whole pipeline. A read that they do not confirm becomes a [held](super::held) command.
 //!
-//! This is only a short cut for commands on one key. All other reads reach the same cache through the client library.
+//! This is only a short cut for commands on one key. Other reads reach the same cache through the client library, or
+//! are transactions if they are in a bundle.
 
 use std::future::poll_fn;
 
@@ -29,7 +30,9 @@ impl Connection {
         footprint: &Footprint,
         held: &Held,
     ) -> Option<(Hit, Charged<Answer>)> {
-        let found = self.find_hit(spec, footprint, held)?;
+        if !spec.is_read() {
+            return None;
+        }
         // An earlier command on the key may write or read a newer value. Earlier hits are confirmed with this one.
         let conflicts = |earlier: &UnderWay| match earlier.stage {
             Stage::Held(_) | Stage::Running(_) => {
@@ -37,7 +40,7 @@ impl Connection {
             }
             Stage::Cached(_) | Stage::Done(_) => false,
         };
-        if self.under_way.iter().any(conflicts) { None } else { Some(found) }
+        if self.under_way.iter().any(conflicts) { None } else { self.find_hit(spec, footprint, held) }
     }
 
     /// Looks up the held reads at the front of the pipeline again. The read before them may have renewed their entry,
@@ -95,7 +98,16 @@ impl Connection {
                 let answer = answer(spec, arguments, |command| Some(command.run(&mut Slot::new(value, 0))))?;
                 Some((hit, answer))
             }
-            Keyspace::Bundle(_) => None,
+            Keyspace::Bundle(_) if spec.in_bundle.is_some() => None,
+            Keyspace::Bundle(db) => {
+                let mut found = None;
+                let answer = answer(spec, arguments, |command| {
+                    let (hit, reply) = cluster.run_in_cached_bundle(*db, key, command)?;
+                    found = Some(hit);
+                    Some(reply)
+                })?;
+                Some((found?, answer))
+            }
             Keyspace::Registers(db) => {
                 let hit = cluster.find_register(*db, key)?;
                 let answer = answer(spec, arguments, |command| cluster.run_on_hit(&hit, command))?;

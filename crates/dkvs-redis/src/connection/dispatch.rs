@@ -22,6 +22,7 @@ use crate::connection::multi::Queue;
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
 use crate::peers::drain::WhileDraining;
+use crate::requests::RegisterName;
 use crate::scripts::eval::{parse_eval, start_keyless};
 use crate::session::Replies;
 
@@ -228,8 +229,8 @@ impl Connection {
             keyspace = Err(failure);
         }
         let mut footprint = match keyspace {
-            // The bundle's queue keeps its commands in order, so none waits for another here.
-            Ok(Keyspace::Bundle(_)) => Footprint::of(Access::Replace, None),
+            // The bundle's queue keeps its commands in order, so they wait only for hits of the cache.
+            Ok(Keyspace::Bundle(db)) => Footprint::of(Access::Replace, [&RegisterName::of_bundle(db).key]),
             // Commands on a register run one after the other, unless they share a transaction.
             Ok(Keyspace::Registers(_)) if access != Access::All => {
                 Footprint::new(spec, Access::Change, &arguments)

@@ -59,6 +59,8 @@ pub(super) struct CacheEntry {
 pub struct Hit {
     pub(super) entry: Arc<CacheEntry>,
     pub(super) round: u64,
+    /// That of the entry, or an earlier one of the key that was read in a bundle.
+    pub(super) expires: WallMs,
 }
 
 /// A read that may become an entry.
@@ -130,6 +132,10 @@ impl CacheEntry {
 }
 
 impl Hit {
+    pub(crate) fn expire_at(&mut self, time: WallMs) {
+        self.expires = self.expires.min(time);
+    }
+
     pub(crate) fn got(&self) -> Option<&Got> {
         if let Cached::QuorumKey(got) = &self.entry.cached { Some(got) } else { None }
     }

@@ -31,6 +31,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::features::BARRIERS_PROTOCOL;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Level;
@@ -117,7 +118,7 @@ impl ReadCache {
             }
         }
         entry.owners.iter().for_each(|owner| self.want(*owner));
-        Some(Hit { entry, round: self.round })
+        Some(Hit { expires: entry.expires, entry, round: self.round })
     }
 
     /// Ready once each of the hit's barriers is answered, late or of no use any more.
@@ -133,8 +134,11 @@ impl ReadCache {
     }
 
     /// Whether the hit is the result of its read.
-    pub(crate) fn confirm(&mut self, Hit { entry, round }: &Hit) -> bool {
-        if entry.is_removed.load(Ordering::Relaxed) || !self.is_followed(entry) || !self.is_unexpired(entry) {
+    pub(crate) fn confirm(&mut self, Hit { entry, round, expires }: &Hit) -> bool {
+        if entry.is_removed.load(Ordering::Relaxed)
+            || !self.is_followed(entry)
+            || !self.is_before(*expires, entry)
+        {
             self.table.penalize(entry.hash, self.payoff.penalty());
             return false;
         }
@@ -164,7 +168,7 @@ impl ReadCache {
         let is_usable = entry.is_for(key)
             && self.heard_at < entry.renew_at
             && self.is_followed(entry)
-            && self.is_unexpired(entry);
+            && self.is_before(entry.expires, entry);
         if is_usable { Some(entry) } else { None }
     }
 
@@ -174,8 +178,9 @@ impl ReadCache {
         entry.owners.iter().all(|owner| feed(owner).is_some_and(|feed| feed.covers(entry.began)))
     }
 
-    fn is_unexpired(&self, entry: &CacheEntry) -> bool {
-        self.feeds_of(entry).all(|feed| feed.time_for(entry).is_some_and(|now| now < entry.expires))
+    /// Whether none of the entry's owners has reached this time.
+    fn is_before(&self, time: WallMs, entry: &CacheEntry) -> bool {
+        self.feeds_of(entry).all(|feed| feed.time_for(entry).is_some_and(|now| now < time))
     }
 
     /// Only for an entry that [is followed](Self::is_followed).
