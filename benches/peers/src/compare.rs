@@ -8,7 +8,7 @@ use crate::echo::Echo;
 use crate::etcd::Etcd;
 use crate::garage::Garage;
 use crate::installed::Installed;
-use crate::load::{ATOMIC_DB, Client, Data, Durability, Load, Mix, Op, SharedKeys, Value};
+use crate::load::{ATOMIC_DB, BUNDLE_DB, Client, Data, Durability, Load, Mix, Op, SharedKeys, Value};
 use crate::name::Name;
 use crate::ranges;
 use crate::redis::{Flavor, Redis};
@@ -37,7 +37,7 @@ pub(crate) enum Comparison {
     Scripts,
     /// GETs of 10,000 keys of each kind, and HGETs in large hashes, with and without pipelines
     Reads,
-    /// SETs of those keys; the peers do not wait for their replicas
+    /// SETs of those keys, and HSETs in those hashes; the peers do not wait for their replicas
     Writes,
     /// The same beside Valkey, which waits for the disk of a replica
     Waitaof,
@@ -127,7 +127,12 @@ impl Comparison {
                     Trial { data: Data::FIELDS, ..Trial::shared(Mix::HashGets) },
                 ];
             }
-            Self::Writes => return vec![Trial::shared(Mix::Sets)],
+            Self::Writes => {
+                return vec![
+                    Trial::shared(Mix::Sets),
+                    Trial { data: Data::FIELDS, ..Trial::shared(Mix::HashSets) },
+                ];
+            }
             Self::Waitaof => {
                 return vec![Trial { systems: &[Dkvs, Valkey], ..Trial::shared(Mix::SetsOnTwoDisks) }];
             }
@@ -208,8 +213,9 @@ impl Trial {
     }
 
     fn shared(mix: Mix) -> Self {
-        let op = if matches!(mix, Mix::Sets | Mix::SetsOnTwoDisks) { Op::Put } else { Op::Get };
-        let dbs: &[u8] = if mix == Mix::HashGets { &[ATOMIC_DB] } else { &[0, ATOMIC_DB] };
+        let op =
+            if matches!(mix, Mix::Sets | Mix::HashSets | Mix::SetsOnTwoDisks) { Op::Put } else { Op::Get };
+        let dbs: &[u8] = if mix.has_hashes() { &[ATOMIC_DB] } else { &[0, ATOMIC_DB, BUNDLE_DB] };
         let both = |&db| {
             [1, 16].map(|pipeline| Load { op, client: Client::Shared(SharedKeys { mix, db, pipeline }) })
         };

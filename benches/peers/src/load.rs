@@ -11,7 +11,7 @@ pub(crate) const RANGE_LEN: u32 = 50;
 /// Concurrent requests of [`Client::Range`], [`Client::HttpRange`] and [`Client::Library`].
 pub(crate) const ITEMS_IN_FLIGHT: usize = 64;
 
-/// The hashes of [`Mix::HashGets`]. Each has a field for each of [`Data::keys`].
+/// The hashes of [`Mix::HashGets`] and [`Mix::HashSets`]. Each has a field for each of [`Data::keys`].
 pub(crate) const HASHES: u32 = 20;
 
 /// Commands in a pipeline of pairs.
@@ -22,6 +22,9 @@ pub(crate) const REDIS_CLIENTS: usize = 50;
 
 /// The Redis database and the register namespace of all loads on registers.
 pub(crate) const ATOMIC_DB: u8 = 1;
+
+/// The Redis database of all loads on a bundle.
+pub(crate) const BUNDLE_DB: u8 = 16;
 
 /// The keys that a system holds. Clients choose among them uniformly, unless a load says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,10 +92,17 @@ pub(crate) enum Mix {
     Gets,
     HashGets,
     Sets,
+    HashSets,
     /// `WAITAOF 1 1 0` ends each pipeline, so that Valkey promises what DKVS always does.
     SetsOnTwoDisks,
     /// Nine `GET`s for each `SET`. Both prefer the same keys.
     Zipfian,
+}
+
+impl Mix {
+    pub(crate) fn has_hashes(self) -> bool {
+        matches!(self, Self::HashGets | Self::HashSets)
+    }
 }
 
 /// What the key of [`Client::OwnKey`] holds. Collections have the number of their elements.
@@ -171,6 +181,7 @@ impl Load {
                 Mix::Gets => "GET",
                 Mix::HashGets => "HGET",
                 Mix::Sets => "SET",
+                Mix::HashSets => "HSET",
                 Mix::SetsOnTwoDisks => "SET with WAITAOF",
                 Mix::Zipfian => "Zipfian GET with 10% SET",
             },
@@ -210,8 +221,12 @@ impl fmt::Display for Load {
                 write!(f, "{}, {in_flight} in flight", self.verb())
             }
             Client::Shared(SharedKeys { mix, db, pipeline }) => {
-                let kind = if db == ATOMIC_DB { "registers" } else { "quorum keys" };
-                let keys = if mix == Mix::HashGets { &format!("{HASHES} hashes") } else { kind };
+                let keys = match db {
+                    _ if mix.has_hashes() => &format!("{HASHES} hashes"),
+                    ATOMIC_DB => "registers",
+                    BUNDLE_DB => "a bundle",
+                    _ => "quorum keys",
+                };
                 write!(f, "{}, {keys}, pipeline {pipeline}", self.verb())
             }
             Client::Range { len } | Client::HttpRange { len } => {

@@ -57,7 +57,7 @@ impl Flavor {
             return command;
         }
         command.args(["--save", "", "--appendonly", syncs, "--appendfsync", "always"]);
-        command.args(["--repl-diskless-sync-delay", "0"]);
+        command.args(["--repl-diskless-sync-delay", "0", "--databases", "32"]);
         // By default the primary drops a replica that lags, and then has less to do.
         command.args(["--client-output-buffer-limit", "replica", "0", "0", "0"]);
         if address != primary {

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value, json};
 
 use crate::figures::{self, Figure, OPS_PER_S, Ratio, cell, errors, median};
-use crate::load::{self, Client, Data, Durability, Load, Mix, Op, REDIS_CLIENTS};
+use crate::load::{self, Client, Data, Durability, Load, Op, REDIS_CLIENTS};
 use crate::name::Name;
 use crate::rounds::{Measured, Phases};
 use crate::{SERVERS, ranges};
@@ -140,7 +140,7 @@ impl Row {
         match self.load.client {
             Client::Native { in_flight } => format!("native {verb}, {in_flight} in flight"),
             Client::Shared(load) => {
-                let unit = if load.mix == Mix::HashGets { "fields" } else { "keys" };
+                let unit = if load.mix.has_hashes() { "fields" } else { "keys" };
                 format!("{}, {} {unit}", self.load, self.data.keys)
             }
             Client::Register { .. }

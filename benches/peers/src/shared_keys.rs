@@ -1,4 +1,4 @@
-//! `GET`, `SET` and `HGET` on keys that all connections share. A missing key fails the phase.
+//! `GET`, `SET`, `HGET` and `HSET` on keys that all connections share. A missing key fails the phase.
 
 use std::net::SocketAddrV4;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::callers::{self, Pipeline};
 use crate::large::{value, zipfian};
-use crate::load::{ATOMIC_DB, Data, HASHES, Mix, REDIS_CLIENTS, Sample, SharedKeys};
+use crate::load::{ATOMIC_DB, BUNDLE_DB, Data, HASHES, Mix, REDIS_CLIENTS, Sample, SharedKeys};
 use crate::resp::{self, command};
 use crate::signals;
 
@@ -23,12 +23,13 @@ struct Template {
     blanks: Vec<usize>,
 }
 
-/// Writes the hashes, or the strings of both databases.
+/// Writes the hashes, or the strings of each kind of database.
 pub(crate) fn fill(server: SocketAddrV4, data: Data, load: SharedKeys) -> Result<()> {
     let value = value(data);
-    if load.mix != Mix::HashGets {
-        resp::fill_in(0, server, data, &value)?;
-        return resp::fill_in(ATOMIC_DB, server, data, &value);
+    if !load.mix.has_hashes() {
+        return [0, ATOMIC_DB, BUNDLE_DB]
+            .into_iter()
+            .try_for_each(|db| resp::fill_in(db, server, data, &value));
     }
     let mut connection = callers::open(server)?;
     for hash in (0..HASHES).map(|number| format!("hash:{number:012}")) {
@@ -46,9 +47,12 @@ pub(crate) fn fill(server: SocketAddrV4, data: Data, load: SharedKeys) -> Result
 pub(crate) fn run(server: SocketAddrV4, data: Data, load: SharedKeys, time: Duration) -> Result<Sample> {
     let key = format!("key:{BLANK}").into_bytes();
     let get = Template::new(&[b"GET", &key]);
-    let hash_get = Template::new(&[b"HGET", format!("hash:{BLANK}").as_bytes(), &key]);
+    let hash = format!("hash:{BLANK}").into_bytes();
+    let hash_get = Template::new(&[b"HGET", &hash, &key]);
     // A write of the same value would change nothing, which costs less.
-    let set = Template::new(&[b"SET", &key, &[&value(data)[BLANK.len()..], BLANK.as_bytes()].concat()]);
+    let fresh = [&value(data)[BLANK.len()..], BLANK.as_bytes()].concat();
+    let set = Template::new(&[b"SET", &key, &fresh]);
+    let hash_set = Template::new(&[b"HSET", &hash, &key, &fresh]);
     let request = move |_, _| {
         let any = || rand::random_range(0..data.keys);
         let popular = || zipfian(rand::random(), data.keys);
@@ -57,6 +61,9 @@ pub(crate) fn run(server: SocketAddrV4, data: Data, load: SharedKeys, time: Dura
             match load.mix {
                 Mix::Gets => get.append(&[any()], &mut request),
                 Mix::HashGets => hash_get.append(&[rand::random_range(0..HASHES), any()], &mut request),
+                Mix::HashSets => {
+                    hash_set.append(&[rand::random_range(0..HASHES), any(), rand::random()], &mut request);
+                }
                 Mix::Sets | Mix::SetsOnTwoDisks => set.append(&[any(), rand::random()], &mut request),
                 Mix::Zipfian if rand::random_ratio(1, 10) => {
                     set.append(&[popular(), rand::random()], &mut request);
