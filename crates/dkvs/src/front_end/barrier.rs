@@ -1,6 +1,7 @@
 //! Sends the read barriers that the [cache](super::cache) wants, and lets hits wait for them.
 //!
-//! A barrier has no hedge and no failover. If it is late, its reads go the ordinary way, which has both.
+//! A barrier has no hedge and no failover. If it is late, its reads go the ordinary way, which has both. That counts as
+//! a hedge: when all owners are slow, ordinary reads would only add to their load.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -13,7 +14,7 @@ use dkvs_proto::message::barrier::Barrier;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use tokio::time::{Instant, timeout_at};
 
-use super::cache::entry::Hit;
+use super::cache::entry::{Cached, Fill, Hit};
 use super::cache::feed::SentBarrier;
 use super::cache::{ReadCache, ReadCacheConfig};
 use crate::client::Client;
@@ -21,6 +22,7 @@ use crate::client::core::ClientCore;
 use crate::error::QuorumKind;
 use crate::lock;
 use crate::read::hedging::{Event, next_event};
+use crate::routing::distance::NEAR;
 use crate::routing::snapshot::Snapshot;
 
 /// For the front ends.
@@ -74,6 +76,24 @@ impl ClientCore {
         Some(local.first().map_or(0, |server| server.as_usize() + 1))
     }
 
+    /// Ends a fill with what `owners` have agreed on. `None` if that cannot be cached.
+    pub(crate) fn end_fill(
+        &self,
+        snapshot: &Snapshot,
+        fill: Fill,
+        owners: &[ServerIndex],
+        cached: Option<Cached>,
+    ) {
+        let are_near = owners.iter().all(|owner| self.has_short_path(snapshot, *owner));
+        self.with_cache(|cache| cache.end_fill(fill, owners, are_near, cached));
+    }
+
+    /// A server that lacks CPU time answers probes as slowly as a far one. But some of its answers have been quick.
+    fn has_short_path(&self, snapshot: &Snapshot, server: ServerIndex) -> bool {
+        let was_quick = || snapshot.address_of(server).is_ok_and(|to| self.endpoint().distance(to) < NEAR);
+        snapshot.is_at_home(server) && (snapshot.distances.of(server).is_zero() || was_quick())
+    }
+
     /// Waits for the barriers of a hit, and tells whether it is the result of its read.
     pub(crate) async fn passes(&self, hit: &Hit, deadline: Instant) -> bool {
         let barriers = poll_fn(|cx| self.poll_barriers([hit], cx));
@@ -108,13 +128,14 @@ impl ClientCore {
             CallOptions { silence: Some(self.silence(timeout)), ..CallOptions::until(began + timeout) };
         let request = ClientRequest::Barrier(Barrier { ring: snapshot.ring.id(), owner, since, stands_for });
         let call = self.call(snapshot, owner, request, options, true);
-        // The reads of a late barrier will need hedges.
         self.hedges().earn(1);
         let answered = match next_event(call.map(|call| call.over_link(sent.expects_long_answer)), true).await
         {
             Event::Ended(answered) => answered,
             Event::Late(call) => {
-                self.with_cache(|cache| cache.note_late(&sent));
+                if self.hedges().try_spend() {
+                    self.with_cache(|cache| cache.note_late(&sent));
+                }
                 call.await
             }
         };

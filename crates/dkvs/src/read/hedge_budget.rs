@@ -19,7 +19,7 @@ impl HedgeBudget {
         }
     }
 
-    pub(super) fn try_spend(&self) -> bool {
+    pub(crate) fn try_spend(&self) -> bool {
         let spend = |saved: usize| saved.checked_sub(READS_PER_HEDGE);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok()
     }

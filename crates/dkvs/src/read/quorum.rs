@@ -248,7 +248,7 @@ impl QuorumRules<'_> {
             && !read.has_hedged
             && read.failed.is_empty()
         {
-            self.client.with_cache(|cache| cache.end_fill(*fill, &read.answered, Cached::of_quorum_key(got)));
+            self.client.end_fill(self.snapshot, *fill, &read.answered, Cached::of_quorum_key(got));
         }
     }
 }

@@ -287,7 +287,7 @@ impl RegisterRules<'_> {
             Some(Reply::Whole(value)) => Some(Cached::of_register(held.version, value)),
             Some(_) | None => None,
         };
-        self.client.with_cache(|cache| cache.end_fill(fill, owners, cached));
+        self.client.end_fill(self.snapshot, fill, owners, cached);
     }
 }
 

@@ -229,12 +229,18 @@ impl ReadCache {
     }
 
     /// Stores what `owners` have agreed on, unless the key has changed meanwhile. `None` if it cannot be cached.
-    pub(crate) fn end_fill(&mut self, fill: Fill, owners: &[ServerIndex], cached: Option<Cached>) {
+    pub(crate) fn end_fill(
+        &mut self,
+        fill: Fill,
+        owners: &[ServerIndex],
+        are_near: bool,
+        cached: Option<Cached>,
+    ) {
         if !matches!(self.table.get(fill.hash), Some(Content::Placeholder { began }) if *began == fill.began)
         {
             return;
         }
-        let cached = cached.filter(|_| self.payoff.allows_owners(&self.snapshot, owners));
+        let cached = cached.filter(|_| are_near || self.payoff.allows_far_owners());
         let Some(cached) = cached else { return self.table.penalize(fill.hash, payoff::UNFIT_PENALTY) };
         let entry = fill.into_entry(owners, cached, Instant::now() + AGE_MAX);
         for &owner in owners {

@@ -5,10 +5,6 @@
 //!
 //! If few reads hit, fills and barriers are wasted. The whole cache then pauses, and tries again later.
 
-use dkvs_core::ring::servers::ServerIndex;
-
-use crate::routing::snapshot::Snapshot;
-
 /// The debt for a second round trip. At most one in so many reads of a key takes one.
 const PENALTY: u16 = 16;
 
@@ -70,10 +66,8 @@ impl Payoff {
     }
 
     /// A second round trip to a far owner costs more than any number of hits save.
-    pub(super) fn allows_owners(&self, snapshot: &Snapshot, owners: &[ServerIndex]) -> bool {
-        let is_near =
-            |&owner: &ServerIndex| snapshot.is_at_home(owner) && snapshot.distances.of(owner).is_zero();
-        self.is_eager || owners.iter().all(is_near)
+    pub(super) fn allows_far_owners(&self) -> bool {
+        self.is_eager
     }
 
     pub(super) fn count_hit(&mut self) {
