@@ -42,6 +42,13 @@ impl PageCache {
         usize::try_from(self.lock().weight()).unwrap_or(usize::MAX)
     }
 
+    /// Finds a page, which does not count as a use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn peek(&self, id: PageId) -> Option<Page> {
+        self.lock().peek(&id).cloned()
+    }
+
     /// Adds pages, and evicts others if necessary.
     pub fn insert(&self, pages: &[Page]) {
         let mut cache = self.lock();

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   begin    note the held root and the pins; from now on every new page and every new pin is kept
-//!   mark     read the inner pages below them
+//!   mark     read the inner pages below them, from the cache if it has them
 //!   scan     read all pages in the order of their ids, which has parents first: verify the kept, delete the others
 //! ```
 //! Every later tree consists of marked and of new pages, so the sweep never has to look at the state again. It may stop
@@ -17,6 +17,7 @@ use std::ops::Bound;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use dkvs_commands::tree::PageCache;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::page::{Page, PageId};
 use dkvs_proto::register::Head;
@@ -29,7 +30,7 @@ use crate::disk::collection::{PageKeys, UNSWEPT, unswept_row, verified};
 use crate::replica::{Replica, ReplicaError};
 
 /// Inner pages in one read.
-const MARK_STEP: usize = 64;
+const MARK_STEP: usize = 256;
 
 /// Pages in one read, and so deletions in one commit.
 const SCAN_STEP: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 1 << 20 };
@@ -112,6 +113,22 @@ impl Marks {
             self.open.push(id);
         }
         true
+    }
+
+    fn mark_children(&mut self, page: &Page) {
+        for child in page.children() {
+            self.mark(child.id, KeptAs::Reachable);
+        }
+    }
+
+    /// Marks below those of these pages that are cached, and returns the others. A page that is only pinned may be
+    /// absent from the disk, and then its children are not needed. So the cache does not count for it.
+    fn mark_cached(&mut self, mut ids: Vec<PageId>, cache: &PageCache) -> Vec<PageId> {
+        ids.retain(|id| {
+            let page = cache.peek(*id).filter(|_| self.kept[id] == KeptAs::Reachable);
+            page.inspect(|page| self.mark_children(page)).is_none()
+        });
+        ids
     }
 
     /// The next inner pages to read. Pins come last, to tell whether they keep more than the held tree does.
@@ -246,6 +263,11 @@ impl<T: Store> Replica<T> {
             if ids.is_empty() {
                 return Ok(unreadable);
             }
+            let ids = marks.borrow_mut().mark_cached(ids, &self.state.borrow().registers.pages.cache);
+            if ids.is_empty() {
+                yield_now().await;
+                continue;
+            }
             let read = self.read_for_sweep(move |contents| {
                 ids.into_iter().map(|id| Ok((id, keys.read(contents, id)?))).collect()
             });
@@ -253,11 +275,7 @@ impl<T: Store> Replica<T> {
             let mut marks = marks.borrow_mut();
             for (id, page) in read {
                 match page {
-                    Ok(Some(page)) => {
-                        for child in page.children() {
-                            marks.mark(child.id, KeptAs::Reachable);
-                        }
-                    }
+                    Ok(Some(page)) => marks.mark_children(&page),
                     Ok(None) if marks.kept[&id] == KeptAs::Pinned => {}
                     Ok(None) | Err(_) => unreadable.push(id),
                 }
