@@ -24,7 +24,7 @@ const PORTION_BYTES: u64 = 256 * 1024;
 const SHORT_COMMIT_LEN: u64 = PREALLOCATED_LEN / 8;
 
 /// A batch whose writes have this mean length is handed to the follower, which then need not read it back.
-const HANDED_LEN_MIN: usize = 1 << 10;
+const HANDED_LEN_MIN: usize = 512;
 
 /// So are this many commits after a read. The next read would wait until they are read back.
 const HANDED_AFTER_READ: u64 = 64;
