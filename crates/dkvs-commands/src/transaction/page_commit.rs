@@ -11,11 +11,10 @@
 //! it may name only its own pages and those of that snapshot, and the proposer checks that. A client's cache proves
 //! nothing about any disk.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Child, Descriptor, Page, PageId, reachable, total_len};
 use dkvs_proto::wire;
+use rustc_hash::{FxHashMap, FxHashSet};
 use serde::{Deserialize, Serialize};
 
 use crate::error::CommandError;
@@ -53,7 +52,7 @@ impl PageCommit {
         let root = Descriptor::of(&value)?.root.id;
         let pages = reachable(root, &mut made);
         let children = pages.iter().flat_map(Page::children).map(|child| child.id);
-        let named: BTreeSet<_> = children.chain([root]).collect();
+        let named: FxHashSet<_> = children.chain([root]).collect();
 
         // The run knows a kept page only from its parent, so it has read the whole path to it.
         let mut replaced = Vec::new();
@@ -124,7 +123,7 @@ impl PageCommit {
     /// Whether each link of the new tree leads to a page of its own, which is new or lies below `snapshot`.
     fn is_whole(&self, root: Child, snapshot: Option<Child>, pager: &Pager<'_>) -> bool {
         let by_id = |child: Child| (child.id, child);
-        let mut unlinked = BTreeMap::from_iter(snapshot.map(by_id));
+        let mut unlinked = FxHashMap::from_iter(snapshot.map(by_id));
         for id in &self.replaced {
             if unlinked.remove(id).is_none() {
                 return false;
