@@ -4,10 +4,11 @@ use std::cell::Cell;
 
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::register::Value;
-use dkvs_proto::page::{Descriptor, Page, PageId, PageIds};
+use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds, key_of};
 
 use super::miss::{Miss, Prefetch, read_ahead};
-use crate::collections::bundle::directory::Directory;
+use crate::collections::bundle::entry::{KeyRecord, order};
+use crate::collections::partition_point;
 use crate::command::Command;
 use crate::reply::Reply;
 use crate::slot::Slot;
@@ -63,6 +64,8 @@ pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageC
 
 /// Looks a key up in a bundle, whose register has this value. `None` if a transaction has to do that. The key's value
 /// may have expired.
+///
+/// A [`Tree`](crate::tree) also counts positions and keeps its path, which would double the time of such a read.
 #[doc(hidden)]
 #[must_use]
 pub fn find_cached(name: &[u8], bundle: Option<&Value>, pages: &PageCache) -> Option<Option<Value>> {
@@ -70,10 +73,21 @@ pub fn find_cached(name: &[u8], bundle: Option<&Value>, pages: &PageCache) -> Op
         return None;
     }
     let Some(bundle) = bundle else { return Some(None) };
-    let pager = Pager::new(pages, PageLimits::default(), PageIds::default());
-    let key = Directory::new(Descriptor::of(bundle)?.root, &pager).look_up(name).ok()?;
-    pager.check().ok()?;
-    Some(key.record.filter(|record| !record.is_placeholder()).map(|record| record.value))
+    let key = order(name);
+    let mut page = pages.page(Descriptor::of(bundle)?.root.id)?;
+    while !page.id().is_leaf() {
+        let index = partition_point(1..page.count(), |index| page.entry(index).map(key_of) <= Some(key)) - 1;
+        page = pages.page(Child::decode(page.entry(index)?)?.id)?;
+    }
+    match page.entries().find(|entry| key_of(entry) == key && KeyRecord::name_in(entry) == name) {
+        Some(entry) => {
+            let (_, record) = KeyRecord::decode(entry)?;
+            Some(if record.is_placeholder() { None } else { Some(record.value) })
+        }
+        // Names with this hash may begin in an earlier leaf.
+        None if key_of(page.entry(0)?) == key => None,
+        None => Some(None),
+    }
 }
 
 /// What to fetch for a command that has [missed](CachedRun::PageMiss) pages, and for later ones like it.
