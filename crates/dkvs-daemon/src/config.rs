@@ -88,7 +88,7 @@ pub(crate) struct Config {
     pub(crate) requests_max: usize,
     pub(crate) sessions_max: usize,
     pub(crate) streams_max: usize,
-    pub(crate) stream_bytes_max: usize,
+    pub(crate) stream_bytes_max: Option<usize>,
 
     pub(crate) timeout_max_ms: u64,
     pub(crate) ping_interval_ms: u64,
@@ -242,7 +242,7 @@ impl Default for Config {
             requests_max: endpoint.requests_max,
             sessions_max: endpoint.sessions_max,
             streams_max: endpoint.streams_max,
-            stream_bytes_max: endpoint.stream_bytes_max,
+            stream_bytes_max: None,
             timeout_max_ms: 60_000,
             ping_interval_ms: 1_000,
             retransmit_min_ms: millis(endpoint.retransmit_min),

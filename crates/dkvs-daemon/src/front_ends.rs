@@ -260,7 +260,7 @@ impl Ports {
             metrics,
             other_metrics,
             redis,
-            page_cache_bytes: settings.caches.front_end_page_bytes,
+            page_cache_bytes: settings.shares.front_end_page_bytes,
             http_hosts: settings.config.http_hosts.clone(),
             http_connections_max: settings.connections.http,
         };

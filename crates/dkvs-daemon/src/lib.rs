@@ -155,7 +155,10 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
         Servers::Local(local) => local.servers.into(),
         Servers::Single(_) => config.servers_per_machine.into(),
     };
-    let mut settings = Settings::new(config, Memory::of_process(count))?;
+    let memory = Memory::of_process(count);
+    memory.choose_page_size();
+    let mut settings = Settings::new(config, memory)?;
+    tracing::info!(?memory, shares = ?settings.shares, "memory divided");
     let starting = notify::starting();
 
     // Each server has its own thread and runtime. This runtime waits for signals.

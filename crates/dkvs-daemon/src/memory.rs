@@ -1,4 +1,4 @@
-//! Sizes the caches by the memory that the process may use: that of its machine, or the limit of its cgroup.
+//! Sizes caches and budgets by the memory that the process may use: that of its machine, or the limit of its cgroup.
 //!
 //! The caches take about a third of it. The rest is for requests in flight, and for the kernel's cache of files.
 
@@ -11,14 +11,20 @@ use crate::config::Config;
 
 const MIB: u64 = 1 << 20;
 
-/// A server's memory on a system that does not tell. It gives the defaults of the libraries.
-pub(crate) const USUAL_BYTES: u64 = 1 << 30;
+/// A server with less has smaller budgets than the libraries' defaults. It is assumed on a system that does not tell.
+pub(crate) const USUAL_BYTES: u64 = 4 << 30;
 
-/// A server with less gets the caches of one with this much.
+/// What a busy server needs beside its record cache, with some margin.
+const RESERVED_BYTES: u64 = 384 * MIB;
+
+/// Huge pages take about 80 MiB more for each server, and give about a tenth more throughput.
+const HUGE_PAGES_BYTES_MIN: u64 = 900 * MIB;
+
+/// A server with less gets the shares of one with this much.
 const SERVER_BYTES_MIN: u64 = 64 * MIB;
 
 /// The memory of this process, and the number of servers that share it.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Memory {
     pub(crate) bytes: u64,
     pub(crate) servers: u64,
@@ -26,11 +32,14 @@ pub(crate) struct Memory {
 
 /// The settings of each server, with defaults for those that the operator has not given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CacheSizes {
+pub(crate) struct MemoryShares {
     pub(crate) table_bytes_max: usize,
     pub(crate) cache_bytes_max: u64,
     pub(crate) log_bytes_max: u64,
-    /// The Redis front end's cache of pages, which has no setting.
+    pub(crate) stream_bytes_max: usize,
+    /// For the writes that wait for a commit, and as much for those that wait for a slow owner. It has no setting.
+    pub(crate) write_bytes_max: usize,
+    /// The Redis front end's cache of pages. It has no setting either.
     pub(crate) front_end_page_bytes: usize,
 }
 
@@ -40,24 +49,36 @@ impl Memory {
         let bytes = limit(|path| fs::read_to_string(path).ok()).unwrap_or(USUAL_BYTES * servers);
         Self { bytes, servers }
     }
+
+    /// Turns huge pages off if the memory is small.
+    pub(crate) fn choose_page_size(self) {
+        #[cfg(target_os = "linux")]
+        if self.bytes / self.servers < HUGE_PAGES_BYTES_MIN
+            && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
+        {
+            tracing::debug!(%error, "huge pages cannot be turned off");
+        }
+    }
 }
 
-impl CacheSizes {
+impl MemoryShares {
     pub(crate) fn new(config: &Config, Memory { bytes, servers }: Memory) -> Self {
         let server_bytes = (bytes / servers).max(SERVER_BYTES_MIN);
-        let table_bytes_max = config.table_bytes_max.unwrap_or(saturated(server_bytes / 4));
+        let spare_bytes = server_bytes.saturating_sub(RESERVED_BYTES);
+        let table_bytes = (server_bytes / 4).min(spare_bytes / 2).max(server_bytes / 16);
+        let table_bytes_max = config.table_bytes_max.unwrap_or(saturated(table_bytes));
         // Whoever gives the servers small caches does not want a large one in the front end.
         let page_bytes = (table_bytes_max as u64 / 8).saturating_mul(servers).max(32 * MIB).min(bytes / 32);
-        let sizes = Self {
+        let log_bytes = DiskConfig::default().log_bytes_max.min(server_bytes / 64);
+        let budgeted_bytes = server_bytes.min(USUAL_BYTES);
+        Self {
             table_bytes_max,
             cache_bytes_max: config.cache_bytes_max.unwrap_or(server_bytes / 16),
-            log_bytes_max: config
-                .log_bytes_max
-                .unwrap_or(DiskConfig::default().log_bytes_max.min(server_bytes / 64)),
+            log_bytes_max: config.log_bytes_max.unwrap_or(log_bytes),
+            stream_bytes_max: config.stream_bytes_max.unwrap_or(saturated(budgeted_bytes / 8)),
+            write_bytes_max: saturated(budgeted_bytes / 16),
             front_end_page_bytes: saturated(page_bytes),
-        };
-        tracing::info!(memory_bytes = bytes, servers, ?sizes, "caches sized");
-        sizes
+        }
     }
 }
 
@@ -130,15 +151,15 @@ mod tests {
     #[test]
     fn caches_follow_the_memory_of_each_server_unless_they_are_set() {
         let mib = |config: &Config, bytes, servers| {
-            let it = CacheSizes::new(config, Memory { bytes, servers });
+            let it = MemoryShares::new(config, Memory { bytes, servers });
             [it.table_bytes_max as u64, it.cache_bytes_max, it.log_bytes_max, it.front_end_page_bytes as u64]
                 .map(|bytes| bytes / MIB)
         };
         let default = Config::default();
         assert_eq!(mib(&default, GIB, 1), [256, 64, 16, 32]);
-        assert_eq!(mib(&default, GIB / 2, 1), [128, 32, 8, 16]);
+        assert_eq!(mib(&default, GIB / 2, 1), [64, 32, 8, 16]);
         assert_eq!(mib(&default, 24 * GIB, 3), [2_048, 512, 16, 768]);
-        assert_eq!(mib(&default, GIB / 2, 64), [16, 4, 1, 16]);
+        assert_eq!(mib(&default, GIB / 2, 64), [4, 4, 1, 16]);
 
         let given = Config {
             table_bytes_max: Some(8 << 20),

@@ -27,7 +27,7 @@ use dkvs_tls::Tls;
 
 use crate::config::{Config, check_path, millis};
 use crate::descriptors::ConnectionLimits;
-use crate::memory::{CacheSizes, Memory};
+use crate::memory::{Memory, MemoryShares};
 
 /// Upper bound on counts. A larger value is surely a typo.
 const COUNT_MAX: usize = 1 << 24;
@@ -45,7 +45,7 @@ pub(crate) struct Settings {
     pub(crate) config: Config,
     /// The engine's settings; `None` to keep data in memory.
     pub(crate) store: Option<DiskConfig>,
-    pub(crate) caches: CacheSizes,
+    pub(crate) shares: MemoryShares,
     /// How long a stop waits for requests in flight.
     pub(crate) stop_grace: Duration,
     /// The front ends' certificate; `None` without TLS.
@@ -86,12 +86,12 @@ impl Settings {
         within("front_end_threads", config.front_end_threads.unwrap_or(1), 1..=THREADS_MAX)?;
         within("calls_max", config.calls_max, 1..=COUNT_MAX)?;
         within("requests_max", config.requests_max, 1..=COUNT_MAX)?;
-        let caches = CacheSizes::new(&config, memory);
-        within("table_bytes_max", caches.table_bytes_max, 1 << 20..=usize::MAX)?;
-        within("log_bytes_max", caches.log_bytes_max, 1 << 16..=u64::MAX)?;
+        let shares = MemoryShares::new(&config, memory);
+        within("table_bytes_max", shares.table_bytes_max, 1 << 20..=usize::MAX)?;
+        within("log_bytes_max", shares.log_bytes_max, 1 << 16..=u64::MAX)?;
         within("sessions_max", config.sessions_max, 1..=COUNT_MAX)?;
         within("streams_max", config.streams_max, 1..=COUNT_MAX)?;
-        within("stream_bytes_max", config.stream_bytes_max, 1..=usize::MAX)?;
+        within("stream_bytes_max", shares.stream_bytes_max, 1..=usize::MAX)?;
         within("timeout_max_ms", config.timeout_max_ms, 1..=MS_MAX)?;
         within("ping_interval_ms", config.ping_interval_ms, 10..=MS_MAX)?;
         within("retransmit_max_ms", config.retransmit_max_ms, 1..=MS_MAX)?;
@@ -111,22 +111,22 @@ impl Settings {
             calls_max: config.calls_max,
             requests_max: config.requests_max,
             sessions_max: config.sessions_max,
-            stream_bytes_max: config.stream_bytes_max,
+            stream_bytes_max: shares.stream_bytes_max,
             retransmit_min: Duration::from_millis(config.retransmit_min_ms),
             retransmit_max: Duration::from_millis(config.retransmit_max_ms),
             stream_idle_max: Duration::from_millis(config.stream_idle_max_ms),
             ..EndpointConfig::default()
         };
         let store = DiskConfig {
-            cache_bytes_max: caches.cache_bytes_max,
+            cache_bytes_max: shares.cache_bytes_max,
             flush_interval: Duration::from_millis(config.flush_interval_ms),
-            log_bytes_max: caches.log_bytes_max,
+            log_bytes_max: shares.log_bytes_max,
             free_bytes_min: config.disk_free_bytes_min,
             ..DiskConfig::default()
         };
         Ok(Self {
             store: if config.memory { None } else { Some(store) },
-            caches,
+            shares,
             stop_grace: Duration::from_millis(config.stop_grace_ms),
             endpoint: endpoint.validated()?,
             tls: tls(&config)?,
@@ -221,7 +221,9 @@ impl Settings {
             scrub_bytes_per_s: self.config.scrub_bytes_per_s,
             scrub_pause: Duration::from_millis(self.config.scrub_pause_ms),
             hint_bytes_max: self.config.hint_bytes_max,
-            table_bytes_max: self.caches.table_bytes_max,
+            table_bytes_max: self.shares.table_bytes_max,
+            change_bytes_max: self.shares.write_bytes_max,
+            background_bytes_max: self.shares.write_bytes_max,
             repair_interval: Duration::from_millis(self.config.repair_interval_ms),
             repair_bytes_per_s_max: self.config.repair_bytes_per_s_max,
             reap_interval: Duration::from_millis(self.config.reap_interval_ms),
@@ -368,7 +370,12 @@ mod tests {
         };
         assert_eq!(rest(&ours), rest(&theirs));
         let store = DiskConfig { free_bytes_min: theirs.disk_free_bytes_min, ..DiskConfig::default() };
-        assert_eq!(Settings::new(Config::default(), MEMORY).unwrap().store, Some(store));
+        let config = Config { cache_bytes_max: Some(store.cache_bytes_max), ..Config::default() };
+        assert_eq!(Settings::new(config, MEMORY).unwrap().store, Some(store));
+        assert_eq!(
+            [ours.change_bytes_max, ours.background_bytes_max],
+            [theirs.change_bytes_max, theirs.background_bytes_max]
+        );
     }
 
     #[test]
