@@ -145,18 +145,16 @@ enum Servers {
 }
 
 fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
+    let local_count = if let Servers::Local(local) = &servers { Some(local.servers.into()) } else { None };
+    Memory::of_process(local_count.unwrap_or(1)).restart_if_small();
     let mut config = environment::load_config(flags.config.as_deref())?;
     flags.override_in(&mut config);
     logging::start(flags.log.as_deref(), &config)?;
     config.deprecations().for_each(|warning| tracing::warn!("{warning}"));
     environment::check_names(&config)?;
     config.data_dir.as_deref().into_iter().for_each(owner::create_files_as_owner_of);
-    let count = match &servers {
-        Servers::Local(local) => local.servers.into(),
-        Servers::Single(_) => config.servers_per_machine.into(),
-    };
+    let count = local_count.unwrap_or(config.servers_per_machine.into());
     let memory = Memory::of_process(count);
-    memory.choose_page_size();
     let mut settings = Settings::new(config, memory)?;
     tracing::info!(?memory, shares = ?settings.shares, "memory divided");
     let starting = notify::starting();

@@ -2,8 +2,10 @@
 //!
 //! The caches take about a third of it. The rest is for requests in flight, and for the kernel's cache of files.
 
-use std::fs;
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
 
 use dkvs_storage::DiskConfig;
 
@@ -17,8 +19,10 @@ pub(crate) const USUAL_BYTES: u64 = 4 << 30;
 /// What a busy server needs beside its record cache, with some margin.
 const RESERVED_BYTES: u64 = 384 * MIB;
 
-/// Huge pages take about 80 MiB more for each server, and give about a tenth more throughput.
-const HUGE_PAGES_BYTES_MIN: u64 = 900 * MIB;
+/// Huge pages, and freed pages that the allocator keeps for a second, take up to 200 MiB for each server. They save
+/// page faults.
+const SPARE_PAGES_BYTES_MIN: u64 = 900 * MIB;
+const ALLOCATOR_OPTIONS: [&str; 2] = ["MIMALLOC_ALLOW_THP", "MIMALLOC_PURGE_DELAY"];
 
 /// A server with less gets the shares of one with this much.
 const SERVER_BYTES_MIN: u64 = 64 * MIB;
@@ -50,14 +54,19 @@ impl Memory {
         Self { bytes, servers }
     }
 
-    /// Turns huge pages off if the memory is small.
-    pub(crate) fn choose_page_size(self) {
-        #[cfg(target_os = "linux")]
-        if self.bytes / self.servers < HUGE_PAGES_BYTES_MIN
-            && let Err(error) = rustix::thread::disable_transparent_huge_pages(true)
-        {
-            tracing::debug!(%error, "huge pages cannot be turned off");
+    /// If the memory is small, starts this program again with an allocator that keeps no spare pages. The allocator
+    /// reads its options before `main`. Nothing may have read from a pipe so far.
+    pub(crate) fn restart_if_small(self) {
+        let unset: Vec<_> =
+            ALLOCATOR_OPTIONS.into_iter().filter(|name| env::var_os(name).is_none()).collect();
+        if self.bytes / self.servers >= SPARE_PAGES_BYTES_MIN || unset.is_empty() {
+            return;
         }
+        let mut arguments = env::args_os();
+        let (Ok(program), Some(name)) = (env::current_exe(), arguments.next()) else { return };
+        let options = unset.into_iter().map(|name| (name, "0"));
+        // After an error the server still works, with less margin.
+        let _ = Command::new(program).arg0(name).args(arguments).envs(options).exec();
     }
 }
 
