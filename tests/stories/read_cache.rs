@@ -23,9 +23,14 @@ async fn warm(redis: &mut Redis, client: &Client<Port>, command: &str, reply: &s
     assert!(client.read_cache_hits() > before + 20, "{command} is not cached");
 }
 
-/// Plays a story with a quorum key and with a register. In both, `k` is cached with one byte.
-fn play_both(story: impl AsyncFn(&Stage, &Client<Port>, &mut Redis)) {
-    for db in [0, 1] {
+/// Plays a story with a quorum key, with a register and in a bundle.
+fn play_all(story: impl AsyncFn(&Stage, &Client<Port>, &mut Redis)) {
+    play_in(&[0, 1, 16], story);
+}
+
+/// In each of these databases, `k` is cached with one byte.
+fn play_in(databases: &[u8], story: impl AsyncFn(&Stage, &Client<Port>, &mut Redis)) {
+    for db in databases {
         play(layout(3, "ABC"), async |stage, client| {
             let mut redis = Redis::start(&client).await;
             redis.ask(&format!("SELECT {db}")).await;
@@ -38,7 +43,7 @@ fn play_both(story: impl AsyncFn(&Stage, &Client<Port>, &mut Redis)) {
 
 #[test]
 fn a_pipeline_of_hits_takes_one_barrier_to_each_of_two_owners() {
-    play_both(async |stage, client, redis| {
+    play_all(async |stage, client, redis| {
         let reads = Vec::from_iter((0..100).map(|number| format!("STRLEN absent{number}")));
         redis.ask_each(&reads).await;
         let hits = client.read_cache_hits();
@@ -51,7 +56,7 @@ fn a_pipeline_of_hits_takes_one_barrier_to_each_of_two_owners() {
 
 #[test]
 fn hits_keep_their_order_with_the_writes_of_their_pipeline() {
-    play_both(async |_, _, redis| {
+    play_all(async |_, _, redis| {
         let commands =
             ["STRLEN k", "STRLEN k", "SET k bb", "STRLEN k", "DEL k", "STRLEN k"].map(String::from);
         assert_eq!(redis.ask_each(&commands).await, [":1", ":1", "+OK", ":2", ":1", ":0"]);
@@ -60,7 +65,7 @@ fn hits_keep_their_order_with_the_writes_of_their_pipeline() {
 
 #[test]
 fn a_stale_hit_is_read_again_before_a_later_write() {
-    play_both(async |_, _, redis| {
+    play_all(async |_, _, redis| {
         redis.ask("SET k bb").await;
         let commands = ["STRLEN k", "STRLEN k", "SET k ccc", "STRLEN k"].map(String::from);
         assert_eq!(redis.ask_each(&commands).await, [":2", ":2", "+OK", ":3"]);
@@ -69,7 +74,7 @@ fn a_stale_hit_is_read_again_before_a_later_write() {
 
 #[test]
 fn a_batch_mixes_hits_with_stale_and_new_keys() {
-    play_both(async |_, client, redis| {
+    play_in(&[0, 1], async |_, client, redis| {
         warm(redis, client, "MGET k other", "*2 $1 a $-1").await;
         redis.ask("MSET other b new c").await;
         assert_eq!(redis.ask("MGET new k other").await, "*3 $1 c $1 a $1 b");
@@ -78,7 +83,7 @@ fn a_batch_mixes_hits_with_stale_and_new_keys() {
 
 #[test]
 fn a_cached_value_expires() {
-    play_both(async |_, client, redis| {
+    play_all(async |_, client, redis| {
         redis.ask("SET k b PX 1000").await;
         let written = Instant::now();
         warm(redis, client, "GET k", "$1 b").await;
@@ -89,7 +94,7 @@ fn a_cached_value_expires() {
 
 #[test]
 fn a_hit_needs_a_quorum_and_no_particular_owner() {
-    play_both(async |stage, _, redis| {
+    play_in(&[0, 1], async |stage, _, redis| {
         stage.link(CLIENT, "B", Link::Cut);
         let began = Instant::now();
         assert_eq!(redis.ask("GET k").await, "$1 a");
@@ -102,7 +107,7 @@ fn a_hit_needs_a_quorum_and_no_particular_owner() {
 
 #[test]
 fn few_reads_of_a_key_that_changes_all_the_time_take_two_round_trips() {
-    play_both(async |_, _, redis| {
+    play_all(async |_, _, redis| {
         let mut times = Vec::new();
         for number in 100..260 {
             redis.ask(&format!("SET k {number}")).await;
@@ -219,7 +224,7 @@ fn hits_count_as_requests_of_their_owners() {
 
 #[test]
 fn stale_hits_of_one_key_share_the_barriers_of_their_second_try() {
-    play_both(async |stage, client, redis| {
+    play_in(&[0, 1], async |stage, client, redis| {
         client.put("k", "bb").await.unwrap();
         client.register(1, "k").set("bb").await.unwrap();
         let before = stage.network.sent().messages;
@@ -242,5 +247,80 @@ fn commands_that_cannot_use_their_entry_do_not_pause_the_cache() {
             redis.ask_each(&refused).await;
         }
         warm(&mut redis, &client, "GET k0", "$1 a").await;
+    });
+}
+
+#[test]
+fn a_script_waits_for_the_hits_before_it_and_later_reads_for_the_script() {
+    play_in(&[16], async |_, _, redis| {
+        redis.ask("SET k bb").await;
+        let commands = ["STRLEN k", "EVAL redis.call([[set]],[[k]],333) 0", "STRLEN k"].map(String::from);
+        assert_eq!(redis.ask_each(&commands).await, [":2", "$-1", ":3"]);
+    });
+}
+
+#[test]
+fn one_root_serves_all_keys_of_a_bundle() {
+    play_in(&[16], async |_, client, redis| {
+        let each = |command: &str| {
+            Vec::from_iter((0..2_000).map(|number| command.replace('#', &number.to_string())))
+        };
+        for commands in [each("SET job:# # EX 900"), each("HSET h # #"), vec!["WATCH absent".into()]] {
+            for commands in commands.chunks(100) {
+                redis.ask_each(commands).await;
+            }
+        }
+        warm(redis, client, "EXISTS absent", ":0").await;
+        let hits = client.read_cache_hits();
+        for number in 0..2_000 {
+            let commands = [
+                format!("STRLEN job:{number}"),
+                format!("EXISTS job:{number}:lock"),
+                format!("HSTRLEN h {number}"),
+            ];
+            let found = format!(":{}", number.to_string().len());
+            assert_eq!(redis.ask_each(&commands).await, [&found, ":0", &found]);
+        }
+        assert_eq!(client.read_cache_hits() - hits, 6_000);
+    });
+}
+
+#[test]
+fn a_read_of_an_expired_key_in_a_bundle_deletes_it() {
+    play_in(&[16], async |_, client, redis| {
+        redis.ask("SET k b PX 1000").await;
+        let written = Instant::now();
+        warm(redis, client, "GET k", "$1 b").await;
+        sleep_until(written + Duration::from_millis(1_002)).await;
+        let hits = client.read_cache_hits();
+        assert_eq!(redis.ask("GET k").await, "$-1");
+        assert_eq!(client.read_cache_hits(), hits);
+        assert_eq!(client.bundle(16).get().await.unwrap(), None);
+    });
+}
+
+#[test]
+fn the_cache_works_while_all_servers_are_slow() {
+    play_all(async |stage, client, redis| {
+        stage.link(CLIENT, "ABC", Link::Slow(Duration::from_millis(8)));
+        let reads = Vec::from_iter((0..20).map(|number| format!("STRLEN absent{number}")));
+        for _ in 0..20 {
+            redis.ask("GET k").await;
+        }
+        let hits = client.read_cache_hits();
+        for _ in 0..50 {
+            redis.ask_each(&reads).await;
+        }
+        assert!(client.read_cache_hits() - hits > 900, "{} hits", client.read_cache_hits() - hits);
+    });
+}
+
+#[test]
+fn a_hit_in_a_bundle_needs_a_quorum() {
+    play_in(&[16], async |stage, _, redis| {
+        stage.kill('B');
+        assert_eq!(redis.ask("GET k").await, "$1 a");
+        stage.kill('C');
+        assert_eq!(redis.ask("GET k").await, "", "an outage closes the connection");
     });
 }
