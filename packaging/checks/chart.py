@@ -76,8 +76,11 @@ def validate(host: Host) -> None:
     file.write_text("image: {repository: dkvs}\nsettings: {n: 2, log: off, redis: off, sloppy: false}\n")
     rendered = run("helm", "template", CHART, "--values", file, "--show-only", "templates/configmap.yaml")
     settings = tomllib.loads(yaml.safe_load(rendered)["data"]["dkvs.toml"])
-    expected = {"n": 2, "log": "off", "redis": "off", "sloppy": False}
+    expected = {"n": 2, "log": "off", "redis": "off", "sloppy": False, "table_bytes_max": 256 << 20}
     expect(expected.items() <= settings.items() and "false" not in settings, f"{expected}, not {settings}")
+
+    limited = render(host, {**VALUES, "settings": {}, "resources": {"limits": {"memory": "8Gi"}}})
+    expect("table_bytes_max" not in limited["ConfigMap"][0]["data"]["dkvs.toml"], "a limit sizes the cache")
 
     other = render(host, {**VALUES, "tlsSecret": "certificate", "antiAffinity": "preferred"})
     settings = tomllib.loads(other["ConfigMap"][0]["data"]["dkvs.toml"])

@@ -27,7 +27,7 @@ storage:
   # Default: the cluster's default class.
   className: ""
 
-# 1 GiB covers normal use. A limit must allow for peaks of 4 GiB.
+# With limits.memory, a server sizes its caches by that. Without it, its record cache has 256 MiB, which 1 GiB covers.
 resources:
   requests:
     cpu: 500m

@@ -35,6 +35,10 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- $_ = set $settings "ring_file" "servers.txt" -}}
 {{- $_ = set $settings "join" (include "dkvs.founders" .) -}}
 {{- $_ = set $settings "join_wait_ms" 600000 -}}
+{{- /* Without a limit, a server would size its cache by the node, and exceed its request. */ -}}
+{{- if not (dig "limits" "memory" "" (.Values.resources | default dict)) -}}
+{{- $_ = set $settings "table_bytes_max" 268435456 -}}
+{{- end -}}
 {{- if .Values.tlsSecret -}}
 {{- $_ = set $settings "tls_cert" "/tls/tls.crt" -}}
 {{- $_ = set $settings "tls_key" "/tls/tls.key" -}}
