@@ -5,7 +5,7 @@
 //! [`Backpressure`] as those of quorum keys. A read learns from its first request whether its value is long, so short
 //! values never queue behind long ones.
 //!
-//! In a bundle, each command is a transaction of the register that holds all its keys.
+//! In a bundle, each command that the read cache does not answer is a transaction of the register that holds all its keys.
 
 mod transactions;
 
