@@ -332,7 +332,7 @@ fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
         tls: settings.tls.clone(),
         connections_max: settings.connections.redis,
         idle_max: Some(Duration::from_millis(config.redis_idle_max_ms)).filter(|idle| !idle.is_zero()),
-        request_bytes_max: config.redis_request_bytes_max,
+        request_bytes_max: settings.shares.redis_request_bytes_max,
         flush: config.redis_flush.unwrap_or(is_local),
         db0: config.redis_db0.map(Into::into),
         merge_keys: config.redis_merge_keys.clone(),

@@ -146,6 +146,7 @@ enum Servers {
 
 fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     let local_count = if let Servers::Local(local) = &servers { Some(local.servers.into()) } else { None };
+    #[cfg(target_os = "linux")]
     Memory::of_process(local_count.unwrap_or(1)).restart_if_small();
     let mut config = environment::load_config(flags.config.as_deref())?;
     flags.override_in(&mut config);

@@ -2,10 +2,8 @@
 //!
 //! The caches take about a third of it. The rest is for requests in flight, and for the kernel's cache of files.
 
-use std::os::unix::process::CommandExt;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::{env, fs};
 
 use dkvs_storage::DiskConfig;
 
@@ -18,11 +16,6 @@ pub(crate) const USUAL_BYTES: u64 = 4 << 30;
 
 /// What a busy server needs beside its record cache, with some margin.
 const RESERVED_BYTES: u64 = 384 * MIB;
-
-/// Huge pages, and freed pages that the allocator keeps for a second, take up to 200 MiB for each server. They save
-/// page faults.
-const SPARE_PAGES_BYTES_MIN: u64 = 900 * MIB;
-const ALLOCATOR_OPTIONS: [&str; 2] = ["MIMALLOC_ALLOW_THP", "MIMALLOC_PURGE_DELAY"];
 
 /// A server with less gets the shares of one with this much.
 const SERVER_BYTES_MIN: u64 = 64 * MIB;
@@ -40,9 +33,9 @@ pub(crate) struct MemoryShares {
     pub(crate) table_bytes_max: usize,
     pub(crate) cache_bytes_max: u64,
     pub(crate) log_bytes_max: u64,
-    pub(crate) stream_bytes_max: usize,
-    /// For the writes that wait for a commit, and as much for those that wait for a slow owner. It has no setting.
-    pub(crate) write_bytes_max: usize,
+    pub(crate) redis_request_bytes_max: usize,
+    /// For the copies that wait for a slow owner. It has no setting.
+    pub(crate) background_bytes_max: usize,
     /// The Redis front end's cache of pages. It has no setting either.
     pub(crate) front_end_page_bytes: usize,
 }
@@ -56,17 +49,31 @@ impl Memory {
 
     /// If the memory is small, starts this program again with an allocator that keeps no spare pages. The allocator
     /// reads its options before `main`. Nothing may have read from a pipe so far.
+    #[cfg(target_os = "linux")]
     pub(crate) fn restart_if_small(self) {
+        use std::ffi::OsStr;
+        use std::os::unix::ffi::OsStrExt;
+        use std::os::unix::process::CommandExt;
+        use std::process::Command;
+
+        /// Huge pages, and freed pages that are kept for a second, take up to 200 MiB for each server.
+        const SPARE_PAGES_BYTES_MIN: u64 = 900 * MIB;
+        const ALLOCATOR_OPTIONS: [&str; 2] = ["MIMALLOC_ALLOW_THP", "MIMALLOC_PURGE_DELAY"];
+
         let unset: Vec<_> =
-            ALLOCATOR_OPTIONS.into_iter().filter(|name| env::var_os(name).is_none()).collect();
+            ALLOCATOR_OPTIONS.into_iter().filter(|name| std::env::var_os(name).is_none()).collect();
         if self.bytes / self.servers >= SPARE_PAGES_BYTES_MIN || unset.is_empty() {
             return;
         }
-        let mut arguments = env::args_os();
-        let (Ok(program), Some(name)) = (env::current_exe(), arguments.next()) else { return };
+        // Unlike `env::args`, these also name a dynamic loader or a symbolic link by which the program was started.
+        let program = OsStr::from_bytes(rustix::param::linux_execfn().to_bytes());
+        let Ok(line) = fs::read("/proc/self/cmdline") else { return };
+        let line = line.strip_suffix(&[0]).unwrap_or(&line);
+        let mut arguments = line.split(|byte| *byte == 0).map(OsStr::from_bytes);
+        let Some(name) = arguments.next() else { return };
         let options = unset.into_iter().map(|name| (name, "0"));
         // After an error the server still works, with less margin.
-        let _ = Command::new(program).arg0(name).args(arguments).envs(options).exec();
+        let _ = Command::new(Path::new(".").join(program)).arg0(name).args(arguments).envs(options).exec();
     }
 }
 
@@ -79,13 +86,14 @@ impl MemoryShares {
         // Whoever gives the servers small caches does not want a large one in the front end.
         let page_bytes = (table_bytes_max as u64 / 8).saturating_mul(servers).max(32 * MIB).min(bytes / 32);
         let log_bytes = DiskConfig::default().log_bytes_max.min(server_bytes / 64);
-        let budgeted_bytes = server_bytes.min(USUAL_BYTES);
+        let request_bytes =
+            saturated(bytes / 3).clamp(32 << 20, dkvs_redis::Config::default().request_bytes_max);
         Self {
             table_bytes_max,
             cache_bytes_max: config.cache_bytes_max.unwrap_or(server_bytes / 16),
             log_bytes_max: config.log_bytes_max.unwrap_or(log_bytes),
-            stream_bytes_max: config.stream_bytes_max.unwrap_or(saturated(budgeted_bytes / 8)),
-            write_bytes_max: saturated(budgeted_bytes / 16),
+            redis_request_bytes_max: config.redis_request_bytes_max.unwrap_or(request_bytes),
+            background_bytes_max: saturated(server_bytes.min(USUAL_BYTES) / 16),
             front_end_page_bytes: saturated(page_bytes),
         }
     }

@@ -75,7 +75,8 @@ impl Settings {
         within("siblings_max", config.siblings_max, 1..=SIBLINGS_LEN_MAX)?;
         within("siblings_warn", config.siblings_warn, 2..=SIBLINGS_LEN_MAX)?;
         within("redis_connections_max", config.redis_connections_max, 1..=COUNT_MAX)?;
-        within("redis_request_bytes_max", config.redis_request_bytes_max, 1 << 20..=usize::MAX >> 3)?;
+        let shares = MemoryShares::new(&config, memory);
+        within("redis_request_bytes_max", shares.redis_request_bytes_max, 1 << 20..=usize::MAX >> 3)?;
         within("redis_idle_max_ms", config.redis_idle_max_ms, 0..=MS_MAX)?;
         let name = &config.redis_master_name;
         ensure!(
@@ -86,12 +87,11 @@ impl Settings {
         within("front_end_threads", config.front_end_threads.unwrap_or(1), 1..=THREADS_MAX)?;
         within("calls_max", config.calls_max, 1..=COUNT_MAX)?;
         within("requests_max", config.requests_max, 1..=COUNT_MAX)?;
-        let shares = MemoryShares::new(&config, memory);
         within("table_bytes_max", shares.table_bytes_max, 1 << 20..=usize::MAX)?;
         within("log_bytes_max", shares.log_bytes_max, 1 << 16..=u64::MAX)?;
         within("sessions_max", config.sessions_max, 1..=COUNT_MAX)?;
         within("streams_max", config.streams_max, 1..=COUNT_MAX)?;
-        within("stream_bytes_max", shares.stream_bytes_max, 1..=usize::MAX)?;
+        within("stream_bytes_max", config.stream_bytes_max, 1..=usize::MAX)?;
         within("timeout_max_ms", config.timeout_max_ms, 1..=MS_MAX)?;
         within("ping_interval_ms", config.ping_interval_ms, 10..=MS_MAX)?;
         within("retransmit_max_ms", config.retransmit_max_ms, 1..=MS_MAX)?;
@@ -111,7 +111,7 @@ impl Settings {
             calls_max: config.calls_max,
             requests_max: config.requests_max,
             sessions_max: config.sessions_max,
-            stream_bytes_max: shares.stream_bytes_max,
+            stream_bytes_max: config.stream_bytes_max,
             retransmit_min: Duration::from_millis(config.retransmit_min_ms),
             retransmit_max: Duration::from_millis(config.retransmit_max_ms),
             stream_idle_max: Duration::from_millis(config.stream_idle_max_ms),
@@ -222,8 +222,7 @@ impl Settings {
             scrub_pause: Duration::from_millis(self.config.scrub_pause_ms),
             hint_bytes_max: self.config.hint_bytes_max,
             table_bytes_max: self.shares.table_bytes_max,
-            change_bytes_max: self.shares.write_bytes_max,
-            background_bytes_max: self.shares.write_bytes_max,
+            background_bytes_max: self.shares.background_bytes_max,
             repair_interval: Duration::from_millis(self.config.repair_interval_ms),
             repair_bytes_per_s_max: self.config.repair_bytes_per_s_max,
             reap_interval: Duration::from_millis(self.config.reap_interval_ms),
@@ -372,10 +371,7 @@ mod tests {
         let store = DiskConfig { free_bytes_min: theirs.disk_free_bytes_min, ..DiskConfig::default() };
         let config = Config { cache_bytes_max: Some(store.cache_bytes_max), ..Config::default() };
         assert_eq!(Settings::new(config, MEMORY).unwrap().store, Some(store));
-        assert_eq!(
-            [ours.change_bytes_max, ours.background_bytes_max],
-            [theirs.change_bytes_max, theirs.background_bytes_max]
-        );
+        assert_eq!(ours.background_bytes_max, theirs.background_bytes_max);
     }
 
     #[test]
