@@ -210,9 +210,11 @@ impl RedisPlan {
         }
     }
 
-    /// Stretches a wait for replies. A long step may also have to wait for those of all other clients.
+    /// Stretches a wait for replies. A long step may also have to wait for those of all other clients. So may a step in a
+    /// full bundle, where each refusal takes a purge and two runs.
     pub(crate) fn patience(&self, usual: Duration) -> Duration {
-        let slowdown = if self.step_limits.is_some() { LONG_STEP_SLOWDOWN.pow(2) } else { 1 };
+        let is_slow = self.step_limits.is_some() || self.fills;
+        let slowdown = if is_slow { LONG_STEP_SLOWDOWN.pow(2) } else { 1 };
         usual * slowdown
     }
 
