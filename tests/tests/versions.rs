@@ -41,12 +41,11 @@ fn clients_packages_and_the_manual_have_the_version_of_the_crates() {
 
 #[test]
 fn a_new_data_format_or_protocol_has_a_new_version() {
-    let page = read("docs/guides/upgrades.md");
+    let page = read("docs/reference/support.md");
     let rows = Vec::from_iter(page.lines().filter(|line| line.starts_with(&format!("| {VERSION} |"))));
-    let row = format!("| {VERSION} | {} | {} | all |", dkvs_storage::FORMAT_VERSION, dkvs_proto::PROTOCOL);
-    assert_eq!(
-        rows,
-        [row],
-        "raise the version, and add its row to upgrades.md; a released row never changes"
+    let start = format!("| {VERSION} | {} | {} | all |", dkvs_storage::FORMAT_VERSION, dkvs_proto::PROTOCOL);
+    assert!(
+        rows.len() == 1 && rows[0].starts_with(&start),
+        "raise the version, and add its row to support.md; a released row never changes: {rows:?}"
     );
 }
