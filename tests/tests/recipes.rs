@@ -1,4 +1,4 @@
-//! The examples of docs/guides/rust.md, word for word.
+//! The examples of docs/guides/rust.md, word for word, and recipes for the calls that it only names.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -54,7 +54,7 @@ fn the_manual_has_these_recipes() {
     let without_spaces = |code: &str| String::from_iter(code.split_whitespace());
     let here = without_spaces(include_str!("recipes.rs"));
     let recipes: Vec<_> = blocks.filter_map(|block| block.split("```").next()).collect();
-    assert_eq!(recipes.len(), 8);
+    assert_eq!(recipes.len(), 4);
     for recipe in recipes {
         let recipe =
             recipe.replace("\"127.0.0.1:1234\"", "address").replace("use futures::TryStreamExt;", "");
