@@ -12,7 +12,7 @@ WAIT_S = 60
 may_finish = threading.Event()
 
 
-# Celery's own chords need a script on six keys. The class is the one in docs/reference/redis-commands.md.
+# Celery's own chords need a script on six keys. The class is the one in docs/reference/redis-behavior.md.
 class PollingChords(RedisBackend):
     def apply_chord(self, header, body, **options):
         self.fallback_chord_unlock(self.app.GroupResult(*header), body, **options)

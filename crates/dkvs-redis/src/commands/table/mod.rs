@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn help_and_documentation_say_whether_keys_that_merge_have_a_command() {
         let page = reference();
-        let rows: String = page.lines().filter(|row| row.contains("Keys that merge have them too")).collect();
+        let rows: String = page.lines().filter(|row| row.contains("| keys that merge |")).collect();
         for spec in COMMANDS.iter().filter(|spec| spec.help.contains("Needs a register")) {
             let arguments: Vec<_> = [spec.name, "key", "1", "1"]
                 .into_iter()
