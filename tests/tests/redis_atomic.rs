@@ -202,15 +202,37 @@ async fn front_ends_follow_the_mode_of_database_0_or_refuse_it() {
 }
 
 #[tokio::test]
+async fn info_has_the_figures_that_dashboards_show() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(16).await;
+    client.check(&[("SET k v; GET absent; GET k; GET k", "v"), ("MULTI; INCR n; EXEC", "[1]")]).await;
+    let info = client.ask("INFO all").await;
+    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+    assert_eq!(
+        [field("keyspace_hits:"), field("keyspace_misses:"), field("maxmemory_human:")],
+        ["2", "1", "0B"]
+    );
+    for (name, calls) in [("get", 3), ("set", 1), ("incr", 1), ("exec", 1)] {
+        assert!(field(&format!("cmdstat_{name}:")).starts_with(&format!("calls={calls},usec=")), "{info}");
+    }
+    assert!(client.ask("CLIENT INFO").await.contains(&format!("laddr=127.0.0.1:{} ", field("tcp_port:"))));
+    if cfg!(target_os = "linux") {
+        for name in ["used_memory_human:", "used_memory_peak_human:", "total_system_memory_human:"] {
+            assert!(field(name).ends_with(['M', 'G', 'T']), "{info}");
+        }
+    }
+    assert!(!client.ask("INFO").await.contains("cmdstat_"));
+}
+
+#[tokio::test]
 async fn quorum_keys_count_what_they_refuse() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let config = Config::default();
     let metrics = Arc::clone(&config.metrics);
     let front_end = RedisFrontEnd::open_with(&cluster, patient(), config).await;
-    let cures = "ERR INCR needs a consistent key: use database 1 (any of 1 to 15), or start all servers with \
-                 --redis-db0 atomic…";
     let table = [
-        ("INCR n", cures),
+        ("INCR n", "ERR INCR needs a consistent key: end your Redis URL with /16 to use database 16"),
         ("MULTI; SET n 1; INCR n; EXEC", "EXECABORT…"),
         ("SET n 1 EX 10 NX", "ERR SET NX needs…"),
         ("SET n 1 GET NX XX", "ERR syntax error"),

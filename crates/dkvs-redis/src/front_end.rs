@@ -19,6 +19,7 @@ use dkvs_proto::message::refused::RefusalReason;
 use tokio::time::Instant;
 
 use crate::clients::Clients;
+use crate::command_stats::CommandStats;
 use crate::config::Config;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Registers;
@@ -53,6 +54,7 @@ pub(crate) struct FrontEnd {
     pub(crate) peers: Arc<Peers>,
     pub(crate) drain: Arc<Drain>,
     pub(crate) slow_log: Arc<SlowLog>,
+    pub(crate) command_stats: Arc<CommandStats>,
     pub(crate) busy_keys: Arc<BusyKeys>,
     /// The registers of each database, as `INFO` has last estimated them.
     pub(crate) register_counts: Arc<[AtomicU64; BUNDLES.end as usize]>,
@@ -105,6 +107,7 @@ impl FrontEnd {
             peers,
             drain: Arc::default(),
             slow_log: Arc::new(SlowLog::new()),
+            command_stats: Arc::new(CommandStats::new()),
             busy_keys: Arc::default(),
             register_counts: Default::default(),
             counting: Arc::default(),
@@ -148,9 +151,8 @@ impl FrontEnd {
         if self.config.metrics.count_refusals(RefusalReason::QuorumKeys, command, 1) == 1 {
             tracing::warn!(
                 command,
-                "Redis database 0 refuses a command that needs registers: let the client use one of the databases 1 \
-                 to 15, or start all servers with --redis-db0 atomic. For job queues and scripts with several \
-                 keys, use database 16"
+                "Redis database 0 refuses a command that needs registers: let the client end its Redis URL with \
+                 /16, or start all servers with --redis-db0 atomic"
             );
         }
         Failure::needs_register(command)

@@ -10,14 +10,15 @@
 //! Commands behave as in Redis 7.2, as far as a leaderless store allows. Concurrent writes of a quorum key leave
 //! *siblings*, of which Redis clients see the latest. Commands that need agreement, such as `SETNX` and `LPOP`, run
 //! only on registers, which database 0 can be set to have too. `INCR`, `HSET` and others whose changes merge also run
-//! on the quorum keys that match `redis_merge_keys`. `docs/reference/redis-commands.md` lists all commands and all
-//! differences.
+//! on the quorum keys that match `redis_merge_keys`. `docs/reference/redis-commands.md` lists all commands, and
+//! `redis-behavior.md` beside it all differences.
 //!
 //! The front end is an ordinary client of the cluster. It holds no data and knows nothing of storage, so it can stop at
 //! any time. In a cluster with a key, each client must authenticate, and may run only the commands of its role.
 
 mod address;
 mod clients;
+mod command_stats;
 mod commands;
 mod config;
 mod connection;

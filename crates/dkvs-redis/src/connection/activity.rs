@@ -82,9 +82,11 @@ impl Connection {
         }
     }
 
-    /// Describes a command for the slow log if it took long enough. The box keeps a client small that waits with it.
+    /// Counts a command's time, and describes it for the slow log if that is long enough. The box keeps a client small
+    /// that waits with it.
     pub(super) fn if_slow(&self, spec: &Spec, arguments: &[Bytes], took: Duration) -> Option<Box<Candidate>> {
         let front_end = self.session.front_end();
+        front_end.command_stats.count(spec.name, took);
         if !front_end.slow_log.is_slow(took) {
             return None;
         }

@@ -196,7 +196,10 @@ impl Connection {
                 self.answer_to(spec.name, answer).await
             }
             Execution::Exec => {
+                let begun = Instant::now();
                 Box::pin(self.exec()).await?;
+                // The slow log has only its commands.
+                self.session.front_end().command_stats.count(spec.name, begun.elapsed());
                 self.session.caller.is_in_exec = false;
                 Ok(())
             }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use dkvs_commands::is;
+use dkvs_metrics::to_f64;
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
 
@@ -31,6 +32,10 @@ pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
                 add(&mut info, section, &lines);
             }
         }
+        // As in Redis, it is no default section.
+        if wanted.iter().any(|name| ["commandstats", "all", "everything"].iter().any(|word| is(name, word))) {
+            add(&mut info, "Commandstats", &caller.front_end.command_stats.fields());
+        }
         if wants("Keyspace") {
             add(&mut info, "Keyspace", &keyspace(&caller).await);
         }
@@ -49,7 +54,7 @@ fn add(info: &mut String, section: &str, lines: &str) {
     }
 }
 
-/// All sections but `Keyspace`, each as space-separated fields.
+/// All sections but `Commandstats` and `Keyspace`, each as space-separated fields.
 fn sections(caller: &Caller) -> [(&'static str, String); 9] {
     let front_end = &caller.front_end;
     let (bytes_max, policy) = caller.memory_policy();
@@ -58,7 +63,10 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
     let uptime = front_end.started.elapsed().as_secs();
     let topics = |kind| front_end.subscriptions.count(kind);
     let blocked = front_end.config.metrics.blocked.taken();
-    let memory = resident();
+    let memory = memory_fields(bytes_max);
+    let (hits, misses) = front_end.config.metrics.hits_and_misses();
+    let client = front_end.clients.all().into_iter().find(|client| client.id == caller.client_id);
+    let port = client.map_or(0, |client| client.local.port());
     let clients = front_end.clients.len();
     let clients_max = front_end.config.connections_max;
     [
@@ -66,7 +74,7 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
             "Server",
             format!(
                 "redis_version:{REDIS_VERSION} dkvs_version:{} dkvs_commit:{} redis_mode:standalone os:{} \
-                 arch_bits:{} process_id:{} uptime_in_seconds:{uptime} uptime_in_days:{}",
+                 arch_bits:{} process_id:{} tcp_port:{port} uptime_in_seconds:{uptime} uptime_in_days:{}",
                 env!("CARGO_PKG_VERSION"),
                 dkvs_metrics::build_info::commit().unwrap_or_default(),
                 std::env::consts::OS,
@@ -82,8 +90,7 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
         (
             "Memory",
             format!(
-                "used_memory:{memory} used_memory_rss:{memory} maxmemory:{bytes_max} maxmemory_policy:{policy} \
-                 number_of_cached_scripts:{} dkvs_evict_from:{caches}",
+                "{memory} maxmemory_policy:{policy} number_of_cached_scripts:{} dkvs_evict_from:{caches}",
                 front_end.scripts.count()
             ),
         ),
@@ -92,7 +99,8 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
             "Stats",
             format!(
                 "total_connections_received:{} total_commands_processed:{} instantaneous_ops_per_sec:{} \
-                 evicted_keys:{evicted} pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{} \
+                 evicted_keys:{evicted} keyspace_hits:{hits} keyspace_misses:{misses} \
+                 pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{} \
                  dkvs_read_cache_hits:{}",
                 front_end.clients.accepted(),
                 front_end.commands(),
@@ -110,11 +118,33 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
     ]
 }
 
-/// Resident set size in bytes; 0 without `/proc`.
-fn resident() -> u64 {
+/// Each size in bytes and for people. The memory in use is the process's resident set, and 0 without `/proc`.
+fn memory_fields(bytes_max: u64) -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let sizes = [
+        ("used_memory", bytes_in(&status, "VmRSS:")),
+        ("used_memory_rss", bytes_in(&status, "VmRSS:")),
+        ("used_memory_peak", bytes_in(&status, "VmHWM:")),
+        ("total_system_memory", bytes_in(&machine, "MemTotal:")),
+        ("maxmemory", bytes_max),
+    ];
+    sizes.map(|(name, bytes)| format!("{name}:{bytes} {name}_human:{}", human(bytes))).join(" ")
+}
+
+/// Reads a line such as `VmRSS: 1024 kB`.
+fn bytes_in(file: &str, name: &str) -> u64 {
+    let line = file.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
+}
+
+/// A size as Redis writes it, such as `1.50M`.
+fn human(bytes: u64) -> String {
+    let units = [(40, 'T'), (30, 'G'), (20, 'M'), (10, 'K')];
+    match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {
+        Some((shift, unit)) => format!("{:.2}{unit}", to_f64(bytes) / to_f64(1 << shift)),
+        None => format!("{bytes}B"),
+    }
 }
 
 /// The CPU time fields of `INFO`; 0 without `/proc`.
