@@ -1,4 +1,5 @@
 //! `keys`: lists the quorum keys, the partition keys or the keys of a database: all, or those with a prefix.
+//! One with a star is a pattern instead. Other wildcards alone are common in prefixes, as in `page?id=`.
 //!
 //! Keys are placed by hash, so keys with a common prefix are spread over the ring. The client always scans all keys,
 //! and prints each page as it arrives.
@@ -12,6 +13,7 @@ use dkvs::register::BUNDLES;
 use dkvs::{Bytes, Listing, Partition};
 use dkvs_bulk::terminal::{Progress, escaped, grouped, one_line};
 use dkvs_bulk::{Cluster, PARTITIONS, name_json, now_ms};
+use dkvs_commands::glob;
 use dkvs_json::SummaryJson;
 use futures::StreamExt;
 
@@ -94,7 +96,10 @@ impl<W: Write> Lister<'_, W> {
         let browser = self.cluster.client.browse(self.space);
         let mut cursor: Option<String> = None;
         loop {
-            let list = || browser.list(&self.prefix, cursor.as_deref(), PAGE_KEYS);
+            let list = || match self.pattern() {
+                Some(pattern) => browser.list_matching(pattern, cursor.as_deref(), PAGE_KEYS),
+                None => browser.list(&self.prefix, cursor.as_deref(), PAGE_KEYS),
+            };
             let page = self.cluster.retry(list).await.map_err(|error| self.failure(error))?;
             page.keys.iter().try_for_each(|summary| self.add_summary(summary, &progress))?;
             self.end_page(&mut progress, 0)?;
@@ -105,8 +110,16 @@ impl<W: Write> Lister<'_, W> {
         }
     }
 
+    fn pattern(&self) -> Option<&[u8]> {
+        if self.prefix.contains(&b'*') { Some(&self.prefix) } else { None }
+    }
+
     fn add_name(&mut self, key: &[u8]) -> Result<(), Failure> {
-        if !key.starts_with(&self.prefix) {
+        let is_wanted = match self.pattern() {
+            Some(pattern) => glob::matches(pattern, key),
+            None => key.starts_with(&self.prefix),
+        };
+        if !is_wanted {
             return Ok(());
         }
         self.found += 1;

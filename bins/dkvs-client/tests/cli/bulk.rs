@@ -17,6 +17,27 @@ fn keys_that_were_deleted_or_have_expired_are_not_listed() {
 }
 
 #[test]
+fn a_listing_takes_a_pattern_and_still_a_prefix() {
+    let cluster = Cluster::start();
+    cluster.run_all(&[
+        "put user:1:cart a",
+        "put user:2:name b",
+        "put list[0]:x c",
+        "register set user:3:cart d",
+    ]);
+    cluster.run("keys user:*:cart").is(0, "user:1:cart\n", "");
+    cluster.run("keys --db 1 *:cart").is(0, "user:3:cart\n", "");
+    cluster.run("keys --count user:*").is(0, "2\n", "");
+    cluster.run("keys list[0]").is(0, "list[0]:x\n", "");
+    assert_eq!(cluster.run("keys --long --json user:?:n*").json()["key"], "user:2:name");
+    let refused = cluster.run("get --db 16 k");
+    assert!(
+        refused.stderr.contains("redis-cli -n 16 GET") && !refused.stderr.contains("durability"),
+        "{refused:?}"
+    );
+}
+
+#[test]
 fn an_imported_export_gives_equal_records_however_often_it_is_imported() {
     let (from, to) = (Cluster::start(), Cluster::start());
     fill(&from);

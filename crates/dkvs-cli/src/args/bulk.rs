@@ -23,6 +23,7 @@ of siblings, elements, items or contenders. 100+ means at least 100.
 
 Examples:
   dkvs-client keys user:
+  dkvs-client keys --db 16 'bull:*:failed'
   dkvs-client keys --count
   dkvs-client keys --partitions room:
   dkvs-client keys --db 1 --long";
@@ -152,7 +153,7 @@ pub(crate) enum BulkOp {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct KeysOp {
-    /// List only the keys that start with these bytes
+    /// List only the keys that start with these bytes. With a star it is a pattern of Redis, such as 'user:*:cart'
     #[arg(value_parser = bytes())]
     pub(crate) prefix: Option<Bytes>,
     /// List the partition keys of items, instead of the keys of put and get

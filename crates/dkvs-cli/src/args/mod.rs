@@ -312,7 +312,8 @@ impl Args {
     /// Reads a command line. The first word is the name of the program.
     pub(crate) fn read(words: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let words = cluster::split_names(words, &command());
-        let mut matches = command().try_get_matches_from(words).map_err(escape_arguments)?;
+        let mut matches =
+            command().try_get_matches_from(words).map_err(escape_arguments).map_err(explain_db)?;
         Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))
     }
 
@@ -447,6 +448,21 @@ fn escape_arguments(mut error: clap::Error) -> clap::Error {
             // A tip would repeat the argument.
             error.remove(ContextKind::Suggested);
         }
+    }
+    error
+}
+
+/// Clap would take `--db` for a slip of `--durability`.
+fn explain_db(mut error: clap::Error) -> clap::Error {
+    if matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(argument)) if argument == "--db")
+    {
+        let tips = [
+            "for a key in the databases 1 to 15: dkvs-client register get --db 1 KEY",
+            "for a key in the databases 16 to 31: redis-cli -n 16 GET KEY",
+        ];
+        error.remove(ContextKind::SuggestedArg);
+        error.remove(ContextKind::Usage);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips.map(Into::into).into()));
     }
     error
 }
