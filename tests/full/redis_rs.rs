@@ -27,6 +27,9 @@ async fn redis_rs_works() {
         assert_eq!(pipeline.query_async::<(i32, bool)>(&mut connection).await.unwrap(), (5, false));
 
         let refused = connection.incr::<_, _, i32>("a", 1).await.unwrap_err();
-        assert!(refused.to_string().contains("needs a consistent key: use database 1"), "{refused}");
+        assert!(
+            refused.to_string().contains("needs a consistent key: end your Redis URL with /16"),
+            "{refused}"
+        );
     }
 }

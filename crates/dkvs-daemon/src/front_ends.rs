@@ -28,6 +28,9 @@ use crate::{listen, stderr};
 /// The value of `redis` or `http` that disables the front end.
 const OFF: &str = "off";
 
+/// A further line of the banner.
+const DATABASE_ADVICE: &str = "\n          End your Redis URL with /16: database 0 is for plain GET and SET.";
+
 /// How many consecutive ports a local cluster tries for a front end.
 const PORT_TRIES: u16 = 100;
 
@@ -170,14 +173,13 @@ impl Setup {
                 let (scheme, tls) =
                     if is_encrypted { ("rediss", " --tls --cacert ca.crt") } else { ("redis", "") };
                 let password = if self.credentials.is_open() { "" } else { " -a CREDENTIAL" };
-                // Most applications count or lock, so they need a database of registers.
-                let (path, flag) = match self.redis.db0 {
-                    Some(Db0::Atomic | Db0::Bundle) => ("", ""),
-                    Some(Db0::Quorum) | None => ("/1", " -n 1"),
+                // Most applications count, lock or run scripts, which a bundle does as Redis does.
+                let (path, flag, advice) = match self.redis.db0 {
+                    Some(Db0::Atomic | Db0::Bundle) => ("", "", ""),
+                    Some(Db0::Quorum) | None => ("/16", " -n 16", DATABASE_ADVICE),
                 };
-                let queues = if self.redis.db0 == Some(Db0::Bundle) { "" } else { " (/16 for job queues)" };
                 format!(
-                    "redis   {scheme}://{address}{path}{queues}  or  redis-cli -h {ip} -p {port}{flag}{tls}{password}"
+                    "redis   {scheme}://{address}{path}  or  redis-cli -h {ip} -p {port}{flag}{tls}{password}{advice}"
                 )
             }
             Protocol::Http => format!("http    http{}://{address}", if is_encrypted { "s" } else { "" }),

@@ -198,7 +198,7 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
             } else {
                 String::new()
             };
-            banner.hints.extend(opened.hints().into_iter().map(|hint| hint + &site));
+            banner.hints.extend(opened.hints().into_iter().map(|hint| with_remark(&hint, &site)));
             front_ends.push(opened);
         }
         if has_datacenters {
@@ -215,6 +215,12 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     // All servers have stopped. Do not wait for the remaining tasks.
     runtime.shutdown_background();
     result
+}
+
+/// Adds a remark to the first line of a hint.
+fn with_remark(hint: &str, remark: &str) -> String {
+    let (first, rest) = hint.split_at(hint.find('\n').unwrap_or(hint.len()));
+    [first, remark, rest].concat()
 }
 
 async fn start(

@@ -121,11 +121,8 @@ impl Failure {
 
     /// The refusal, by quorum keys, of a command that needs an atomic read-modify-write.
     pub(crate) fn needs_register(command: &str) -> Self {
-        let text = format_args!(
-            "{command} needs a consistent key: use database 1 (any of 1 to 15), or start all servers with \
-             --redis-db0 atomic. For job queues and scripts with several keys, use database 16. \
-             Database 0 keeps siblings, and cannot read and change a key in one step"
-        );
+        let text =
+            format_args!("{command} needs a consistent key: end your Redis URL with /16 to use database 16");
         Self::refused(RefusalReason::QuorumKeys, text)
     }
 

@@ -57,7 +57,7 @@ fn status_and_explain_show_registers_once_they_are_in_use() {
     let quiet = until(&cluster, "status", |ran| ran.code == 0 && ran.stderr.contains("incr\\x1b (6)"));
     assert_eq!(quiet.text().lines().count(), 4, "{quiet:?}");
     assert!(
-        quiet.stderr.contains("databases 1 to 15") && quiet.stderr.contains("--redis-db0 atomic"),
+        quiet.stderr.contains("URL with /16") && quiet.stderr.contains("--redis-db0 atomic"),
         "{quiet:?}"
     );
 

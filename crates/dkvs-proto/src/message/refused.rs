@@ -41,8 +41,7 @@ impl RefusalReason {
     pub fn advice(self) -> &'static str {
         match self {
             Self::QuorumKeys => {
-                "let the program select one of the databases 1 to 15 (16 for job queues), or start all servers \
-                 with --redis-db0 atomic"
+                "end the program's Redis URL with /16, or start all servers with --redis-db0 atomic"
             }
             Self::SeveralKeys => {
                 "let the program select database 16 (any of 16 to 31), or start all servers with --redis-db0 bundle"

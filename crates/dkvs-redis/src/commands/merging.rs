@@ -33,8 +33,8 @@ pub(crate) fn admitted(front_end: &FrontEnd, spec: &Spec, plan: Plan) -> Result<
         return Err(refusal());
     }
     if !plan.steps.iter().all(|step| front_end.merges(&step.key)) {
-        // Here a pattern in `redis_merge_keys` would help too.
-        return Err(refusal().or_merge());
+        // A further pattern in `redis_merge_keys` would help too. Who has none needs only the one cure.
+        return Err(if front_end.config.merge_keys.is_empty() { refusal() } else { refusal().or_merge() });
     }
     Ok(plan)
 }

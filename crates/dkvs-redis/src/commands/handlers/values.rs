@@ -172,7 +172,10 @@ pub(crate) fn idletime(arguments: &[Bytes]) -> Result<Plan, Failure> {
 
 /// `OBJECT FREQ key`
 pub(crate) fn freq(arguments: &[Bytes]) -> Result<Plan, Failure> {
-    if_any(&arguments[2], Err(Failure::unsupported("DKVS does not count how often a key is read")))
+    if_any(
+        &arguments[2],
+        Err(Failure::unsupported("DKVS does not count how often a key is read. Use dkvs-client top")),
+    )
 }
 
 /// Replies with `reply`, or nil if the key has no value.
