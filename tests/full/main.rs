@@ -50,6 +50,7 @@ mod redis_pubsub;
 mod redis_queues;
 mod redis_replies;
 mod redis_rs;
+mod reference_tables;
 mod register_processes;
 mod releases;
 mod restarts;
