@@ -10,7 +10,7 @@ use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use dkvs::Operation;
-use dkvs::browse::Browser;
+use dkvs::browse::{Browser, Paging};
 use dkvs_json::{SummaryJson, contents_json};
 use dkvs_metrics::Permit;
 use serde::Deserialize;
@@ -21,6 +21,7 @@ use crate::FrontEnd;
 use crate::answer::{Early, error, no_value, refused, usage, with_body};
 use crate::api::Api;
 use crate::request::{bytes_in_query, settings};
+use crate::syntax::Flag;
 
 /// The requests that a front end works on at once. Each may scan many keys, and applications must not wait for that.
 pub(crate) const AT_ONCE_MAX: usize = 2;
@@ -37,7 +38,11 @@ const LIMIT_DEFAULT: usize = 50;
 #[serde(deny_unknown_fields)]
 pub(crate) struct BrowseQuery {
     prefix: Option<String>,
+    pattern: Option<String>,
     key: Option<String>,
+    element: Option<String>,
+    #[serde(default)]
+    reverse: Flag,
     cursor: Option<String>,
     limit: Option<usize>,
 }
@@ -63,12 +68,24 @@ pub(crate) async fn list(
 ) -> Response {
     let answer = async {
         let browser = browser_in(&front_end, &uri)?;
-        let BrowseQuery { key: None, cursor, limit, .. } = settings(query)? else {
-            return Err(usage("a list takes prefix, not key: to open a key, add /value to the path"));
+        let BrowseQuery { key: None, element: None, reverse: Flag(false), cursor, limit, .. } =
+            settings(query)?
+        else {
+            return Err(usage(
+                "key, element and reverse are not for lists: to open a key, add /value to the path",
+            ));
         };
         let prefix = bytes_in_query(&uri, "prefix").unwrap_or_default();
+        let pattern = bytes_in_query(&uri, "pattern");
+        if pattern.is_some() && !prefix.is_empty() {
+            return Err(usage("give either prefix or pattern: the pattern `user:*` has the prefix `user:`"));
+        }
+        let limit = limit.unwrap_or(LIMIT_DEFAULT);
         let _permit = await_permit(&front_end).await?;
-        let page = browser.list(&prefix, cursor.as_deref(), limit.unwrap_or(LIMIT_DEFAULT)).await;
+        let page = match &pattern {
+            Some(pattern) => browser.list_matching(pattern, cursor.as_deref(), limit).await,
+            None => browser.list(&prefix, cursor.as_deref(), limit).await,
+        };
         let page = page.map_err(|failure| error(&failure))?;
         let keys = Vec::from_iter(page.keys.iter().map(SummaryJson::of));
         done(&front_end, json!({ "keys": keys, "scanned": page.scanned, "next": page.next }))
@@ -83,12 +100,21 @@ pub(crate) async fn open(
 ) -> Response {
     let answer = async {
         let browser = browser_in(&front_end, &uri)?;
-        let BrowseQuery { prefix: None, cursor, limit, .. } = settings(query)? else {
-            return Err(usage("prefix is for lists: leave it out, or remove /value from the path"));
+        let BrowseQuery { prefix: None, pattern: None, reverse, cursor, limit, .. } = settings(query)? else {
+            return Err(usage(
+                "prefix and pattern are for lists: leave them out, or remove /value from the path",
+            ));
         };
         let key = bytes_in_query(&uri, "key").ok_or_else(|| usage("the parameter `key` is missing"))?;
+        let element = bytes_in_query(&uri, "element");
+        let paging = Paging {
+            cursor: cursor.as_deref(),
+            limit: limit.unwrap_or(LIMIT_DEFAULT),
+            reverse: reverse.0,
+            element: element.as_ref(),
+        };
         let _permit = await_permit(&front_end).await?;
-        let page = browser.open(key, cursor.as_deref(), limit.unwrap_or(LIMIT_DEFAULT)).await;
+        let page = browser.open_page(key, paging).await;
         let page = page.map_err(|failure| error(&failure))?.ok_or_else(no_value)?;
         done(&front_end, contents_json(&page))
     };

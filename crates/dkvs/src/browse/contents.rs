@@ -46,7 +46,7 @@ pub struct Sibling {
 /// Some entries of a stream, and its groups.
 #[derive(Debug)]
 pub struct StreamPage {
-    /// The oldest first.
+    /// The oldest first, or in reverse the newest.
     pub entries: Vec<StreamEntry>,
     /// Empty if they are too many to read.
     pub groups: Vec<ConsumerGroup>,

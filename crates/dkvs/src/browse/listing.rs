@@ -1,8 +1,9 @@
-//! Fills a page of keys. It scans names, and reads only the keys that have the prefix.
+//! Fills a page of keys. It scans names, and reads only the keys that match.
 
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_commands::glob;
 use dkvs_core::register::VALUE_LEN_MAX;
 use dkvs_core::register::bundle::BUNDLES;
 use dkvs_net::join::join_all;
@@ -37,21 +38,33 @@ const BUNDLE_SCAN_COUNT: usize = 1_000;
 /// The length of a value is known only once it is read, so a page may exceed its bytes by this many values.
 const READS_AT_ONCE: usize = 4;
 
+/// A match may take a step for each pair of a pattern's byte and a key's byte.
+const PATTERN_LEN_MAX: usize = 256;
+
 /// Some keys of a space.
 #[derive(Debug, Default)]
 pub struct SummaryPage {
     /// It may be empty although the listing goes on.
     pub keys: Vec<Summary>,
-    /// The keys that were compared with the prefix.
+    /// The keys that were compared with the prefix or the pattern.
     pub scanned: usize,
     /// The cursor of the next page; `None` at the end.
     pub next: Option<String>,
 }
 
+/// Which keys are listed.
+#[derive(Clone, Copy)]
+enum Filter<'a> {
+    All,
+    /// It is not empty.
+    Prefix(&'a Bytes),
+    Pattern(&'a [u8]),
+}
+
 /// A page that is being filled.
 struct PartialList<'a> {
     page: SummaryPage,
-    prefix: &'a [u8],
+    filter: Filter<'a>,
     limit: usize,
     read_len: usize,
     start: Instant,
@@ -66,20 +79,44 @@ impl Browser {
         cursor: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<SummaryPage, Error>> {
+        let filter = if prefix.is_empty() { Filter::All } else { Filter::Prefix(prefix) };
+        self.list_filtered(filter, cursor, limit)
+    }
+
+    /// Like [`Browser::list`], for the keys that match a glob pattern as in `SCAN … MATCH`.
+    pub fn list_matching<'a>(
+        &'a self,
+        pattern: &'a [u8],
+        cursor: Option<&'a str>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<SummaryPage, Error>> {
+        self.list_filtered(Filter::Pattern(pattern), cursor, limit)
+    }
+
+    fn list_filtered<'a>(
+        &'a self,
+        filter: Filter<'a>,
+        cursor: Option<&'a str>,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<SummaryPage, Error>> {
         Box::pin(async move {
             check_limit(limit)?;
             let mut list = PartialList {
                 page: SummaryPage::default(),
-                prefix,
+                filter,
                 limit,
                 read_len: 0,
                 start: Instant::now(),
             };
-            if cursor.is_none() && !prefix.is_empty() {
-                match self.summary(prefix.clone()).await {
+            match filter {
+                Filter::Prefix(prefix) if cursor.is_none() => match self.summary(prefix.clone()).await {
                     Err(wrong @ Error::Usage(_)) => return Err(wrong),
                     read => list.add(prefix, read)?,
+                },
+                Filter::Pattern(pattern) if pattern.len() > PATTERN_LEN_MAX => {
+                    return Err(Error::Usage(format!("a pattern has at most {PATTERN_LEN_MAX} bytes")));
                 }
+                Filter::All | Filter::Prefix(_) | Filter::Pattern(_) => {}
             }
             list.page.next = match self.space {
                 Space::Database(db) if BUNDLES.contains(&db) => {
@@ -167,7 +204,7 @@ impl Browser {
         let mut may_scan = list.may_scan();
         let mut bundle = RegisterVersion::read(&self.client, db, &Bytes::new()).await?;
         while may_scan {
-            let count = if list.prefix.is_empty() { list.free() } else { BUNDLE_SCAN_COUNT };
+            let count = if matches!(list.filter, Filter::All) { list.free() } else { BUNDLE_SCAN_COUNT };
             let mut part = bundle.scan(cursor, count).await?;
             if let Some(&surplus) = list.matching(&part.keys).get(list.free()) {
                 // Only a scan tells the cursor before that key. This one has its pages already.
@@ -199,8 +236,11 @@ impl Browser {
 impl PartialList<'_> {
     /// The indices of the keys that belong on the page. The prefix itself was read before the scan.
     fn matching(&self, keys: &[Bytes]) -> Vec<usize> {
-        let matches =
-            |key: &[u8]| self.prefix.is_empty() || (key.starts_with(self.prefix) && key != self.prefix);
+        let matches = |key: &Bytes| match self.filter {
+            Filter::All => true,
+            Filter::Prefix(prefix) => key.starts_with(prefix) && key != prefix,
+            Filter::Pattern(pattern) => glob::matches(pattern, key),
+        };
         (0..keys.len()).filter(|&index| matches(&keys[index])).collect()
     }
 

@@ -7,7 +7,7 @@
 //! - The work for a page depends neither on the number of keys nor on the size of a collection. A call that reaches a
 //!   limit returns a shorter page, and a cursor that lies beyond the one that it was given.
 //!
-//! Keys lie in the order of their hashes, and there is no index. So a prefix is a filter on a scan.
+//! Keys lie in the order of their hashes, and there is no index. So a prefix or a pattern is a filter on a scan.
 
 // What a browser returns.
 mod contents;
@@ -63,10 +63,16 @@ pub struct Browser {
 }
 
 /// Which page of a key is wanted.
-#[derive(Clone, Copy)]
-struct Paging<'a> {
-    cursor: Option<&'a str>,
-    limit: usize,
+#[derive(Clone, Copy, Debug)]
+pub struct Paging<'a> {
+    /// The `next` of the page before, which had the same `reverse` and `element`.
+    pub cursor: Option<&'a str>,
+    /// The most elements on the page.
+    pub limit: usize,
+    /// Begins at the end of a list, a sorted set, a stream or items. Other kinds have no order, and ignore it.
+    pub reverse: bool,
+    /// Only this field or member, the entries with this id, or the items whose sort keys begin like this.
+    pub element: Option<&'a Bytes>,
 }
 
 impl<S: Socket> Client<S> {
@@ -84,7 +90,8 @@ impl Browser {
         let client = &self.client;
         match self.space {
             Space::Keys => {
-                async move { Ok(quorum_keys::open(client, key).await?.map(|page| page.summary)) }.boxed()
+                async move { Ok(quorum_keys::open(client, key, None).await?.map(|page| page.summary)) }
+                    .boxed()
             }
             Space::Items => quorum_keys::partition_summary(client, key).boxed(),
             Space::Database(db) => {
@@ -100,12 +107,20 @@ impl Browser {
         cursor: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<Option<ContentsPage>, Error>> {
+        self.open_page(key, Paging { cursor, limit, reverse: false, element: None })
+    }
+
+    /// Like [`Browser::open`], from either end or for one element. The summary is still that of the whole key.
+    pub fn open_page<'a>(
+        &'a self,
+        key: Bytes,
+        paging: Paging<'a>,
+    ) -> BoxFuture<'a, Result<Option<ContentsPage>, Error>> {
         Box::pin(async move {
-            check_limit(limit)?;
+            check_limit(paging.limit)?;
             let client = &self.client;
-            let paging = Paging { cursor, limit };
             match self.space {
-                Space::Keys => quorum_keys::open(client, key).await,
+                Space::Keys => quorum_keys::open(client, key, paging.element).await,
                 Space::Items => quorum_keys::open_partition(client, key, paging).await,
                 Space::Database(db) => RegisterVersion::read(client, db, &key).await?.open(key, paging).await,
             }
@@ -140,6 +155,13 @@ fn check_limit(limit: usize) -> Result<(), Error> {
 /// Without a cursor, a listing begins at the default.
 fn parse_cursor<T: FromStr + Default>(cursor: Option<&str>) -> Result<T, Error> {
     cursor.map_or(Ok(T::default()), str::parse).map_err(|_| wrong_cursor())
+}
+
+fn no_lookup_in(kind: KeyKind) -> Error {
+    Error::Usage(format!(
+        "a {} has no named elements: only hashes, sets, sorted sets, streams and items have a lookup",
+        kind.name()
+    ))
 }
 
 fn wrong_cursor() -> Error {

@@ -5,7 +5,7 @@ use dkvs_commands::Collection;
 
 use super::contents::{Contents, ContentsPage, Sibling};
 use super::summary::{KeyKind, Summary, unreadable};
-use super::{Paging, wrong_cursor};
+use super::{Paging, no_lookup_in, wrong_cursor};
 use crate::client::Client;
 use crate::error::Error;
 use crate::key_rules::check_key;
@@ -15,7 +15,11 @@ use crate::quorum_keys::got::{Got, Version};
 const COUNTED_ITEMS_MAX: usize = 100;
 
 /// A quorum key is read whole, so it has one page.
-pub(super) async fn open(client: &Client, key: Bytes) -> Result<Option<ContentsPage>, Error> {
+pub(super) async fn open(
+    client: &Client,
+    key: Bytes,
+    element: Option<&Bytes>,
+) -> Result<Option<ContentsPage>, Error> {
     check_key(&key)?;
     let got = client.with_collections().get(key.clone()).await?;
     if got.live() == 0 {
@@ -28,8 +32,9 @@ pub(super) async fn open(client: &Client, key: Bytes) -> Result<Option<ContentsP
     summary.bytes = Some(values_len(&got));
     summary.expires = expiries.and_then(|expiries| expiries.into_iter().max());
     let contents = if summary.kind != KeyKind::String {
-        let rows = rows_of(&got)?;
+        let mut rows = rows_of(&got)?;
         summary.count = Some(rows.len() as u64);
+        rows.retain(|row| element.is_none() || row.first() == element);
         Contents::Elements(rows)
     } else if got.is_merged() {
         summary.kind = KeyKind::Counter;
@@ -38,6 +43,9 @@ pub(super) async fn open(client: &Client, key: Bytes) -> Result<Option<ContentsP
         summary.count = Some(siblings.len() as u64);
         Contents::Values(siblings)
     };
+    if element.is_some() && matches!(contents, Contents::Values(_)) {
+        return Err(no_lookup_in(summary.kind));
+    }
     Ok(Some(ContentsPage { summary, contents, next: None }))
 }
 
@@ -60,6 +68,12 @@ pub(super) async fn open_partition(
     paging: Paging<'_>,
 ) -> Result<Option<ContentsPage>, Error> {
     let mut range = client.items(key.clone()).range().limit(paging.limit);
+    if let Some(prefix) = paging.element {
+        range = range.prefix(prefix.clone());
+    }
+    if paging.reverse {
+        range = range.reverse();
+    }
     if let Some(cursor) = paging.cursor {
         range = range.cursor(cursor.parse().map_err(|_| wrong_cursor())?);
     }

@@ -1,5 +1,7 @@
 //! Opens registers and the keys of bundles, with the commands that a Redis client would send.
 
+use std::slice;
+
 use bytes::Bytes;
 use dkvs_commands::{Command, Contender, Item, Items, Reply, Shape, double_text};
 use dkvs_core::register::{Kind, Value};
@@ -8,7 +10,7 @@ use dkvs_proto::page::Descriptor;
 use super::contents::{Contents, ContentsPage, Sibling};
 use super::summary::{KeyKind, Summary, unreadable};
 use super::version::{RegisterVersion, command};
-use super::{Paging, parse_cursor};
+use super::{Paging, no_lookup_in, parse_cursor};
 use crate::error::Error;
 
 impl RegisterVersion {
@@ -24,12 +26,45 @@ impl RegisterVersion {
     ) -> Result<Option<ContentsPage>, Error> {
         let Some(value) = self.stored(&key).await? else { return Ok(None) };
         let summary = self.summary_of(key, &value).await?;
-        Ok(Some(match value.kind {
-            Kind::HASH | Kind::SET => self.open_by_scan(summary, paging).await?,
-            Kind::LIST | Kind::SORTED_SET => self.open_by_rank(summary, paging).await?,
-            Kind::STREAM => self.open_stream(summary, paging).await?,
-            _ => self.open_string(summary).await?,
+        Ok(Some(match (value.kind, paging.element) {
+            (Kind::STREAM, _) => self.open_stream(summary, paging).await?,
+            (kind, Some(element)) => self.look_up(summary, kind, element).await?,
+            (Kind::HASH | Kind::SET, None) => self.open_by_scan(summary, paging).await?,
+            (Kind::LIST | Kind::SORTED_SET, None) => self.open_by_rank(summary, paging).await?,
+            (_, None) => self.open_string(summary).await?,
         }))
+    }
+
+    /// The page has the row of this field or member, or no row.
+    async fn look_up(
+        &mut self,
+        summary: Summary,
+        kind: Kind,
+        element: &Bytes,
+    ) -> Result<ContentsPage, Error> {
+        let name = match kind {
+            Kind::HASH => "hget",
+            Kind::SET => "sismember",
+            Kind::SORTED_SET => "zscore",
+            _ => return Err(no_lookup_in(summary.kind)),
+        };
+        let lookup = Command::parse(name.as_bytes(), slice::from_ref(element))
+            .map_err(|wrong| Error::Usage(wrong.to_string()))?;
+        let rows = match self.ask(&summary.key, lookup).await? {
+            Reply::Nil | Reply::Integer(0) => Vec::new(),
+            Reply::Integer(_) => vec![vec![element.clone()]],
+            Reply::Bulk(value) => vec![vec![element.clone(), value]],
+            Reply::Double(score) => vec![vec![element.clone(), double_text(score.into()).into()]],
+            Reply::Ok
+            | Reply::Whole(_)
+            | Reply::Error(_)
+            | Reply::Kind(_)
+            | Reply::NilArray
+            | Reply::Items(..)
+            | Reply::Timed(..)
+            | Reply::Clocked(_) => return Err(unreadable()),
+        };
+        Ok(ContentsPage { summary, contents: Contents::Elements(rows), next: None })
     }
 
     async fn open_string(&mut self, summary: Summary) -> Result<ContentsPage, Error> {
@@ -77,30 +112,31 @@ impl RegisterVersion {
         Ok(ContentsPage { summary, contents: Contents::Elements(rows), next })
     }
 
-    /// A list or a sorted set. The cursor is an index.
+    /// A list or a sorted set. The cursor is the number of elements on earlier pages.
     async fn open_by_rank(&mut self, summary: Summary, paging: Paging<'_>) -> Result<ContentsPage, Error> {
-        let first = u64::from(parse_cursor::<u32>(paging.cursor)?);
+        let first = i64::from(parse_cursor::<u32>(paging.cursor)?);
+        let len = summary.count.unwrap_or(0).cast_signed();
         let is_list = summary.kind == KeyKind::List;
         let range = |count: usize| {
-            let last = first + count as u64 - 1;
-            if is_list {
-                command("lrange", &[&first, &last])
-            } else {
-                command("zrange", &[&first, &last, &"WITHSCORES"])
+            let last = first + count as i64 - 1;
+            match (is_list, paging.reverse) {
+                (true, false) => command("lrange", &[&first, &last]),
+                (true, true) => command("lrange", &[&(-1 - last), &(-1 - first)]),
+                (false, false) => command("zrange", &[&first, &last, &"WITHSCORES"]),
+                (false, true) => command("zrange", &[&first, &last, &"REV", &"WITHSCORES"]),
             }
         };
         let reply = self.ask_some(&summary.key, paging.limit, &range).await?;
         let Reply::Items(_, items) = reply else { return Err(unreadable()) };
-        let rows: Vec<_> = if is_list {
-            (first..)
-                .zip(cells(&items))
-                .map(|(index, element)| vec![index.to_string().into(), element])
-                .collect()
-        } else {
-            cells(&items).chunks(2).map(<[Bytes]>::to_vec).collect()
+        let cells = cells(&items);
+        let list_row = |(index, element): (i64, Bytes)| vec![index.to_string().into(), element];
+        let rows: Vec<_> = match (is_list, paging.reverse) {
+            (true, false) => (first..).zip(cells).map(list_row).collect(),
+            (true, true) => (0..len - first).rev().zip(cells.into_iter().rev()).map(list_row).collect(),
+            (false, _) => cells.chunks(2).map(<[Bytes]>::to_vec).collect(),
         };
-        let end = first + rows.len() as u64;
-        let next = if Some(end) < summary.count { Some(end.to_string()) } else { None };
+        let end = first + rows.len() as i64;
+        let next = if end < len { Some(end.to_string()) } else { None };
         Ok(ContentsPage { summary, contents: Contents::Elements(rows), next })
     }
 }

@@ -19,15 +19,25 @@ impl RegisterVersion {
         paging: Paging<'_>,
     ) -> Result<ContentsPage, Error> {
         let key = &summary.key;
-        let first = paging.cursor.unwrap_or("-");
+        let (oldest, newest) = match paging.element {
+            Some(element) => entry_id(element).map(|id| (id, id))?,
+            None => ("-", "+"),
+        };
+        let (onward, back, start, end) = if paging.reverse {
+            ("xrevrange", "xrange", newest, oldest)
+        } else {
+            ("xrange", "xrevrange", oldest, newest)
+        };
+        let first = paging.cursor.unwrap_or(start);
         // One more entry is the cursor of the next page.
-        let range = |count: usize| command("xrange", &[&first, &"+", &"COUNT", &(count + 1)]);
+        let range = |count: usize| command(onward, &[&first, &end, &"COUNT", &(count + 1)]);
         let mut entries = entries_in(&items_of(self.ask_some(key, paging.limit, &range).await?)?)?;
-        let newest = self.ask(key, command("xrevrange", &[&"+", &"-", &"COUNT", &1])?).await?;
-        let newest = entries_in(&items_of(newest)?)?.pop().map(|entry| entry.id);
+        let read_end = command(back, &[&end, &start, &"COUNT", &1])?;
+        let at_end = self.ask(key, read_end).await?;
+        let at_end = entries_in(&items_of(at_end)?)?.pop().map(|entry| entry.id);
         let is_over_limit = entries.len() > paging.limit;
         let next =
-            entries.pop_if(|last| is_over_limit || Some(&last.id) != newest.as_ref()).map(|entry| entry.id);
+            entries.pop_if(|last| is_over_limit || Some(&last.id) != at_end.as_ref()).map(|entry| entry.id);
 
         let mut page = StreamPage { entries, groups: Vec::new(), groups_left_out: 0 };
         let info = items_of(self.ask(key, command("xinfo", &[&"STREAM"])?).await?)?;
@@ -39,6 +49,14 @@ impl RegisterVersion {
         }
         Ok(ContentsPage { summary, contents: Contents::Stream(page), next })
     }
+}
+
+/// As in `XRANGE`, an id without its sequence number stands for all entries of that millisecond.
+fn entry_id(element: &[u8]) -> Result<&str, Error> {
+    let is_id =
+        |text: &&str| text.splitn(2, '-').all(|part| !part.starts_with('+') && part.parse::<u64>().is_ok());
+    let id = str::from_utf8(element).ok().filter(is_id);
+    id.ok_or_else(|| Error::Usage("an entry is looked up by its id, such as 1700000000000-0".into()))
 }
 
 fn items_of(reply: Reply) -> Result<Items, Error> {
