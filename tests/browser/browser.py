@@ -9,6 +9,7 @@ awaited first. A line that starts with an exclamation mark is a command:
     !look WIDTH HEIGHT SCHEME FILE  takes a screenshot of the whole page; SCHEME is light or dark
     !open URL                       opens another page
     !press KEY                      presses a key, such as Enter, ArrowDown or a letter
+    !window NUMBER                  goes on in this window, from 0; the next free number opens an empty one
 
 The browser is driven through two pipes (--remote-debugging-pipe), so no port is needed.
 """
@@ -47,9 +48,18 @@ class Browser:
         self.answers = queue.Queue()
         self.events = []
         threading.Thread(target=self.read, daemon=True).start()
-        target = self.call("Target.createTarget", url="about:blank")["targetId"]
+        self.sessions = []
+        self.window(0)
+
+    def window(self, number):
+        """All windows are visible, and share the browser's connections."""
+        if int(number) < len(self.sessions):
+            self.session = self.sessions[int(number)]
+            return
         self.session = None
+        target = self.call("Target.createTarget", url="about:blank", newWindow=True)["targetId"]
         self.session = self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
+        self.sessions.append(self.session)
         for domain in ("Page", "Runtime", "Log", "Network"):
             self.call(f"{domain}.enable")
 
@@ -67,7 +77,7 @@ class Browser:
     def call(self, method, **parameters):
         self.number += 1
         message = {"id": self.number, "method": method, "params": parameters}
-        if getattr(self, "session", None):
+        if self.session:
             message["sessionId"] = self.session
         os.write(self.to_browser, json.dumps(message).encode() + b"\0")
         while answer := self.answers.get(timeout=PATIENCE_S):
@@ -142,6 +152,8 @@ def main():
                     answer = browser.open(*arguments)
                 elif command == "!press":
                     answer = browser.press(*arguments)
+                elif command == "!window":
+                    answer = browser.window(*arguments)
                 else:
                     answer = browser.evaluate(line)
                 print(json.dumps(answer), flush=True)

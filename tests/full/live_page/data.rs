@@ -18,19 +18,19 @@ use super::browser::{Page, has_browser};
 /// HTML, the syntax of URLs, a terminal's escape, a change of writing direction, a byte that is no UTF-8, and the
 /// text that stands for that byte.
 const ODD: &[u8] = b"<img src=x>&amp;+%41#/../\x1b[1m\n\xe2\x80\xae\xc3\xa9\xff\\xff";
-const ODD_SHOWN: &str = r"<img src=x>&amp;+%41#/../\x1b[1m\n\u{202e}é\xff\\xff";
+pub(super) const ODD_SHOWN: &str = r"<img src=x>&amp;+%41#/../\x1b[1m\n\u{202e}é\xff\\xff";
 const ODD_JSON: &str = r#"{"base64":"PGltZyBzcmM9eD4mYW1wOyslNDEjLy4uLxtbMW0K4oCuw6n/XHhmZg=="}"#;
 
 /// One server with both front ends. In all that is sent to it, `ODD` stands for those bytes.
-struct Site {
-    web: SocketAddr,
+pub(super) struct Site {
+    pub(super) web: SocketAddr,
     redis: RawClient,
     _fleet: Fleet,
     _directory: TempDir,
 }
 
 impl Site {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let web = SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0]));
         let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 1, &format!("http = \"{web}\""));
@@ -40,12 +40,12 @@ impl Site {
         Self { web, redis: RawClient::connect(redis).await, _fleet: fleet, _directory: directory }
     }
 
-    fn page(&self) -> Page {
+    pub(super) fn page(&self) -> Page {
         Page::open(&format!("http://{}/", self.web))
     }
 
     /// Writes without having seen any value, so a second put makes a sibling.
-    fn put(&self, path: &str, value: &[u8]) {
+    pub(super) fn put(&self, path: &str, value: &[u8]) {
         let headers = [("dkvs-context", "none"), ("dkvs-timeout", "60")];
         let answer = http(self.web, &format!("PUT /v2/{}", with_odd(path, "%")), &headers, value);
         assert!(answer.status < 300, "{path}: {}", answer.text());
@@ -58,7 +58,7 @@ impl Site {
         assert_eq!(answer.status, 200, "{path}: {}", answer.text());
     }
 
-    async fn run(&mut self, commands: &str) {
+    pub(super) async fn run(&mut self, commands: &str) {
         for command in commands.split("; ") {
             let words =
                 Vec::from_iter(command.split(' ').map(|word| format!("\"{}\"", with_odd(word, r"\x"))));
@@ -224,7 +224,7 @@ async fn a_key_that_changes_between_two_pages_is_shown_as_it_is_now() {
     let mut site = Site::start().await;
     let numbers = Vec::from_iter((0..200).map(|number| number.to_string())).join(" ");
     let entries = ["XADD k * a b"; 60].join("; ");
-    // The keys of a bundle have no events, so only the click can notice the change.
+    // The page does not follow the keys of a bundle, so only the click can notice the change.
     site.run("SELECT 16").await;
     let mut page = site.page();
     for (before, change, summary, shown) in [
@@ -266,8 +266,9 @@ async fn a_new_ttl_leaves_a_long_value_unfolded() {
     assert_eq!(page.texts("#value .bytes"), [long]);
 
     // The page cannot know whether a key that it has not read again was renewed.
-    page.value("serverAheadMs += 7200_000; updateMoments()");
-    assert_eq!(page.texts("#keys time"), ["expired?"]);
+    let later =
+        "serverAheadMs += 7200_000; updateMoments(); document.querySelector('#keys time').textContent";
+    assert_eq!(page.value(later), "expired?");
     page.assert_no_script_errors();
 }
 

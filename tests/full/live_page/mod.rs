@@ -2,6 +2,7 @@
 
 mod browser;
 mod data;
+mod finding;
 
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -53,7 +54,7 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
     assert_eq!(page.value("location.search + location.hash"), "?db=3#color");
     page.wait_for("/3 of 3 servers.*[23] values/.test(document.getElementById('registers').textContent)");
 
-    // While the page's rounds hang, only an event can bring the new value.
+    // While the page's rounds hang, only the poll of the opened key can bring the new value.
     page.value(
         "{ const real = fetch; fetch = (path, options) => !path.includes('status') ? real(path, options) \
          : new Promise(go => window.resume = () => go((fetch = real)(path))); 0 }",

@@ -77,7 +77,8 @@ function busyRow({ space, key, per_second: rate, is_cut: isCut }) {
   button.onclick = () => {
     if (!isCut) return visitKey(space, name);
     // Only the start of the key is known.
-    field('prefix').value = name;
+    // The start of the name must not be taken for a pattern.
+    field('prefix').value = name.replace(/[*?[]/g, hexEscapes);
     visitSpace(space);
     $('prefix').focus();
   };

@@ -68,6 +68,15 @@ function parseSpelling(spelling) {
   }).join('');
 }
 
+/**
+ * Returns a glob pattern as a binary string. An escape stands for its bytes, and never for a wildcard.
+ * @param {string} typed
+ */
+function parsePattern(typed) {
+  const parts = typed.split(ESCAPE);
+  return parts.map((part, place) => place % 2 ? parseEscape(part).replace(/[\\*?[\]^-]/g, '\\$&') : utf8(part)).join('');
+}
+
 /** @param {string} spelling */
 const toUrl = spelling => percentEncoded(parseSpelling(spelling));
 

@@ -1,9 +1,11 @@
-// The list of keys. Keys are hashed, so a search by prefix is a scan. Each action of the user pays for a few bounded
+// The list of keys. Keys are hashed, so a search is a scan. Each action of the user pays for a few bounded
 // steps of it, and nothing else scans.
 
 const KEYS_WANTED = 50;
 const SCAN_STEPS_MAX = 4;
 const TYPING_PAUSE_MS = 350;
+/** A text without one of these is a prefix. */
+const WILDCARD = /[*?]|\[.*\]/;
 
 const listRequests = new Latest();
 const byName = new Intl.Collator('en', { numeric: true }).compare;
@@ -11,8 +13,9 @@ const byName = new Intl.Collator('en', { numeric: true }).compare;
 /**
  * @typedef {object} Listing
  * @property {Space} space
- * @property {string} prefix
- * @property {Map<string, Summary>} keys
+ * @property {string} name What was typed, as the spelling of a key. It is the prefix, unless there is a pattern.
+ * @property {string | null} pattern
+ * @property {Map<string, HTMLElement>} keys The row of each.
  * @property {number} scanned
  * @property {string | null} cursor
  */
@@ -30,20 +33,31 @@ function clearListing() {
 }
 
 /**
+ * Throws if an escape is malformed.
+ * @param {string} typed
+ */
+function parseSearch(typed) {
+  if (!WILDCARD.test(typed)) return { name: spellBinary(parseSpelling(typed)), pattern: null };
+  // Only a pattern has escapes such as `\*`.
+  const isSpelling = !typed.split(ESCAPE).some((part, place) => place % 2 === 0 && part.includes('\\'));
+  return { name: isSpelling ? spellBinary(parseSpelling(typed)) : '', pattern: spellBinary(parsePattern(typed)) };
+}
+
+/**
  * Begins a search for what the user has typed. Returns it, unless it is malformed or another has replaced it.
  * @param {(search: Listing) => void} [onPage] Called after each step of the scan.
  */
 async function listKeys(onPage) {
   clearListing();
   if (chosenSpace === null) return null;
-  let prefix;
+  let sought;
   try {
-    prefix = spellBinary(parseSpelling(field('prefix').value));
+    sought = parseSearch(field('prefix').value);
   } catch (error) {
     $('listed').append(errorText(error));
     return null;
   }
-  const begun = { space: chosenSpace, prefix, keys: new Map(), scanned: 0, cursor: null };
+  const begun = { space: chosenSpace, ...sought, keys: new Map(), scanned: 0, cursor: null };
   listing = begun;
   await scanOn(begun, onPage);
   return listing === begun ? begun : null;
@@ -57,20 +71,25 @@ async function scanOn(search, onPage) {
   const signal = listRequests.begin();
   const wanted = search.keys.size + KEYS_WANTED;
   write($('listed'), 'Searching…');
+  const filter = { prefix: search.pattern === null ? search.name || null : null, pattern: search.pattern };
   try {
+    if (search.pattern !== null && search.name && search.cursor === null) {
+      // A whole name may look like a pattern, as `list[0]` does.
+      const named = await askValue(search.space, { key: search.name, limit: '1' }, signal).catch(() => null);
+      if (named) addKeys(search, [named]);
+    }
     for (let step = 0; step < SCAN_STEPS_MAX && search.keys.size < wanted; step++) {
-      const query = { prefix: search.prefix || null, cursor: search.cursor, limit: String(KEYS_WANTED) };
+      const query = { ...filter, cursor: search.cursor, limit: String(KEYS_WANTED) };
       /** @type {KeyPage} */
       const page = await ask(withQuery(`v2/browse/${search.space}`, query), signal);
-      for (const summary of page.keys) search.keys.set(spell(summary.key), summary);
+      addKeys(search, page.keys);
       search.scanned += page.scanned;
       search.cursor = page.next;
-      drawKeys(search);
       onPage?.(search);
       if (page.next === null) break;
     }
     write($('listed'), searchResult(search));
-    write($('more-keys'), search.prefix ? 'Search on' : 'Show more');
+    write($('more-keys'), isFiltered(search) ? 'Search on' : 'Show more');
     $('more-keys').hidden = search.cursor === null;
   } catch (error) {
     if (signal.aborted) return;
@@ -81,24 +100,54 @@ async function scanOn(search, onPage) {
 }
 
 /** @param {Listing} search */
-function searchResult({ prefix, keys, scanned, cursor }) {
-  const found = plural(keys.size, 'key');
-  if (cursor !== null) return prefix ? `${found} among ${whole(scanned)} scanned so far` : `A sample of ${found}`;
-  if (keys.size) return found;
-  return prefix ? 'No key here starts like this.' : 'There are no keys here.';
-}
+const isFiltered = ({ name, pattern }) => name !== '' || pattern !== null;
 
 /** @param {Listing} search */
-function drawKeys({ space, keys }) {
-  const sorted = [...keys].sort(([a], [b]) => byName(a, b));
-  redraw($('keys'), sorted.map(([key, summary]) => {
-    const name = make('button', { class: 'link', 'data-id': key, title: key }, nameView(key));
-    const row = tableRow(name, '', '', '');
+function searchResult(search) {
+  const { name, pattern, keys, scanned, cursor } = search;
+  const found = plural(keys.size, 'key');
+  if (cursor !== null) return isFiltered(search) ? `${found} among ${whole(scanned)} scanned so far` : `A sample of ${found}`;
+  if (keys.size) return found;
+  if (pattern !== null) return 'No key here matches this pattern.';
+  return name ? 'No key here starts like this.' : 'There are no keys here.';
+}
+
+/**
+ * Inserts rows in the order of their names. Those that are there stay, because they may be thousands.
+ * @param {Listing} search
+ * @param {Summary[]} summaries
+ */
+function addKeys({ space, keys }, summaries) {
+  const rows = [...$('keys').children];
+  for (const summary of summaries) {
+    const key = spell(summary.key);
+    if (keys.has(key)) continue;
+    const name = make('button', { class: 'link', 'data-id': key, title: key, tabindex: -1 }, nameView(key));
+    const row = /** @type {HTMLElement} */ (tableRow(name, '', '', ''));
     fillKeyRow(row, summary);
     row.onclick = () => visitKey(space, key);
-    return row;
-  }));
+    keys.set(key, row);
+    const place = placeAmong(rows, key);
+    $('keys').insertBefore(row, rows[place] ?? null);
+    rows.splice(place, 0, row);
+  }
   markOpenedKey();
+}
+
+/**
+ * A binary search for the first row that follows a key.
+ * @param {Element[]} rows
+ * @param {string} key
+ */
+function placeAmong(rows, key) {
+  let low = 0;
+  let high = rows.length;
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (byName(buttonOf(rows[middle])?.dataset.id ?? '', key) > 0) high = middle;
+    else low = middle + 1;
+  }
+  return low;
 }
 
 /**
@@ -112,7 +161,8 @@ function fillKeyRow(row, summary) {
   ttl.replaceChildren(summary.expires_ms ? moment('ttl', summary.expires_ms) : '–');
 }
 
-const keyButtons = () => [...$('keys').querySelectorAll('button')];
+/** @param {Element | null | undefined} row */
+const buttonOf = row => row?.querySelector('button');
 
 /**
  * Brings a row up to date with what the opened key has shown.
@@ -120,34 +170,29 @@ const keyButtons = () => [...$('keys').querySelectorAll('button')];
  * @param {Summary | null} summary `null` if the key is gone.
  */
 function updateListedKey(key, summary) {
-  const row = keyButtons().find(button => button.dataset.id === key)?.closest('tr');
+  const row = listing?.keys.get(key);
   if (!row) return;
   row.classList.toggle('gone', summary === null);
-  if (summary === null) {
-    listing?.keys.delete(key);
-  } else {
-    listing?.keys.set(key, summary);
-    fillKeyRow(row, summary);
-  }
+  if (summary !== null) fillKeyRow(row, summary);
 }
 
 /** The list is one stop for the Tab key. The arrow keys move inside it. */
 function markOpenedKey() {
-  const buttons = keyButtons();
-  const current = buttons.find(button => button.dataset.id === opened?.key);
-  for (const button of buttons) {
-    button.setAttribute('aria-current', String(button === current));
-    button.tabIndex = button === (current ?? buttons[0]) ? 0 : -1;
-  }
+  const before = $('keys').querySelector('[tabindex="0"]');
+  before?.setAttribute('tabindex', '-1');
+  before?.removeAttribute('aria-current');
+  const current = buttonOf(opened && listing?.keys.get(opened.key));
+  current?.setAttribute('aria-current', 'true');
+  (current ?? buttonOf($('keys')))?.setAttribute('tabindex', '0');
 }
 
 /** @param {KeyboardEvent} event */
 function moveInList(event) {
-  const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
-  if (!step || event.isComposing) return;
+  if (!['ArrowDown', 'ArrowUp'].includes(event.key) || event.isComposing) return;
   event.preventDefault();
-  const stops = [$('prefix'), ...keyButtons()];
-  stops[stops.findIndex(stop => stop === event.target) + step]?.focus();
+  const row = /** @type {Element} */ (event.target).closest('tr');
+  if (event.key === 'ArrowDown') buttonOf(row ? row.nextElementSibling : $('keys'))?.focus();
+  else (buttonOf(row?.previousElementSibling) ?? $('prefix')).focus();
 }
 
 $('form').onsubmit = async event => {
@@ -156,13 +201,13 @@ $('form').onsubmit = async event => {
   const openedBefore = opened;
   /** @param {Listing} search */
   const openTyped = search => {
-    if (search.prefix && opened === openedBefore) visit(search.space, search.prefix);
+    if (search.name && opened === openedBefore) visit(search.space, search.name);
   };
   const ended = await listKeys(search => {
-    if (search.keys.has(search.prefix)) openTyped(search);
+    if (search.keys.has(search.name)) openTyped(search);
   });
   // A key that is absent, or cannot be read, still has owners to show.
-  if (ended?.keys.size === 0) openTyped(ended);
+  if (ended?.keys.size === 0 && ended.pattern === null) openTyped(ended);
 };
 
 $('prefix').oninput = () => {

@@ -1,5 +1,8 @@
 // Keeps the space and the opened key in the address, as in `?db=3#color`, for links and the Back button.
 
+/** @type {Space | null} For an address that names neither a space nor a key. */
+let homeSpace = null;
+
 /**
  * @param {Space} space
  * @param {string | null} key
@@ -42,16 +45,18 @@ function visitKey(space, key) {
   $('opened').scrollIntoView({ block: 'nearest' });
 }
 
+const namedSpace = () => SPACES.find(space => space === new URLSearchParams(location.search).get('db'));
+
 function showAddress() {
   if (access === 'none') return;
   // A bare # is the empty key, which Redis allows.
   const key = location.href.includes('#') ? fromUrl(location.hash.slice(1)) : null;
-  const named = SPACES.find(space => space === new URLSearchParams(location.search).get('db'));
-  showLocation(named ?? (key === null ? redisDefault() : 'keys'), key);
+  showLocation(namedSpace() ?? (key === null ? homeSpace ?? redisDefault() : 'keys'), key);
 }
 
 async function startBrowsing() {
   await loadSpaces();
+  if (!namedSpace() && !location.href.includes('#')) homeSpace = await firstSpaceWithKeys();
   if (chosenSpace === null) showAddress();
 }
 

@@ -1,20 +1,34 @@
-// The opened key: reads it a page at a time, and again when it changes.
+// The opened key: reads it a page at a time, from either end, or one element of it.
+//
+// It follows changes by polling. A browser has six HTTP/1.1 connections to a host for all its windows, so six streams
+// of events would leave none for any other request.
 
-const EVENT_PAUSE_MS = 1000;
-const RECONNECT_PAUSE_MS = 3000;
-/** An event carries the whole value, so a larger key is read only on demand. */
+const FOLLOW_PAUSE_MS = 1000;
+/** Each poll may read the whole value, so a larger key is read only on demand. */
 const FOLLOWED_BYTES_MAX = 64_000;
 
+/** @type {Partial<Record<Kind, [forward: string, reverse: string]>>} */
+const ORDERS = {
+  list: ['Head first', 'Tail first'],
+  zset: ['Lowest first', 'Highest first'],
+  stream: ['Oldest first', 'Newest first'],
+  items: ['Lowest first', 'Highest first'],
+};
+
+/** @type {Partial<Record<Kind, string>>} What the user types to look up an element. */
+const LOOKUPS = { hash: 'A field', set: 'A member', zset: 'A member', stream: 'An ID', items: 'The start of a sort key' };
+
 const valueRequests = new Latest();
-const eventRequests = new Latest();
 
 /**
  * @typedef {object} OpenedKey
  * @property {Space} space
  * @property {string} key
+ * @property {boolean} isReversed
+ * @property {string | null} element The one that is looked up.
  * @property {ValuePage | null} first The first page, if it is shown.
  * @property {string | null} cursor
- * @property {boolean} isPaged The user has asked for more pages, which an event must not take away.
+ * @property {boolean} isPaged The user has asked for more pages, which a poll must not take away.
  * @property {string | null} sortKey The item whose owners are shown.
  */
 
@@ -23,11 +37,14 @@ let opened = null;
 
 function closeKey() {
   valueRequests.cancel();
-  eventRequests.cancel();
   opened = null;
   empty('name', 'summary', 'value', 'shown');
   clearOwners();
   $('opened').hidden = true;
+  $('tools').hidden = true;
+  field('element').value = '';
+  field('element').setCustomValidity('');
+  field('order').value = 'forward';
   $('more-value').hidden = true;
   $('unopened').hidden = false;
 }
@@ -36,16 +53,29 @@ function closeKey() {
  * @param {Space} space
  * @param {string} key
  */
-async function openKey(space, key) {
+function openKey(space, key) {
   closeKey();
-  const view = { space, key, first: null, cursor: null, isPaged: false, sortKey: null };
-  opened = view;
   $('name').append(spellingView(key));
   $('opened').hidden = false;
   $('unopened').hidden = true;
+  showKey({ space, key, isReversed: false, element: null });
+}
+
+/**
+ * Reads the first page, and follows its changes until another view takes its place.
+ * @param {Pick<OpenedKey, 'space' | 'key' | 'isReversed' | 'element'>} wanted
+ */
+async function showKey(wanted) {
+  const view = { ...wanted, first: null, cursor: null, isPaged: false, sortKey: null };
+  opened = view;
+  empty('value');
+  $('more-value').hidden = true;
   write($('shown'), 'Reading…');
   await readFirstPage(view);
-  if (opened === view) followEvents();
+  while (opened === view) {
+    await sleep(FOLLOW_PAUSE_MS);
+    if (opened === view && isFollowed(view) && !document.hidden) await readFirstPage(view);
+  }
 }
 
 /**
@@ -57,16 +87,20 @@ async function openKey(space, key) {
 const askValue = (space, query, signal) => ask(withQuery(`v2/browse/${space}/value`, query), signal);
 
 /** @param {OpenedKey} view */
+const pageQuery = ({ key, isReversed, element }) => ({ key, reverse: isReversed ? 'true' : null, element });
+
+/** @param {OpenedKey} view */
 async function readFirstPage(view) {
   const signal = valueRequests.begin();
+  const before = $('value').firstChild;
   try {
-    drawFirstPage(view, await askValue(view.space, { key: view.key }, signal));
+    drawFirstPage(view, await askValue(view.space, pageQuery(view), signal));
   } catch (error) {
     if (signal.aborted) return;
     if (error.status === 404) await drawAbsence(view, signal);
     else $('shown').replaceChildren(view.first ? 'The value may be stale. ' : '', errorText(error));
   }
-  if (!signal.aborted) refreshOwners();
+  if (!signal.aborted && (!before || before !== $('value').firstChild)) refreshOwners();
 }
 
 /**
@@ -88,7 +122,20 @@ function drawFirstPage(view, page) {
   view.first = page;
   view.isPaged = false;
   if (page.items?.length) view.sortKey ??= spell(page.items[0].sort);
+  drawTools(page.kind);
   finishPage(view, page);
+}
+
+/** @param {Kind} kind */
+function drawTools(kind) {
+  const lookup = LOOKUPS[kind];
+  const orders = ORDERS[kind];
+  $('tools').hidden = !lookup && !orders;
+  $('lookup').hidden = !lookup;
+  if (!lookup) field('element').value = '';
+  field('element').placeholder = field('element').ariaLabel = lookup ?? '';
+  $('order').hidden = !orders;
+  for (const [place, option] of [...$('order').children].entries()) write(option, orders?.[place] ?? '');
 }
 
 const pagedRows = () => $('value').querySelector('table:last-child tbody');
@@ -103,7 +150,7 @@ async function readNextPage(view) {
   view.isPaged = true;
   write($('shown'), 'Reading…');
   try {
-    const page = await askValue(view.space, { key: view.key, cursor: view.cursor }, signal);
+    const page = await askValue(view.space, { ...pageQuery(view), cursor: view.cursor }, signal);
     const rows = valueRows(page);
     const hasShrunk = !page.has_more && shownRowCount() + rows.length > (page.count ?? 0);
     if (hasShrunk || page.kind !== view.first?.kind) return readFirstPage(view);
@@ -127,8 +174,9 @@ function finishPage(view, page) {
   $('summary').replaceChildren(...summaryLine(view.space, page));
   updateListedKey(view.key, page);
   const unit = UNITS[page.kind];
-  const rows = unit && `${plural(shownRowCount(), ...unit)}${page.next ? ' so far' : ''}`;
-  write($('shown'), dotted(rows, hasEvents(view) && !view.isPaged ? 'Follows changes' : `Read at ${new Date().toLocaleTimeString()}`));
+  const found = view.element === null ? '' : ' found';
+  const rows = unit && `${plural(shownRowCount(), ...unit)}${found}${page.next ? ' so far' : ''}`;
+  write($('shown'), dotted(rows, isFollowed(view) ? 'Follows changes' : `Read at ${new Date().toLocaleTimeString()}`));
   $('more-value').hidden = !page.next;
   markChosenItem();
 }
@@ -180,48 +228,33 @@ function markChosenItem() {
 }
 
 /** @param {OpenedKey} view */
-function hasEvents({ space, key, first }) {
-  const isMergingCollection = isMerging(space, first?.kind) && first?.kind !== 'counter';
-  const hasRoute = space !== 'items' && !isBundle(space) && key !== '' && !isMergingCollection;
-  return hasRoute && (first?.bytes ?? 0) <= FOLLOWED_BYTES_MAX;
+function isFollowed({ space, first, isPaged }) {
+  return space !== 'items' && !isBundle(space) && !isPaged && (first?.bytes ?? 0) <= FOLLOWED_BYTES_MAX;
 }
 
-/**
- * The next read that succeeds takes the warning away.
- * @param {OpenedKey} view
- */
-function warnOfStaleValue(view) {
-  if (view.isPaged || $('shown').querySelector('.error')) return;
-  $('shown').replaceChildren(make('span', { class: 'error' }, 'Changes do not arrive. The value may be stale.'));
-}
-
-/** Reads the key again after its events. A hidden tab leaves its connection to others. */
-async function followEvents() {
-  const signal = eventRequests.begin();
-  const view = opened;
-  if (!view || document.hidden) return;
-  // Browsers and proxies leave tildes alone, but would drop the key `..` from a path.
-  const name = toUrl(view.key).replaceAll('%', '~').replaceAll('.', '~2e');
-  const path = `v2/${isDatabase(view.space) ? `registers/${view.space}` : 'keys'}/${name}?escape=tilde`;
-  while (!signal.aborted && hasEvents(view)) {
-    // An EventSource cannot send a credential.
-    const answer = await fetch(path, { headers: { accept: 'text/event-stream', ...authorization() }, signal }).catch(() => null);
-    // The key has become one of a kind without events.
-    if (answer?.status === 400 && !signal.aborted) return readFirstPage(view);
-    const events = answer?.ok ? answer.body?.pipeThrough(new TextDecoderStream()).getReader() : null;
-    while (events) {
-      const text = await events.read().then(({ value }) => value, () => null);
-      if (!text || signal.aborted) break;
-      if (/^event: failure$/m.test(text)) warnOfStaleValue(view);
-      if (!hasEvents(view)) return eventRequests.cancel();
-      if (!view.isPaged) await readFirstPage(view);
-      await sleep(EVENT_PAUSE_MS);
-    }
-    if (!signal.aborted && hasEvents(view)) warnOfStaleValue(view);
-    await sleep(RECONNECT_PAUSE_MS);
+/** Reads the key again, as the controls above it say. */
+function applyTools() {
+  if (!opened) return;
+  let element;
+  try {
+    element = spellBinary(parseSpelling(field('element').value)) || null;
+  } catch (error) {
+    field('element').setCustomValidity(sentence(error.message));
+    field('element').reportValidity();
+    return;
   }
+  const isReversed = field('order').value === 'reverse';
+  showKey({ space: opened.space, key: opened.key, isReversed, element });
 }
 
-document.onvisibilitychange = followEvents;
-$('refresh').onclick = () => opened && openKey(opened.space, opened.key);
+$('lookup').onsubmit = event => {
+  event.preventDefault();
+  applyTools();
+};
+$('element').oninput = () => {
+  field('element').setCustomValidity('');
+  if (field('element').value === '' && opened?.element) applyTools();
+};
+$('order').onchange = applyTools;
+$('refresh').onclick = applyTools;
 $('more-value').onclick = () => opened && readNextPage(opened);

@@ -53,6 +53,17 @@ function drawSpaces() {
   write($('space-note'), chosenSpace === null ? '' : spaceNote(chosenSpace));
 }
 
+/** Redis's database 0 comes first. Each space is asked, because the estimates also count expired keys. */
+async function firstSpaceWithKeys() {
+  for (const space of new Set([redisDefault(), 'keys', 'items', ...usedDatabases()])) {
+    /** @type {KeyPage | null} */
+    const page = await ask(`v2/browse/${space}?limit=1`, new AbortController().signal).catch(() => null);
+    // After a failure, the listing of that space says what is wrong.
+    if (page?.keys.length !== 0) return space;
+  }
+  return redisDefault();
+}
+
 async function loadSpaces() {
   const signal = overviewRequests.begin();
   // Every database can be chosen without it, and the listing reports an outage.

@@ -11,6 +11,8 @@ const COLUMNS = {
   lock: ['Place', 'Client', 'Lease'],
 };
 
+const DATE_AND_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: 'short', timeStyle: 'medium' });
+
 /**
  * The first page of a key. The rows of later pages go to the end of its last table.
  * @param {ValuePage} page
@@ -40,7 +42,8 @@ function valueRows({ items, entries, contenders, elements = [] }) {
  */
 function table(columns, rows, content) {
   const head = make('tr', {}, ...columns.map(column => make('th', {}, column)));
-  return make('table', { 'data-content': content }, make('thead', {}, head), make('tbody', {}, ...rows));
+  const attributes = { 'data-content': content, class: content === 'groups' || content === 'lock' ? '' : 'long' };
+  return make('table', attributes, make('thead', {}, head), make('tbody', {}, ...rows));
 }
 
 /** @param {Value['value']} value */
@@ -89,7 +92,11 @@ function itemRow({ sort, values }) {
 function entryRow({ id, fields, fields_left_out: leftOut }) {
   const pairs = fields.flatMap(([name, value]) => [make('dt', {}, excerptView(name)), make('dd', {}, excerptView(value))]);
   const rest = leftOut ? remark(`and ${plural(leftOut, 'more field')}`) : '';
-  return tableRow(excerptView(id), make('div', {}, make('dl', { class: 'fields' }, ...pairs), rest));
+  const name = make('div', {}, excerptView(id));
+  // Other numbers are hardly times, but ids that a program has chosen.
+  const ms = Number(id.split('-')[0]);
+  if (ms >= 1e12 && ms < 1e13) name.append(make('p', { class: 'note' }, DATE_AND_TIME.format(ms)));
+  return tableRow(name, make('div', {}, make('dl', { class: 'fields' }, ...pairs), rest));
 }
 
 /** @param {ValuePage} page */
