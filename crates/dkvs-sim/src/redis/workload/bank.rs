@@ -105,6 +105,10 @@ impl Worker {
             return;
         }
         sleep(Duration::from_millis(ttl_ms)).await;
+        if self.shared.recorder.with(|history| history.healed.is_some()) {
+            // The faults may have broken the connection meanwhile, which is no failure of the healed cluster.
+            self.connection = None;
+        }
         for _ in 0..PROBES {
             let request = *pick(&[Request::Step(Step::Probe(token)), Request::Read], &mut self.random);
             self.call(&[order(bundle, request, Form::Multi)]).await;
