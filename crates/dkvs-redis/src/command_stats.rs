@@ -1,14 +1,12 @@
 //! The calls and the time of each command, for `INFO commandstats`.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs_metrics::to_f64;
 use rustc_hash::FxHashMap;
-
-use crate::commands::spec::with_subcommands;
-use crate::commands::table::COMMANDS;
 
 /// By the command's name in the table. All threads of a front end share it.
 pub(crate) struct CommandStats(FxHashMap<&'static str, Calls>);
@@ -20,8 +18,8 @@ struct Calls {
 }
 
 impl CommandStats {
-    pub(crate) fn new() -> Self {
-        Self(with_subcommands(&COMMANDS).map(|spec| (spec.name, Calls::default())).collect())
+    pub(crate) fn new(names: impl Iterator<Item = &'static str>) -> Self {
+        Self(names.map(|name| (name, Calls::default())).collect())
     }
 
     /// `took` is the time by which the slow log judges the call.
@@ -35,18 +33,13 @@ impl CommandStats {
     /// A field for each command that was called, separated by spaces.
     pub(crate) fn fields(&self) -> String {
         let mut fields = String::new();
-        for spec in with_subcommands(&COMMANDS) {
-            let calls = &self.0[spec.name];
+        for (name, calls) in BTreeMap::from_iter(&self.0) {
             let count = calls.count.load(Ordering::Relaxed);
             let usec = calls.total_ns.load(Ordering::Relaxed) / 1_000;
             if count > 0 {
                 let mean = to_f64(usec) / to_f64(count);
                 // Writing to a string does not fail.
-                let _ = write!(
-                    fields,
-                    "cmdstat_{}:calls={count},usec={usec},usec_per_call={mean:.2} ",
-                    spec.name
-                );
+                let _ = write!(fields, "cmdstat_{name}:calls={count},usec={usec},usec_per_call={mean:.2} ");
             }
         }
         fields

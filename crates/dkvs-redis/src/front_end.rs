@@ -76,7 +76,7 @@ pub(crate) struct FrontEnd {
 }
 
 impl FrontEnd {
-    pub(crate) fn new(cluster: Client, config: Config) -> Self {
+    pub(crate) fn new(cluster: Client, config: Config, command_stats: CommandStats) -> Self {
         let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
         let cluster = prepared(&cluster, &config);
         let backpressure = Backpressure::new(cluster.timeout(), budget.clone());
@@ -107,7 +107,7 @@ impl FrontEnd {
             peers,
             drain: Arc::default(),
             slow_log: Arc::new(SlowLog::new()),
-            command_stats: Arc::new(CommandStats::new()),
+            command_stats: Arc::new(command_stats),
             busy_keys: Arc::default(),
             register_counts: Default::default(),
             counting: Arc::default(),
@@ -152,7 +152,7 @@ impl FrontEnd {
             tracing::warn!(
                 command,
                 "Redis database 0 refuses a command that needs registers: let the client end its Redis URL with \
-                 /16, or start all servers with --redis-db0 atomic"
+                 /16, or start all servers with --redis-db0 bundle"
             );
         }
         Failure::needs_register(command)

@@ -20,6 +20,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::address::Address;
+use crate::command_stats::CommandStats;
 use crate::commands::table;
 use crate::config::Config;
 use crate::connection;
@@ -80,7 +81,7 @@ fn serve_tcp(
         listener.poll_accept(cx).map(|accepted| Some(accepted.and_then(Accepted::of_tcp)))
     });
     threads.iter().flat_map(|(_, other)| [other, &client]).for_each(Client::expect_local_puts);
-    let front_end = FrontEnd::new(client, config);
+    let front_end = FrontEnd::new(client, config, CommandStats::new(table::names()));
     let others = threads
         .into_iter()
         .map(|(runtime, client)| (runtime, front_end.with_client(client).into()))

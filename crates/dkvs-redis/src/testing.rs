@@ -15,6 +15,8 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio_util::sync::CancellationToken;
 
+use crate::command_stats::CommandStats;
+use crate::commands::table;
 use crate::config::Config;
 pub use crate::connection::transport::ByteStream;
 use crate::connection::transport::Transport;
@@ -44,7 +46,7 @@ pub async fn serve<S: Socket>(
     let accepted = connections.map(move |accepted| {
         accepted.map(|(stream, address)| Accepted { stream: Transport::Right(stream), address, local })
     });
-    let front_end = FrontEnd::new(client.without_socket_type(), config);
+    let front_end = FrontEnd::new(client.without_socket_type(), config, CommandStats::new(table::names()));
     serve_all(accepted.boxed(), Some(local), front_end, Vec::new(), stop).await;
 }
 

@@ -458,7 +458,8 @@ fn explain_db(mut error: clap::Error) -> clap::Error {
     {
         let tips = [
             "for a key in the databases 1 to 15: dkvs-client register get --db 1 KEY",
-            "for a key in the databases 16 to 31: redis-cli -n 16 GET KEY",
+            "for a string in the databases 16 to 31: redis-cli -n 16 GET KEY",
+            "to find any key, and the command that reads it: dkvs-client explain KEY",
         ];
         error.remove(ContextKind::SuggestedArg);
         error.remove(ContextKind::Usage);

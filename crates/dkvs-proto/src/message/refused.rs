@@ -41,13 +41,14 @@ impl RefusalReason {
     pub fn advice(self) -> &'static str {
         match self {
             Self::QuorumKeys => {
-                "end the program's Redis URL with /16, or start all servers with --redis-db0 atomic"
+                "end the program's Redis URL with /16, or start all servers with --redis-db0 bundle. Without \
+                 job queues and scripts on several keys, --redis-db0 atomic does too"
             }
             Self::SeveralKeys => {
                 "let the program select database 16 (any of 16 to 31), or start all servers with --redis-db0 bundle"
             }
             Self::Limit => {
-                "a script ran too long, or something was too large, such as a register above 1 MiB, or a collection \
+                "a script ran too long, or something was too large, such as a string above 8 MiB, or a collection \
                  or bundle near 1 GiB. That key keeps its old value"
             }
             Self::FlushOff => "no key was deleted. To allow that, set redis_flush = true on all servers",

@@ -21,7 +21,7 @@ use std::sync::LazyLock;
 use rustc_hash::FxHashMap;
 
 use super::handlers::quorum_values::READING_SETS;
-use super::spec::Spec;
+use super::spec::{Spec, with_subcommands};
 
 const GROUPS: &[(&str, &[Spec])] = &[
     ("string", keys::STRING),
@@ -51,6 +51,11 @@ pub(crate) static COMMANDS: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     all
 });
 
+/// Of all commands and subcommands.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    with_subcommands(&COMMANDS).map(|spec| spec.name)
+}
+
 /// The commands that plain quorum keys refuse, as the metrics name them.
 pub(crate) fn refused_by_quorum_keys() -> impl Iterator<Item = String> {
     let needs_register =
@@ -75,7 +80,6 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Spec> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::spec::with_subcommands;
 
     fn reference() -> String {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/redis-commands.md");
