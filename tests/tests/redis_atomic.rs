@@ -216,6 +216,7 @@ async fn info_has_the_figures_that_dashboards_show() {
     for (name, calls) in [("get", 3), ("set", 1), ("incr", 1), ("exec", 1)] {
         assert!(field(&format!("cmdstat_{name}:")).starts_with(&format!("calls={calls},usec=")), "{info}");
     }
+    assert!(field("cmdstat_incr:").contains(",usec=0,"), "{info}");
     assert!(client.ask("CLIENT INFO").await.contains(&format!("laddr=127.0.0.1:{} ", field("tcp_port:"))));
     if cfg!(target_os = "linux") {
         for name in ["used_memory_human:", "used_memory_peak_human:", "total_system_memory_human:"] {

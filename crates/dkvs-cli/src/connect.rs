@@ -86,7 +86,7 @@ impl Cluster {
     pub(crate) fn note_other_db0(&self) {
         let keys = match self.client.redis_db0() {
             Db0::Quorum => "put and get",
-            Db0::Bundle => "database 16",
+            Db0::Bundle => "database 16: use --db 16",
             Db0::Atomic => return,
         };
         note(&format!("--db 0 means registers, but in this cluster Redis database 0 has the keys of {keys}"));

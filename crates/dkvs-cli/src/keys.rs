@@ -11,7 +11,7 @@ use std::time::Duration;
 use dkvs::browse::{Space, Summary};
 use dkvs::register::BUNDLES;
 use dkvs::{Bytes, Listing, Partition};
-use dkvs_bulk::terminal::{Progress, escaped, grouped, one_line};
+use dkvs_bulk::terminal::{Progress, escaped, grouped, note, one_line};
 use dkvs_bulk::{Cluster, PARTITIONS, name_json, now_ms};
 use dkvs_commands::glob;
 use dkvs_json::SummaryJson;
@@ -52,6 +52,13 @@ pub(crate) async fn run(op: &KeysOp, common: &Common, out: &mut Output<impl Writ
         Space::Items | Space::Database(_) => lister.list_names().await?,
     }
     let Lister { found, prefix, .. } = lister;
+    if found == 0
+        && !prefix.contains(&b'*')
+        && prefix.iter().any(|byte| b"?[".contains(byte))
+        && elsewhere::is_for_person(common)
+    {
+        note("that was taken as a prefix. For a pattern, add a star");
+    }
     if found == 0 || (out.is_terminal() && !op.count) {
         elsewhere::note_other_spaces(&cluster.client, space, &prefix, found == 0, common).await;
     }

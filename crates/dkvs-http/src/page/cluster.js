@@ -129,7 +129,7 @@ function showRegisters(reports, hasRegisters, db0, stopped) {
     refused.set(reason, counts.set(command, (counts.get(command) ?? 0) + count));
   }
   const most = counts => [...counts].sort((a, b) => b[1] - a[1]).map(([command, count]) => `${command} ${short(count)}×`);
-  const cures = { quorum_keys: 'Use database 1, or --redis-db0 atomic. For a job queue, use database 16',
+  const cures = { quorum_keys: 'End the Redis URL with /16',
     several_keys: 'Use database 16, or --redis-db0 bundle',
     limit: 'Too large, so nothing was changed', flush_off: 'Set redis_flush', unsupported: 'Not in DKVS' };
   const some = list => [...list.slice(0, PAIRS_SHOWN), ...list.length > PAIRS_SHOWN ? [`${list.length - PAIRS_SHOWN} more`] : []];

@@ -86,7 +86,9 @@ impl Connection {
     /// that waits with it.
     pub(super) fn if_slow(&self, spec: &Spec, arguments: &[Bytes], took: Duration) -> Option<Box<Candidate>> {
         let front_end = self.session.front_end();
-        front_end.command_stats.count(spec.name, took);
+        // The commands of a transaction share their time, so only `EXEC` counts it.
+        let own_time = if self.session.caller.is_in_exec { Duration::ZERO } else { took };
+        front_end.command_stats.count(spec.name, own_time);
         if !front_end.slow_log.is_slow(took) {
             return None;
         }
