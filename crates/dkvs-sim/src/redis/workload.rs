@@ -39,6 +39,12 @@ const POP_TIMEOUTS: u32 = 8;
 /// Part of the pipelines that arrive in two pieces.
 const CUT: f64 = 0.1;
 
+/// A new connection uses the read cache only once so many of its replies have been short.
+const READS_UNTIL_TRUSTED: usize = 32;
+
+/// The first fill only begins the feeds of its owners.
+const READS_UNTIL_CACHED: usize = 4;
+
 /// Attempts to read all keys in the end.
 const LAST_READS: usize = 3;
 
@@ -124,8 +130,21 @@ impl Worker {
         }
     }
 
-    async fn read_all(&mut self) {
-        let read = |(name, kind): &(Name, KeyUse)| Order {
+    /// Reads a key until the read cache may answer, and then around another order, which may write it.
+    async fn reread(&mut self) {
+        let order = self.order();
+        let read = self.plain_read(&(order.name.clone(), order.kind));
+        self.call(&vec![read.clone(); READS_UNTIL_TRUSTED]).await;
+        for _ in 0..READS_UNTIL_CACHED {
+            self.call(std::slice::from_ref(&read)).await;
+        }
+        if order.form != Form::Watch {
+            self.call(&[read.clone(), order, read]).await;
+        }
+    }
+
+    fn plain_read(&self, (name, kind): &(Name, KeyUse)) -> Order {
+        Order {
             name: name.clone(),
             kind: *kind,
             request: Request::Read,
@@ -133,7 +152,11 @@ impl Worker {
             watched: None,
             shape: self.shared.plan.redis.shape,
             token: 0,
-        };
+        }
+    }
+
+    async fn read_all(&mut self) {
+        let read = |key| self.plain_read(key);
         let bank = self.shared.plan.redis.bank().map(|bundle| (bundle.clone(), KeyUse::Bank));
         let orders: Vec<_> = self.shared.plan.redis.keys.iter().chain(&bank).map(read).collect();
         for _ in 0..LAST_READS {

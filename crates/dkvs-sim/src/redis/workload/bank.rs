@@ -23,6 +23,9 @@ const SLEEPERS: usize = 2;
 /// Part of the steps that use the bundle's journal, queue or lock instead.
 const SINGLE_KEYS: f64 = 0.25;
 
+/// Part of those that read their key many times, in runs that wish for cached reads.
+const REREADS: f64 = 0.4;
+
 /// Part of the other steps that use `WATCH`.
 const WATCHES: f64 = 0.25;
 
@@ -54,7 +57,12 @@ impl Worker {
             let orders = [self.bank_order(bundle), flush, self.bank_order(bundle)];
             self.call(&orders).await;
         } else if !flushes && self.random.random_bool(SINGLE_KEYS) {
-            self.step().await;
+            let has_readers = self.shared.plan.read_cache.readers_per_host > 0;
+            if has_readers && self.random.random_bool(REREADS) {
+                self.reread().await
+            } else {
+                self.step().await
+            }
         } else if self.random.random_bool(WATCHES) {
             self.transfer_under_watch(bundle).await;
         } else if self.random.random_bool(FOLLOWED_LEASES) {
