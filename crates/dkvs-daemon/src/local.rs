@@ -43,7 +43,7 @@ const DATACENTERS_DIR_DEFAULT: &str = "./dkvs-data/datacenters";
 pub(crate) const DATACENTERS: [&str; 2] = ["eu", "us"];
 
 /// Attempts to find consecutive free ports.
-const PORT_TRIES: usize = 64;
+const PORT_TRIES: usize = 1_000;
 
 const REMEDY: &str = "choose other ports with --base-port";
 
