@@ -59,9 +59,9 @@ impl Worker {
         } else if !flushes && self.random.random_bool(SINGLE_KEYS) {
             let has_readers = self.shared.plan.read_cache.readers_per_host > 0;
             if has_readers && self.random.random_bool(REREADS) {
-                self.reread().await
+                self.reread().await;
             } else {
-                self.step().await
+                self.step().await;
             }
         } else if self.random.random_bool(WATCHES) {
             self.transfer_under_watch(bundle).await;
