@@ -115,7 +115,7 @@ async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
     let too_long = "v".repeat(STRING_LEN_MAX + 1);
     let words = ["MSET", "b", "1", "c", &too_long].map(|word| format!("${}\r\n{word}\r\n", word.len()));
     client.send(format!("*5\r\n{}", words.concat())).await;
-    assert!(client.reply().await.starts_with("ERR string exceeds maximum allowed size"));
+    assert!(client.reply().await.starts_with("ERR string exceeds maximum allowed size (8 MiB"));
     assert_eq!(client.ask("EXISTS b c").await, "0");
     assert_eq!(client.ask("GETDEL long").await.len(), VALUE_LEN_MAX);
 }

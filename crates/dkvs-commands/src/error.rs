@@ -27,7 +27,7 @@ pub enum CommandError {
     #[error("ERR increment or decrement would overflow")]
     Overflow,
     /// The value would be longer than [`STRING_LEN_MAX`](dkvs_core::register::STRING_LEN_MAX).
-    #[error("ERR string exceeds maximum allowed size (8 MiB)")]
+    #[error("ERR string exceeds maximum allowed size (proto-max-bulk-len)")]
     TooLong,
     /// The value or an argument is no floating-point number.
     #[error("ERR value is not a valid float")]

@@ -132,6 +132,12 @@ impl Failure {
         Self::new(self.kind, text)
     }
 
+    /// The refusal of a value that a client has sent. Redis's text names a setting that is far higher here.
+    pub(crate) fn value_too_long() -> Self {
+        let text = "ERR string exceeds maximum allowed size (8 MiB, or 1 MiB for an element of a collection)";
+        Self { text: text.into(), ..CommandError::TooLong.into() }
+    }
+
     /// The refusal of a command that reads one key and changes another.
     pub(crate) fn needs_bundle(command: &str) -> Self {
         Self::several_keys(format_args!("{} does not work in this database", command.to_uppercase()))

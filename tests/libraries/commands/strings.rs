@@ -12,7 +12,7 @@ use dkvs_commands::{Class, Command, CommandError, Item, ParseError, Reply, Shape
 const NOW: u64 = 1_000_000;
 pub(crate) const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub(crate) const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
-const TOO_LONG: &str = "ERR string exceeds maximum allowed size (8 MiB)";
+const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
 /// Parses words between spaces. `''` is the empty word.
 fn parse(line: &str) -> Result<Command, ParseError> {

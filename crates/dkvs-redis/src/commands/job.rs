@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::{Command, CommandError};
+use dkvs_commands::Command;
 use dkvs_resp::Reply;
 
 use super::call::Call;
@@ -53,7 +53,7 @@ impl RegisterJob {
             (Keyspace::Registers(_), None) | (Keyspace::Quorum, _) => return Ok(None),
         };
         match steps.into_inner() {
-            Ok([Step { command, .. }]) if command.is_too_long() => Err(CommandError::TooLong.into()),
+            Ok([Step { command, .. }]) if command.is_too_long() => Err(Failure::value_too_long()),
             // `LCS`, `SUNION` and their kin can meet a limit in their reply, so they make it before the commit.
             Ok([Step { command: Command::Fetch, .. }]) | Err(_) => procedure(register),
             Ok([Step { key, command, count }]) => {

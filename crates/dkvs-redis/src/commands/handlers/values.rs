@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dkvs::register::Kind;
 use dkvs_commands::{
-    BlockingPop, Command, CommandError, KeyCommand, ParseError, Reply as StepReply, SeveralKeys,
-    StringCommand, integer, is,
+    BlockingPop, Command, KeyCommand, ParseError, Reply as StepReply, SeveralKeys, StringCommand, integer, is,
 };
 use dkvs_resp::{Grouping, Reply};
 
@@ -129,7 +128,7 @@ pub(crate) fn mset(arguments: &[Bytes]) -> Result<Plan, Failure> {
         let command = Command::parse(b"set", &[value])?;
         // No key is written if one value is too long.
         if command.is_too_long() {
-            return Err(Failure::from(CommandError::TooLong));
+            return Err(Failure::value_too_long());
         }
         Ok(Step { key, command, count: 1 })
     };

@@ -145,7 +145,7 @@ impl Registers {
         command: &Command,
     ) -> Result<Charged<Changed<Reply>>, Failure> {
         let ran = if command.is_too_long() {
-            return Err(CommandError::TooLong.into());
+            return Err(Failure::value_too_long());
         } else if returns_value(command) {
             self.read_value(name, command).await?
         } else {
