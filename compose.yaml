@@ -7,7 +7,7 @@
 name: dkvs
 
 x-image: &image
-  image: dkvs:0.4.0
+  image: dkvs:0.5.0
   pull_policy: never
   read_only: true
   cap_drop: [ALL]

@@ -5,7 +5,7 @@
 
 use std::sync::OnceLock;
 
-/// The version of the release, such as `0.4.0`.
+/// The version of the release, such as `0.5.0`.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 static BUILD: OnceLock<Build> = OnceLock::new();
@@ -27,12 +27,12 @@ pub fn commit() -> Option<&'static str> {
     BUILD.get().map(|build| build.commit)
 }
 
-/// The version for people: `0.4.0 (abc12345)`, or `0.4.0`. Scripts may take its first word.
+/// The version for people: `0.5.0 (abc12345)`, or `0.5.0`. Scripts may take its first word.
 pub fn description() -> &'static str {
     BUILD.get().map_or(VERSION, |build| &build.description)
 }
 
-/// The version for status reports, with the commit as its build metadata: `0.4.0+abc12345`, or `0.4.0`.
+/// The version for status reports, with the commit as its build metadata: `0.5.0+abc12345`, or `0.5.0`.
 pub fn semantic_version() -> String {
     match commit() {
         Some(commit) => format!("{VERSION}+{commit}"),

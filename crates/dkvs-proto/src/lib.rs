@@ -18,7 +18,7 @@
 
 /// The newest protocol that this release speaks. Each message that older servers do not know raises it. Such a message
 /// is not sent until [the view](message::view::ViewReport::protocol) has reached that number.
-pub const PROTOCOL: u16 = dkvs_core::membership::features::EFFECTS_PROTOCOL;
+pub const PROTOCOL: u16 = dkvs_core::membership::features::SCRIPT_KILL_PROTOCOL;
 
 pub mod limits;
 
