@@ -61,7 +61,7 @@ const KEY_ARGUMENTS: [&str; 14] = [
 ];
 
 /// Starts a Redis 7 in this directory. Calls [`skip`] and returns `None` if there is none.
-fn real_redis(directory: &Path) -> Option<(Process, SocketAddr)> {
+pub(crate) fn real_redis(directory: &Path) -> Option<(Process, SocketAddr)> {
     let version = Command::new("redis-server").arg("--version").output();
     if !version.is_ok_and(|version| String::from_utf8_lossy(&version.stdout).contains(" v=7.")) {
         skip("there is no redis-server 7 (Debian package redis-server)");

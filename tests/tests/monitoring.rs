@@ -105,6 +105,39 @@ fn the_requests_of_redis_clients_are_counted_too() {
     assert!(value(&metrics, "dkvs_connections{door=\"redis\"}") >= 1.0);
 }
 
+/// The page, `top` and the dashboard all take their rates from these counts.
+#[tokio::test]
+async fn a_server_counts_each_redis_command_once_in_any_kind_of_database() {
+    let directory = tempfile::tempdir().unwrap();
+    let front_ends = free_ports(2).into_iter().map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+    let [http, redis] = front_ends.collect::<Vec<_>>().try_into().unwrap();
+    let arguments =
+        ["--memory", "--base-port", "0", "--http", &http.to_string(), "--redis", &redis.to_string()];
+    let _server = Process::server(directory.path(), &arguments);
+    let counted = |operations: [&str; 2]| {
+        let metrics = metrics(http, "");
+        let is_wanted = |line: &&str| {
+            let start = |operation| format!("dkvs_requests_total{{door=\"dkvs\",operation=\"{operation}\"");
+            operations.iter().any(|operation| line.starts_with(&start(operation)))
+        };
+        let count = |line: &str| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap();
+        metrics.lines().filter(is_wanted).map(count).sum::<f64>()
+    };
+    let mut client = dkvs_tests::redis::RawClient::connect(redis).await;
+    for db in [0, 1, 16] {
+        assert_eq!(client.last(&format!("SELECT {db}; SET a 1")).await, "OK");
+        for (command, operations) in [("SET a 2", ["put", "delete"]), ("GET a", ["get", "read"])] {
+            let before = counted(operations);
+            for _ in 0..20 {
+                client.ask(command).await;
+            }
+            // A read is repeated if its cached value turns out to be outdated.
+            let count = counted(operations) - before;
+            assert!((20.0..=21.0).contains(&count), "{command} in database {db} counts {count} times");
+        }
+    }
+}
+
 #[test]
 fn the_dashboard_and_the_alerts_use_metrics_that_exist() {
     let directory = tempfile::tempdir().unwrap();

@@ -164,6 +164,30 @@ pub trait Source: Debug + Send + Sync {
     fn busy_keys(&self) -> Option<&busy_keys::BusyKeys> {
         None
     }
+
+    /// A server's counts of requests, to which the Redis front end of its process adds the commands on bundles.
+    #[doc(hidden)]
+    fn requests(&self) -> Option<&Requests> {
+        None
+    }
+
+    /// What a server contributes to the `INFO` of that front end.
+    #[doc(hidden)]
+    fn key_figures(&self) -> KeyFigures {
+        KeyFigures::default()
+    }
+}
+
+/// A server's figures on expiry and eviction.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyFigures {
+    /// The expired keys that it has removed. Each key counts at only one of its owners.
+    pub expired_keys: u64,
+    /// The live bytes of its caches, which their budget limits.
+    pub cache_bytes: u64,
+    /// The highest of those since its start.
+    pub cache_bytes_peak: u64,
 }
 
 /// The outcome of a request, as the client sees it.
@@ -238,6 +262,12 @@ impl Requests {
         tally.times_us.counts[0].fetch_add(count, Ordering::Relaxed);
     }
 
+    /// Counts requests whose time would distort the latencies of the others.
+    #[doc(hidden)]
+    pub fn count_untimed(&self, operation: Operation, outcome: Outcome, count: u64) {
+        self.tallies[operation as usize].outcomes[outcome as usize].fetch_add(count, Ordering::Relaxed);
+    }
+
     /// The same numbers for an admin answer. Omits operations that were never requested.
     #[must_use]
     pub fn report(&self) -> Vec<RequestsReport> {
@@ -248,8 +278,13 @@ impl Requests {
             let times = tally.times_us.counts();
             RequestsReport { operation, ok, not_found, unknown, unavailable, refused, total_us, times }
         };
-        let reports = Operation::ALL.into_iter().zip(&self.tallies).map(report);
-        reports.filter(|report| report.times.iter().any(|count| *count > 0)).collect()
+        let is_used = |tally: &Tally| tally.outcomes.iter().any(|count| count.load(Ordering::Relaxed) > 0);
+        Operation::ALL
+            .into_iter()
+            .zip(&self.tallies)
+            .filter(|(_, tally)| is_used(tally))
+            .map(report)
+            .collect()
     }
 }
 

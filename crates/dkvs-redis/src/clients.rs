@@ -25,6 +25,7 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct Clients {
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     accepted: AtomicU64,
+    rejected: AtomicU64,
 }
 
 /// A connection's entry in the registry.
@@ -85,6 +86,11 @@ impl Clients {
         announced: Address,
         max: usize,
     ) -> Option<Arc<Client>> {
+        let mut open = lock(&self.open);
+        if open.len() >= max {
+            self.rejected.fetch_add(1, Ordering::Relaxed);
+            return None;
+        }
         let id = self.accepted.fetch_add(1, Ordering::Relaxed) + 1;
         let now = Instant::now();
         let about = About {
@@ -104,10 +110,6 @@ impl Clients {
         let closed = CancellationToken::new();
         let client = Client { id, address, local, announced, since: now, closed, about: Mutex::new(about) };
         let client = Arc::new(client);
-        let mut open = lock(&self.open);
-        if open.len() >= max {
-            return None;
-        }
         open.insert(id, client.clone());
         Some(client)
     }
@@ -127,6 +129,11 @@ impl Clients {
     /// The number of connections since the start.
     pub(crate) fn accepted(&self) -> u64 {
         self.accepted.load(Ordering::Relaxed)
+    }
+
+    /// The number of connections that the limit has kept out.
+    pub(crate) fn rejected(&self) -> u64 {
+        self.rejected.load(Ordering::Relaxed)
     }
 
     /// Closes the connections whose credentials are no longer accepted.

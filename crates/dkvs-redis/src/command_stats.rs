@@ -1,4 +1,4 @@
-//! The calls and the time of each command, for `INFO commandstats`.
+//! What `INFO` tells of commands: the calls and the time of each, and the keys that reads have found.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -8,8 +8,15 @@ use std::time::Duration;
 use dkvs_metrics::to_f64;
 use rustc_hash::FxHashMap;
 
-/// By the command's name in the table. All threads of a front end share it.
-pub(crate) struct CommandStats(FxHashMap<&'static str, Calls>);
+use crate::commands::hits::KeyLookups;
+
+/// All threads of a front end share it.
+pub(crate) struct CommandStats {
+    /// By the command's name in the table.
+    calls: FxHashMap<&'static str, Calls>,
+    hits: AtomicU64,
+    misses: AtomicU64,
+}
 
 #[derive(Default)]
 struct Calls {
@@ -19,21 +26,47 @@ struct Calls {
 
 impl CommandStats {
     pub(crate) fn new(names: impl Iterator<Item = &'static str>) -> Self {
-        Self(names.map(|name| (name, Calls::default())).collect())
+        let calls = names.map(|name| (name, Calls::default())).collect();
+        Self { calls, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 
     /// `took` is the time by which the slow log judges the call.
     pub(crate) fn count(&self, name: &str, took: Duration) {
-        if let Some(calls) = self.0.get(name) {
+        if let Some(calls) = self.calls.get(name) {
             calls.count.fetch_add(1, Ordering::Relaxed);
             calls.total_ns.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(0), Ordering::Relaxed);
         }
     }
 
+    /// Counts calls whose time belongs to their script.
+    pub(crate) fn count_untimed(&self, name: &str, count: u64) {
+        if let Some(calls) = self.calls.get(name) {
+            calls.count.fetch_add(count, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn count_lookups(&self, KeyLookups { hits, misses }: KeyLookups) {
+        if hits > 0 {
+            self.hits.fetch_add(hits, Ordering::Relaxed);
+        }
+        if misses > 0 {
+            self.misses.fetch_add(misses, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn lookups(&self) -> KeyLookups {
+        KeyLookups { hits: self.hits.load(Ordering::Relaxed), misses: self.misses.load(Ordering::Relaxed) }
+    }
+
+    /// The calls of all commands.
+    pub(crate) fn total(&self) -> u64 {
+        self.calls.values().map(|calls| calls.count.load(Ordering::Relaxed)).sum()
+    }
+
     /// A field for each command that was called, separated by spaces.
     pub(crate) fn fields(&self) -> String {
         let mut fields = String::new();
-        for (name, calls) in BTreeMap::from_iter(&self.0) {
+        for (name, calls) in BTreeMap::from_iter(&self.calls) {
             let count = calls.count.load(Ordering::Relaxed);
             let usec = calls.total_ns.load(Ordering::Relaxed) / 1_000;
             if count > 0 {

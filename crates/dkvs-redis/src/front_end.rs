@@ -69,7 +69,6 @@ pub(crate) struct FrontEnd {
     pub(crate) request_bytes: Budget,
     /// The connections that outages have closed since the last tick.
     closed_by_outage: Arc<AtomicU64>,
-    commands: Arc<AtomicU64>,
     /// The number of commands at the last tick, and in the second before it.
     commands_at_tick: Arc<AtomicU64>,
     commands_per_s: Arc<AtomicU64>,
@@ -117,7 +116,6 @@ impl FrontEnd {
             clients: Arc::default(),
             started: Instant::now(),
             closed_by_outage: Arc::default(),
-            commands: Arc::default(),
             commands_at_tick: Arc::default(),
             commands_per_s: Arc::default(),
         }
@@ -208,19 +206,10 @@ impl FrontEnd {
         }
     }
 
-    pub(crate) fn count_commands(&self, commands: u64) {
-        self.commands.fetch_add(commands, Ordering::Relaxed);
-    }
-
-    /// The number of commands since the start.
-    pub(crate) fn commands(&self) -> u64 {
-        self.commands.load(Ordering::Relaxed)
-    }
-
     /// Runs once a second: closes connections that have timed out, updates the command rate, and logs outages.
     pub(crate) fn tick(&self) {
         self.clients.check(self.config.idle_max, &self.config.credentials);
-        let commands = self.commands();
+        let commands = self.command_stats.total();
         let before = self.commands_at_tick.swap(commands, Ordering::Relaxed);
         self.commands_per_s.store(commands - before, Ordering::Relaxed);
         let connections = self.closed_by_outage.swap(0, Ordering::Relaxed);

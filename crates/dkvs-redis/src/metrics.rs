@@ -89,12 +89,6 @@ impl Metrics {
         self.evicted.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many reads had a reply other than nil, and how many had nil.
-    pub(crate) fn hits_and_misses(&self) -> (u64, u64) {
-        let gets = self.requests.report().into_iter().find(|report| report.operation == Operation::Get);
-        gets.map_or((0, 0), |gets| (gets.ok, gets.not_found))
-    }
-
     /// Records a command's outcome and latency.
     pub(crate) fn answered(&self, operation: Operation, outcome: Outcome, time: Duration) {
         self.requests.answered(operation, outcome, time);

@@ -48,6 +48,18 @@ pub async fn run_with<T: Store, F: Future<Output = Option<WallMs>>>(
     witness: impl Fn() -> F,
     remove_parts: impl AsyncFn(&Bytes),
 ) {
+    run_counting(replica, clock, witness, remove_parts, |_| true).await;
+}
+
+/// Like [`run_with`]. Each owner drops its own copy, so a key counts as expired only where `is_first_owner` holds.
+#[doc(hidden)]
+pub async fn run_counting<T: Store, F: Future<Output = Option<WallMs>>>(
+    replica: Rc<Replica<T>>,
+    clock: Rc<Clock>,
+    witness: impl Fn() -> F,
+    remove_parts: impl AsyncFn(&Bytes),
+    is_first_owner: impl Fn(&[u8]) -> bool,
+) {
     // A cancelled run may have left `next_expiry` too high.
     replica.note_expiry(0);
     // On the previous ring this server may have been its own witness.
@@ -66,7 +78,7 @@ pub async fn run_with<T: Store, F: Future<Output = Option<WallMs>>>(
         let long_ago = clock.surely_long_ago();
         // Commits that end from now on lower it again.
         let from = replica.next_expiry.replace(WallMs::MAX);
-        let dropped = drop_values(&replica, from, long_ago, &remove_parts).await;
+        let dropped = drop_values(&replica, from, long_ago, &remove_parts, &is_first_owner).await;
         replica.note_expiry(dropped.unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot free the space of expired values now");
             from
@@ -80,6 +92,7 @@ async fn drop_values<T: Store>(
     from: WallMs,
     until: WallMs,
     remove_parts: &impl AsyncFn(&Bytes),
+    is_first_owner: &impl Fn(&[u8]) -> bool,
 ) -> Result<WallMs, ReplicaError> {
     let mut after = start_of(from);
     loop {
@@ -104,7 +117,10 @@ async fn drop_values<T: Store>(
                     remove_parts(&entry.key).await;
                 }
                 replica.load(&entry.key).await?;
-                replica.expire(entry)
+                if replica.expire(entry)? && is_first_owner(&entry.key) {
+                    replica.count_expired_key();
+                }
+                Ok::<_, ReplicaError>(())
             };
             for entries in piece.chunks(PIECE_LEN) {
                 replica.keep_up(entries.len(), None, try_join_all(entries.iter().map(&drop_one))).await?;

@@ -29,7 +29,7 @@ pub(super) async fn ask_all(
 }
 
 /// Commands that the server has proposed since its start, whatever their outcome.
-pub(super) fn commands(status: &RegisterStatus) -> u64 {
+fn commands(status: &RegisterStatus) -> u64 {
     status.done + status.not_done + status.unknown
 }
 

@@ -330,13 +330,7 @@ impl Row {
         let rate = |before: &Row| {
             // After a restart the server counts from 0 again.
             let new = requests(status.as_ref()?).checked_sub(requests(before.status.as_ref()?))?;
-            let both = registers.as_ref().zip(before.registers.as_ref());
-            let commands = both
-                .map_or(0, |(now, then)| registers::commands(now).saturating_sub(registers::commands(then)));
-            Some(
-                (new + commands) as f64
-                    / asked.duration_since(before.asked).as_secs_f64().max(f64::MIN_POSITIVE),
-            )
+            Some(new as f64 / asked.duration_since(before.asked).as_secs_f64().max(f64::MIN_POSITIVE))
         };
         let requests_per_s = before.and_then(rate);
         Self { name, datacenter: None, health, status, registers, asked, requests_per_s }

@@ -2,12 +2,15 @@
 
 use std::rc::Rc;
 
+use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Outcome as RequestOutcome;
 use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::Refusal;
+use dkvs_proto::message::admin::Operation;
 use dkvs_proto::message::client::{ClientAnswer, Failure, List};
 use dkvs_proto::message::pages::{LARGEST_MAX, ReadPages, WritePages};
-use dkvs_proto::message::register::{Effect, Outcome, Propose, ReadRegisters, RegisterAsk};
+use dkvs_proto::message::register::{Action, Effect, Order, Outcome, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_replica::{RecordKind, ReplicaError};
@@ -81,12 +84,30 @@ impl Dispatcher {
             // Its client sends it again, marked as repeated.
             return reply.send(ClientAnswer::Proposed(vec![Outcome::Interrupted; propose.orders.len()]));
         }
-        self.registers.propose(propose, lease, |outcomes| reply.send(ClientAnswer::Proposed(outcomes)));
+        let operations: Vec<_> = propose.orders.iter().map(operation_of).collect();
+        let requests = self.metrics.requests.clone();
+        self.registers.propose(propose, lease, move |outcomes| {
+            // A client repeats what is not done, so only it knows whether that ends as a failure.
+            for (operation, outcome) in operations.into_iter().zip(&outcomes) {
+                if let (Some(operation), Outcome::Done { .. }) = (operation, outcome) {
+                    requests.count_untimed(operation, RequestOutcome::Ok, 1);
+                }
+            }
+            reply.send(ClientAnswer::Proposed(outcomes));
+        });
     }
 
     pub(super) fn read_registers(&self, read: ReadRegisters, reply: ClientReply) {
+        let operation = if read.command.is_empty() { Operation::Check } else { Operation::Read };
+        let counted = read.names.iter().filter(|name| !is_bundle(name)).count();
+        let requests = self.metrics.requests.clone();
         self.registers.read_all(read, reply.reach(), move |held| match held {
-            Ok(held) => reply.send(ClientAnswer::Held(held)),
+            Ok(held) => {
+                // The client asks again for the states that are missing.
+                let answered = counted.min(held.iter().flatten().count());
+                requests.count_untimed(operation, RequestOutcome::Ok, answered as u64);
+                reply.send(ClientAnswer::Held(held));
+            }
             Err(refusal) => reply.refuse(refusal),
         });
     }
@@ -131,5 +152,16 @@ impl Dispatcher {
         work: impl AsyncFnOnce(Rc<Self>) -> Result<(), Refusal> + 'static,
     ) {
         self.later(reply, async |dispatcher| work(dispatcher).await.map(|()| ReplicaAnswer::Alive));
+    }
+}
+
+/// What an order counts as among the clients' requests. The commands on a bundle are counted by their front end.
+fn operation_of(Order { name, action }: &Order) -> Option<Operation> {
+    if is_bundle(name) {
+        None
+    } else if matches!(action, Action::Read(_)) {
+        Some(Operation::Get)
+    } else {
+        action.stamp().map(|_| Operation::Put)
     }
 }

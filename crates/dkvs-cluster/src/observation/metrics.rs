@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dkvs_metrics::busy_keys::BusyKeys;
-use dkvs_metrics::{Metric, Requests, Source, US, Value, to_f64};
+use dkvs_metrics::{KeyFigures, Metric, Requests, Source, US, Value, to_f64};
 use dkvs_net::Counters;
 use dkvs_proto::message::admin::Operation;
 use dkvs_proto::message::health::Health;
@@ -33,6 +33,7 @@ pub struct Metrics {
     pub(crate) read_barriers: AtomicU64,
     pub(crate) read_barrier_resets: AtomicU64,
     pub(crate) eviction: Arc<EvictionMetrics>,
+    expired_keys: Arc<AtomicU64>,
     commits: Arc<CommitTimes>,
     /// `None` without a disk.
     disk: Option<Arc<Usage>>,
@@ -58,6 +59,7 @@ impl Metrics {
             read_barriers: AtomicU64::new(0),
             read_barrier_resets: AtomicU64::new(0),
             eviction: eviction.into(),
+            expired_keys: replica.expired_keys.clone(),
             commits: replica.commit_times.clone(),
             disk: replica.usage(),
             network,
@@ -143,6 +145,18 @@ impl Source for Metrics {
 
     fn busy_keys(&self) -> Option<&BusyKeys> {
         Some(&self.busy_keys)
+    }
+
+    fn requests(&self) -> Option<&Requests> {
+        Some(&self.requests)
+    }
+
+    fn key_figures(&self) -> KeyFigures {
+        KeyFigures {
+            expired_keys: self.expired_keys.load(Ordering::Relaxed),
+            cache_bytes: self.eviction.bytes.load(Ordering::Relaxed),
+            cache_bytes_peak: self.eviction.bytes_peak.load(Ordering::Relaxed),
+        }
     }
 
     fn health(&self) -> Option<Health> {

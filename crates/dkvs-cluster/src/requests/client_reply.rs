@@ -18,7 +18,7 @@ use tokio::time::Instant;
 pub(crate) struct ClientReply {
     reply: Responder,
     requests: Arc<Requests>,
-    /// `None` for a forwarded request, which the forwarding server counts, and for registers, which have their own.
+    /// `None` for a forwarded request, which the forwarding server counts, and for registers, which count by key.
     operation: Option<Operation>,
     arrived: Instant,
     /// Its background work follows the latency. Empty for a request that waits or scans by its nature.

@@ -182,7 +182,15 @@ impl ServerParts {
         let time_elsewhere = move || cluster_clock::witness::time(peers.clone());
         let coordinator = dispatcher.coordinator.clone();
         let remove_parts = async move |key: &Bytes| coordinator.remove_expired_parts(key).await;
-        tasks.spawn(expiry::run_with(replica.clone(), clock.clone(), time_elsewhere, remove_parts));
+        let coordinator = dispatcher.coordinator.clone();
+        let is_first_owner = move |key: &[u8]| coordinator.is_first_owner(key);
+        tasks.spawn(expiry::run_counting(
+            replica.clone(),
+            clock.clone(),
+            time_elsewhere,
+            remove_parts,
+            is_first_owner,
+        ));
         // Until the view names the disks, an empty disk could approve GC for a server whose real one has old values.
         if !views.view().lacks_disks() {
             let interval = config.reap_interval;

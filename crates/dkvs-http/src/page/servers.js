@@ -95,10 +95,9 @@ function judge(server, report) {
   return server.missed > 1 ? ['down', 'bad'] : ['does not answer', 'warn'];
 }
 
-/** Requests since the answer before. A server that was started again counts from 0. Commands on registers are writes. */
+/** Requests since the answer before. A server that was started again counts from 0. */
 function traffic(server, report) {
   const now = { at: report.uptime_ms, by: Object.fromEntries((report.requests ?? []).map(row => [row.operation, row])) };
-  now.commands = report.registers && report.registers.done + report.registers.not_done + report.registers.unknown;
   const before = server.last;
   server.last = report.state === 'up' ? now : null;
   if (report.state !== 'up' || !before) return null;
@@ -107,8 +106,7 @@ function traffic(server, report) {
   const count = name => outcomes(now.by[name]) - (again ? 0 : outcomes(before.by[name]));
   const times = BOUNDS_MS.map((_, bucket) => sum(['put', 'delete'], name =>
     (now.by[name]?.times[bucket] ?? 0) - (again ? 0 : before.by[name]?.times[bucket] ?? 0)));
-  const commands = now.commands === null || before.commands === null ? 0 : now.commands - (again ? 0 : before.commands);
-  return seconds > 0 ? { reads: (count('get') + count('read')) / seconds, writes: (count('put') + count('delete') + commands) / seconds, times } : null;
+  return seconds > 0 ? { reads: (count('get') + count('read')) / seconds, writes: (count('put') + count('delete')) / seconds, times } : null;
 }
 
 function diskAndRelease({ disk_free: free, disk_capacity: capacity, version, commit }) {

@@ -25,7 +25,8 @@ pub struct Barrier {
     pub stands_for: CachedGets,
 }
 
-/// The requests that an owner would get without the cache, for the gets of quorum keys that wait for a barrier.
+/// The requests that an owner would get without the cache, for the reads that wait for a barrier. Those in
+/// bundles are not among them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CachedGets {
     /// Those with values.

@@ -56,6 +56,7 @@ impl Procedure for Call {
                 answer,
                 messages: Vec::new(),
                 may_have_written: self.spec.may_write(&self.words),
+                calls: None,
             }),
         }
     }

@@ -102,6 +102,9 @@ pub(crate) fn finish_script(
     front_end: &FrontEnd,
     returned: Returned,
 ) -> impl Future<Output = Result<Reply, Failure>> + use<> {
+    if let Some(calls) = &returned.calls {
+        calls.count_at(front_end);
+    }
     // The script's writes are done, so a message that finds no room is lost: delivery is at most once.
     let sent: Vec<_> =
         returned.messages.into_iter().filter_map(|message| front_end.publish(message).ok()).collect();

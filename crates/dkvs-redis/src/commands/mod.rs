@@ -18,6 +18,8 @@ pub(crate) mod lookup;
 
 pub(crate) mod missing;
 
+pub(crate) mod hits;
+
 pub(crate) mod table;
 
 pub(crate) mod spec;

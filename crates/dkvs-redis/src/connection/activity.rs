@@ -1,4 +1,4 @@
-//! Tells the front end which keys a connection's commands name, and which commands were slow.
+//! Tells the front end which keys a connection's commands name, how the commands have ended, and which were slow.
 //!
 //! The commands of a pipeline overlap, and their ends are seen only in order. So each is charged with the time for
 //! which it held up its connection: from its start, or from the end of the connection's previous wait if that was
@@ -8,12 +8,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_metrics::Outcome;
 use dkvs_metrics::busy_keys::KeyUse;
 use dkvs_proto::message::activity::{KeySpace, SlowCommand};
+use dkvs_resp::Reply;
 use tokio::time::Instant;
 
 use super::Connection;
-use crate::commands::spec::{Execution, Spec};
+use crate::commands::hits::KeyLookups;
+use crate::commands::spec::{Answer, Execution, Spec};
 use crate::keyspace::atomic::Procedure;
 use crate::keyspace::databases::Keyspace;
 use crate::machine::time;
@@ -60,6 +63,33 @@ impl Connection {
         for key in keys_of(spec, arguments) {
             busy_keys.count(&mut self.sampler, space, key, KeyUse::Command);
         }
+    }
+
+    /// Counts a command on keys that has ended after `time`.
+    pub(super) fn count_answer(&self, spec: &Spec, arguments: &[Bytes], answer: &Answer, time: Duration) {
+        let Some(operation) = spec.operation() else { return };
+        let outcome = match answer {
+            Ok(Reply::Null) => Outcome::NotFound,
+            Ok(_) => Outcome::Ok,
+            Err(failure) => failure.outcome(),
+        };
+        let front_end = self.session.front_end();
+        front_end.config.metrics.answered(operation, outcome, time);
+        front_end.command_stats.count_lookups(KeyLookups::of(spec, arguments, answer));
+        // Servers see only the commits of a bundle, so its commands count at this front end's own server.
+        if self.is_bundle_selected()
+            && let Some(requests) = front_end.config.inbox.server_requests()
+        {
+            requests.count_untimed(operation, outcome, 1);
+        }
+    }
+
+    fn is_bundle_selected(&self) -> bool {
+        let keyspace = match self.session.caller.db {
+            0 => self.db0.as_ref().and_then(|db0| db0.as_ref().ok().copied()),
+            db => Some(Keyspace::numbered(db)),
+        };
+        matches!(keyspace, Some(Keyspace::Bundle(_)))
     }
 
     /// Adds a command to the slow log if it took long enough.

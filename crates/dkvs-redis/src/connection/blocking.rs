@@ -18,7 +18,6 @@ use dkvs_resp::Reply;
 use futures::poll;
 use tokio::time::{Instant, sleep};
 
-use super::pipeline::outcome;
 use super::{Connection, End};
 use crate::commands::handlers::streams::reply_to;
 use crate::commands::handlers::values::with_key;
@@ -191,9 +190,7 @@ impl Connection {
     ) -> Result<(), End> {
         let is_pop = matches!(command, BlockingCommand::Pop(_));
         let answer = self.answer_of(command, &mut tried).await;
-        if let Some(operation) = spec.operation() {
-            self.session.front_end().config.metrics.answered(operation, outcome(&answer), took);
-        }
+        self.count_answer(spec, &[], &answer, took);
         self.answer_to(spec.name, answer).await?;
         if is_pop {
             // Whatever follows in the pipeline, its elements exist nowhere else.

@@ -187,7 +187,6 @@ impl Connection {
 
     /// Runs all requests that have arrived, and writes their replies.
     async fn run_arrived(&mut self) -> Result<(), End> {
-        let mut commands = 0;
         self.db0 = None;
         if let Some(Watch::Failed { is_told }) = self.session.watch.as_deref_mut() {
             *is_told = true;
@@ -199,12 +198,10 @@ impl Connection {
                 Ok(None) => break,
                 Err(error) => return Err(End::Protocol(error)),
             }
-            commands += 1;
             if self.session.is_ending {
                 return Err(End::Asked);
             }
         }
-        self.session.front_end().count_commands(commands);
         self.flush_pipeline().await?;
         if self.session.subscriber.is_some() {
             self.deliver().await?;

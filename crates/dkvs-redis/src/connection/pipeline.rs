@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use dkvs_metrics::Outcome;
+use bytes::Bytes;
 use dkvs_resp::Reply;
 use tokio::time::{Instant, timeout};
 
@@ -113,8 +113,8 @@ impl Connection {
         }
         self.blame_if_slow(spec, &trace.arguments, took, blame);
         self.has_written |= answer.is_ok() && spec.may_write(&trace.arguments);
+        self.count(spec, &trace.arguments, &answer, now - begun);
         drop(trace);
-        self.count(spec, &answer, now - begun);
         if let Some(version) = version {
             self.end_if_down(&answer).await?;
             let reply = self.reply_for(answer);
@@ -132,7 +132,7 @@ impl Connection {
         {
             let took = self.stopwatch.lap(begun, now);
             self.log_if_slow(spec, &read.held.arguments, took);
-            self.count(spec, &read.done.0, now - begun);
+            self.count(spec, &read.held.arguments, &read.done.0, now - begun);
             if let Some(version) = version {
                 let reply = self.reply_for(read.done.0);
                 self.output.push(&reply, version);
@@ -144,10 +144,8 @@ impl Connection {
     }
 
     /// Counts a command that has ended after `time`.
-    fn count(&self, spec: &'static Spec, answer: &Answer, time: Duration) {
-        if let Some(operation) = spec.operation() {
-            self.session.front_end().config.metrics.answered(operation, outcome(answer), time);
-        }
+    fn count(&self, spec: &'static Spec, arguments: &[Bytes], answer: &Answer, time: Duration) {
+        self.count_answer(spec, arguments, answer, time);
         if let Err(failure) = answer {
             self.session.front_end().note_failure(spec.name, failure);
         }
@@ -170,13 +168,5 @@ impl Connection {
                 return Err(std::io::ErrorKind::ConnectionReset.into());
             }
         }
-    }
-}
-
-pub(super) fn outcome(answer: &Answer) -> Outcome {
-    match answer {
-        Ok(Reply::Null) => Outcome::NotFound,
-        Ok(_) => Outcome::Ok,
-        Err(failure) => failure.outcome(),
     }
 }

@@ -20,13 +20,12 @@ use tokio::time::Instant;
 
 use super::activity::LONG_REPLY_LEN;
 use super::pacing::pace_commands;
-use super::pipeline::outcome;
 use super::{Connection, End};
 use crate::commands::handlers::pubsub;
 use crate::commands::handlers::scripting::load_script;
 use crate::commands::job::{RegisterJob, reply_of};
 use crate::commands::plan::{Finish, Plan, Step};
-use crate::commands::spec::{Answer, Execution, Spec};
+use crate::commands::spec::{Execution, Spec};
 use crate::connection::multi::Queued;
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::atomic::{Done, Job, Procedure, Watched};
@@ -325,13 +324,7 @@ impl Connection {
             self.blame_if_slow(spec, &arguments, took, blame);
             let answer =
                 replies.as_ref().map_err(Failure::clone).and_then(|replies| finish(&replies[index..=index]));
-            if let Some(operation) = spec.operation() {
-                self.session.front_end().config.metrics.answered(
-                    operation,
-                    outcome(&answer),
-                    begun.elapsed(),
-                );
-            }
+            self.count_answer(spec, &arguments, &answer, begun.elapsed());
             self.answer_to(spec.name, answer).await?;
         }
         Ok(())
@@ -347,11 +340,6 @@ impl Connection {
     ) -> Result<(), End> {
         let front_end = self.session.caller.front_end.clone();
         let begun = Instant::now();
-        let count = |queued: &Queued, answer: &Answer| {
-            if let Some(operation) = queued.spec.operation() {
-                front_end.config.metrics.answered(operation, outcome(answer), begun.elapsed());
-            }
-        };
         let scripts = scripts_in(&parts);
         let (jobs, parts) = take_jobs(parts).await;
         self.session.caller.note_register_change();
@@ -373,7 +361,7 @@ impl Connection {
                 let answer = Err(if is_whole && failure.is_limit() { failure.aborting() } else { failure });
                 let replies_len = if is_whole { 1 } else { parts.len() };
                 for (index, (_, queued)) in parts.into_iter().enumerate() {
-                    count(&queued, &answer);
+                    self.count_answer(queued.spec, &queued.arguments, &answer, begun.elapsed());
                     self.blame_if_slow(queued.spec, &queued.arguments, took, blame_at(index));
                     pace_commands(index).await;
                 }
@@ -402,7 +390,7 @@ impl Connection {
                     continue;
                 }
             };
-            count(&queued, &answer);
+            self.count_answer(queued.spec, &queued.arguments, &answer, begun.elapsed());
             self.blame_if_slow(queued.spec, &queued.arguments, took, blame_at(index));
             self.answer_to(queued.spec.name, answer).await?;
         }

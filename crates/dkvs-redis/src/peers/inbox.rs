@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use dkvs::HealthState;
-use dkvs_metrics::Source;
+use dkvs_metrics::{KeyFigures, Requests, Source};
 use dkvs_proto::message::activity::FrontEndActivity;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use futures::future::{BoxFuture, Either};
@@ -52,6 +52,22 @@ impl Inbox {
     pub(crate) fn are_all_ready(&self) -> bool {
         let mut states = self.servers.get().into_iter().flatten().filter_map(|server| server.health());
         states.all(|health| health.state.is_ready())
+    }
+
+    /// The counts of requests of the first of these servers.
+    pub(crate) fn server_requests(&self) -> Option<&Requests> {
+        self.servers.get()?.first()?.requests()
+    }
+
+    /// The figures of all these servers. Each has a budget of its own, so the fullest cache stands for all.
+    pub(crate) fn key_figures(&self) -> KeyFigures {
+        let mut all = KeyFigures::default();
+        for figures in self.servers.get().into_iter().flatten().map(|server| server.key_figures()) {
+            all.expired_keys += figures.expired_keys;
+            all.cache_bytes = all.cache_bytes.max(figures.cache_bytes);
+            all.cache_bytes_peak = all.cache_bytes_peak.max(figures.cache_bytes_peak);
+        }
+        all
     }
 
     /// Answers requests until it is dropped. An empty host in `address` stands for that of the server.

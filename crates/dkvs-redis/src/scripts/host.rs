@@ -13,7 +13,7 @@ use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
-use super::Invocation;
+use super::{Invocation, ScriptCalls};
 use crate::commands::call::{call, run_plan};
 use crate::commands::handlers::{pubsub, server};
 use crate::commands::lookup::checked;
@@ -28,6 +28,9 @@ const REPLY_LEN: usize = 16;
 
 /// Most bytes of a long step's messages. So many may wait for another server.
 const LONG_MESSAGES_LEN_MAX: usize = 64 << 20;
+
+/// Redis runs these commands in scripts, and the `HELP` of any command. Here they need more than a working copy.
+const ONLY_IN_SCRIPTS_OF_REDIS: [&str; 5] = ["cluster", "command", "info", "pubsub", "slowlog"];
 
 pub(super) struct Host<'a, 'p> {
     invocation: &'a Invocation,
@@ -47,6 +50,7 @@ pub(super) struct Host<'a, 'p> {
     refusal: Option<Failure>,
     /// The kind of the last command's failure, which the script may pass on as its own.
     last_failure: Option<FailureKind>,
+    counted: Box<ScriptCalls>,
 }
 
 impl<'a, 'p> Host<'a, 'p> {
@@ -68,6 +72,7 @@ impl<'a, 'p> Host<'a, 'p> {
             messages_len: 0,
             refusal: None,
             last_failure: None,
+            counted: Box::default(),
         }
     }
 
@@ -87,15 +92,25 @@ impl<'a, 'p> Host<'a, 'p> {
                 return Err(self.refusal.take().unwrap_or_else(|| Failure::new(kind, text)));
             }
         };
+        if answer.as_ref().is_err_and(|failure| failure.refusal().is_some()) {
+            self.counted.caught_refusal = None;
+        }
         Ok(Returned {
             answer,
             messages: std::mem::take(&mut self.messages),
             may_have_written: self.may_have_written,
+            calls: Some(std::mem::take(&mut self.counted)),
         })
     }
 
     fn run(&mut self, words: &[Bytes]) -> Answer {
         let spec = self.check(words)?;
+        let answer = self.execute(spec, words);
+        self.counted.add(spec, words, &answer);
+        answer
+    }
+
+    fn execute(&mut self, spec: &Spec, words: &[Bytes]) -> Answer {
         if spec.planner().is_some() || spec.uses_database() && self.copy.is_bundle() {
             let answer = self.run_on_keys(spec, words);
             self.data_len += REPLY_LEN + answer.as_ref().map_or(0, Reply::payload_len);
@@ -124,6 +139,10 @@ impl<'a, 'p> Host<'a, 'p> {
                 }
                 beyond_its_key(format_args!("{} reaches beyond that key", spec.name.to_uppercase()))
             }
+            _ if runs_in_scripts_of_redis(spec) => Err(Failure::unsupported(format_args!(
+                "DKVS does not run {} in a script: send it as a command of its own",
+                spec.name.to_uppercase().replace('|', " ")
+            ))),
             _ => Err(Failure::fixed("ERR This Redis command is not allowed from script")),
         }
     }
@@ -196,6 +215,11 @@ impl<'a, 'p> Host<'a, 'p> {
     }
 }
 
+fn runs_in_scripts_of_redis(spec: &Spec) -> bool {
+    let (command, subcommand) = spec.name.split_once('|').unwrap_or((spec.name, ""));
+    ONLY_IN_SCRIPTS_OF_REDIS.contains(&command) || subcommand == "help"
+}
+
 fn limit_kind(may_fit_long_step: bool) -> FailureKind {
     if may_fit_long_step { FailureKind::Oversized } else { FailureKind::Refused(RefusalReason::Limit) }
 }
@@ -211,10 +235,11 @@ impl dkvs_lua::Host for Host<'_, '_> {
     fn call(&mut self, words: &[Bytes]) -> Result<Reply, String> {
         let answer = self.run(words);
         self.last_failure = answer.as_ref().err().map(Failure::kind);
-        if let Err(failure) = &answer
-            && failure.is_limit()
-        {
-            self.refusal = Some(failure.clone());
+        if let Err(failure) = &answer {
+            self.counted.caught_refusal = failure.refusal().or(self.counted.caught_refusal);
+            if failure.is_limit() {
+                self.refusal = Some(failure.clone());
+            }
         }
         match &self.refusal {
             Some(refusal) => Err(refusal.text().to_owned()),

@@ -10,6 +10,8 @@
 pub(crate) mod eval;
 mod host;
 
+mod calls;
+
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ use dkvs_lua::{Sandbox, Script};
 use dkvs_resp::Version;
 use tokio::time::Instant;
 
+pub(crate) use self::calls::ScriptCalls;
 use self::host::Host;
 use crate::failure::Failure;
 use crate::keyspace::atomic::{Procedure, Returned};

@@ -70,6 +70,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -214,6 +215,9 @@ pub struct Replica<T = DynStore> {
     pub(crate) next_expiry: Cell<WallMs>,
     /// Commit metrics.
     pub commit_times: Arc<CommitTimes>,
+    /// The quorum keys and registers that this server has removed or replaced after they had expired.
+    #[doc(hidden)]
+    pub expired_keys: Arc<AtomicU64>,
     /// Wakes the commit task.
     pub(crate) news: Notify,
     /// Signals that a corrupt record was found.
@@ -320,6 +324,7 @@ impl<T: Store> Replica<T> {
             salt,
             next_expiry: Cell::new(0),
             commit_times: Arc::default(),
+            expired_keys: Arc::default(),
             news: Notify::new(),
             damage_news: Notify::new(),
             register_damage_news: Notify::new(),
@@ -414,6 +419,12 @@ impl<T: Store> Replica<T> {
     /// The hints stored for a target.
     pub fn hints_for(&self, target: Target) -> Tally {
         self.state.borrow().hints.tally(target)
+    }
+
+    /// Adds to [`Self::expired_keys`]. Only one owner of the key may do so.
+    #[doc(hidden)]
+    pub fn count_expired_key(&self) {
+        self.expired_keys.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Records removed since startup, by tombstone GC or cleanup.

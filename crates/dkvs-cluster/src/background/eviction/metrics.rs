@@ -9,7 +9,8 @@ use dkvs_metrics::{Metric, Value, to_f64};
 pub(crate) struct EvictionMetrics {
     /// 0 without caches.
     bytes_max: u64,
-    bytes: AtomicU64,
+    pub(crate) bytes: AtomicU64,
+    pub(crate) bytes_peak: AtomicU64,
     pub(super) evicted: AtomicU64,
     /// Whether the values that cannot be evicted alone exceed the budget.
     is_stuck: AtomicBool,
@@ -21,6 +22,7 @@ impl EvictionMetrics {
     }
 
     pub(super) fn note(&self, bytes: u64, is_stuck: bool) {
+        self.bytes_peak.fetch_max(bytes, Relaxed);
         self.bytes.store(bytes, Relaxed);
         if !self.is_stuck.swap(is_stuck, Relaxed) && is_stuck {
             tracing::warn!(

@@ -29,6 +29,8 @@ const REPLIES_LEN_MAX: usize = 64 << 20;
 pub(super) struct AppliedBatch {
     pub(super) state: State,
     pub(super) must_write: bool,
+    /// Whether it removes a value that has expired.
+    pub(super) ends_expired_value: bool,
     pub(super) purpose: Option<Purpose>,
     /// The new pages, if the state is a large collection.
     pub(super) delta: Option<Delta>,
@@ -141,6 +143,7 @@ impl AppliedBatch {
         clock: Reading,
         runner: Option<Runner<'_>>,
     ) -> Self {
+        let ends_expired_value = proposal.is_changed;
         let len_before = collection_len(&proposal.state);
         let mut entries = Vec::new();
         let mut replies_len = 0;
@@ -172,6 +175,7 @@ impl AppliedBatch {
         Self {
             state: proposal.state,
             must_write: proposal.is_changed || has_reproposal,
+            ends_expired_value,
             purpose,
             delta,
             entries,

@@ -429,6 +429,9 @@ impl Registers {
         commands: Vec<QueuedCommand>,
         run: AppliedBatch,
     ) -> (Option<Released>, Vec<QueuedCommand>) {
+        if run.ends_expired_value {
+            self.owners.replica.count_expired_key();
+        }
         let mut released = None;
         let mut reproposals = Vec::new();
         for (command, outcome) in commands.into_iter().zip(run.into_outcomes()) {

@@ -86,6 +86,13 @@ impl WorkingCopy<'_> {
         portions_of(DEBT_FACTOR * count, DEBT_FACTOR * len, limits).saturating_sub(1)
     }
 
+    /// How many keys the run has deleted because they had expired.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expired_count(&self) -> u64 {
+        self.totals.expired_count
+    }
+
     /// Whether the run has found a key expired that another server may still take for live.
     #[must_use]
     pub fn has_fresh_expiry(&self) -> bool {

@@ -18,7 +18,9 @@ impl WorkingCopy<'_> {
         match record {
             // Any other register is expired by its proposer, before it gives the snapshot.
             Some(record) if self.is_bundle && !record.is_placeholder() && self.has_expired(&record) => {
-                self.write(name, None).map(|()| None)
+                self.write(name, None)?;
+                self.totals.expired_count += 1;
+                Ok(None)
             }
             record => Ok(record),
         }

@@ -88,6 +88,8 @@ struct Totals {
     key_count: u64,
     /// The bytes of the entries that wait for the splice.
     written_len: usize,
+    /// The keys that were deleted because they had expired.
+    expired_count: u64,
     is_changed: bool,
 }
 
@@ -306,7 +308,7 @@ impl<'a> WorkingCopy<'a> {
             self.undo.keys.push((name.clone(), key.clone()));
         }
         let key_count = (self.totals.key_count + count(&record)).saturating_sub(count(&key.record));
-        self.totals = Totals { key_count, written_len, is_changed: true };
+        self.totals = Totals { key_count, written_len, is_changed: true, ..self.totals };
         self.purge_debt.note(key.record.as_ref(), record.as_ref());
         key.record = record;
         key.written_in = Some(self.transaction_number);

@@ -5,12 +5,13 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use dkvs_commands::is;
-use dkvs_metrics::to_f64;
+use dkvs_metrics::{KeyFigures, to_f64};
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
 
 use super::connection::REDIS_VERSION;
 use super::counts::estimate_all;
+use crate::commands::hits::KeyLookups;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
@@ -63,8 +64,10 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
     let uptime = front_end.started.elapsed().as_secs();
     let topics = |kind| front_end.subscriptions.count(kind);
     let blocked = front_end.config.metrics.blocked.taken();
-    let memory = memory_fields(bytes_max);
-    let (hits, misses) = front_end.config.metrics.hits_and_misses();
+    let figures = front_end.config.inbox.key_figures();
+    let memory = memory_fields(bytes_max, figures);
+    let expired = figures.expired_keys + front_end.registers.expired_keys.load(Ordering::Relaxed);
+    let KeyLookups { hits, misses } = front_end.command_stats.lookups();
     let client = front_end.clients.all().into_iter().find(|client| client.id == caller.client_id);
     let port = client.map_or(0, |client| client.local.port());
     let clients = front_end.clients.len();
@@ -99,12 +102,14 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
             "Stats",
             format!(
                 "total_connections_received:{} total_commands_processed:{} instantaneous_ops_per_sec:{} \
-                 evicted_keys:{evicted} keyspace_hits:{hits} keyspace_misses:{misses} \
+                 rejected_connections:{} expired_keys:{expired} evicted_keys:{evicted} \
+                 keyspace_hits:{hits} keyspace_misses:{misses} \
                  pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{} \
                  dkvs_read_cache_hits:{}",
                 front_end.clients.accepted(),
-                front_end.commands(),
+                front_end.command_stats.total(),
                 front_end.commands_per_s(),
+                front_end.clients.rejected(),
                 topics(TopicKind::Channel),
                 topics(TopicKind::Pattern),
                 topics(TopicKind::Shard),
@@ -118,14 +123,18 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
     ]
 }
 
-/// Each size in bytes and for people. The memory in use is the process's resident set, and 0 without `/proc`.
-fn memory_fields(bytes_max: u64) -> String {
+/// Each size in bytes and for people. Those of the process are 0 without `/proc`.
+///
+/// Monitors divide `used_memory` by `maxmemory`. So in a cache it is what the budget limits, and not the resident set.
+fn memory_fields(bytes_max: u64, figures: KeyFigures) -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let resident = bytes_in(&status, "VmRSS:");
+    let is_cache = bytes_max > 0;
     let sizes = [
-        ("used_memory", bytes_in(&status, "VmRSS:")),
-        ("used_memory_rss", bytes_in(&status, "VmRSS:")),
-        ("used_memory_peak", bytes_in(&status, "VmHWM:")),
+        ("used_memory", if is_cache { figures.cache_bytes } else { resident }),
+        ("used_memory_rss", resident),
+        ("used_memory_peak", if is_cache { figures.cache_bytes_peak } else { bytes_in(&status, "VmHWM:") }),
         ("total_system_memory", bytes_in(&machine, "MemTotal:")),
         ("maxmemory", bytes_max),
     ];

@@ -64,6 +64,8 @@ pub(super) struct Ran {
     pub(super) has_fresh_expiry: bool,
     /// See [`WorkingCopy::portions_owed`].
     pub(super) portions_owed: usize,
+    /// See [`WorkingCopy::expired_count`].
+    pub(super) expired_count: u64,
 }
 
 impl Batch {
@@ -125,6 +127,7 @@ impl Batch {
         }
         let has_fresh_expiry = copy.has_fresh_expiry();
         let portions_owed = copy.portions_owed();
+        let expired_count = copy.expired_count();
         let is_purge = self.transactions.first().is_some_and(|first| first.is_purge());
         let has_only_read = copy.is_bundle() && self.older_len > 0 && effect.is_none() && !is_purge;
         Ok(copy.finish()?.map(|(slot, mut changes)| {
@@ -141,6 +144,7 @@ impl Batch {
                 has_only_read,
                 has_fresh_expiry,
                 portions_owed,
+                expired_count,
             }
         }))
     }
@@ -156,6 +160,7 @@ impl Batch {
             has_only_read: false,
             has_fresh_expiry: false,
             portions_owed: 0,
+            expired_count: 0,
         }
     }
 

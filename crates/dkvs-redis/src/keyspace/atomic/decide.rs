@@ -15,6 +15,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dkvs::register::{Forecast, RegisterSnapshot, Transaction};
@@ -164,6 +165,7 @@ impl Registers {
             match ended {
                 Ok(Some(_)) => {
                     *portions_owed = ran.portions_owed;
+                    self.expired_keys.fetch_add(ran.expired_count, Ordering::Relaxed);
                     // The next batch probably needs the time too, which a guess lacks.
                     let forecast = transaction.into_forecast();
                     let forecast = if has_used_time { forecast.without_guess() } else { forecast };

@@ -14,6 +14,7 @@ use super::Charged;
 use crate::failure::Failure;
 use crate::keyspace::stream_reads::read_copy;
 use crate::reply_budget::VALUES_LEN_MAX;
+use crate::scripts::ScriptCalls;
 
 /// Jobs that run in one step.
 pub(super) struct Transaction {
@@ -112,6 +113,8 @@ pub(crate) struct Returned {
     pub(crate) messages: Vec<Published>,
     /// Whether it has run a command that may write.
     pub(crate) may_have_written: bool,
+    /// The commands of a script. Any other procedure has none.
+    pub(crate) calls: Option<Box<ScriptCalls>>,
 }
 
 /// What a transaction's client loses if it never learns the outcome of the commit.

@@ -29,6 +29,7 @@ mod work_queue;
 
 mod wake_up;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -76,6 +77,8 @@ pub(crate) struct Registers {
     page_memory: PageMemory,
     /// The length of the values that recent transactions have found.
     transacted_len: LenEstimate,
+    /// The expired keys of bundles that commits have deleted.
+    pub(crate) expired_keys: Arc<AtomicU64>,
 }
 
 /// A result that counts against the budget of replies until it is dropped.
@@ -101,6 +104,7 @@ impl Registers {
             followed: Arc::default(),
             page_memory,
             transacted_len: LenEstimate::new(0),
+            expired_keys: Arc::default(),
         }
     }
 
@@ -113,6 +117,7 @@ impl Registers {
             arrivals,
             forecasts,
             followed: self.followed.clone(),
+            expired_keys: self.expired_keys.clone(),
             ..Self::new(cluster, self.backpressure.clone(), workers, self.page_memory.clone())
         })
     }

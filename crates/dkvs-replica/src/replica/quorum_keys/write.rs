@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use dkvs_core::causal::entry::{Entry, Event, Refused, Wanted};
 use dkvs_core::causal::hlc::Hlc;
-use dkvs_core::causal::record::{Body, OpId};
+use dkvs_core::causal::record::{Body, OpId, Sibling};
 use dkvs_core::causal::version::VersionVector;
 use dkvs_core::limits::RECORD_LEN_MAX;
 use dkvs_core::merkle::EntryHash;
@@ -66,12 +66,16 @@ impl<T: Store> Replica<T> {
         let mut entry = state.quorum_keys.newest(key).entry();
         let siblings = entry.record.siblings().len();
         let own = entry.own;
+        let has_expired = self.has_expired_value(&entry) && !self.has_live_value(&entry);
         let event = self.make_event(state, key, &mut entry, write)?;
         self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
         if entry.ask_copies(options.copies) || entry.own != own {
             self.admit_entry(state, key, &entry, options.cause)?;
             self.stage(state, key, &mut entry);
             self.credit.earn_for(&entry);
+            if has_expired && !self.has_expired_value(&entry) {
+                self.count_expired_key();
+            }
         }
         Ok(self.made(state, key, event, options))
     }
@@ -96,6 +100,22 @@ impl<T: Store> Replica<T> {
         self.admit_entry(state, key, &entry, Cause::Background)?;
         self.stage(state, key, &mut entry);
         Ok(self.made(state, key, event, options))
+    }
+
+    /// Whether the record still has the bytes of a value that readers no longer see.
+    fn has_expired_value(&self, entry: &Entry) -> bool {
+        let is_expired =
+            |sibling: &Sibling| sibling.write.body != Body::Tombstone && sibling.is_expired(self.clock.now());
+        entry.record.has_expiry() && entry.record.siblings().iter().any(is_expired)
+    }
+
+    fn has_live_value(&self, entry: &Entry) -> bool {
+        let now = self.clock.now();
+        entry
+            .record
+            .siblings()
+            .iter()
+            .any(|sibling| sibling.write.body != Body::Tombstone && !sibling.is_expired(now))
     }
 
     fn made(&self, state: &mut ReplicaState, key: &Bytes, event: Event, options: WriteOptions) -> Made {
@@ -171,22 +191,24 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Drops the values for an entry of the expiry index. Deletes the entry if corruption has left it stale.
-    pub(crate) fn expire(&self, expiring: &Expiring) -> Result<(), ReplicaError> {
+    /// Drops the values for an entry of the expiry index. Deletes the entry if corruption has left it stale. Returns
+    /// whether those were the key's last values.
+    pub(crate) fn expire(&self, expiring: &Expiring) -> Result<bool, ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
         let stored = state.quorum_keys.newest(&expiring.key);
         if stored.next_expiry() == Some(expiring.time) {
             let mut entry = stored.entry();
-            self.drop_expired(&mut entry);
+            let has_dropped = entry.record.drop_expired(self.clock.surely_long_ago());
             // A digest does not cover the bytes of values.
             let dropped = Stored::with_digest(&entry, stored.fingerprint());
             self.stage_encoded(state, &expiring.key, &dropped);
+            Ok(has_dropped && !self.has_live_value(&entry))
         } else {
             state.notes.delete(Keyspace::Expiries, expiring.indexed.clone());
             self.wake_commit_task();
+            Ok(false)
         }
-        Ok(())
     }
 
     /// Removes a key that this server no longer owns, unless its extra copies `reach` this server.

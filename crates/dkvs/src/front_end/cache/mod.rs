@@ -33,6 +33,7 @@ use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::features::BARRIERS_PROTOCOL;
+use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Level;
 use dkvs_proto::message::barrier::ChangesSince;
@@ -112,7 +113,8 @@ impl ReadCache {
         if self.feeds_of(&entry).any(Feed::is_late) {
             return None;
         }
-        if !entry.is_register {
+        // The commands on a bundle are counted by their front end.
+        if !matches!(key, CacheKey::Register(name) if is_bundle(name)) {
             for (rank, owner) in entry.owners.iter().enumerate() {
                 self.feeds[owner.as_usize()].count_get(rank == 0);
             }

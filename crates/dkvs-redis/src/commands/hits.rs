@@ -1,0 +1,85 @@
+//! Counts the keys that a read has found and missed, for `keyspace_hits` and `keyspace_misses` of `INFO`.
+//!
+//! The reply decides, because it is all that an owner tells of a read. So a read that finds nothing *in* a collection is
+//! a miss, where Redis counts a hit for the key.
+
+use bytes::Bytes;
+use dkvs_commands::is;
+use dkvs_resp::Reply;
+
+use super::spec::{Answer, Spec};
+
+/// The reply of `TTL` and its kin for an absent key.
+const NO_KEY: i64 = -2;
+
+/// As in Redis, a key counts each time that a command names it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeyLookups {
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+}
+
+impl KeyLookups {
+    /// The lookups of one command. Writes have none, unless they reply with the old value.
+    pub(crate) fn of(spec: &Spec, arguments: &[Bytes], answer: &Answer) -> Self {
+        let Ok(reply) = answer else { return Self::default() };
+        if !reads_keys(spec, arguments) {
+            return Self::default();
+        }
+        let keys = spec.keys.of(arguments).count() + spec.movable_keys(arguments).map_or(0, <[_]>::len);
+        let hits = match (spec.name, reply) {
+            ("mget", Reply::Array(values)) => values.iter().filter(|value| **value != Reply::Null).count(),
+            ("exists" | "touch", Reply::Integer(count)) => usize::try_from(*count).unwrap_or(0),
+            _ if has_found(spec.name, reply) => keys,
+            _ => 0,
+        };
+        Self { hits: hits as u64, misses: keys.saturating_sub(hits) as u64 }
+    }
+
+    pub(crate) fn add(&mut self, other: Self) {
+        self.hits += other.hits;
+        self.misses += other.misses;
+    }
+}
+
+fn reads_keys(spec: &Spec, arguments: &[Bytes]) -> bool {
+    match spec.name {
+        "getdel" | "getex" | "getset" => true,
+        "set" => arguments.iter().skip(3).any(|option| is(option, "GET")),
+        "memory|usage" => false,
+        _ => spec.uses_database() && spec.flags.names.contains(&"readonly"),
+    }
+}
+
+/// Whether the reply differs from that for an absent key.
+fn has_found(command: &str, reply: &Reply) -> bool {
+    match (command, reply) {
+        ("ttl" | "pttl" | "expiretime" | "pexpiretime", Reply::Integer(time)) => *time != NO_KEY,
+        ("lpos" | "zrank" | "zrevrank", Reply::Integer(_)) => true,
+        ("type", Reply::Status(kind)) => kind != "none",
+        ("getrange" | "substr" | "lcs", Reply::Bulk(part)) => !part.is_empty(),
+        ("hscan" | "sscan" | "zscan", Reply::Array(page)) => {
+            !matches!(&page[..], [Reply::Bulk(cursor), found] if cursor == "0" && is_nothing(found))
+        }
+        ("lpos", Reply::Array(positions)) => !positions.is_empty(),
+        _ => !is_nothing(reply),
+    }
+}
+
+fn is_nothing(reply: &Reply) -> bool {
+    match reply {
+        Reply::Null | Reply::NullArray => true,
+        Reply::Integer(number) => *number <= 0,
+        Reply::Array(parts) | Reply::Set(parts) => parts.iter().all(is_nothing),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => pairs.is_empty(),
+        Reply::Bulk(_)
+        | Reply::Packed(_)
+        | Reply::Double(_)
+        | Reply::Status(_)
+        | Reply::Verbatim(_)
+        | Reply::BigNumber(_)
+        | Reply::Boolean(_)
+        | Reply::Push(_)
+        | Reply::Error(_) => false,
+    }
+}
