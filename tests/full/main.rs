@@ -46,6 +46,7 @@ mod redis_collections;
 mod redis_connections;
 mod redis_failover;
 mod redis_info;
+mod redis_limits;
 mod redis_outages;
 mod redis_pubsub;
 mod redis_queues;

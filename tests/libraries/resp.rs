@@ -209,9 +209,11 @@ fn hostile_requests_get_the_errors_of_redis() {
         (long.clone(), "too big inline request"),
         (format!("*{long}"), "too big mbulk count string"),
         (format!("*1\r\n${long}"), "too big bulk count string"),
-        (format!("*{too_many}\r\n"), "invalid multibulk length"),
+        (format!("*{too_many}\r\n"), "too big request: the limit is 1,048,576 arguments"),
+        ("*2147483648\r\n".into(), "invalid multibulk length"),
         ("*x\r\n".into(), "invalid multibulk length"),
-        (format!("*1\r\n${too_long}\r\n"), "invalid bulk length"),
+        (format!("*1\r\n${too_long}\r\n"), "too big argument: the limit is 64 MiB, and less for a value"),
+        ("*1\r\n$536870913\r\n".into(), "invalid bulk length"),
         ("*1\r\n$-1\r\n".into(), "invalid bulk length"),
         ("*1\r\n*1\r\n$1\r\na\r\n".into(), "expected '$', got '*'"),
         ("*1\r\n$1\r\nabc\r\n".into(), "expected CR LF"),
@@ -249,5 +251,5 @@ fn a_request_may_not_grow_without_end() {
         }
         assert!(arguments * BULK_LEN_MAX <= REQUEST_LEN_MAX, "the decoder takes more than its limit");
     };
-    assert!(matches!(error, ProtocolError::TooBig("request")), "{error}");
+    assert!(matches!(error, ProtocolError::TooBig("request: the limit is 256 MiB")), "{error}");
 }

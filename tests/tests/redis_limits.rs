@@ -212,3 +212,34 @@ async fn a_value_that_is_too_long_keeps_mset_from_writing_any_key() {
         assert_eq!(client.ask("EXISTS a b").await, "0");
     }
 }
+
+#[tokio::test]
+async fn an_error_names_its_limit_and_leaves_a_bundle_connected() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let client = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
+    let config = Config { request_bytes_max: 400_000, ..Config::default() };
+    let front_end = RedisFrontEnd::open_with(&cluster, client, config).await;
+    let mut client = front_end.select(16).await;
+    let queues: String = (0..1_000).map(|number| format!(" {number}")).collect();
+    for (command, limit) in [
+        ("SETRANGE a 8388608 x".to_owned(), "8 MiB"),
+        ("SETBIT a 67108864 1".to_owned(), "8 MiB"),
+        ("SETRANGE a 4500 x; LCS a a".to_owned(), "16 million"),
+        (format!("BLPOP{queues} 0.01"), "redis_request_bytes_max"),
+    ] {
+        let reply = last(&mut client, &command).await;
+        assert!(reply.contains(limit), "{command:.40} gave {reply}");
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_sends_all_of_a_too_long_request_gets_the_error() {
+    const LEN: usize = 65 << 20;
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.connect().await;
+    client.send(format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n${LEN}\r\n")).await;
+    client.send(vec![0; LEN]).await;
+    assert!(client.reply().await.contains("the limit is 64 MiB"));
+    assert_eq!(client.line().await, None);
+}

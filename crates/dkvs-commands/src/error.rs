@@ -49,7 +49,10 @@ pub enum CommandError {
     #[error("ERR reply exceeds maximum allowed size (2 MiB)")]
     ReplyTooLong,
     /// The command would keep its thread from others for too long.
-    #[error("ERR the command takes too much work: use a simpler pattern, or fewer arguments")]
+    #[error(
+        "ERR the command takes too much work (about 8 million steps for a pattern, 32 MiB of sets outside a bundle, or \
+         about 43,000 operations of BITFIELD): use a simpler pattern, or fewer arguments"
+    )]
     TooMuchWork,
     /// [`ParseError::Syntax`], where Redis looks at the key first.
     #[error("ERR syntax error")]
@@ -90,8 +93,8 @@ pub enum CommandError {
     ArgumentsTooLong,
     /// One command or transaction would write too much.
     #[error(
-        "ERR change exceeds maximum allowed size (256 MiB for a stored result; 16 MiB below protocol 17, or outside \
-         the Redis port): make it in several steps"
+        "ERR change exceeds maximum allowed size (256 MiB for a stored result, or about 4 million places for LREM; \
+         16 MiB below protocol 17, or outside the Redis port): make it in several steps"
     )]
     ChangeTooLarge,
     /// One command or transaction would read too many pages.

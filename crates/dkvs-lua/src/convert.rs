@@ -139,7 +139,10 @@ fn list(lua: &Lua, items: impl Iterator<Item = Outcome<Value>>) -> Outcome<Value
 
 fn table_to_reply(call: &Call<'_>, table: &Table, version: Version, depth: usize) -> Outcome<Reply> {
     if depth == DEPTH_MAX {
-        return Err(call.meter.stop("ERR reached lua stack limit".into()).into());
+        return Err(call
+            .meter
+            .stop(format!("ERR reached lua stack limit: a reply may nest {DEPTH_MAX} tables"))
+            .into());
     }
     call.meter.charge(TABLE_STEPS)?;
     if let Some(reply) = scalar_reply(call, table, version)? {

@@ -31,7 +31,8 @@ const ALLOWANCES_PER_MEMORY: usize = 16;
 
 /// Instructions between two looks at the clock. They are few because each may be a slow one.
 pub(crate) const HOOK_INSTRUCTIONS: u16 = 8;
-const HOOK_STEPS: usize = 2 * HOOK_INSTRUCTIONS as usize;
+const INSTRUCTION_STEPS: usize = 2;
+const HOOK_STEPS: usize = INSTRUCTION_STEPS * HOOK_INSTRUCTIONS as usize;
 /// Steps of native code between two looks at the clock.
 const CHECK_STEPS: usize = 128;
 /// The cost of moving one value between Lua and Rust.
@@ -180,7 +181,8 @@ impl Meter {
             return Err(self.stop("ERR the script was cancelled".into()));
         }
         if self.steps.get() > self.steps_max.get() {
-            return Err(self.stop_at_limit(format_args!("{} steps", self.steps_max.get())));
+            let millions = self.steps_max.get().div_ceil(INSTRUCTION_STEPS * 1_000_000);
+            return Err(self.stop_at_limit(format_args!("{millions} million instructions")));
         }
         let now = Instant::now();
         if now >= self.next_cpu_check.get() {

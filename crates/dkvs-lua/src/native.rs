@@ -201,7 +201,10 @@ impl Call<'_> {
             return Err(self.meter.stop_for_memory().into());
         }
         if let mlua::Error::StackError = error {
-            return Err(self.meter.refuse(format_args!("arguments or results in one call")).into());
+            return Err(self
+                .meter
+                .refuse(format_args!("about 7,900 arguments or results in one call"))
+                .into());
         }
         let text = error.to_string();
         let line = text.lines().next().unwrap_or_default();

@@ -160,7 +160,13 @@ impl Clients {
                 Activity::Stalled => Some(STALL_MAX),
                 Activity::Busy => None,
             };
-            if max.is_some_and(|max| changed.elapsed() > max) {
+            if let Some(max) = max.filter(|max| changed.elapsed() > *max) {
+                // The client would take an error for the reply to its next request, so only the log has the reason.
+                tracing::info!(
+                    client = %client.address,
+                    limit = ?max,
+                    "closing a silent Redis connection: it may be idle for redis_idle_max_ms, and stall for a minute"
+                );
                 client.closed.cancel();
             }
         }

@@ -40,7 +40,7 @@ pub(crate) enum FailureKind {
     Held,
     /// A bundle has no space. That is counted as a limit, but libraries know the reply from a full Redis.
     BundleFull,
-    /// A disk is full, or some memory that has a setting.
+    /// A disk is full, or a budget of memory that all clients share.
     NoSpace,
     /// Other clients have changed its keys faster than it could run.
     Conflict,
@@ -57,6 +57,10 @@ impl Failure {
     pub(crate) const ACROSS_DATABASES: Self = Self::of(
         FailureKind::Refused(RefusalReason::Unsupported),
         "ERR a step across databases is not supported: DKVS needs all its keys in the same one",
+    );
+    pub(crate) const NO_REQUEST_MEMORY: Self = Self::of(
+        FailureKind::NoSpace,
+        "OOM subscriptions, blocked commands and long requests take all of redis_request_bytes_max",
     );
 
     pub(crate) const NO_CREDENTIAL: Self = Self::fixed("NOAUTH Authentication required.");
@@ -132,10 +136,10 @@ impl Failure {
         Self::new(self.kind, text)
     }
 
-    /// The refusal of a value that a client has sent. Redis's text names a setting that is far higher here.
+    /// The refusal of a long value. Redis's text names a setting that is far higher here.
     pub(crate) fn value_too_long() -> Self {
         let text = "ERR string exceeds maximum allowed size (8 MiB, or 1 MiB for an element of a collection)";
-        Self { text: text.into(), ..CommandError::TooLong.into() }
+        Self::of(FailureKind::Refused(RefusalReason::Limit), text)
     }
 
     /// The refusal of a command that reads one key and changes another.
@@ -226,6 +230,7 @@ impl From<Failure> for Reply {
 impl From<CommandError> for Failure {
     fn from(error: CommandError) -> Self {
         let kind = match error.refusal() {
+            _ if error == CommandError::TooLong => return Self::value_too_long(),
             _ if error == CommandError::BundleFull => FailureKind::BundleFull,
             _ if OVERSIZED.contains(&error) => FailureKind::Oversized,
             Some(reason) => FailureKind::Refused(reason),
@@ -251,6 +256,10 @@ impl From<Error> for Failure {
             Error::Unknown(report) => {
                 Self::new(FailureKind::Unknown, format!("UNKNOWN {report}: it may take effect"))
             }
+            _ if error.ends_watch() && error.kind() == ErrorKind::Overloaded => Self::of(
+                FailureKind::NoSpace,
+                "OOM clients wait for too many keys: a server watches at most 131,072",
+            ),
             Error::Unavailable(report) if report.has_full_disk() => {
                 Self::new(FailureKind::NoSpace, format!("OOM {report}"))
             }
@@ -283,6 +292,13 @@ impl From<Error> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_limit_on_watched_keys_is_no_outage() {
+        let reason = "overloaded: too many are waiting; try again later".into();
+        let failure = Failure::from(Error::Refused { server: "a:1".parse().unwrap(), reason });
+        assert_eq!(failure.kind(), FailureKind::NoSpace, "{failure:?}");
+    }
 
     #[test]
     fn a_server_on_another_ring_is_a_reason_to_try_again() {

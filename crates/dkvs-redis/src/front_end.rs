@@ -65,7 +65,7 @@ pub(crate) struct FrontEnd {
     pub(crate) config: Config,
     pub(crate) clients: Arc<Clients>,
     pub(crate) started: Instant,
-    /// Memory for long requests.
+    /// Memory for long requests, subscriptions and blocked commands.
     pub(crate) request_bytes: Budget,
     /// The connections that outages have closed since the last tick.
     closed_by_outage: Arc<AtomicU64>,
@@ -77,6 +77,7 @@ pub(crate) struct FrontEnd {
 impl FrontEnd {
     pub(crate) fn new(cluster: Client, config: Config, command_stats: CommandStats) -> Self {
         let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
+        let request_bytes = Budget::new(config.request_bytes_max);
         let cluster = prepared(&cluster, &config);
         let backpressure = Backpressure::new(cluster.timeout(), budget.clone());
         let quorum_client = Arc::new(QuorumClient::new(cluster.clone(), backpressure.clone()));
@@ -99,7 +100,7 @@ impl FrontEnd {
             databases: Databases::new(cluster.clone(), config.db0).into(),
             cluster,
             registers,
-            blocked: Arc::default(),
+            blocked: Arc::new(Blocked::new(request_bytes.clone())),
             scripts: Arc::default(),
             workers,
             subscriptions,
@@ -111,7 +112,7 @@ impl FrontEnd {
             register_counts: Default::default(),
             counting: Arc::default(),
             budget,
-            request_bytes: Budget::new(config.request_bytes_max),
+            request_bytes,
             config,
             clients: Arc::default(),
             started: Instant::now(),

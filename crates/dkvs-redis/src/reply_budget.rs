@@ -33,11 +33,6 @@ pub(crate) const STALL_MAX: Duration = Duration::from_secs(2);
 /// `MGET`s hold all of it.
 const EXHAUSTED_MAX: Duration = Duration::from_secs(5);
 
-const EXHAUSTED: Failure = Failure::of(
-    FailureKind::Unavailable,
-    "TRYAGAIN the memory for replies is taken by replies that clients have not read yet",
-);
-
 /// The values of one reply, while a command reads them. They count against the budget until this is dropped.
 pub(crate) struct ReplyValues {
     budget: Budget,
@@ -80,9 +75,27 @@ pub(crate) fn charge(budget: &Budget, len: usize) -> Option<Permit> {
 pub(crate) async fn admit(budget: &Budget) -> Result<(), Failure> {
     while let Some(since) = budget.overdrawn_since() {
         if since.elapsed() >= EXHAUSTED_MAX {
-            return Err(EXHAUSTED);
+            let text = format!(
+                "OOM replies that clients have not read yet take all {} MiB for pending replies, so nothing was done",
+                budget.limit() >> 20
+            );
+            return Err(Failure::new(FailureKind::NoSpace, text));
         }
         let _ = timeout_at(since + EXHAUSTED_MAX, budget.until_overdrawn(false)).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_exhausted_budget_is_named_and_is_no_outage() {
+        let budget = Budget::new(3 << 20);
+        let _unread = budget.charge(4 << 20);
+        let failure = admit(&budget).await.unwrap_err();
+        assert_eq!(failure.kind(), FailureKind::NoSpace);
+        assert!(failure.text().starts_with("OOM") && failure.text().contains("3 MiB"), "{failure:?}");
+    }
 }

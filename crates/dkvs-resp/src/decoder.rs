@@ -28,6 +28,10 @@ pub const BULK_LEN_MAX: usize = 64 * 1024 * 1024;
 /// The longest request, in bytes: enough for an `MSET` of many values.
 pub const REQUEST_LEN_MAX: usize = 4 * BULK_LEN_MAX;
 
+/// Redis itself calls a higher count or length invalid. Below these, the error names the limit of DKVS.
+const VALID_COUNT_MAX: usize = i32::MAX as usize;
+const VALID_BULK_LEN_MAX: usize = 512 * 1024 * 1024;
+
 /// Limits for an unauthenticated client, as in Redis.
 const STRANGERS_ARGUMENTS_MAX: usize = 10;
 const STRANGERS_BULK_LEN_MAX: usize = 16 * 1024;
@@ -115,11 +119,14 @@ impl tokio_util::codec::Decoder for Decoder {
                     let count = header.number.ok_or(ProtocolError::InvalidCount)?;
                     // A count below 1 is an empty request, which has no answer.
                     self.missing = usize::try_from(count).unwrap_or(0);
-                    if self.missing > ARGUMENTS_MAX {
+                    if self.missing > VALID_COUNT_MAX {
                         return Err(ProtocolError::InvalidCount);
                     }
                     if self.is_strangers && self.missing > STRANGERS_ARGUMENTS_MAX {
                         return Err(ProtocolError::Stranger("multibulk"));
+                    }
+                    if self.missing > ARGUMENTS_MAX {
+                        return Err(ProtocolError::TooBig("request: the limit is 1,048,576 arguments"));
                     }
                     self.arguments = Vec::with_capacity(self.missing.min(ARGUMENTS_AT_ONCE));
                 }
@@ -169,13 +176,16 @@ impl Decoder {
                     return Err(ProtocolError::NoBulk(header.mark));
                 }
                 let len = header.number.and_then(|len| usize::try_from(len).ok());
-                let len = len.filter(|len| *len <= BULK_LEN_MAX).ok_or(ProtocolError::InvalidLength)?;
+                let len = len.filter(|len| *len <= VALID_BULK_LEN_MAX).ok_or(ProtocolError::InvalidLength)?;
                 if self.is_strangers && len > STRANGERS_BULK_LEN_MAX {
                     return Err(ProtocolError::Stranger("bulk"));
                 }
+                if len > BULK_LEN_MAX {
+                    return Err(ProtocolError::TooBig("argument: the limit is 64 MiB, and less for a value"));
+                }
                 self.len += len + size_of::<Bytes>();
                 if self.len > REQUEST_LEN_MAX {
-                    return Err(ProtocolError::TooBig("request"));
+                    return Err(ProtocolError::TooBig("request: the limit is 256 MiB"));
                 }
                 *self.bulk_len.insert(len)
             }

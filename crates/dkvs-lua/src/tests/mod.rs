@@ -135,7 +135,7 @@ fn a_script_stops_at_the_same_step_in_a_new_and_in_a_used_sandbox() {
         let mut host = Commands::default();
         sandbox.run(&Script::new(earlier.into()), &[], &[], Version::Two, &mut host).unwrap();
         let error = sandbox.run(&script, &[], &[], Version::Two, &mut host).unwrap_err();
-        assert!(error.contains("steps"), "{error}");
+        assert!(error.contains("instructions"), "{error}");
         host.count
     });
     assert_eq!(counts[0], counts[1]);
@@ -149,7 +149,7 @@ fn a_run_with_a_page_miss_ends_early_only_if_it_calls_no_more_commands() {
         sandbox.run(&Script::new(source.into()), &[], &[], Version::Two, &mut host)
     };
     let spin = "redis.call('ping') for _ = 1, 200000 do end return 1";
-    assert!(run(spin, true).unwrap_err().contains("steps"));
+    assert!(run(spin, true).unwrap_err().contains("limit of 5 million instructions"));
     let busy = "for _ = 1, 3 do for _ = 1, 70000 do end redis.call('ping') end return 1";
     assert_eq!(run(busy, true), Ok(Reply::Integer(1)));
 
@@ -227,7 +227,8 @@ fn outcome(sandbox: &mut Sandbox, source: &str, version: Version) -> String {
             text.replace(r"\'", "'").replace("\\\"", "\"").trim_end().to_owned()
         }
         Err(error) => {
-            let limit = ["steps", "memory", "CPU time"].into_iter().find(|limit| error.contains(limit));
+            let limit =
+                ["instructions", "memory", "CPU time"].into_iter().find(|limit| error.contains(limit));
             format!("limit: {}", limit.unwrap_or(&error))
         }
     }

@@ -12,6 +12,7 @@ use super::io::WRITE_LEN;
 use super::pacing::pace_commands;
 use super::under_way::{CachedRead, Held, Stage, Trace, UnderWay};
 use super::{Connection, End};
+use crate::commands::handlers::pubsub;
 use crate::commands::job::RegisterJob;
 use crate::commands::lookup::checked;
 use crate::commands::spec::{Access, Answer, Execution, Handler, Spec};
@@ -275,6 +276,10 @@ impl Connection {
         if self.make_way(&mut footprint, true).await? {
             self.push(spec, footprint, Stage::Held(Box::new(held)), begun, Trace::default());
         } else {
+            if access == Access::Publish {
+                let topic = pubsub::topic(&held.arguments);
+                Box::pin(self.session.front_end().peers.wait_for_outboxes(&topic)).await;
+            }
             let running = held.start(&self.session, spec, &footprint);
             self.push(spec, footprint, Stage::Running(running), begun, Trace::of(held.arguments));
         }

@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use dkvs_resp::ProtocolError;
+use dkvs_resp::{Decoder, ProtocolError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -107,6 +107,20 @@ impl Connection {
         }
     }
 
+    /// Discards the rest of a request that is too big. Most clients send all of it before they read, so a closed socket
+    /// would keep the error from them.
+    pub(super) async fn discard_input(&mut self) {
+        self.session.client.enter(Activity::Stalled);
+        self.input = BytesMut::new();
+        self.decoder = Decoder::default();
+        self.queue = None;
+        self.request_bytes.release();
+        if self.stream.shutdown().await.is_ok() {
+            // An error means that the client has gone.
+            let _ = self.stop.run_until_cancelled(copy(&mut self.stream, &mut sink())).await;
+        }
+    }
+
     /// Returns when the client sends no more, or the front end stops.
     pub(super) async fn until_gone(&mut self) {
         self.stop.clone().run_until_cancelled(self.until_closed()).await;
@@ -135,7 +149,9 @@ impl Connection {
             return Ok(READ_LEN);
         }
         if !self.request_bytes.try_grow(needed.saturating_sub(self.request_bytes.amount())) {
-            return Err(End::Protocol(ProtocolError::TooBig("requests at the same time")));
+            return Err(End::Protocol(ProtocolError::TooBig(
+                "requests at the same time: the limit is redis_request_bytes_max",
+            )));
         }
         Ok(self.decoder.needed().clamp(READ_LEN, READ_LEN_LONG))
     }

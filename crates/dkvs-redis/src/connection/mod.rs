@@ -175,14 +175,19 @@ impl Connection {
     /// Answers with the error after all other replies.
     async fn refuse(&mut self, error: &ProtocolError) -> bool {
         tracing::debug!(client = %self.session.client.address, %error, "closing a connection");
-        if matches!(error, ProtocolError::TooBig(_)) && !self.session.must_authenticate() {
+        let is_limit = matches!(error, ProtocolError::TooBig(_)) && !self.session.must_authenticate();
+        if is_limit {
             self.session.front_end().note_refusal("(request)", RefusalReason::Limit);
         }
         if self.flush_pipeline().await.is_err() {
             return false;
         }
         self.output.push(&Failure::other(error).into(), self.session.version);
-        self.write().await.is_ok()
+        let is_written = self.write().await.is_ok();
+        if is_written && is_limit {
+            self.discard_input().await;
+        }
+        is_written
     }
 
     /// Runs all requests that have arrived, and writes their replies.

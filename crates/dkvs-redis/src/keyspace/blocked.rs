@@ -17,7 +17,7 @@ use futures::stream::BoxStream;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use crate::failure::{Failure, FailureKind};
+use crate::failure::Failure;
 use crate::keyspace::atomic::Registers;
 use crate::lock;
 use crate::requests::RegisterName;
@@ -25,14 +25,14 @@ use crate::requests::RegisterName;
 /// Most keys that one command waits for, since each has a watch.
 pub(crate) const KEYS_MAX: usize = 1_024;
 
-/// The memory for all entries in queues, and about what one takes apart from its key.
-const WAITER_BYTES_MAX: usize = 64 << 20;
+/// About what an entry in a queue takes, apart from its key.
 const WAITER_LEN: usize = 512;
 
 pub(crate) struct Blocked {
     queues: Mutex<BTreeMap<QueueName, WaiterQueue>>,
     tickets: AtomicU64,
-    waiter_bytes: Budget,
+    /// The budget of requests, which the entries count against.
+    request_bytes: Budget,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,17 +90,11 @@ impl Wanted {
     }
 }
 
-impl Default for Blocked {
-    fn default() -> Self {
-        Self {
-            queues: Mutex::default(),
-            tickets: AtomicU64::new(0),
-            waiter_bytes: Budget::new(WAITER_BYTES_MAX),
-        }
-    }
-}
-
 impl Blocked {
+    pub(crate) fn new(request_bytes: Budget) -> Self {
+        Self { queues: Mutex::default(), tickets: AtomicU64::new(0), request_bytes }
+    }
+
     /// Orders a command that arrives now.
     pub(crate) fn ticket(&self) -> u64 {
         self.tickets.fetch_add(1, Ordering::Relaxed)
@@ -120,11 +114,7 @@ impl Blocked {
         ticket: u64,
     ) -> Result<Waiter, Failure> {
         let lens = lengths.iter().map(|(key, length)| WAITER_LEN + key.len() + length.carried_len());
-        let _bytes = self.waiter_bytes.try_take(lens.sum());
-        let _bytes = _bytes.ok_or(Failure::of(
-            FailureKind::Unavailable,
-            "TRYAGAIN overloaded: too many are waiting; try again later",
-        ))?;
+        let _bytes = self.request_bytes.try_take(lens.sum()).ok_or(Failure::NO_REQUEST_MEMORY)?;
         let mut names = Vec::with_capacity(lengths.len());
         let notify = Arc::<Notify>::default();
         let mut queues = lock(&self.queues);

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::address::Address;
 use crate::peers::drain::is_unfit;
 use crate::peers::{Peers, carrier, number};
+use crate::pubsub;
 
 /// Most requests that wait. Each other front end has one with messages under way.
 const WAITING_MAX: usize = 1_024;
@@ -113,7 +114,9 @@ impl Inbox {
             FrontEndAsk::Subscribers(topics) => FrontEndAnswer::Counts(
                 topics.iter().map(|topic| number(subscriptions.subscribers(topic))).collect(),
             ),
-            FrontEndAsk::Topics(pattern) => FrontEndAnswer::Topics(subscriptions.topics(&pattern)),
+            FrontEndAsk::Topics(pattern) => {
+                FrontEndAnswer::Topics(pubsub::cut(subscriptions.topics(&pattern)))
+            }
             FrontEndAsk::Interest(server) => peers
                 .tell_interest(&server)
                 .map_or(FrontEndAnswer::Counts(Vec::new()), FrontEndAnswer::Topics),

@@ -26,7 +26,7 @@ use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
 use futures::future::join_all;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use self::inbox::Inbox;
@@ -40,6 +40,9 @@ use crate::pubsub::Subscriptions;
 
 /// A subscription is confirmed after this time, even if a server that seems up has not heard of it.
 const ANNOUNCE_MAX: Duration = Duration::from_secs(2);
+
+/// How often a waiting publisher looks at the outboxes.
+const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 
 pub(crate) struct Peers {
     cluster: Client,
@@ -71,6 +74,16 @@ struct ByDistance {
     near: Vec<Arc<Outbox>>,
     /// By the number of their datacenter.
     far: BTreeMap<u8, Vec<Arc<Outbox>>>,
+}
+
+impl ByDistance {
+    /// The outboxes that a message on this channel needs.
+    fn ways(&self, topic: &Topic) -> Vec<(&Arc<Outbox>, Way)> {
+        let now = Instant::now();
+        let near = self.near.iter().filter(|outbox| outbox.interest().may_want(topic, now));
+        let far = self.far.values().flat_map(|there| carrier::ways(there, topic, now));
+        near.map(|outbox| (outbox, Way::Direct)).chain(far).collect()
+    }
 }
 
 /// Why a front end takes no part in [`interest`].
@@ -252,17 +265,21 @@ impl Peers {
         message: &Published,
     ) -> Result<impl Future<Output = usize> + use<>, Failure> {
         let all = self.by_distance();
-        let now = Instant::now();
-        let near = all.near.iter().filter(|outbox| outbox.interest().may_want(&message.topic, now));
-        let far = all.far.values().flat_map(|there| carrier::ways(there, &message.topic, now));
-        let ways: Vec<_> = near.map(|outbox| (outbox, Way::Direct)).chain(far).collect();
+        let ways = all.ways(&message.topic);
         if ways.iter().any(|(outbox, _)| outbox.is_full() && outbox.peer().is_up()) {
             return Err(Failure::of(
-                FailureKind::Unavailable,
-                "TRYAGAIN messages come faster than another server takes them",
+                FailureKind::NoSpace,
+                "OOM 64 MiB of messages wait for another server, so this one was not published",
             ));
         }
         Ok(count(&mut ways.into_iter(), message))
+    }
+
+    /// Waits while a server that may want such a message is far behind. So a burst slows its publishers down.
+    pub(crate) async fn wait_for_outboxes(self: &Arc<Self>, topic: &Topic) {
+        while self.by_distance().ways(topic).iter().any(|(outbox, _)| outbox.is_backed_up()) {
+            sleep(BACKLOG_PAUSE).await;
+        }
     }
 
     /// The answers of the servers that are up.

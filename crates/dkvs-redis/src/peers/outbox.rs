@@ -208,6 +208,12 @@ impl Outbox {
         lock(&self.state).waiting_len >= WAITING_LEN_MAX
     }
 
+    /// Whether publishers should wait. The other half is for scripts, which cannot, and for other threads.
+    pub(super) fn is_backed_up(&self) -> bool {
+        let state = lock(&self.state);
+        state.waiting_len >= WAITING_LEN_MAX / 2 && state.peer.is_up()
+    }
+
     /// Queues a message unless the outbox is full. Returns its number of receivers if that is worth waiting for.
     pub(super) fn push(&self, message: Published, way: Way) -> Option<oneshot::Receiver<u32>> {
         let mut state = lock(&self.state);

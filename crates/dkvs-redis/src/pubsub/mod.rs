@@ -67,6 +67,25 @@ pub(crate) fn is_match(pattern: &[u8], name: &[u8]) -> bool {
     glob::matches_within(pattern, name, &mut { MATCH_STEPS_MAX }) == Some(true)
 }
 
+/// Shortens a list of topics for the answer to another server. It keeps the one that passes the limit of bytes, so
+/// that the other server can tell.
+pub(crate) fn cut(mut topics: Vec<Topic>) -> Vec<Topic> {
+    let mut len = 0;
+    let passes_limit = |topic: &Topic| {
+        len += topic.name.len();
+        len > MESSAGE_LEN_MAX
+    };
+    let count = topics.iter().position(passes_limit).map_or(usize::MAX, |last| last + 1);
+    topics.truncate(count.min(LIST_LEN_MAX));
+    topics
+}
+
+/// Whether [`cut`] may have left topics out of this list.
+pub(crate) fn may_be_cut(topics: &[Topic]) -> bool {
+    topics.len() >= LIST_LEN_MAX
+        || topics.iter().map(|topic| topic.name.len()).sum::<usize>() > MESSAGE_LEN_MAX
+}
+
 impl Subscriptions {
     pub(crate) fn new(budget: Budget, master_name: String) -> Self {
         Self { tables: Mutex::default(), budget, master_name, version: AtomicU64::new(0) }
@@ -147,17 +166,12 @@ impl Subscriptions {
         lock(&self.tables)[kind as usize].len()
     }
 
-    /// The topics of the pattern's kind that match it, as many as fit an answer.
+    /// The topics of the pattern's kind that match it.
     pub(crate) fn topics(&self, pattern: &Topic) -> Vec<Topic> {
         let tables = lock(&self.tables);
-        let mut len = 0;
         let names = tables[pattern.kind as usize].keys().filter(|name| is_match(&pattern.name, name));
-        let fits = |name: &&Bytes| {
-            len += name.len();
-            len <= MESSAGE_LEN_MAX
-        };
         let topic = |name: &Bytes| Topic { kind: pattern.kind, name: name.clone() };
-        names.take(LIST_LEN_MAX).take_while(fits).map(topic).collect()
+        names.map(topic).collect()
     }
 
     fn receivers(&self, channel: &Topic) -> Vec<Receiver> {

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
-use crate::failure::{Failure, FailureKind};
+use crate::failure::Failure;
 use crate::lock;
 use crate::metrics::Metrics;
 
@@ -62,11 +62,8 @@ impl Subscriber {
         if self.names[kind as usize].contains_key(name) {
             return Ok(());
         }
-        let full = Failure::of(
-            FailureKind::NoSpace,
-            "OOM subscriptions and long requests take all of redis_request_bytes_max",
-        );
-        let permit = self.request_bytes.try_take(name.len() + 4 * ENTRY_LEN).ok_or(full)?;
+        let permit =
+            self.request_bytes.try_take(name.len() + 4 * ENTRY_LEN).ok_or(Failure::NO_REQUEST_MEMORY)?;
         // Copy the name, because a slice would pin the whole request buffer.
         let name = Bytes::copy_from_slice(name);
         self.subscriptions.add(Topic { kind, name: name.clone() }, &self.mailbox);
@@ -148,7 +145,7 @@ impl Mailbox {
             self.metrics.evicted();
             tracing::warn!(
                 client = %self.client.address,
-                "a Redis subscriber does not keep up, so its connection is closed"
+                "a Redis subscriber is 32 MiB of messages behind, so its connection is closed"
             );
             self.client.closed.cancel();
         }

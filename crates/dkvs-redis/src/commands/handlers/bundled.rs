@@ -14,8 +14,8 @@ use crate::commands::plan::answer;
 use crate::commands::spec::{Answer, CallContext};
 use crate::failure::Failure;
 
-/// Most keys that `KEYS` returns as a long step.
-const LONG_STEP_KEYS_MAX: usize = 2_000_000;
+/// Most keys that `KEYS` or `SCAN` returns in a short step.
+const SHORT_STEP_KEYS_MAX: usize = 100_000;
 
 /// Most bytes that `BITOP` combines in a short step.
 const BITOP_LEN_MAX: usize = 64 << 20;
@@ -124,7 +124,7 @@ pub(crate) fn bitop(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContex
 pub(crate) fn scan(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let request = ScanRequest::parse(words)?;
     let mut found = Vec::new();
-    let next = bundle.scan(request.cursor, request.count.min(KEYS_MAX), |key, kind| {
+    let next = bundle.scan(request.cursor, request.count.min(SHORT_STEP_KEYS_MAX), |key, kind| {
         if request.matches(key) && request.kind.as_ref().is_none_or(|name| is(name, kind.name())) {
             found.push(Reply::Bulk(Bytes::copy_from_slice(key)));
         }
@@ -142,7 +142,7 @@ pub(crate) fn keys(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext
             Vec::new()
         }));
     }
-    let count_max = if bundle.is_long() { LONG_STEP_KEYS_MAX } else { KEYS_MAX };
+    let count_max = if bundle.is_long() { KEYS_MAX } else { SHORT_STEP_KEYS_MAX };
     let mut found = Vec::new();
     bundle.scan(0, usize::MAX, |key, _| {
         if glob::matches(pattern, key) {

@@ -31,7 +31,8 @@ pub(crate) fn lcs(arguments: &[Bytes]) -> Result<Plan, Failure> {
         let options = options?;
         if (a.len() + 1).saturating_mul(b.len() + 1) > CELLS_MAX {
             return Err(Failure::limit(
-                "Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len",
+                "Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len: the product of the two \
+                 lengths may be about 16 million",
             ));
         }
         Ok(options.reply(a, &matches(a, b)))

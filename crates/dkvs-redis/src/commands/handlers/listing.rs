@@ -17,6 +17,7 @@ use crate::commands::tasks::{each, start};
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
 use crate::machine;
+use crate::reply_budget::ReplyValues;
 use crate::requests::KeyPages;
 use crate::session::Caller;
 
@@ -31,7 +32,10 @@ const PAGES_MAX: usize = 64;
 const PAGE: usize = 4_096;
 
 /// The most keys in the reply to `KEYS`.
-pub(super) const KEYS_MAX: usize = 100_000;
+pub(super) const KEYS_MAX: usize = 2_000_000;
+
+/// The memory that a key takes in that reply, beside its name.
+const KEY_OVERHEAD: usize = size_of::<Reply>();
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
 pub(super) struct ScanRequest {
@@ -120,11 +124,13 @@ pub(crate) fn keys(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> 
             return Ok(Reply::Array(if exists { vec![Reply::Bulk(pattern)] } else { Vec::new() }));
         }
         let mut found = Vec::new();
+        let mut reply_values = ReplyValues::new(&caller.front_end.budget);
         let mut pages = pages(&caller, keyspace, Partition::new(0), PAGE);
         while let Some(page) = pages.try_next().await? {
-            let matching = page.keys.iter().filter(|key| glob::matches(&pattern, key));
+            let matching: Vec<_> = page.keys.iter().filter(|key| glob::matches(&pattern, key)).collect();
+            reply_values.add(matching.iter().map(|key| KEY_OVERHEAD + key.len()).sum(), 1).await?;
             // Copied, so that a key does not keep the buffer of its whole page alive.
-            found.extend(matching.map(|key| Reply::Bulk(Bytes::copy_from_slice(key))));
+            found.extend(matching.into_iter().map(|key| Reply::Bulk(Bytes::copy_from_slice(key))));
             if found.len() > KEYS_MAX {
                 return Err(too_many_keys(KEYS_MAX));
             }

@@ -13,7 +13,7 @@ use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::pubsub::MESSAGE_LEN_MAX;
+use crate::pubsub::{MESSAGE_LEN_MAX, may_be_cut};
 use crate::session::Caller;
 
 /// `PUBLISH channel message` and `SPUBLISH channel message`: starts at once, so that a pipeline keeps its order.
@@ -29,9 +29,13 @@ pub(crate) fn message(arguments: &[Bytes]) -> Result<Published, Failure> {
             "a message and its channel have at most {MESSAGE_LEN_MAX} bytes"
         )));
     }
-    // Copy them, because a slice would pin the whole request buffer.
-    let [name, payload] = [1, 2].map(|index| Bytes::copy_from_slice(&arguments[index]));
-    Ok(Published { topic: Topic { kind: kind(&arguments[0]), name }, payload })
+    // Copy it, because a slice would pin the whole request buffer.
+    Ok(Published { topic: topic(arguments), payload: Bytes::copy_from_slice(&arguments[2]) })
+}
+
+/// The channel of a `PUBLISH` or `SPUBLISH`, as a copy.
+pub(crate) fn topic(arguments: &[Bytes]) -> Topic {
+    Topic { kind: kind(&arguments[0]), name: Bytes::copy_from_slice(&arguments[1]) }
 }
 
 /// `PUBSUB NUMSUB [channel …]` and `PUBSUB SHARDNUMSUB [channel …]`
@@ -40,7 +44,9 @@ pub(crate) fn numsub(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
     let kind = kind(&arguments[1]);
     let topics: Vec<_> = arguments[2..].iter().map(|name| Topic { kind, name: name.clone() }).collect();
     if topics.len() > LIST_LEN_MAX || arguments.iter().map(Bytes::len).sum::<usize>() > MESSAGE_LEN_MAX {
-        return Err(Failure::limit("too many channels: ask for fewer at once"));
+        return Err(Failure::limit(
+            "one request may ask for 65,536 channels, with 8 MiB of names: ask for fewer at once",
+        ));
     }
     start(async move {
         let mut sums: Vec<_> =
@@ -66,25 +72,34 @@ pub(crate) fn channels(caller: &Caller, arguments: &[Bytes]) -> Result<Running, 
         return Err(too_many("PUBSUB", &arguments[1]));
     }
     let names = names(caller.front_end.clone(), kind(&arguments[1]), arguments.get(2).cloned());
-    start(async { Ok(Reply::Array(names.await.into_iter().map(Reply::Bulk).collect())) })
+    start(async { Ok(Reply::Array(names.await?.into_iter().map(Reply::Bulk).collect())) })
 }
 
 /// `PUBSUB NUMPAT`
 pub(crate) fn numpat(caller: &Caller, _: &[Bytes]) -> Result<Running, Failure> {
     let names = names(caller.front_end.clone(), TopicKind::Pattern, None);
-    start(async { Ok(Reply::count(names.await.len())) })
+    start(async { Ok(Reply::count(names.await?.len())) })
 }
 
 /// The names that have a subscriber on any server.
-async fn names(front_end: Arc<FrontEnd>, kind: TopicKind, pattern: Option<Bytes>) -> BTreeSet<Bytes> {
+async fn names(
+    front_end: Arc<FrontEnd>,
+    kind: TopicKind,
+    pattern: Option<Bytes>,
+) -> Result<BTreeSet<Bytes>, Failure> {
     let pattern = Topic { kind, name: pattern.unwrap_or(Bytes::from_static(b"*")) };
     let mut topics = front_end.subscriptions.topics(&pattern);
     for answer in front_end.peers.ask_all(&FrontEndAsk::Topics(pattern)).await {
         if let FrontEndAnswer::Topics(more) = answer {
+            if may_be_cut(&more) {
+                return Err(Failure::limit(
+                    "another server has more than the 65,535 channels or 8 MiB of names that it can list: use a narrower pattern",
+                ));
+            }
             topics.extend(more);
         }
     }
-    topics.into_iter().map(|topic| topic.name).collect()
+    Ok(topics.into_iter().map(|topic| topic.name).collect())
 }
 
 /// The names of all commands and subcommands for shard channels begin with an S, and no others do.

@@ -16,6 +16,9 @@ use crate::machine;
 const EXISTS: Command = Command::Key(KeyCommand::Exists);
 const YES: StepReply = StepReply::Integer(1);
 
+/// The longest string of Redis.
+const REDIS_STRING_LEN_MAX: usize = 512 << 20;
+
 /// Any command whose first argument is its only key.
 pub(crate) fn one(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::one(&arguments[1], Command::parse(&arguments[0], &arguments[2..])?, answer))
@@ -25,6 +28,19 @@ pub(crate) fn one(arguments: &[Bytes]) -> Result<Plan, Failure> {
 pub(crate) fn random(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let command = Command::parse(&arguments[0], &arguments[2..])?;
     Ok(Plan::one(&arguments[1], command.seeded(machine::random()), answer))
+}
+
+/// `SETRANGE key offset value`: what is too long for Redis too gets its error, which is no limit of DKVS.
+pub(crate) fn setrange(arguments: &[Bytes]) -> Result<Plan, Failure> {
+    let plan = one(arguments)?;
+    let offset = integer(&arguments[2]).and_then(|offset| usize::try_from(offset).ok()).unwrap_or(usize::MAX);
+    if arguments[3].is_empty() || offset.saturating_add(arguments[3].len()) <= REDIS_STRING_LEN_MAX {
+        return Ok(plan);
+    }
+    // Redis checks the kind of the value first.
+    Ok(Plan::one(&arguments[1], Command::parse(b"strlen", &[])?, |len| {
+        answer(len).and(Err(Failure::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)")))
+    }))
 }
 
 /// A command on collections with several keys. A read takes them one by one, and a change needs them to be the same.

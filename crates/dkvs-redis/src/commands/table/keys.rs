@@ -40,7 +40,7 @@ pub(super) const STRING: &[Spec] = &[
     row("setex", "key seconds value", WRITE_NEW, FIRST, Keys(Replace, Both(values::one, quorum_values::set)),
         "Sets a key to a value that expires"),
     row("setnx", "key value", WRITE_NEW, FIRST, CHANGES, "Sets a key that has no value. Needs a register"),
-    row("setrange", "key offset value", WRITE_NEW, FIRST, CHANGES,
+    row("setrange", "key offset value", WRITE_NEW, FIRST, Keys(Change, Atomic(values::setrange)),
         "Overwrites a part of a value. Needs a register"),
     row("strlen", "key", READ, FIRST, READS_ANY, "Tells the bytes of a value"),
     row("substr", "key start end", READ_ALL, FIRST, READS_ANY, "Gets a part of a value"),
