@@ -75,7 +75,7 @@ fn no_number_of_arguments_causes_a_panic() {
              pcall(function() setmetatable(m, {{}}, unpack(t, 1, {count})) end) return 1"
         );
         let outcome = outcome(&mut sandbox, &source, Version::Two);
-        assert!(outcome == ":1" || outcome.contains("limit of arguments"), "{count}: {outcome}");
+        assert!(outcome == ":1" || outcome.contains("7,900 arguments"), "{count}: {outcome}");
     }
 }
 
@@ -135,7 +135,7 @@ fn a_script_stops_at_the_same_step_in_a_new_and_in_a_used_sandbox() {
         let mut host = Commands::default();
         sandbox.run(&Script::new(earlier.into()), &[], &[], Version::Two, &mut host).unwrap();
         let error = sandbox.run(&script, &[], &[], Version::Two, &mut host).unwrap_err();
-        assert!(error.contains("instructions"), "{error}");
+        assert!(error.contains("limit of 5 million instructions"), "{error}");
         host.count
     });
     assert_eq!(counts[0], counts[1]);
@@ -149,7 +149,7 @@ fn a_run_with_a_page_miss_ends_early_only_if_it_calls_no_more_commands() {
         sandbox.run(&Script::new(source.into()), &[], &[], Version::Two, &mut host)
     };
     let spin = "redis.call('ping') for _ = 1, 200000 do end return 1";
-    assert!(run(spin, true).unwrap_err().contains("limit of 5 million instructions"));
+    assert!(run(spin, true).unwrap_err().contains("instructions"));
     let busy = "for _ = 1, 3 do for _ = 1, 70000 do end redis.call('ping') end return 1";
     assert_eq!(run(busy, true), Ok(Reply::Integer(1)));
 

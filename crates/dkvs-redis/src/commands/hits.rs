@@ -1,7 +1,7 @@
 //! Counts the keys that a read has found and missed, for `keyspace_hits` and `keyspace_misses` of `INFO`.
 //!
-//! The reply decides, because it is all that an owner tells of a read. So a read that finds nothing *in* a collection is
-//! a miss, where Redis counts a hit for the key.
+//! The reply decides, because it is all that an owner tells of a read. So a read that finds nothing *in* a collection
+//! is a miss, where Redis counts a hit for the key.
 
 use bytes::Bytes;
 use dkvs_commands::is;

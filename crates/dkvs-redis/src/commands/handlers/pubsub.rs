@@ -93,7 +93,8 @@ async fn names(
         if let FrontEndAnswer::Topics(more) = answer {
             if may_be_cut(&more) {
                 return Err(Failure::limit(
-                    "another server has more than the 65,535 channels or 8 MiB of names that it can list: use a narrower pattern",
+                    "another server has more than the 65,535 channels or 8 MiB of names that it can list: use a \
+                     narrower pattern",
                 ));
             }
             topics.extend(more);
