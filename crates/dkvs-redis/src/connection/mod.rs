@@ -25,6 +25,8 @@ mod blocking;
 
 mod transaction;
 
+mod runs;
+
 mod multi;
 
 mod watch;

@@ -2,8 +2,9 @@
 //!
 //! If all queued commands that touch a key touch the same register, they run as one transaction on it. Otherwise they
 //! are a *batch* of separate steps, which others may see half done. A batch cannot honor a `WATCH`, so after one it is
-//! refused. In a batch, neighbors with the same register, or the same key that merges, are still one step. All keys of
-//! a bundle are one register. Commands without a key, such as `PUBLISH`, run after the transaction.
+//! refused. In a batch, neighbors with the same register, or the same key that merges, are still one step. Each step
+//! waits for the one before, except in a [long run](super::runs). All keys of a bundle are one register. Commands without
+//! a key, such as `PUBLISH`, run after the transaction.
 //!
 //! A [limit](Failure::is_limit) discards the transaction. One that shows in the arguments discards a batch too.
 
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 
 use super::activity::LONG_REPLY_LEN;
 use super::pacing::pace_commands;
+use super::runs::{SingleKeyCommand, concurrent_len};
 use super::{Connection, End};
 use crate::commands::handlers::pubsub;
 use crate::commands::handlers::scripting::load_script;
@@ -99,6 +101,22 @@ fn commands_on<'a>(
         let ExecStep::Edit(own, command, _) = part else { return None };
         if own == key { Some(command) } else { None }
     })
+}
+
+/// Describes a command for the search for [runs](super::runs). `None` unless it has exactly one key.
+fn single_key_command((part, queued): &(ExecStep, Queued)) -> Option<SingleKeyCommand<'_>> {
+    let Queued { spec, arguments, .. } = queued;
+    let key = match part {
+        ExecStep::Job(job) => &job.register.key,
+        ExecStep::Edit(key, ..) => key,
+        ExecStep::Alone => {
+            let mut keys = spec.keys.of(arguments);
+            keys.next().filter(|_| keys.next().is_none())?
+        }
+        ExecStep::Wrong(_) | ExecStep::Keyless => return None,
+    };
+    let script = if matches!(spec.run, Execution::Script) { Some(&arguments[1][..]) } else { None };
+    Some(SingleKeyCommand { name: spec.name, script, key })
 }
 
 /// Separates the jobs from what makes each command's reply.
@@ -257,11 +275,13 @@ impl Connection {
         }
     }
 
-    /// Runs the commands in order: each begins when the one before has taken effect.
+    /// Runs the commands in order: each begins when the one before has taken effect, unless both belong to a long run.
     async fn batch(&mut self, mut parts: VecDeque<(ExecStep, Queued)>) -> Result<(), End> {
         self.begin_replies(parts.len());
         self.has_met_outage = false;
         let mut sent_at = Instant::now();
+        // The commands at the front that need not wait for each other.
+        let mut concurrent_left = 0;
         for step in 0.. {
             pace_commands(step).await;
             if sent_at.elapsed() >= BATCH_SILENCE_MAX {
@@ -280,6 +300,10 @@ impl Connection {
                 self.edit(key, &mut parts).await?;
                 continue;
             }
+            if concurrent_left == 0 {
+                concurrent_left = concurrent_len(parts.iter().map(single_key_command));
+            }
+            concurrent_left -= 1;
             let Some((part, queued)) = parts.pop_front() else { break };
             let neighbors = parts
                 .iter()
@@ -294,7 +318,7 @@ impl Connection {
                 None | Some(_) => {
                     self.execute_queued(queued).await?;
                     // A pipeline would let commands on other keys overtake this one.
-                    if !matches!(part, ExecStep::Keyless) {
+                    if concurrent_left == 0 && !matches!(part, ExecStep::Keyless) {
                         self.flush_pipeline().await?;
                     }
                 }
