@@ -227,3 +227,25 @@ fn the_last_command_of_a_run_does_not_begin_after_the_others_have_met_an_outage(
         Ok(())
     })
 }
+
+#[test]
+fn a_pop_that_finds_nothing_is_never_unknown() -> Result<()> {
+    let script = |code| format!("EVAL \"return redis.call({code})\" 1 jobs");
+    for pop in ["LPOP jobs", "RPOP jobs 2", "GETDEL jobs", "ZPOPMIN jobs", &script("'RPOP', KEYS[1]")] {
+        run(3, async |fleet| {
+            let worker = &mut writer(fleet, 1).await?;
+            let push = script("'RPUSH', KEYS[1], 'a'");
+            let delete = script("'DEL', KEYS[1]");
+            // A new script would first be compiled, and so miss the commit.
+            ask(worker, pop).await?;
+            assert_eq!(ask(worker, &push).await?, ":1");
+            assert_eq!(ask(worker, &push).await?, ":2");
+            link(fleet, Link::Cut);
+            // The pop shares its commit with the writes around it.
+            let commands = format!("{delete}; {pop}; {push}; QUIT");
+            assert_eq!(until_closed(worker, &commands).await?, "-UNKNOWN -TRYAGAIN -UNKNOWN +OK", "{pop}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}

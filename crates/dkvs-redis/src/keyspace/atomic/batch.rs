@@ -110,11 +110,13 @@ impl Batch {
                     break;
                 }
             }
-            // Elements that go back to their key exist nowhere else.
-            let effect_max = if transaction.must_be_known { Effect::Job } else { Effect::Put };
-            effect = effect.max(copy.effect().min(Some(effect_max)));
+            if let Ok(applied) = &outcome {
+                // Elements that go back to their key exist nowhere else.
+                let effect_max = if transaction.must_be_known { Effect::Job } else { Effect::Put };
+                effect = effect.max(applied.effect.min(Some(effect_max)));
+                replies_len += applied.replies_len;
+            }
             jobs += transaction.jobs.len();
-            replies_len += outcome.as_ref().map_or(0, |(_, len)| *len);
             outcomes.push(outcome);
             if needs_purge
                 || jobs >= JOBS_MAX
@@ -268,7 +270,8 @@ mod tests {
         let transactions =
             table.iter().map(|(command, watched, _)| transaction(vec![command.clone()], *watched));
         let outcomes = run(transactions.collect(), table.len(), None).outcomes;
-        assert_eq!(outcomes, table.map(|(.., reply)| Ok((reply.map(|reply| vec![Done::Command(reply)]), 0))));
+        let results = Vec::from_iter(outcomes.into_iter().map(|outcome| outcome.unwrap().results));
+        assert_eq!(results, table.map(|(.., reply)| reply.map(|reply| vec![Done::Command(reply)])));
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{BlockingPop, Class, Command, Reply, StreamRead};
 use dkvs_proto::message::front_end::Published;
+use dkvs_proto::message::register::Effect;
 use tokio::sync::oneshot;
 
 use super::Charged;
@@ -129,8 +130,17 @@ pub(super) enum Stake {
     Data,
 }
 
-/// The results of a transaction, with the bytes that the client will get.
-pub(super) type Outcome = Result<(Results, usize), Failure>;
+pub(super) type Outcome = Result<Applied, Failure>;
+
+/// What a transaction has done to the working copy.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Applied {
+    pub(super) results: Results,
+    /// The bytes that the client will get.
+    pub(super) replies_len: usize,
+    /// `None` if it has changed nothing, like a pop of an empty list.
+    pub(super) effect: Option<Effect>,
+}
 
 /// The results of a transaction's jobs. `None` if the watched key has changed, so that none ran.
 pub(super) type Results = Option<Vec<Done>>;
@@ -198,7 +208,7 @@ impl Transaction {
     pub(super) fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>, version: u64) -> Outcome {
         // After a page miss the jobs have to name their pages, whatever the watch seems to say.
         if !self.is_unchanged(copy, version)? && !copy.has_missed() {
-            return Ok((None, 0));
+            return Ok(Applied { results: None, replies_len: 0, effect: copy.effect() });
         }
         let mut results = Vec::with_capacity(self.jobs.len());
         let mut replies_len = 0;
@@ -216,7 +226,7 @@ impl Transaction {
         if !self.must_be_known {
             copy.check_capacity()?;
         }
-        Ok((Some(results), replies_len))
+        Ok(Applied { results: Some(results), replies_len, effect: copy.effect() })
     }
 
     pub(super) fn may_write(&self) -> bool {
@@ -235,7 +245,9 @@ impl Transaction {
 
     /// What is at stake in the commit of a run that has had this outcome.
     pub(super) fn stake(&self, outcome: &Outcome) -> Stake {
-        let Ok((Some(results), _)) = outcome else { return Stake::Nothing };
+        let Ok(Applied { results: Some(results), effect: Some(_), .. }) = outcome else {
+            return Stake::Nothing;
+        };
         if !self.jobs.iter().zip(results).any(|(job, done)| job.may_have_written(done)) {
             Stake::Nothing
         } else if self.must_be_known || results.iter().any(Done::has_data) {

@@ -131,7 +131,8 @@ impl Registers {
     /// Removes the first transactions from `queue`, and gives them these outcomes.
     pub(super) fn answer(&self, queue: &mut VecDeque<QueuedTransaction>, outcomes: Vec<Outcome>) {
         for (QueuedTransaction { caller, .. }, outcome) in queue.drain(..outcomes.len()).zip(outcomes) {
-            let charged = outcome.map(|(results, len)| (results, reply_budget::charge(&self.budget, len)));
+            let charged = outcome
+                .map(|applied| (applied.results, reply_budget::charge(&self.budget, applied.replies_len)));
             // A connection may have ended meanwhile.
             drop(caller.send(charged));
         }
