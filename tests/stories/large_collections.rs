@@ -120,6 +120,27 @@ fn one_pull_is_enough_while_changes_outpace_it_and_other_owners_propose_meanwhil
 }
 
 #[test]
+fn an_owner_that_only_catches_up_is_not_said_to_have_a_bad_disk() {
+    let slow_pulls = |config: &mut dkvs_cluster::ServerConfig| config.repair_bytes_per_s_max = 10_000;
+    play_with(layout(3, "ABC"), slow_pulls, async |stage| {
+        let register = stage.register_client().register(1, key_of("ABC"));
+        stage.kill('A');
+        register.set_collection(&list(4_000)).await.unwrap();
+        stage.restart('A').await;
+        sleep(Duration::from_secs(2)).await;
+        run(&register, "LSET 0 first").await;
+        // A new client asks A first. Its command ends before A has noticed that the others are gone.
+        let client = stage.register_client();
+        client.register(2, key_of("BCA")).set("v").await.unwrap();
+        stage.kill('B');
+        stage.kill('C');
+        let hurried = client.register(1, key_of("ABC")).timeout(Duration::from_millis(300));
+        let error = hurried.run(&command("LSET 0 second")).await.unwrap_err().to_string();
+        assert!(error.contains("catching up") && !error.contains("disk"), "{error}");
+    });
+}
+
+#[test]
 fn an_owner_whose_disk_lags_skips_proposals_and_pulls_their_result() {
     play(layout(3, "ABC"), async |stage, client| {
         let key = key_of("ABC");

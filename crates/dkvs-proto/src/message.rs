@@ -359,6 +359,7 @@ pub enum Refusal {
     /// The request was meant for another server, and this one has taken over its address.
     AnotherServer,
     /// The server does not vote on registers: it has just started, or its disk has lost votes. Ask the other owners.
+    /// A proposer also answers so while it lacks the pages of a command, or the cluster's time.
     NoVote,
 }
 

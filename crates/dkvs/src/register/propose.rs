@@ -50,6 +50,9 @@ const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 /// Why a repetition can never learn the outcome of its change.
 pub(super) const FORGOTTEN: &str = "too many changes have followed to tell whether it was done";
 
+/// Why an owner has refused to propose. It sends the same refusal for both causes, and under load the first is usual.
+const DOES_NOT_PROPOSE: &str = "it leaves the command to another owner, because it is catching up or has no vote; see 'dkvs-client status'";
+
 /// A command that a proposer has carried out.
 #[derive(Clone)]
 pub(super) struct Executed {
@@ -316,6 +319,9 @@ impl Submission<'_> {
             if self.register.client.allow_for_start(now) > now {
                 attempts.extend();
             }
+            self.report(owner, OwnerReport::Failed(DOES_NOT_PROPOSE.into()), attempts);
+            self.pass_over(owner);
+            return Attempt::InVain;
         }
         let is_overloaded = refusal == Refusal::Overloaded;
         let (reply, error) = self.route.snapshot.failed(owner, QuorumKind::Write, Failure::Refused(refusal));
