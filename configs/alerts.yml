@@ -148,6 +148,15 @@ groups:
           summary: "The certificate of {{ $labels.server }} expires within 14 days"
           description: Renew the certificate, and send the server SIGHUP.
 
+      - alert: DkvsLongStep
+        expr: max by (instance, db, script) (dkvs_redis_long_step_seconds) >= 60
+        labels: { severity: page }
+        annotations:
+          summary: "A script or transaction at {{ $labels.instance }} has held up Redis database {{ $labels.db }} for a minute"
+          description: >-
+            Other commands on its key or bundle wait, at all servers. If it is a script, its SHA-1 is
+            '{{ $labels.script }}', and SCRIPT KILL at any server ends it without an effect.
+
       - alert: DkvsKeyNearlyFull
         expr: max by (key) (dkvs_collection_largest_bytes{key!="", key!~"(1[6-9]|2[0-9]|3[01])/.*"})
         for: 1m

@@ -372,6 +372,10 @@ fn requests() -> Vec<(Role, Request)> {
     let barrier = Barrier { ring, owner, since: None, stands_for: CachedGets::default() };
     requests.push((Role::Admin, Request::Client(ClientRequest::Barrier(barrier))));
     requests.push((Role::Admin, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Activity))));
+    let between_front_ends =
+        [FrontEndAsk::LongSteps, FrontEndAsk::KillScript(1), FrontEndAsk::Abandoned(Vec::new())];
+    requests
+        .extend(between_front_ends.map(|ask| (Role::Admin, Request::Client(ClientRequest::FrontEnd(ask)))));
     let edit = Edit {
         ring,
         key: key.into(),
@@ -407,6 +411,9 @@ fn place(request: &Request) -> usize {
             ClientRequest::FrontEnd(FrontEndAsk::Publish(_)) => 39,
             ClientRequest::FrontEnd(FrontEndAsk::Spread(_)) => 44,
             ClientRequest::FrontEnd(FrontEndAsk::Activity) => 69,
+            ClientRequest::FrontEnd(FrontEndAsk::LongSteps) => 73,
+            ClientRequest::FrontEnd(FrontEndAsk::KillScript(_)) => 74,
+            ClientRequest::FrontEnd(FrontEndAsk::Abandoned(_)) => 75,
             ClientRequest::FrontEnd(_) => 40,
             ClientRequest::ScopedPut(..) => 45,
             ClientRequest::ScopedGet(..) => 46,
@@ -518,7 +525,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=72), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=75), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

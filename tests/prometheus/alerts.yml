@@ -140,6 +140,18 @@ tests:
           - { labels: '{alertname="DkvsVoteWithheld", server="v"}', value: 1 }
           - { labels: '{alertname="DkvsOtherCluster", server="w"}', value: 1 }
 
+  - name: a script that runs for a minute
+    interval: 1m
+    input_series:
+      - { series: 'dkvs_redis_long_step_seconds{instance="a", db="16", script="e0e1"}', values: '10+60x5' }
+      - { series: 'dkvs_redis_long_step_seconds{instance="b", db="17", script="f0f1"}', values: '20x5' }
+      - { series: 'dkvs_redis_long_step_seconds{instance="c"}', values: '0x5' }
+    promql_expr_test:
+      - expr: count by (db, script) (ALERTS{alertname="DkvsLongStep", alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - { labels: '{db="16", script="e0e1"}', value: 1 }
+
   - name: a collection that is nearly full
     interval: 1m
     input_series:

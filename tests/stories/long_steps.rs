@@ -1,6 +1,7 @@
 //! Long steps, with limits so low that a few hundred keys make one.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dkvs::Client;
@@ -185,5 +186,44 @@ fn a_long_step_copies_and_thins_out_a_collection_that_its_memory_does_not_hold()
             for i = 1, 600 do sum = sum + (redis.call('ZSCORE', key, ('m'):rep(40) .. i) or 0) end \
             table.insert(sums, sum) end return sums";
         assert_eq!(redis.ask(&format!("EVAL \"{sums}\" 0")).await, "*3 :0 :160200 :180300");
+    });
+}
+
+#[test]
+fn a_kill_that_succeeds_leaves_no_effect_at_whatever_moment_it_comes() {
+    play(layout(3, "ABC"), async |stage, client| {
+        stage.link(CLIENT, "ABC", Link::Far(Duration::from_millis(20)));
+        let mut slow = connect(&client, 16, A_MOMENT).await;
+        let mut operator = slow.another();
+        let script = "EVAL \"for i = 1, 30 do redis.call('INCR', 'n') end return 1\" 0";
+        let mut replies = BTreeSet::new();
+        for delay_ms in (0..1_000).step_by(10) {
+            slow.ask("DEL n").await;
+            let kill = async {
+                sleep(Duration::from_millis(delay_ms)).await;
+                operator.ask("SCRIPT KILL").await
+            };
+            let (_, reply) = tokio::join!(slow.ask(script), kill);
+            let count = if reply == "+OK" { "$-1" } else { "$2 30" };
+            assert_eq!(slow.ask("GET n").await, count, "{reply} after {delay_ms} ms");
+            replies.insert(reply.split(' ').next().unwrap().to_owned());
+        }
+        assert_eq!(Vec::from_iter(replies), ["+OK", "-NOTBUSY", "-UNKILLABLE"]);
+    });
+}
+
+#[test]
+fn a_kill_ends_no_transaction_without_a_script() {
+    play(layout(3, "ABC"), async |_, client| {
+        let mut slow = connect(&client, 16, LONG).await;
+        let mut operator = slow.another();
+        let transaction = format!("MULTI\r\n{}EXEC", "INCR n\r\n".repeat(30));
+        let kill = async {
+            sleep(LONG / 2).await;
+            operator.ask("SCRIPT KILL").await
+        };
+        let (_, reply) = tokio::join!(slow.ask(&transaction), kill);
+        assert!(reply.starts_with("-NOTBUSY") && reply.contains("MULTI runs in database 16"), "{reply}");
+        assert_eq!(ask(&client, "GET n").await, "$2 30");
     });
 }

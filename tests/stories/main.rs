@@ -47,6 +47,7 @@ mod register_votes;
 mod registers;
 mod renames;
 mod requests;
+mod resends;
 mod restarts;
 mod rollbacks;
 mod scans;

@@ -1,4 +1,4 @@
-//! A Redis front end for a story, with one connection to it.
+//! A Redis front end for a story, and connections to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use dkvs_redis::Config;
 use dkvs_redis::testing::{ByteStream, Machine, serve};
 use futures::{StreamExt, stream};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::spawn_local;
 use tokio_util::sync::CancellationToken;
 
@@ -22,13 +23,18 @@ use dkvs_testkit::network::Port;
 const REPLY_LEN_MAX: usize = 1 << 16;
 const PAGE_CACHE_LEN: usize = 1 << 20;
 
-pub(crate) struct Redis(DuplexStream);
+pub(crate) struct Redis {
+    stream: DuplexStream,
+    /// Takes the front end's ends of further connections.
+    listener: UnboundedSender<DuplexStream>,
+}
 
 #[derive(Default)]
 struct StoryMachine {
     work_time: Duration,
     step_limits: StepLimits,
     page_memory: Option<PageMemory>,
+    connections_max: Option<usize>,
 }
 
 impl Redis {
@@ -61,28 +67,60 @@ impl Redis {
         Self::on(client, StoryMachine { page_memory, ..StoryMachine::default() }).await
     }
 
+    pub(crate) async fn with_connections_max(client: &Client<Port>, work_time: Duration, max: usize) -> Self {
+        Self::on(client, StoryMachine { work_time, connections_max: Some(max), ..StoryMachine::default() })
+            .await
+    }
+
     async fn on(client: &Client<Port>, machine: StoryMachine) -> Self {
         client.refresh().await.unwrap();
-        let (ours, theirs) = duplex(REPLY_LEN_MAX);
-        let connection = Ok((Box::new(theirs) as Box<dyn ByteStream>, address(CALLER)));
-        let connections = stream::iter([connection]).chain(stream::pending()).boxed();
-        let (config, stop) = (Config { flush: true, ..Config::default() }, CancellationToken::new());
+        let (listener, mut accepted) = unbounded_channel();
+        let connections = stream::poll_fn(move |cx| accepted.poll_recv(cx))
+            .map(|theirs| Ok((Box::new(theirs) as Box<dyn ByteStream>, address(CALLER))))
+            .boxed();
+        let mut config = Config { flush: true, ..Config::default() };
+        config.connections_max = machine.connections_max.unwrap_or(config.connections_max);
+        let stop = CancellationToken::new();
         spawn_local(serve(Arc::new(machine), address(CLIENT), connections, client.clone(), config, stop));
-        Self(ours)
+        Self::connect(listener)
+    }
+
+    fn connect(listener: UnboundedSender<DuplexStream>) -> Self {
+        let (stream, theirs) = duplex(REPLY_LEN_MAX);
+        listener.send(theirs).unwrap();
+        Self { stream, listener }
+    }
+
+    /// Another connection to the same front end.
+    pub(crate) fn another(&self) -> Self {
+        Self::connect(self.listener.clone())
+    }
+
+    /// Sends commands, and waits for no reply.
+    pub(crate) async fn send(&mut self, commands: &str) {
+        self.stream.write_all(format!("{commands}\r\n").as_bytes()).await.unwrap();
+    }
+
+    /// Closes the sending side, and reads all that still comes.
+    pub(crate) async fn last_replies(mut self) -> String {
+        self.stream.shutdown().await.unwrap();
+        let mut replies = String::new();
+        self.stream.read_to_string(&mut replies).await.unwrap();
+        replies.trim_end().replace("\r\n", " ")
     }
 
     /// The lines of a short reply, joined by spaces.
     pub(crate) async fn ask(&mut self, command: &str) -> String {
-        self.0.write_all(format!("{command}\r\n").as_bytes()).await.unwrap();
+        self.send(command).await;
         let mut reply = Vec::with_capacity(REPLY_LEN_MAX);
-        self.0.read_buf(&mut reply).await.unwrap();
+        self.stream.read_buf(&mut reply).await.unwrap();
         String::from_utf8_lossy(&reply).trim_end().replace("\r\n", " ")
     }
 
     /// Sends commands as one pipeline. Each reply must have one line.
     pub(crate) async fn ask_each(&mut self, commands: &[String]) -> Vec<String> {
-        self.0.write_all((commands.join("\r\n") + "\r\n").as_bytes()).await.unwrap();
-        let mut lines = BufReader::new(&mut self.0).lines();
+        self.stream.write_all((commands.join("\r\n") + "\r\n").as_bytes()).await.unwrap();
+        let mut lines = BufReader::new(&mut self.stream).lines();
         let mut replies = Vec::new();
         for _ in commands {
             replies.push(lines.next_line().await.unwrap().unwrap());

@@ -1,7 +1,8 @@
 //! Scripts, where they go beyond one connection or differ from Redis. `redis_replies` compares the rest with Redis.
 
+use dkvs::HealthState;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
-use dkvs_tests::{Cluster, Plan, eventually};
+use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
 use futures::future::join_all;
 
 /// Admits a call while fewer than `ARGV[1]` were admitted.
@@ -90,6 +91,30 @@ async fn a_script_goes_on_while_it_works_on_data_and_until_it_is_killed() {
     }
     assert!(busy.reply().await.starts_with("ERR Script killed by user"));
     busy.check(&[("INCR n", "13")]).await;
+}
+
+#[tokio::test]
+async fn a_runaway_script_shows_in_the_health_of_its_server_and_any_other_kills_it() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let servers = cluster.servers();
+    let first = RedisFrontEnd::of(&cluster, servers[0], PATIENCE).await;
+    let second = RedisFrontEnd::of(&cluster, servers[1], PATIENCE).await;
+    let mut busy = first.select(16).await;
+    let endless = "while true do redis.call('incr', 'n') local _ = ('x'):rep(8e6) end";
+    let sha = busy.ask(&format!("SCRIPT LOAD \"{endless}\"")).await;
+    busy.send(format!("EVALSHA {sha} 0\r\n")).await;
+
+    let client = cluster.client().await;
+    let health = eventually("the script is reported", async || {
+        let health = client.health(PATIENCE).await.1.remove(0).health.ok()?;
+        (health.state == HealthState::LongStep).then_some(health)
+    })
+    .await;
+    assert!(health.reason.starts_with(&format!("the script {sha} has held up Redis database 16 for")));
+
+    let mut operator = second.connect().await;
+    operator.check(&[("SCRIPT KILL", "OK"), ("SELECT 16", "OK"), ("INCR n", "1")]).await;
+    assert!(busy.reply().await.starts_with("ERR Script killed by user"));
 }
 
 #[tokio::test]

@@ -23,9 +23,19 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct Clients {
-    open: Mutex<BTreeMap<u64, Arc<Client>>>,
+    open: Mutex<Open>,
     accepted: AtomicU64,
     rejected: AtomicU64,
+}
+
+/// The connections by their ids.
+#[derive(Default)]
+struct Open {
+    present: BTreeMap<u64, Arc<Client>>,
+    /// Their clients have left while commands waited. Each keeps its place until a new client needs it.
+    left: BTreeMap<u64, Arc<Client>>,
+    /// They have lost their places, and finish their writes.
+    displaced: BTreeMap<u64, Arc<Client>>,
 }
 
 /// A connection's entry in the registry.
@@ -38,6 +48,8 @@ pub(crate) struct Client {
     since: Instant,
     /// Cancelled to close the connection at once.
     pub(crate) closed: CancellationToken,
+    /// Cancelled when a new client takes its place.
+    pub(crate) displaced: CancellationToken,
     about: Mutex<About>,
 }
 
@@ -78,7 +90,7 @@ pub(crate) enum Activity {
 }
 
 impl Clients {
-    /// Adds a connection. `None` if there are `max` already.
+    /// Adds a connection. `None` if `max` clients are there already.
     pub(crate) fn add(
         &self,
         address: SocketAddr,
@@ -87,7 +99,7 @@ impl Clients {
         max: usize,
     ) -> Option<Arc<Client>> {
         let mut open = lock(&self.open);
-        if open.len() >= max {
+        if open.present.len() + open.left.len() >= max && !open.displace_oldest() {
             self.rejected.fetch_add(1, Ordering::Relaxed);
             return None;
         }
@@ -107,23 +119,42 @@ impl Clients {
             state: Activity::Idle,
             changed: now,
         };
-        let closed = CancellationToken::new();
-        let client = Client { id, address, local, announced, since: now, closed, about: Mutex::new(about) };
-        let client = Arc::new(client);
-        open.insert(id, client.clone());
+        let client = Arc::new(Client {
+            id,
+            address,
+            local,
+            announced,
+            since: now,
+            closed: CancellationToken::new(),
+            displaced: CancellationToken::new(),
+            about: Mutex::new(about),
+        });
+        open.present.insert(id, client.clone());
         Some(client)
     }
 
-    pub(crate) fn remove(&self, id: u64) {
-        lock(&self.open).remove(&id);
+    /// Notes that a client sends no more, although its commands have not ended.
+    pub(crate) fn note_left(&self, client: &Client) {
+        let mut open = lock(&self.open);
+        if let Some(client) = open.present.remove(&client.id) {
+            open.left.insert(client.id, client);
+        }
     }
 
+    pub(crate) fn remove(&self, id: u64) {
+        let Open { present, left, displaced } = &mut *lock(&self.open);
+        for clients in [present, left, displaced] {
+            clients.remove(&id);
+        }
+    }
+
+    /// The clients that have not left.
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
-        lock(&self.open).values().cloned().collect()
+        lock(&self.open).present.values().cloned().collect()
     }
 
     pub(crate) fn len(&self) -> usize {
-        lock(&self.open).len()
+        lock(&self.open).present.len()
     }
 
     /// The number of connections since the start.
@@ -138,7 +169,7 @@ impl Clients {
 
     /// Closes the connections whose credentials are no longer accepted.
     pub(crate) fn close_refused(&self, credentials: &Keys) {
-        for client in lock(&self.open).values() {
+        for client in lock(&self.open).all() {
             if client.about().credential.as_ref().is_some_and(|credential| !credentials.accepts(credential)) {
                 client.closed.cancel();
             }
@@ -148,7 +179,7 @@ impl Clients {
     /// Closes connections that have timed out, and records which secrets the clients use.
     pub(crate) fn check(&self, idle_max: Option<Duration>, credentials: &Keys) {
         let open = Credential::open();
-        for client in lock(&self.open).values() {
+        for client in lock(&self.open).all() {
             let about = client.about();
             let About { state, changed, ref credential, .. } = *about;
             credentials.shown(credential.as_ref().unwrap_or(&open));
@@ -170,6 +201,20 @@ impl Clients {
                 client.closed.cancel();
             }
         }
+    }
+}
+
+impl Open {
+    /// Frees the place of a client that has left. Returns whether there was one.
+    fn displace_oldest(&mut self) -> bool {
+        let Some((id, oldest)) = self.left.pop_first() else { return false };
+        oldest.displaced.cancel();
+        self.displaced.insert(id, oldest);
+        true
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Arc<Client>> {
+        self.present.values().chain(self.left.values()).chain(self.displaced.values())
     }
 }
 

@@ -69,6 +69,8 @@ pub(crate) struct FrontEnd {
     pub(crate) request_bytes: Budget,
     /// The connections that outages have closed since the last tick.
     closed_by_outage: Arc<AtomicU64>,
+    /// The connections whose last writes were dropped since the last tick.
+    dropped_writes: Arc<AtomicU64>,
     /// The number of commands at the last tick, and in the second before it.
     commands_at_tick: Arc<AtomicU64>,
     commands_per_s: Arc<AtomicU64>,
@@ -117,6 +119,7 @@ impl FrontEnd {
             clients: Arc::default(),
             started: Instant::now(),
             closed_by_outage: Arc::default(),
+            dropped_writes: Arc::default(),
             commands_at_tick: Arc::default(),
             commands_per_s: Arc::default(),
         }
@@ -185,6 +188,11 @@ impl FrontEnd {
         self.closed_by_outage.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Counts a closed connection for whose waiting writes there is no memory.
+    pub(crate) fn note_dropped_writes(&self) {
+        self.dropped_writes.fetch_add(1, Ordering::Relaxed);
+    }
+
     /// Looks whether clients would be better off elsewhere. Returns whether all connections must close now.
     pub(crate) fn follow_drain(&self) -> bool {
         let must_close = self.drain.follow(self.peers.drain_reason(), Instant::now());
@@ -207,9 +215,11 @@ impl FrontEnd {
         }
     }
 
-    /// Runs once a second: closes connections that have timed out, updates the command rate, and logs outages.
+    /// Runs once a second: closes connections that have timed out, updates figures, and logs what clients cannot be told.
     pub(crate) fn tick(&self) {
         self.clients.check(self.config.idle_max, &self.config.credentials);
+        self.peers.abandoned.tick();
+        self.config.metrics.set_long_steps(self.registers.long_steps.reports());
         let commands = self.command_stats.total();
         let before = self.commands_at_tick.swap(commands, Ordering::Relaxed);
         self.commands_per_s.store(commands - before, Ordering::Relaxed);
@@ -218,6 +228,14 @@ impl FrontEnd {
             tracing::warn!(
                 connections,
                 "closing Redis connections to bundles whose servers are away or overloaded: see 'dkvs-client status'"
+            );
+        }
+        let connections = self.dropped_writes.swap(0, Ordering::Relaxed);
+        if connections > 0 {
+            tracing::warn!(
+                connections,
+                "dropping the waiting writes of closed Redis connections, which have filled half of \
+                 redis_request_bytes_max: 'dkvs-client status' tells what holds them up"
             );
         }
     }

@@ -141,6 +141,7 @@ async fn run(
         following.databases.follow(&following.config.inbox, || drop(following.peers.follow_ring())).await;
     });
     background.spawn(front_end.registers.clone().patrol());
+    background.spawn(front_end.peers.clone().announce_abandoned());
     let threads = Threads::new(front_end.clone(), others);
     let mut probes = interval(PROBE_INTERVAL);
     probes.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -149,7 +150,9 @@ async fn run(
         let address = front_end.config.announce.clone().unwrap_or_else(|| Address::of(bound));
         let reporting = front_end.clone();
         let activity = move || reporting.activity();
-        background.spawn(front_end.config.inbox.clone().serve(front_end.peers.clone(), address, activity));
+        let long_steps = front_end.registers.long_steps.clone();
+        let inbox = front_end.config.inbox.clone();
+        background.spawn(inbox.serve(front_end.peers.clone(), long_steps, address, activity));
     }
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);

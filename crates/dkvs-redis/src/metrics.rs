@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dkvs::{Operation, ReadCacheMetrics};
 use dkvs_metrics::{Budget, Metric, Outcome, Permit, Requests, Source, Value, to_f64};
+use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
 
 use crate::lock;
@@ -26,6 +27,7 @@ pub struct Metrics {
     pub(crate) read_caches: ReadCacheMetrics,
     evicted: AtomicU64,
     is_draining: AtomicBool,
+    long_steps: Mutex<Vec<LongStepReport>>,
     /// How often each command was refused. The names are those of Redis, so their number is bounded.
     refused: Mutex<BTreeMap<(RefusalReason, String), u64>>,
 }
@@ -42,6 +44,7 @@ impl Default for Metrics {
             read_caches: ReadCacheMetrics::default(),
             evicted: AtomicU64::new(0),
             is_draining: AtomicBool::new(false),
+            long_steps: Mutex::default(),
             refused: Mutex::default(),
         }
     }
@@ -77,6 +80,24 @@ impl Metrics {
 
     pub(crate) fn set_draining(&self, is_draining: bool) {
         self.is_draining.store(is_draining, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_long_steps(&self, steps: Vec<LongStepReport>) {
+        *lock(&self.long_steps) = steps;
+    }
+
+    /// The age of the oldest long step. Only an overdue one gets labels, so that few series come and go.
+    fn long_step_metric(&self) -> Metric {
+        let steps = lock(&self.long_steps);
+        let oldest = steps.iter().max_by_key(|step| step.age_ms);
+        let age = Duration::from_millis(oldest.map_or(0, |step| step.age_ms));
+        let help =
+            "How long the oldest long script or transaction of this server has held up its key or bundle.";
+        let metric = Metric::new("redis_long_step_seconds", help, Value::Gauge(age.as_secs_f64()));
+        match oldest.filter(|step| step.is_overdue()) {
+            Some(step) => metric.label("db", step.db.to_string()).label("script", &step.script),
+            None => metric.label("db", "").label("script", ""),
+        }
     }
 
     /// Counts a connection until the result is dropped.
@@ -119,6 +140,7 @@ impl Source for Metrics {
         let help = "1 while the Redis front end sends its clients to other servers.";
         let is_draining = Value::Gauge(self.is_draining.load(Ordering::Relaxed).into());
         metrics.push(Metric::new("redis_draining", help, is_draining));
+        metrics.push(self.long_step_metric());
         let help =
             "Refused commands that Redis would have done. Without a reason, database 0 has quorum keys.";
         metrics.extend(lock(&self.refused).iter().map(|((reason, command), count)| {

@@ -36,7 +36,12 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | ClientRequest::WritePagesFor(..),
         ) => Role::Write,
         Request::Client(ClientRequest::FrontEnd(ask)) if ask.is_publish() => Role::Write,
-        Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Activity)) => Role::Admin,
+        Request::Client(ClientRequest::FrontEnd(
+            FrontEndAsk::Activity
+            | FrontEndAsk::LongSteps
+            | FrontEndAsk::KillScript(_)
+            | FrontEndAsk::Abandoned(_),
+        )) => Role::Admin,
         Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
         // Only front ends send barriers, and this is their role.
         Request::Client(ClientRequest::Barrier(_)) => Role::Admin,

@@ -22,10 +22,12 @@ use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::view::Db0;
+use dkvs_core::register::DATABASES;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::utc;
 use dkvs_proto::message::admin::LagReport;
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, LongStepReport};
 use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::register::Voting;
 use dkvs_proto::message::replica::Ask;
@@ -71,6 +73,8 @@ pub(crate) struct Findings {
     pub(crate) lags: Vec<LagReport>,
     /// Servers that answered by UDP and not by TCP when they were last probed.
     tcp_blocked: BTreeSet<ServerName>,
+    /// The oldest long step of the Redis front end, if it is overdue.
+    long_step: Option<LongStepReport>,
 }
 
 impl Published {
@@ -117,6 +121,7 @@ struct Facts<'a> {
     overdue_witnesses: Vec<&'a ServerName>,
     /// The cluster's mode of Redis database 0, if this server is set to another.
     other_db0: Option<Db0>,
+    long_step: Option<LongStepReport>,
 }
 
 /// Keeps the state current until dropped. `monitor` returns the monitor of the current ring.
@@ -139,7 +144,13 @@ pub(crate) async fn watch(monitor: impl Fn() -> Monitor) {
             due = Instant::now() + ping_interval * PROBE_PINGS;
         }
     };
-    tokio::join!(biased; ticks, probes);
+    let long_steps = async {
+        loop {
+            sleep(TICK).await;
+            monitor().ask_for_long_steps().await;
+        }
+    };
+    tokio::join!(biased; ticks, probes, long_steps);
 }
 
 impl Monitor {
@@ -172,6 +183,7 @@ impl Monitor {
                     && peers.now() > VOTE_TIME
                     && self.config.redis_db0.is_some_and(|own| own != *db0)
             }),
+            long_step: self.published.lock().long_step.clone(),
             is_catching_up: self.registers.is_catching_up(),
             largest: self.registers.largest_collection(),
             is_filling: is_joining || !peers.ring.layouts()[0].has(peers.me),
@@ -187,6 +199,14 @@ impl Monitor {
             log(peers.name(peers.me), before, &health);
         }
         health
+    }
+
+    async fn ask_for_long_steps(&self) {
+        let Some(front_end) = &self.config.front_end else { return };
+        let answer = timeout(TICK, front_end(FrontEndAsk::LongSteps)).await;
+        let steps = if let Ok(Some(FrontEndAnswer::LongSteps(steps))) = answer { steps } else { Vec::new() };
+        let overdue = steps.into_iter().filter(LongStepReport::is_overdue);
+        self.published.lock().long_step = overdue.max_by_key(|step| step.age_ms);
     }
 
     /// Probes the peers that are in doubt, and those of a regular `round`. One at a time, so that it needs only one
@@ -296,6 +316,8 @@ impl Facts<'_> {
             let reason =
                 format!("the cluster's mode is {}, until all servers are set like this one", db0.name());
             Health::new(HealthState::Db0Differs, reason)
+        } else if let Some(step) = &self.long_step {
+            Health::new(HealthState::LongStep, describe_long_step(step))
         } else if self.clock_error_ms.unsigned_abs() > EXPIRY_GRACE_MS {
             let error_s = Duration::from_millis(self.clock_error_ms.unsigned_abs()).as_secs_f64();
             let direction = if self.clock_error_ms > 0 { "ahead of" } else { "behind" };
@@ -315,6 +337,14 @@ impl Facts<'_> {
             Health::default()
         }
     }
+}
+
+/// It names no key, because the reason goes to the log.
+fn describe_long_step(step: &LongStepReport) -> String {
+    let LongStepReport { db, age_ms, script, .. } = step;
+    let subject = if step.is_script() { format!("the script {script}") } else { "a command or MULTI".into() };
+    let held = if *db < DATABASES { "a key of " } else { "" };
+    format!("{subject} has held up {held}Redis database {db} for {} s", age_ms / 1_000)
 }
 
 fn listed(servers: &[&ServerName]) -> String {
@@ -370,6 +400,8 @@ mod tests {
         then(&|facts, _| facts.is_filling = true);
         then(&|facts, _| facts.now += 1);
         then(&|facts, _| facts.clock_error_ms = -501);
+        let step = LongStepReport { id: 0, db: 16, age_ms: 5_000, script: String::new(), may_write: true };
+        then(&|facts, _| facts.long_step = Some(step.clone()));
         then(&|facts, _| facts.other_db0 = Some(Db0::Atomic));
         then(&|facts, other| facts.tcp_blocked.push(other));
         then(&|facts, other| facts.overdue_witnesses.push(other));

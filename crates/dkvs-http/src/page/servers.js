@@ -86,7 +86,7 @@ function judge(server, report) {
     // A server hears of a new ring a moment later than others.
     server.strayed = report.health === 'other_ring' ? server.strayed + 1 : 0;
     if (report.health === 'ok') return ['up', ''];
-    const how = { filling: '', cert_expiring: 'warn', clock_off: 'warn', key_nearly_full: 'warn', other_ring: server.strayed > 3 ? 'bad' : 'warn' };
+    const how = { filling: '', cert_expiring: 'warn', clock_off: 'warn', long_step: 'warn', key_nearly_full: 'warn', other_ring: server.strayed > 3 ? 'bad' : 'warn' };
     return [report.health.replaceAll('_', ' '), how[report.health] ?? 'bad'];
   }
   server.missed += 1;

@@ -1,4 +1,5 @@
-//! What the Redis front ends of different servers ask each other: pub/sub, and their addresses for Sentinel clients.
+//! What the Redis front ends of different servers ask each other: pub/sub, their addresses for Sentinel clients,
+//! their long steps, and the writes that clients have abandoned.
 //!
 //! A server only hands these to the front end of its process. They need protocol 2, and do not depend on the ring.
 
@@ -28,6 +29,12 @@ pub enum FrontEndAsk {
     Spread(#[serde(with = "wire::list")] Vec<Published>),
     /// Asks for its slowest commands and busiest keys. Its own server asks this. Needs protocol 16.
     Activity,
+    /// Asks for its long steps. Needs protocol 18.
+    LongSteps,
+    /// Ends the script with this [id](LongStepReport::id), unless its commit has begun. Needs protocol 18.
+    KillScript(u64),
+    /// Tells of writes whose clients have timed out, so that it recognizes their resends. Needs protocol 18.
+    Abandoned(#[serde(with = "wire::list")] Vec<AbandonedWrite>),
 }
 
 impl FrontEndAsk {
@@ -57,6 +64,54 @@ pub enum FrontEndAnswer {
     Topics(#[serde(with = "wire::list")] Vec<Topic>),
     /// To [`FrontEndAsk::Activity`].
     Activity(Box<FrontEndActivity>),
+    /// To [`FrontEndAsk::LongSteps`].
+    LongSteps(#[serde(with = "wire::list")] Vec<LongStepReport>),
+    /// To [`FrontEndAsk::KillScript`]: whether the script is now sure to have no effect.
+    Killed(bool),
+}
+
+/// A script or transaction that holds up its key or bundle.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LongStepReport {
+    /// Its number at its front end.
+    pub id: u64,
+    /// The database of its key or bundle.
+    pub db: u8,
+    /// The time since it became long.
+    pub age_ms: u64,
+    /// The SHA-1 of its script, or empty if it has none.
+    #[serde(with = "wire::text")]
+    pub script: String,
+    /// Whether it may change keys.
+    pub may_write: bool,
+}
+
+impl LongStepReport {
+    /// From this age on a step is worth an operator's attention. Redis calls a script busy after the same time.
+    const OVERDUE_MS: u64 = 5_000;
+
+    /// Whether `SCRIPT KILL` can end it.
+    #[must_use]
+    pub fn is_script(&self) -> bool {
+        !self.script.is_empty()
+    }
+
+    /// Whether its server's health names it.
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        self.age_ms >= Self::OVERDUE_MS
+    }
+}
+
+/// A write whose client has timed out and closed its connection.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbandonedWrite {
+    /// A hash of its database and words.
+    pub fingerprint: u64,
+    /// `false` once it has ended.
+    pub is_waiting: bool,
 }
 
 /// A message.

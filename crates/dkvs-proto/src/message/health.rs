@@ -91,6 +91,8 @@ pub enum HealthState {
     OtherCluster,
     /// It holds a collection that nears the limit of its size.
     KeyNearlyFull,
+    /// Its Redis front end has been running a script or transaction for seconds, and other commands wait for that.
+    LongStep,
 }
 
 impl HealthState {
@@ -101,6 +103,7 @@ impl HealthState {
         Self::Filling,
         Self::CertExpiring,
         Self::ClockOff,
+        Self::LongStep,
         Self::Db0Differs,
         Self::TcpBlocked,
         Self::VoteWithheld,
@@ -123,6 +126,7 @@ impl HealthState {
             Self::Ok => "ok",
             Self::Filling => "filling",
             Self::KeyNearlyFull => "key_nearly_full",
+            Self::LongStep => "long_step",
             Self::CertExpiring => "cert_expiring",
             Self::ClockOff => "clock_off",
             Self::Db0Differs => "db0_differs",
@@ -150,6 +154,7 @@ impl HealthState {
             Self::Ok => "is healthy",
             Self::Filling => "is being filled",
             Self::KeyNearlyFull => "holds a collection that is nearly full",
+            Self::LongStep => "runs a long script or transaction",
             Self::CertExpiring => "has a certificate that expires soon",
             Self::ClockOff => "has a clock that is off",
             Self::Db0Differs => "refuses Redis database 0",
@@ -177,6 +182,9 @@ impl HealthState {
             Self::Ok | Self::Filling => return None,
             Self::KeyNearlyFull => {
                 "Remove elements, or spread them over several keys or bundles. 'dkvs-client largest' lists such keys"
+            }
+            Self::LongStep => {
+                "Wait for it. If it is a script that will not end, send SCRIPT KILL to any server"
             }
             Self::CertExpiring | Self::CertExpired => "Renew the certificate, and send the server SIGHUP",
             Self::ClockOff => "Synchronize its clock, as by NTP",
@@ -213,7 +221,15 @@ impl HealthState {
     /// Whether something does not work now. A warning is no fault.
     #[must_use]
     pub fn is_fault(self) -> bool {
-        !matches!(self, Self::Ok | Self::Filling | Self::CertExpiring | Self::ClockOff | Self::KeyNearlyFull)
+        !matches!(
+            self,
+            Self::Ok
+                | Self::Filling
+                | Self::CertExpiring
+                | Self::ClockOff
+                | Self::KeyNearlyFull
+                | Self::LongStep
+        )
     }
 
     /// Whether the server accepts puts.
@@ -224,6 +240,7 @@ impl HealthState {
             Self::Ok
                 | Self::Filling
                 | Self::KeyNearlyFull
+                | Self::LongStep
                 | Self::CertExpiring
                 | Self::ClockOff
                 | Self::TcpBlocked

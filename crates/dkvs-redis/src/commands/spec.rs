@@ -307,7 +307,7 @@ impl Spec {
 
     /// Checks that a client may run it.
     pub(crate) fn check(&self, session: &Session) -> Result<(), Failure> {
-        match session.role {
+        match session.caller.role {
             None if session.must_authenticate() && !self.runs_before_auth => Err(Failure::NO_CREDENTIAL),
             Some(role) if role < self.flags.role => Err(Failure::forbidden(self.name)),
             _ if session.is_listening() && !self.runs_while_listening => Err(Failure::other(format_args!(

@@ -9,7 +9,6 @@
 //! when it is made and after each change, so a write between the first try and the join is not missed.
 
 use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -120,28 +119,21 @@ impl Connection {
                 Ok(popped.map(|popped| popped.filter(ends).map(Box::new).map(Found::Elements)))
             }
             BlockingCommand::Read(read) => {
-                let replies = stream_reads::try_read(&front_end.registers, db, is_bundle, read).await;
+                let replies =
+                    self.attend(stream_reads::try_read(&front_end.registers, db, is_bundle, read)).await;
                 Ok(replies.map(|replies| replies.map(Found::Entries)))
             }
         }
     }
 
-    /// Ends the connection if its client leaves before the pop has ended.
+    /// Ends the connection if its client has left before the pop has ended. The elements then go back.
     async fn unless_closed<A>(&mut self, popping: impl Future<Output = A>) -> Result<A, End> {
+        let popped = self.attend(popping).await;
         // The rest of an `EXEC` must run in any case.
-        if self.session.caller.is_in_exec {
-            return Ok(popping.await);
+        if !self.session.caller.is_in_exec && poll!(pin!(self.until_closed())).is_ready() {
+            return Err(End::Asked);
         }
-        // Like any command that has arrived, it starts even if its client has left already.
-        let mut popping = pin!(popping);
-        if let Poll::Ready(popped) = poll!(&mut popping) {
-            return Ok(popped);
-        }
-        tokio::select! {
-            biased;
-            () = self.until_closed() => Err(End::Asked),
-            popped = popping => Ok(popped),
-        }
+        Ok(popped)
     }
 
     /// The timeout ends only a wait, never a try: its result may be the only record of what it has taken.
@@ -196,7 +188,9 @@ impl Connection {
             // Whatever follows in the pipeline, its elements exist nowhere else.
             self.write().await?;
         }
-        if let Ok(Some(Found::Elements(popped))) = tried {
+        if let Ok(Some(Found::Elements(popped))) = tried
+            && !self.presence.is_unreachable()
+        {
             popped.delivered();
         }
         Ok(())

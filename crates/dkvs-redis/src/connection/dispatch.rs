@@ -63,6 +63,11 @@ impl Connection {
         }
         self.session.client.about().command = spec.name;
         self.count_keys(spec, &arguments);
+        if self.presence.is_unreachable() && self.queue.is_none() && spec.is_read() {
+            self.advance_reply_mode();
+            return Ok(());
+        }
+        self.hold_if_resent(spec, &arguments).await;
         match &self.queue {
             Some(_) if matches!(spec.run, Execution::Watch) => {
                 self.answer(Err(Failure::fixed("ERR WATCH inside MULTI is not allowed"))).await
@@ -269,7 +274,8 @@ impl Connection {
             let invites = |earlier: &UnderWay| {
                 earlier.invites(&footprint) || should_transact && earlier.footprint.has_keys_of(&footprint)
             };
-            if self.under_way.iter().any(invites) {
+            // A resend must be a transaction, because only that can be withdrawn.
+            if self.resends.is_resend && !spec.is_read() || self.under_way.iter().any(invites) {
                 footprint.join();
             }
         }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::Connection;
 use super::pipeline::VALUES_LEN;
 use super::under_way::Stage;
-use crate::reply_budget::{COPY_LEN_MAX, charge};
+use crate::reply_budget::COPY_LEN_MAX;
 
 impl Connection {
     /// Long replies must come in order, or later ones could take the memory that an earlier one waits for.
@@ -50,13 +50,10 @@ impl Connection {
     async fn end_wave(&mut self) {
         let last = self.under_way.iter().rposition(|command| matches!(command.stage, Stage::Held(_)));
         let mut kept_len = 0;
-        for command in self.under_way.iter_mut().take(last.unwrap_or(0)) {
-            if let Stage::Running(running) = &mut command.stage {
-                let answer = running.await;
+        for index in 0..last.unwrap_or(0) {
+            if let Some(len) = self.end_early(index).await {
+                let command = &mut self.under_way[index];
                 command.trace.waited = self.stopwatch.lap(command.begun, Instant::now());
-                let len = answer.as_ref().map_or(0, dkvs_resp::Reply::payload_len);
-                command.stage =
-                    Stage::Done(Box::new((answer, charge(&self.session.front_end().budget, len))));
                 kept_len += len;
             }
             if kept_len >= VALUES_LEN {

@@ -5,15 +5,18 @@
 //! requests once the earlier replies are sent.
 
 use std::future::poll_fn;
+use std::io::ErrorKind;
 use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use dkvs_metrics::Budget;
 use dkvs_resp::{Decoder, ProtocolError};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::buffers::Output;
 use super::transport::{GONE_CHECK_INTERVAL, is_read_closed};
 use super::{Connection, End};
 use crate::clients::Activity;
@@ -26,6 +29,9 @@ const READ_LEN: usize = 16 * 1024;
 const READ_LEN_LONG: usize = 1024 * 1024;
 /// Requests up to this length are not charged to the request budget.
 const SHORT_LEN: usize = 64 * 1024;
+
+/// Bytes to read ahead of a waiting command while memory is plentiful. The end of a pipeline shows only behind them.
+const READ_AHEAD_LEN_MAX: usize = 16 << 20;
 
 /// An idle connection keeps at most this much output buffer, because there may be thousands of them.
 const KEPT_LEN: usize = 1024;
@@ -56,7 +62,10 @@ impl Connection {
         self.output.shrink(KEPT_LEN);
         let has_begun = self.decoder.has_begun() || !self.input.is_empty();
         self.session.client.enter(if has_begun { Activity::Stalled } else { Activity::Idle });
-        self.has_written &= has_begun || self.backlog.len() > 0;
+        let is_pipeline_over = !has_begun && self.backlog.len() == 0;
+        self.has_written &= !is_pipeline_over;
+        self.presence.note_answered();
+        self.resends.note_answered(is_pipeline_over);
         let len = self.take_capacity()?;
         if let Some(chunk) = self.backlog.pop() {
             self.input.extend_from_slice(&chunk);
@@ -65,7 +74,7 @@ impl Connection {
             tokio::task::yield_now().await;
             return Ok(());
         }
-        let Self { stream, input, session, stop, .. } = self;
+        let Self { stream, input, session, stop, presence, .. } = self;
         let has_message = async {
             match &session.subscriber {
                 Some(subscriber) => subscriber.has_message().await,
@@ -77,6 +86,9 @@ impl Connection {
             let read = pin!(stream.read_buf(input)).poll(cx);
             if read.is_pending() && input.is_empty() {
                 *input = BytesMut::new();
+                if is_pipeline_over {
+                    presence.note_pause();
+                }
             }
             read
         });
@@ -128,9 +140,12 @@ impl Connection {
 
     /// Returns when the client sends no more. Requests that arrive meanwhile join the backlog.
     pub(super) async fn until_closed(&mut self) {
+        if self.presence.has_left() {
+            return;
+        }
         let Self { stream, backlog, session, .. } = self;
         let budget = &session.front_end().budget;
-        while backlog.len() < READ_LEN_LONG && !budget.is_overdrawn() {
+        while backlog.len() < read_ahead_len_max(budget) {
             if matches!(poll_fn(|cx| backlog.poll_fill(stream, budget, cx)).await, Ok(0) | Err(_)) {
                 return;
             }
@@ -156,15 +171,26 @@ impl Connection {
         Ok(self.decoder.needed().clamp(READ_LEN, READ_LEN_LONG))
     }
 
+    /// Sends the replies. If the client has reset the connection they are dropped, and its last requests still run.
     pub(super) async fn write(&mut self) -> std::io::Result<()> {
         if self.output.len() == 0 {
             return Ok(());
         }
+        self.presence.note_reply();
         self.has_sent_much |= self.output.len() > SENT_AT_ONCE_LEN;
-        match poll_fn(|cx| Poll::Ready(self.output.poll_send(&mut self.stream, cx))).await {
+        let sent = match poll_fn(|cx| Poll::Ready(self.output.poll_send(&mut self.stream, cx))).await {
             Poll::Ready(sent) => sent,
             // Boxed, to keep the task of an idle connection small.
             Poll::Pending => Box::pin(self.write_and_read_ahead()).await,
+        };
+        match sent {
+            Err(error) if matches!(error.kind(), ErrorKind::BrokenPipe | ErrorKind::ConnectionReset) => {
+                self.output = Output::default();
+                self.session.client.enter(Activity::Busy);
+                self.note_reset();
+                Ok(())
+            }
+            sent => sent,
         }
     }
 
@@ -211,7 +237,7 @@ impl Connection {
                         client = %client.address,
                         "a Redis client does not read its replies, so its connection is closed: others need the memory"
                     );
-                    return Err(std::io::ErrorKind::TimedOut.into());
+                    return Err(ErrorKind::TimedOut.into());
                 }
             };
             match progress {
@@ -225,5 +251,15 @@ impl Connection {
         }
         client.enter(Activity::Busy);
         Ok(())
+    }
+}
+
+fn read_ahead_len_max(budget: &Budget) -> usize {
+    if budget.is_overdrawn() {
+        0
+    } else if budget.taken() < budget.limit() / 4 {
+        READ_AHEAD_LEN_MAX
+    } else {
+        READ_LEN_LONG
     }
 }

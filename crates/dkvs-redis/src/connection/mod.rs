@@ -5,7 +5,7 @@
 //! ```
 //! [`io`] moves the bytes, [`dispatch`] decides what a command does, and [`pipeline`] keeps the replies in order.
 //! [`watch`] runs `WATCH`, [`transaction`] `EXEC`, and [`subscribe`] the commands of subscribers. The commands that
-//! wait for data are in [`blocking`].
+//! wait for data are in [`blocking`]. [`presence`] and [`resends`] deal with clients that leave while a command waits.
 
 mod dispatch;
 
@@ -37,6 +37,10 @@ mod footprint;
 
 mod outage;
 
+mod presence;
+
+mod resends;
+
 mod long_replies;
 
 mod pacing;
@@ -60,6 +64,8 @@ use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
 
 use self::activity::Stopwatch;
+use self::presence::Presence;
+use self::resends::Resends;
 use self::under_way::UnderWay;
 use crate::clients::Activity;
 use crate::connection::buffers::{Backlog, Output};
@@ -97,6 +103,8 @@ pub(crate) struct Connection {
     has_written: bool,
     /// Whether a command has failed for an outage since the last batch began.
     has_met_outage: bool,
+    presence: Presence,
+    resends: Resends,
     stop: CancellationToken,
 }
 
@@ -140,11 +148,13 @@ impl Connection {
             has_sent_much: false,
             has_written: false,
             has_met_outage: false,
+            presence: Presence::default(),
+            resends: Resends::default(),
         }
     }
 
     /// Serves the client until either side closes. After `stop`, it still answers the requests that have arrived.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(&mut self) {
         let end = loop {
             // Boxed, to keep the task of an idle connection small.
             if let Err(end) = Box::pin(self.run_arrived()).await {

@@ -11,7 +11,6 @@ use super::{Connection, End};
 use crate::commands::spec::Answer;
 use crate::failure::FailureKind;
 use crate::keyspace::databases::Keyspace;
-use crate::reply_budget::charge;
 
 impl Connection {
     /// Notes an outage, and ends the connection if that should take the place of the next reply.
@@ -35,15 +34,13 @@ impl Connection {
 
     /// Waits for the later writes of the pipeline. Returns whether one has succeeded.
     async fn has_later_write(&mut self) -> bool {
-        let budget = &self.session.front_end().budget;
-        let may_write = |command: &&mut UnderWay| command.spec.may_write(&command.trace.arguments);
-        for command in self.under_way.iter_mut().filter(may_write) {
-            if let Stage::Running(running) = &mut command.stage {
-                let answer = running.await;
-                let len = answer.as_ref().map_or(0, dkvs_resp::Reply::payload_len);
-                command.stage = Stage::Done(Box::new((answer, charge(budget, len))));
+        for index in 0..self.under_way.len() {
+            let UnderWay { spec, trace, .. } = &self.under_way[index];
+            if !spec.may_write(&trace.arguments) {
+                continue;
             }
-            if matches!(&command.stage, Stage::Done(done) if done.0.is_ok()) {
+            self.end_early(index).await;
+            if matches!(&self.under_way[index].stage, Stage::Done(done) if done.0.is_ok()) {
                 return true;
             }
         }

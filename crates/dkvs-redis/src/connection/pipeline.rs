@@ -17,6 +17,7 @@ use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::spec::{Answer, Running, Spec};
 use crate::connection::footprint::Footprint;
+use crate::reply_budget::charge;
 use crate::slow_log::ranking::Blame;
 
 /// Limit on a connection's commands in flight.
@@ -90,6 +91,17 @@ impl Connection {
         Ok(self.write().await?)
     }
 
+    /// Waits for a command that is running, and keeps its reply for its turn. Returns the length of that reply.
+    pub(super) async fn end_early(&mut self, index: usize) -> Option<usize> {
+        let Stage::Running(running) = &mut self.under_way[index].stage else { return None };
+        let running = std::mem::replace(running, Box::pin(std::future::pending()));
+        let answer = self.attend(running).await;
+        let len = answer.as_ref().map_or(0, Reply::payload_len);
+        let charge = charge(&self.session.front_end().budget, len);
+        self.under_way[index].stage = Stage::Done(Box::new((answer, charge)));
+        Some(len)
+    }
+
     /// Waits for the oldest command, and appends its reply.
     async fn reply(&mut self) -> Result<(), End> {
         let Some(UnderWay { spec, stage, begun, version, trace, .. }) = self.under_way.pop_front() else {
@@ -97,7 +109,7 @@ impl Connection {
         };
         let answer = match stage {
             Stage::Running(running) if spec.name == "wait" => self.unless_gone(running).await?,
-            Stage::Running(running) => running.await,
+            Stage::Running(running) => self.attend(running).await,
             Stage::Done(done) => done.0,
             Stage::Held(_) | Stage::Cached(_) => unreachable!("the oldest command has started"),
         };
@@ -164,7 +176,7 @@ impl Connection {
             if let Ok(answer) = timeout(GONE_CHECK_INTERVAL, &mut running).await {
                 return Ok(answer);
             }
-            if is_read_closed(self.stream.get_ref())? {
+            if self.presence.has_left() || is_read_closed(self.stream.get_ref())? {
                 return Err(std::io::ErrorKind::ConnectionReset.into());
             }
         }

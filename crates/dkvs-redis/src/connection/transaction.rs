@@ -341,7 +341,7 @@ impl Connection {
                 finishes.push((finish, queued));
             }
         }
-        let replies = self.session.caller.edit(key, commands).await;
+        let replies = self.attend(self.session.caller.edit(key, commands)).await;
         let took = begun.elapsed();
         for (index, (finish, Queued { spec, arguments, .. })) in finishes.into_iter().enumerate() {
             let blame = if Some(index) == ranked { Blame::Unknown } else { Blame::Companion };
@@ -367,7 +367,7 @@ impl Connection {
         let scripts = scripts_in(&parts);
         let (jobs, parts) = take_jobs(parts).await;
         self.session.caller.note_register_change();
-        let transacted = front_end.registers.transact(name, jobs, watched).await;
+        let transacted = self.attend(front_end.registers.transact(name, jobs, watched)).await;
         // The commands run as one step, so each has the time of all.
         let took = begun.elapsed();
         // One of them stands for the step among the slowest commands.

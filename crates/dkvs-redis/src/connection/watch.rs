@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::keyspace::atomic::{Done, FETCH_VERSION, Job, Revisions, Watched};
 use crate::keyspace::databases::Keyspace;
 use crate::requests::RegisterName;
-use crate::session::{Session, Watch};
+use crate::session::Watch;
 
 /// The memory for a connection's watched keys, and about what one takes apart from its name.
 const WATCHED_LEN_MAX: usize = 1 << 20;
@@ -40,45 +40,43 @@ impl Connection {
                 return Err(Failure::fixed("ERR an earlier WATCH has failed: send UNWATCH first"));
             }
         };
-        let front_end = self.session.front_end();
         let watched = match before {
-            Some(Watched::Revisions(revisions)) => {
-                add_revisions(&self.session, &name, keys, revisions).await?
-            }
-            None if name.is_bundled() => add_revisions(&self.session, &name, keys, Revisions::new()).await?,
+            Some(Watched::Revisions(revisions)) => self.add_revisions(&name, keys, revisions).await?,
+            None if name.is_bundled() => self.add_revisions(&name, keys, Revisions::new()).await?,
             _ if !is_one_key => return Err(several_keys()),
             Some(version @ Watched::Version(_)) => version,
             None => {
-                let register = name.register(&front_end.cluster, None);
+                let register = name.register(&self.session.front_end().cluster, None);
                 Watched::Version(register.run(&FETCH_VERSION).await?.version)
             }
         };
         self.session.watch = Some(Box::new(Watch::Register(name, watched)));
         Ok(Reply::OK)
     }
-}
 
-/// A key that is watched already keeps its earlier revision.
-async fn add_revisions(
-    session: &Session,
-    bundle: &RegisterName,
-    keys: &[Bytes],
-    mut revisions: Revisions,
-) -> Result<Watched, Failure> {
-    let new = keys.iter().filter(|key| !revisions.contains_key(*key));
-    if revisions.keys().chain(new.clone()).map(|key| REVISION_LEN + key.len()).sum::<usize>()
-        > WATCHED_LEN_MAX
-    {
-        return Err(Failure::limit("the watched keys exceed maximum allowed size (1 MiB): watch fewer"));
+    /// A key that is watched already keeps its earlier revision.
+    async fn add_revisions(
+        &mut self,
+        bundle: &RegisterName,
+        keys: &[Bytes],
+        mut revisions: Revisions,
+    ) -> Result<Watched, Failure> {
+        let new = keys.iter().filter(|key| !revisions.contains_key(*key));
+        if revisions.keys().chain(new.clone()).map(|key| REVISION_LEN + key.len()).sum::<usize>()
+            > WATCHED_LEN_MAX
+        {
+            return Err(Failure::limit("the watched keys exceed maximum allowed size (1 MiB): watch fewer"));
+        }
+        let job = Job::Watch {
+            keys: new.map(|key| Bytes::copy_from_slice(key)).collect(),
+            may_write: self.session.caller.may_write(),
+        };
+        let watching = self.session.front_end().registers.run_job(bundle.clone(), job);
+        if let (Done::Revisions(added), _) = self.attend(watching).await? {
+            revisions.extend(added);
+        }
+        Ok(Watched::Revisions(revisions))
     }
-    let job = Job::Watch {
-        keys: new.map(|key| Bytes::copy_from_slice(key)).collect(),
-        may_write: session.may_write(),
-    };
-    if let (Done::Revisions(added), _) = session.front_end().registers.run_job(bundle.clone(), job).await? {
-        revisions.extend(added);
-    }
-    Ok(Watched::Revisions(revisions))
 }
 
 fn several_keys() -> Failure {

@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, Either};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::Address;
+use crate::keyspace::atomic::LongSteps;
 use crate::peers::drain::is_unfit;
 use crate::peers::{Peers, carrier, number};
 use crate::pubsub;
@@ -75,6 +76,7 @@ impl Inbox {
     pub(crate) async fn serve(
         self,
         peers: Arc<Peers>,
+        long_steps: Arc<LongSteps>,
         address: Address,
         activity: impl Fn() -> FrontEndActivity,
     ) {
@@ -84,7 +86,7 @@ impl Inbox {
         }
         while let Some((ask, caller)) = requests.recv().await {
             // The server may have stopped.
-            match self.answer(&peers, &address, &activity, ask) {
+            match self.answer(&peers, &long_steps, &address, &activity, ask) {
                 Either::Left(answer) => drop(caller.send(answer)),
                 Either::Right(counts) => {
                     drop(tokio::spawn(async { caller.send(FrontEndAnswer::Counts(counts.await)) }));
@@ -96,6 +98,7 @@ impl Inbox {
     fn answer(
         &self,
         peers: &Arc<Peers>,
+        long_steps: &LongSteps,
         address: &Address,
         activity: &dyn Fn() -> FrontEndActivity,
         ask: FrontEndAsk,
@@ -104,6 +107,12 @@ impl Inbox {
         Either::Left(match ask {
             FrontEndAsk::Spread(messages) => return Either::Right(carrier::spread(peers, messages)),
             FrontEndAsk::Activity => FrontEndAnswer::Activity(Box::new(activity())),
+            FrontEndAsk::LongSteps => FrontEndAnswer::LongSteps(long_steps.reports()),
+            FrontEndAsk::KillScript(id) => FrontEndAnswer::Killed(long_steps.kill(id)),
+            FrontEndAsk::Abandoned(news) => {
+                peers.abandoned.learn(&news);
+                FrontEndAnswer::Counts(Vec::new())
+            }
             FrontEndAsk::Address if is_unfit(self.health()) => FrontEndAnswer::Absent,
             FrontEndAsk::Address => {
                 FrontEndAnswer::Address { host: address.host.clone(), port: address.port }

@@ -14,13 +14,15 @@ pub(crate) mod inbox;
 
 pub(crate) mod drain;
 
+pub(crate) mod abandoned;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use dkvs::{Client, Ring, ServerName};
-use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
+use dkvs_core::membership::features::{NEIGHBORS_PROTOCOL, RESENDS_PROTOCOL};
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
@@ -29,6 +31,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+use self::abandoned::AbandonedWrites;
 use self::inbox::Inbox;
 pub(crate) use self::outbox::Peer;
 use self::outbox::{Outbox, Way};
@@ -44,7 +47,11 @@ const ANNOUNCE_MAX: Duration = Duration::from_secs(2);
 /// How often a waiting publisher looks at the outboxes.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 
+/// The news of abandoned writes that come within this time share a message.
+const NEWS_PAUSE: Duration = Duration::from_millis(20);
+
 pub(crate) struct Peers {
+    pub(crate) abandoned: Arc<AbandonedWrites>,
     cluster: Client,
     /// Told when a front end goes down.
     subscriptions: Arc<Subscriptions>,
@@ -98,6 +105,7 @@ enum Nameless {
 impl Peers {
     pub(crate) fn new(cluster: Client, subscriptions: Arc<Subscriptions>, inbox: Inbox) -> Arc<Self> {
         Arc::new(Self {
+            abandoned: Arc::default(),
             cluster,
             subscriptions,
             inbox,
@@ -284,11 +292,33 @@ impl Peers {
 
     /// The answers of the servers that are up.
     pub(crate) async fn ask_all(self: &Arc<Self>, ask: &FrontEndAsk) -> Vec<FrontEndAnswer> {
+        self.ask_each(ask).await.into_iter().filter_map(|(_, answer)| answer).collect()
+    }
+
+    /// The servers that are up, each with its answer if one has come.
+    pub(crate) async fn ask_each(
+        self: &Arc<Self>,
+        ask: &FrontEndAsk,
+    ) -> Vec<(ServerName, Option<FrontEndAnswer>)> {
         let outboxes = self.follow_ring();
         let up = outboxes.iter().filter(|outbox| outbox.peer().is_up());
-        let answers =
-            join_all(up.map(|outbox| self.cluster.ask_front_end(&outbox.server, ask.clone()))).await;
-        answers.into_iter().flatten().collect()
+        join_all(up.map(|outbox| async {
+            (outbox.server.clone(), self.cluster.ask_front_end(&outbox.server, ask.clone()).await)
+        }))
+        .await
+    }
+
+    /// Tells the other front ends of the writes that clients abandon here. It never returns.
+    pub(crate) async fn announce_abandoned(self: Arc<Self>) {
+        loop {
+            let news = FrontEndAsk::Abandoned(self.abandoned.next_news().await);
+            if self.cluster.ring().features().speaks(RESENDS_PROTOCOL) {
+                // A frozen server must not delay the next news to the others.
+                let peers = self.clone();
+                tokio::spawn(async move { peers.ask_each(&news).await });
+            }
+            sleep(NEWS_PAUSE).await;
+        }
     }
 
     pub(crate) fn all(self: &Arc<Self>) -> Vec<Peer> {

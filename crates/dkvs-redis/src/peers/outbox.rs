@@ -344,7 +344,9 @@ impl Outbox {
                     FrontEndAnswer::Absent
                     | FrontEndAnswer::Counts(_)
                     | FrontEndAnswer::Topics(_)
-                    | FrontEndAnswer::Activity(_),
+                    | FrontEndAnswer::Activity(_)
+                    | FrontEndAnswer::LongSteps(_)
+                    | FrontEndAnswer::Killed(_),
                 ),
                 _,
             ) => {
@@ -392,7 +394,11 @@ impl Outbox {
         match cluster.ask_front_end(&self.server, FrontEndAsk::Interest(own)).await? {
             FrontEndAnswer::Topics(topics) => Some(topics),
             FrontEndAnswer::Absent => Some(Vec::new()),
-            FrontEndAnswer::Address { .. } | FrontEndAnswer::Counts(_) | FrontEndAnswer::Activity(_) => None,
+            FrontEndAnswer::Address { .. }
+            | FrontEndAnswer::Counts(_)
+            | FrontEndAnswer::Activity(_)
+            | FrontEndAnswer::LongSteps(_)
+            | FrontEndAnswer::Killed(_) => None,
         }
     }
 

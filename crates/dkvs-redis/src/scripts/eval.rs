@@ -45,7 +45,7 @@ pub(crate) async fn parse_eval(
         keys: keys.to_vec(),
         arguments: rest.to_vec(),
         version: session.version,
-        role: session.role,
+        role: session.caller.role,
         db,
         may_flush: front_end.config.flush,
         seed: machine::random(),

@@ -93,6 +93,10 @@ impl Procedure for Invocation {
         self.is_read_only || self.role.is_some_and(|role| role < Role::Write)
     }
 
+    fn script_sha(&self) -> Option<&str> {
+        Some(self.script.sha())
+    }
+
     fn run_time(&self) -> Duration {
         *lock(&self.run_time)
     }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use dkvs::{Context, Edited};
+use dkvs_auth::Role;
 use dkvs_commands::{Command, Reply};
 use futures::future::BoxFuture;
 
@@ -20,6 +21,8 @@ pub(crate) struct Caller {
     pub(crate) front_end: Arc<FrontEnd>,
     /// The id of its connection.
     pub(crate) client_id: u64,
+    /// The role of the client's credential. `None` until it authenticates.
+    pub(crate) role: Option<Role>,
     /// The selected database.
     pub(crate) db: u8,
     pub(crate) quorum_choice: QuorumChoice,
@@ -33,11 +36,16 @@ impl Caller {
         Self {
             front_end,
             client_id,
+            role: None,
             db: 0,
             quorum_choice: QuorumChoice::default(),
             is_in_exec: false,
             recent_writes: Arc::default(),
         }
+    }
+
+    pub(crate) fn may_write(&self) -> bool {
+        self.role.is_none_or(|role| role >= Role::Write)
     }
 
     /// Starts a read, whether or not the future is polled.

@@ -5,7 +5,6 @@ mod recent_writes;
 
 use std::sync::Arc;
 
-use dkvs_auth::Role;
 use dkvs_resp::Version;
 
 pub(crate) use self::caller::Caller;
@@ -25,8 +24,6 @@ pub(crate) struct Session {
     /// Present while the client has a subscription.
     pub(crate) subscriber: Option<Box<Subscriber>>,
     pub(crate) replies: Replies,
-    /// The role of the client's credential. `None` until it authenticates.
-    pub(crate) role: Option<Role>,
     /// Whether the connection ends after the present reply.
     pub(crate) is_ending: bool,
 }
@@ -62,7 +59,6 @@ impl Session {
             watch: None,
             subscriber: None,
             replies: Replies::On,
-            role: None,
             is_ending: false,
         }
     }
@@ -90,12 +86,8 @@ impl Session {
         self.version == Version::Two && self.subscriber.is_some()
     }
 
-    pub(crate) fn may_write(&self) -> bool {
-        self.role.is_none_or(|role| role >= Role::Write)
-    }
-
     /// Whether the client must still authenticate.
     pub(crate) fn must_authenticate(&self) -> bool {
-        self.role.is_none() && !self.front_end().config.credentials.is_open()
+        self.caller.role.is_none() && !self.front_end().config.credentials.is_open()
     }
 }

@@ -1,9 +1,9 @@
-//! The messages about activity and disks that have test vectors.
+//! The messages about activity, disks, long steps and abandoned writes that have test vectors.
 
 use dkvs_proto::message::activity::{ActivityReport, FrontEndActivity, KeySpace, KeyTraffic, SlowCommand};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
-use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
+use dkvs_proto::message::front_end::{AbandonedWrite, FrontEndAnswer, FrontEndAsk, LongStepReport};
 use dkvs_proto::message::{Answer, Request};
 
 use super::{Golden, answer, request};
@@ -30,7 +30,16 @@ pub(super) fn messages() -> Vec<Golden> {
         busiest: vec![traffic(KeySpace::Keys, None), traffic(KeySpace::Items, Some(7))],
         front_end: None,
     };
+    let step = LongStepReport { id: 1, db: 16, age_ms: 2, script: "s".into(), may_write: true };
+    let abandoned = AbandonedWrite { fingerprint: 3, is_waiting: true };
+    let ask = |name, ask| request(name, Request::Client(ClientRequest::FrontEnd(ask)));
+    let tell = |name, told| answer(name, Answer::Client(ClientAnswer::FrontEnd(told)));
     vec![
+        ask("front_end_ask/long_steps", FrontEndAsk::LongSteps),
+        ask("front_end_ask/kill_script", FrontEndAsk::KillScript(1)),
+        ask("front_end_ask/abandoned", FrontEndAsk::Abandoned(vec![abandoned])),
+        tell("front_end_answer/long_steps", FrontEndAnswer::LongSteps(vec![step])),
+        tell("front_end_answer/killed", FrontEndAnswer::Killed(true)),
         request("admin_request/activity", Request::Admin(AdminRequest::Activity)),
         request("admin_request/disk_capacity", Request::Admin(AdminRequest::DiskCapacity)),
         request("front_end_ask/activity", Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Activity))),

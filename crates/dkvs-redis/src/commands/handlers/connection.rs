@@ -45,7 +45,7 @@ pub(crate) fn quit(session: &mut Session, _: &[Bytes]) -> Answer {
 pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     session.version = Version::Two;
     session.replies = Replies::On;
-    session.role = None;
+    session.caller.role = None;
     session.caller.quorum_choice = QuorumChoice::default();
     session.caller.db = 0;
     session.watch = None;
@@ -93,7 +93,7 @@ fn authenticate(session: &mut Session, user: &[u8], password: &[u8]) -> Result<(
     let is_any = is_default || user.is_empty();
     let credential = credential.filter(|it| is_any || user == it.name().as_bytes());
     let credential = credential.filter(|it| credentials.accepts(it)).ok_or(Failure::WRONG_CREDENTIAL)?;
-    session.role = Some(credential.role());
+    session.caller.role = Some(credential.role());
     session.client.about().credential = Some(credential);
     Ok(())
 }

@@ -68,12 +68,3 @@ pub(crate) fn flush(session: &mut Session, arguments: &[Bytes]) -> Answer {
     session.front_end().scripts.clear();
     Ok(Reply::OK)
 }
-
-/// `SCRIPT KILL`: ends long steps. A short one ends by itself within a second, or becomes long.
-pub(crate) fn kill(session: &mut Session, _: &[Bytes]) -> Answer {
-    if session.front_end().registers.long_steps.kill(session.caller.db, session.may_write()) {
-        Ok(Reply::OK)
-    } else {
-        Err(Failure::fixed("NOTBUSY No scripts in execution right now."))
-    }
-}

@@ -2,8 +2,8 @@
 
 use super::columns::*;
 use crate::commands::handlers::{
-    bundled, config, connection, counts, flush, info, introspection, pubsub, scripting, sentinel, server,
-    slow_log, values,
+    bundled, config, connection, counts, flush, info, introspection, pubsub, script_kill, scripting,
+    sentinel, server, slow_log, values,
 };
 
 #[rustfmt::skip]
@@ -35,7 +35,7 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
     row("script|exists", "sha1 [sha1 ...]", TALK, NONE, Session(scripting::exists), "Tells which scripts are cached"),
     row("script|flush", "[ASYNC|SYNC]", TALK, NONE, Session(scripting::flush), "Empties the cache").role(Role::Write),
     row("script|help", "", TALK, NONE, Commands(introspection::help), "Lists the subcommands"),
-    row("script|kill", "", TALK, NONE, Session(scripting::kill), "Ends the long scripts at this server, without an effect"),
+    row("script|kill", "", TALK, NONE, Keys(All, Own(script_kill::kill)), "Ends a long script at any server, without an effect"),
     row("script|load", "script", TALK, NONE, Keys(All, Own(scripting::load)), "Caches a script, and tells its hash"),
 ];
 

@@ -20,13 +20,15 @@ use std::time::Duration;
 
 use dkvs::register::{Forecast, RegisterSnapshot, Transaction};
 use dkvs::{Error, ErrorKind};
-use dkvs_commands::transaction::{Miss, RunPages};
+use dkvs_commands::transaction::{Changes, Miss, RunPages};
 use dkvs_commands::{CommandError, Reply};
 use tokio::time::{Instant, sleep};
 
 use super::batch::{Batch, JOBS_MAX, Ran};
 use super::jobs::{Job, Outcome, QueuedTransaction, StepSize};
+use super::kill_switch::KillSwitch;
 use super::long_steps::LongStep;
+use super::withdrawn::drop_withdrawn;
 use super::{FETCH_SHORT, RETRY_PAUSE, Registers};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::backpressure::LongPermit;
@@ -63,7 +65,15 @@ impl Registers {
         queue: &mut VecDeque<QueuedTransaction>,
         portions_owed: &mut usize,
     ) -> Vec<Outcome> {
-        let outcomes = self.run_and_commit(name, queue, portions_owed).await;
+        drop_withdrawn(queue);
+        let Some(first) = queue.front() else { return Vec::new() };
+        let switch =
+            (first.size == StepSize::Long).then(|| self.long_steps.list(name.db, &first.transaction));
+        let outcomes = self.run_and_commit(name, queue, switch.as_deref(), portions_owed).await;
+        // A script that is killed while it waits must not run again.
+        if let Some(Err(killed)) = switch.map(|switch| switch.refuse_kills()) {
+            return vec![Err(killed)];
+        }
         let is_held = matches!(&outcomes[..], [Err(failure), ..] if failure.kind() == FailureKind::Held);
         if !is_held || self.long_steps.is_stopping() {
             return outcomes;
@@ -79,6 +89,7 @@ impl Registers {
         &self,
         name: &RegisterName,
         queue: &mut VecDeque<QueuedTransaction>,
+        switch: Option<&KillSwitch>,
         portions_owed: &mut usize,
     ) -> Vec<Outcome> {
         let permit = match self.wait_for_memory(name, queue).await {
@@ -87,16 +98,15 @@ impl Registers {
         };
         let register = name.register(&self.cluster, permit.as_ref().map(|permit| permit.timeout));
         let forecast = lock(&self.forecasts).take(name);
-        let (mut transaction, long_step) = if queue[0].size == StepSize::Long {
+        let (mut transaction, long_step) = if let Some(switch) = switch {
             // It has memory of its own, and the long values of other keys must not wait for it.
             drop(permit);
-            let may_write = queue[0].transaction.may_write();
-            let long_step = match self.long_steps.begin(name.db, may_write).await {
+            let long_step = match self.long_steps.begin(switch).await {
                 Ok(long_step) => long_step,
                 Err(failure) => return vec![Err(failure)],
             };
             let mut transaction = register.transaction(forecast);
-            transaction.make_long(may_write);
+            transaction.make_long(queue[0].transaction.may_write());
             (transaction, Some(long_step))
         } else {
             (register.unless_held().transaction(forecast), None)
@@ -119,7 +129,16 @@ impl Registers {
             self.take_arrivals(name, queue);
             let batch = Arc::new(self.next_batch(name, queue, snapshot, before_read));
             let began = Instant::now();
-            let ran = self.run_once(&mut transaction, long_step.as_ref(), &batch).await;
+            let ran = tokio::select! {
+                biased;
+                ran = self.run_once(&mut transaction, long_step.as_ref(), &batch) => ran,
+                () = self.until_first_withdrawn(name, queue), if long_step.is_some() => Ok(None),
+            };
+            if queue[0].is_withdrawn() {
+                // This releases the register.
+                drop(transaction.end(batch.snapshot.slot.clone(), Changes::default()).await);
+                return Vec::new();
+            }
             let is_too_slow =
                 began.elapsed() > SHORT_TIME_MAX && long_step.is_none() && self.has_long_steps();
             let ran = match ran {
@@ -213,8 +232,9 @@ impl Registers {
         before_read: usize,
     ) -> Batch {
         let is_alone = queue[0].size != StepSize::Shared;
-        let shared = queue.iter().take(if is_alone { 1 } else { JOBS_MAX });
-        let shared = shared.take_while(|queued| is_alone || queued.size == StepSize::Shared);
+        let others = queue.iter().take(if is_alone { 1 } else { JOBS_MAX }).skip(1);
+        let others = others.take_while(|queued| queued.size == StepSize::Shared && !queued.is_withdrawn());
+        let shared = queue.front().into_iter().chain(others);
         let batch = Batch {
             key: name.key.clone(),
             transactions: shared.map(|queued| queued.transaction.clone()).collect(),
@@ -232,7 +252,7 @@ impl Registers {
     async fn run_once(
         &self,
         transaction: &mut Transaction,
-        long_step: Option<&LongStep>,
+        long_step: Option<&LongStep<'_>>,
         batch: &Arc<Batch>,
     ) -> Result<Option<Ran>, Failure> {
         if let Some(long_step) = long_step {

@@ -96,6 +96,11 @@ pub(crate) trait Procedure: Send + Sync {
     /// Whether it is sure to write nothing.
     fn is_read_only(&self) -> bool;
 
+    /// The SHA-1 of its script. `None` for a command.
+    fn script_sha(&self) -> Option<&str> {
+        None
+    }
+
     /// How long its Lua code has run so far, in all attempts.
     fn run_time(&self) -> Duration {
         Duration::ZERO
@@ -157,6 +162,13 @@ pub(crate) enum Done {
     Purged {
         has_more: bool,
     },
+}
+
+impl QueuedTransaction {
+    /// Whether nobody waits for it. Then it must not begin its commit, because its client may have sent it again.
+    pub(super) fn is_withdrawn(&self) -> bool {
+        self.caller.is_closed()
+    }
 }
 
 impl Returned {
@@ -237,6 +249,13 @@ impl Transaction {
                 true
             }
         })
+    }
+
+    /// The SHA-1 of its first script.
+    pub(super) fn script_sha(&self) -> Option<&str> {
+        self.jobs
+            .iter()
+            .find_map(|job| if let Job::Procedure(procedure) = job { procedure.script_sha() } else { None })
     }
 
     pub(super) fn is_purge(&self) -> bool {

@@ -9,21 +9,24 @@
 //!   the proposer    reserved ── renewed ── renewed ── renewed ── renewed ──────────── decided
 //! ```
 //! Like a script in Redis, it holds up the other commands on its register or bundle, and no others. Unlike there, it has
-//! no effect before its commit. So it can be killed at any time, and a crash leaves nothing of it.
+//! no effect before its commit. So a script can be [killed](super::kill_switch) until then, and a crash leaves nothing of it.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use dkvs::register::Transaction;
 use dkvs_commands::CommandError;
 use dkvs_commands::tree::{LongRun, StepLimits};
+use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use super::batch::{Batch, Ran};
+use super::jobs;
+use super::kill_switch::KillSwitch;
 use crate::failure::{Failure, FailureKind};
 use crate::lock;
 use crate::machine::long_worker::{Event, LongWorker};
@@ -31,13 +34,10 @@ use crate::machine::long_worker::{Event, LongWorker};
 /// Most long steps that run at a time, since each may take much memory.
 const RUNNING_MAX: usize = 4;
 
-const LOGGED_AFTER: Duration = Duration::from_secs(5);
 const TIME_MAX: Duration = Duration::from_secs(600);
 
 /// How often the task looks after a run that asks for nothing.
-const TICK: Duration = Duration::from_millis(100);
-
-const KILLED: Failure = Failure::fixed("ERR Script killed by user with SCRIPT KILL. It had no effect");
+pub(super) const TICK: Duration = Duration::from_millis(100);
 
 const TOO_LONG: Failure = Failure::of(
     FailureKind::Refused(RefusalReason::Limit),
@@ -53,24 +53,16 @@ pub(crate) struct LongSteps {
     permits: Arc<Semaphore>,
     /// Those that wait for a permit are among them.
     switches: Mutex<Vec<Weak<KillSwitch>>>,
+    next_id: AtomicU64,
     is_stopping: AtomicBool,
 }
 
 /// One transaction that has become long, through all its runs.
-pub(super) struct LongStep {
-    switch: Arc<KillSwitch>,
-    limits: StepLimits,
+pub(super) struct LongStep<'a> {
+    steps: &'a LongSteps,
+    switch: &'a KillSwitch,
     began: Instant,
-    is_logged: AtomicBool,
     _permit: OwnedSemaphorePermit,
-}
-
-/// Lets others end a long step.
-struct KillSwitch {
-    db: u8,
-    may_write: bool,
-    /// Its client's error, once it is killed.
-    failure: OnceLock<Failure>,
 }
 
 /// Ends a run when its task is done with it.
@@ -79,54 +71,51 @@ struct CancelOnDrop(Arc<AtomicBool>);
 impl LongSteps {
     pub(super) fn new(limits: StepLimits) -> Self {
         let permits = Arc::new(Semaphore::new(RUNNING_MAX));
-        Self { limits, permits, switches: Mutex::default(), is_stopping: false.into() }
+        Self { limits, permits, switches: Mutex::default(), next_id: 0.into(), is_stopping: false.into() }
     }
 
-    /// Kills the long steps in this database, or else all. A client that may not write kills only reads. Returns
-    /// whether there were any.
-    pub(crate) fn kill(&self, db: u8, may_write: bool) -> bool {
-        let mut switches = self.switches();
-        switches.retain(|switch| may_write || !switch.may_write);
-        if switches.iter().any(|switch| switch.db == db) {
-            switches.retain(|switch| switch.db == db);
-        }
-        for switch in &switches {
-            switch.failure.get_or_init(|| KILLED);
-        }
-        !switches.is_empty()
+    pub(crate) fn reports(&self) -> Vec<LongStepReport> {
+        self.switches().iter().map(|switch| switch.report()).collect()
+    }
+
+    /// Ends the script with this id. Returns whether it is now sure to have no effect.
+    pub(crate) fn kill(&self, id: u64) -> bool {
+        self.switches().iter().any(|switch| switch.id == id && switch.kill())
     }
 
     /// Ends the long steps, and the waits for those of other front ends. So their clients learn that nothing was done.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
-        for switch in self.switches() {
-            switch.failure.get_or_init(|| STOPPED);
-        }
     }
 
     pub(super) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed)
     }
 
+    /// Lists a transaction among the long steps, until the result is dropped.
+    pub(super) fn list(&self, db: u8, transaction: &jobs::Transaction) -> Arc<KillSwitch> {
+        let switch = Arc::new(KillSwitch::new(self.next_id.fetch_add(1, Ordering::Relaxed), db, transaction));
+        let mut switches = lock(&self.switches);
+        switches.retain(|other| other.strong_count() > 0);
+        switches.push(Arc::downgrade(&switch));
+        switch
+    }
+
     /// Waits until a further one may run. Fails if it is killed meanwhile.
-    pub(super) async fn begin(&self, db: u8, may_write: bool) -> Result<LongStep, Failure> {
-        let switch = Arc::new(KillSwitch { db, may_write, failure: OnceLock::new() });
-        {
-            let mut switches = lock(&self.switches);
-            switches.retain(|other| other.strong_count() > 0);
-            switches.push(Arc::downgrade(&switch));
-        }
-        if self.is_stopping() {
-            return Err(STOPPED);
-        }
+    pub(super) async fn begin<'a>(&'a self, switch: &'a KillSwitch) -> Result<LongStep<'a>, Failure> {
         let mut waiting = pin!(self.permits.clone().acquire_owned());
-        let _permit = loop {
-            match timeout(TICK, &mut waiting).await {
-                Ok(permit) => break permit.expect("nobody closes the semaphore"),
-                Err(_) => switch.check()?,
+        loop {
+            self.check(switch)?;
+            if let Ok(permit) = timeout(TICK, &mut waiting).await {
+                let _permit = permit.expect("nobody closes the semaphore");
+                return Ok(LongStep { steps: self, switch, began: Instant::now(), _permit });
             }
-        };
-        Ok(LongStep { switch, limits: self.limits, began: Instant::now(), is_logged: false.into(), _permit })
+        }
+    }
+
+    fn check(&self, switch: &KillSwitch) -> Result<(), Failure> {
+        switch.note_running()?;
+        if self.is_stopping() { Err(STOPPED) } else { Ok(()) }
     }
 
     fn switches(&self) -> Vec<Arc<KillSwitch>> {
@@ -134,21 +123,17 @@ impl LongSteps {
     }
 }
 
-impl KillSwitch {
-    fn check(&self) -> Result<(), Failure> {
-        self.failure.get().cloned().map_or(Ok(()), Err)
-    }
-}
-
-impl LongStep {
-    /// Runs a batch of one transaction on the present snapshot. `None` if that is out of date.
+impl LongStep<'_> {
+    /// Runs a batch of one transaction on the present snapshot. `None` if that is out of date. The result of a
+    /// run may be committed, so no kill succeeds until the next one.
     pub(super) async fn run(
         &self,
         transaction: &mut Transaction,
         batch: Arc<Batch>,
     ) -> Result<Option<Ran>, Failure> {
+        self.check()?;
         let pages = transaction.long_pages()?;
-        let limits = self.limits;
+        let limits = self.steps.limits;
         let began = Instant::now();
         let is_cancelled = Arc::<AtomicBool>::default();
         let _cancel = CancelOnDrop(is_cancelled.clone());
@@ -163,7 +148,11 @@ impl LongStep {
                     let pages = transaction.serve(request).await?;
                     worker.answer(pages);
                 }
-                Ok(Ok(Event::Done(ran))) => return self.check().and(ran.map(Some).map_err(Failure::from)),
+                Ok(Ok(Event::Done(ran))) => {
+                    self.check()?;
+                    self.switch.refuse_kills()?;
+                    return Ok(Some(ran?));
+                }
                 Ok(Err(failure)) => return Err(failure),
                 Err(_) => {}
             }
@@ -175,16 +164,8 @@ impl LongStep {
     }
 
     fn check(&self) -> Result<(), Failure> {
-        self.switch.check()?;
-        let took = self.began.elapsed();
-        if took > LOGGED_AFTER && !self.is_logged.swap(true, Ordering::Relaxed) {
-            let db = self.switch.db;
-            tracing::warn!(
-                db,
-                "a long step holds up its key or bundle; SCRIPT KILL at this server would end it"
-            );
-        }
-        if took > TIME_MAX { Err(TOO_LONG) } else { Ok(()) }
+        self.steps.check(self.switch)?;
+        if self.began.elapsed() > TIME_MAX { Err(TOO_LONG) } else { Ok(()) }
     }
 }
 
@@ -196,23 +177,73 @@ impl Drop for CancelOnDrop {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use dkvs_commands::transaction::WorkingCopy;
     use futures::future::try_join_all;
     use futures::poll;
 
     use super::*;
+    use crate::keyspace::atomic::kill_switch::KILLED;
+    use crate::keyspace::atomic::{Job, Procedure, Returned};
+
+    struct AnyScript;
+
+    impl Procedure for AnyScript {
+        fn carried_len(&self) -> usize {
+            0
+        }
+
+        fn is_read_only(&self) -> bool {
+            false
+        }
+
+        fn script_sha(&self) -> Option<&str> {
+            Some("sha")
+        }
+
+        fn run(&self, _: &Bytes, _: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
+            unreachable!("the tests run no step")
+        }
+    }
+
+    fn list(steps: &LongSteps, job: Job) -> Arc<KillSwitch> {
+        steps.list(1, &jobs::Transaction { jobs: vec![job], watched: None, must_be_known: false })
+    }
+
+    fn script() -> Job {
+        Job::Procedure(Arc::new(AnyScript))
+    }
 
     #[tokio::test]
     async fn a_kill_ends_a_step_that_waits_for_a_permit_and_a_stop_ends_all() {
         let steps = LongSteps::new(StepLimits::default());
-        let running = try_join_all((0..RUNNING_MAX).map(|_| steps.begin(1, true))).await.unwrap();
-        let mut waiting = pin!(steps.begin(2, true));
+        let switches = Vec::from_iter((0..RUNNING_MAX).map(|_| list(&steps, script())));
+        let running = try_join_all(switches.iter().map(|switch| steps.begin(switch))).await.unwrap();
+        let last = list(&steps, script());
+        let mut waiting = pin!(steps.begin(&last));
         assert!(poll!(&mut waiting).is_pending());
-        assert!(steps.kill(2, true));
+        assert!(steps.kill(last.id));
         assert_eq!(waiting.await.err(), Some(KILLED));
         assert!(running.iter().all(|step| step.check().is_ok()));
 
         steps.stop();
         assert!(running.iter().all(|step| step.check() == Err(STOPPED)));
-        assert_eq!(steps.begin(2, true).await.err(), Some(STOPPED));
+        assert_eq!(steps.begin(&list(&steps, script())).await.err(), Some(STOPPED));
+    }
+
+    #[tokio::test]
+    async fn a_kill_and_a_commit_exclude_each_other_and_only_scripts_are_killed() {
+        let steps = LongSteps::new(StepLimits::default());
+        let step = list(&steps, script());
+        step.refuse_kills().unwrap();
+        assert!(!steps.kill(step.id));
+        // The commit has met a conflict.
+        step.note_running().unwrap();
+        assert!(steps.kill(step.id));
+        assert_eq!(step.refuse_kills(), Err(KILLED));
+
+        let plain = list(&steps, Job::Flush);
+        assert!(!steps.kill(plain.id));
+        assert_eq!(plain.refuse_kills(), Ok(()));
     }
 }

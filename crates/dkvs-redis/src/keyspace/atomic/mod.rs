@@ -17,7 +17,11 @@ mod jobs;
 
 mod undecided;
 
+mod withdrawn;
+
 mod long_steps;
+
+mod kill_switch;
 
 mod purge;
 
@@ -42,7 +46,7 @@ use tokio::sync::Semaphore;
 
 use self::forecasts::Forecasts;
 pub(crate) use self::jobs::{Done, Job, Procedure, Returned, Revisions, Watched};
-use self::long_steps::LongSteps;
+pub(crate) use self::long_steps::LongSteps;
 use self::transactions::Arrivals;
 use self::wake_up::Followed;
 use self::work_queue::WorkQueue;

@@ -74,7 +74,7 @@ impl Undecided<'_> {
     fn fail_those_not_waiting(&self, queue: &mut VecDeque<QueuedTransaction>, outcomes: &mut Vec<Outcome>) {
         let behind = queue.split_off(outcomes.len());
         let waits = |queued: &QueuedTransaction, outcome: &Outcome| {
-            self.is_worth_waiting(queued.transaction.stake(outcome)) && !queued.caller.is_closed()
+            self.is_worth_waiting(queued.transaction.stake(outcome)) && !queued.is_withdrawn()
         };
         let waiting = queue.iter().zip(&*outcomes).filter(|(queued, outcome)| waits(queued, outcome));
         let waiting_pipelines: BTreeSet<u64> = waiting.filter_map(|(queued, _)| queued.pipeline).collect();

@@ -1,0 +1,168 @@
+//! Notices a client that leaves while its commands wait, as they do behind a long step or in an outage.
+//!
+//! The end of its requests does not tell whether it has gone: it may have closed only its sending side. So its commands
+//! go on and get their replies, unless they are a [resend](super::resends). But it keeps its place among the connections
+//! only until a new client needs that. Then it loses its socket, and its writes go on without one.
+
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use dkvs_tls::Stream;
+use futures::poll;
+use tokio::time::{Instant, timeout_at};
+
+use super::Connection;
+use super::transport::Transport;
+
+/// The socket is watched once the requests have waited this long. A client that has closed it by then has not timed out:
+/// few have a timeout below 100 ms.
+const WATCHED_AFTER: Duration = Duration::from_millis(80);
+
+/// About the memory of a connection, without its requests.
+const CONNECTION_LEN: usize = 8 << 10;
+
+/// What a connection knows of its client.
+#[derive(Default)]
+pub(super) struct Presence {
+    state: ClientState,
+    /// Whether a reply has been sent.
+    has_had_reply: bool,
+    /// Whether the client has paused after a reply, as each library does in its handshake.
+    has_awaited_reply: bool,
+    /// When the watch begins, for the requests that have no reply yet.
+    watched_from: Option<Instant>,
+    /// Whether the watch has found the socket open.
+    has_waited: bool,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum ClientState {
+    #[default]
+    Present,
+    /// It sends no more, but may still read.
+    Left,
+    /// Replies cannot reach it, but its requests may not all be read yet.
+    Reset,
+    /// The connection has given up its socket.
+    Displaced,
+}
+
+impl Presence {
+    pub(super) fn awaits_replies(&self) -> bool {
+        self.state == ClientState::Present && self.has_awaited_reply
+    }
+
+    pub(super) fn has_left(&self) -> bool {
+        self.state != ClientState::Present
+    }
+
+    /// Whether replies go nowhere.
+    pub(super) fn is_unreachable(&self) -> bool {
+        matches!(self.state, ClientState::Reset | ClientState::Displaced)
+    }
+
+    pub(super) fn note_reply(&mut self) {
+        self.has_had_reply = true;
+    }
+
+    /// Notes that all requests so far have their replies.
+    pub(super) fn note_answered(&mut self) {
+        self.watched_from = None;
+        self.has_waited = false;
+    }
+
+    /// Notes that the client is silent between two requests.
+    pub(super) fn note_pause(&mut self) {
+        self.has_awaited_reply |= self.has_had_reply;
+    }
+}
+
+impl Connection {
+    /// Waits for a command, and looks after the client if that takes long. The connection may end meanwhile.
+    pub(super) async fn attend<A>(&mut self, command: impl Future<Output = A>) -> A {
+        let mut command = pin!(command);
+        if let Poll::Ready(done) = poll!(&mut command) {
+            return done;
+        }
+        let watched_from = *self.presence.watched_from.get_or_insert_with(|| Instant::now() + WATCHED_AFTER);
+        if let Ok(done) = timeout_at(watched_from, &mut command).await {
+            return done;
+        }
+        tokio::select! {
+            biased;
+            done = command => done,
+            // Boxed, so that this rare path does not enlarge every connection's future.
+            done = Box::pin(self.watch_client()) => done,
+        }
+    }
+
+    /// Notes that the client has reset the connection.
+    pub(super) fn note_reset(&mut self) {
+        if self.presence.state != ClientState::Displaced {
+            self.presence.state = ClientState::Reset;
+            self.session.front_end().clients.note_left(&self.session.client);
+        }
+    }
+
+    /// Never returns, and can be dropped and called again at any point.
+    async fn watch_client<A>(&mut self) -> A {
+        if self.presence.state == ClientState::Present {
+            if !self.presence.has_waited && poll!(pin!(self.until_closed())).is_pending() {
+                self.presence.has_waited = true;
+                self.recheck_resend();
+            }
+            self.until_closed().await;
+            let has_timed_out = self.presence.has_waited && self.may_time_out();
+            self.presence.state = ClientState::Left;
+            if has_timed_out && self.note_timeout() {
+                return self.withdraw().await;
+            }
+            self.session.front_end().clients.note_left(&self.session.client);
+        }
+        if self.presence.state != ClientState::Displaced {
+            self.session.client.displaced.cancelled().await;
+            self.give_up_socket().await;
+            if !self.keeps_writes() {
+                return self.withdraw().await;
+            }
+        }
+        pending().await
+    }
+
+    /// Reads the last requests, and closes the socket.
+    async fn give_up_socket(&mut self) {
+        let Self { stream, backlog, session, .. } = self;
+        let budget = &session.front_end().budget;
+        while matches!(poll_fn(|cx| backlog.poll_fill(stream, budget, cx)).await, Ok(1..)) {}
+        self.stream = Stream::Plain(Transport::Right(Box::new(tokio::io::empty())));
+        self.presence.state = ClientState::Displaced;
+    }
+
+    /// Whether a connection without a socket has writes left, and gets the memory to go on with them.
+    fn keeps_writes(&mut self) -> bool {
+        // A batch must not stop halfway.
+        if self.session.caller.is_in_exec {
+            return true;
+        }
+        if !self.resends.has_unanswered_write() && self.input.is_empty() && self.backlog.len() == 0 {
+            return false;
+        }
+        let front_end = self.session.front_end();
+        let len = CONNECTION_LEN + self.input.capacity() + self.backlog.len();
+        // The other half is for the long requests of clients that are there.
+        let budget = &front_end.request_bytes;
+        if budget.taken() + len <= budget.limit() / 2 && self.request_bytes.try_grow(len) {
+            return true;
+        }
+        front_end.note_dropped_writes();
+        false
+    }
+
+    /// Ends the connection. Its transactions leave their queues, since nobody waits for them.
+    async fn withdraw<A>(&mut self) -> A {
+        self.session.client.closed.cancel();
+        pending().await
+    }
+}

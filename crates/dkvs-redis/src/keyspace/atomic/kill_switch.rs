@@ -1,0 +1,84 @@
+//! Decides between `SCRIPT KILL` and the commit of a long step. Whichever comes first excludes the other.
+
+use std::sync::Mutex;
+
+use dkvs_proto::message::front_end::LongStepReport;
+use tokio::time::Instant;
+
+use super::jobs::Transaction;
+use crate::failure::Failure;
+use crate::lock;
+
+pub(super) const KILLED: Failure =
+    Failure::fixed("ERR Script killed by user with SCRIPT KILL. It had no effect");
+
+/// Lets others see a long step, and end it.
+pub(super) struct KillSwitch {
+    pub(super) id: u64,
+    pub(super) db: u8,
+    /// `None` for a command, or a `MULTI` without a script. Those end by themselves, and cannot be killed.
+    script_sha: Option<String>,
+    may_write: bool,
+    began: Instant,
+    state: Mutex<StepState>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StepState {
+    Running,
+    /// It may take effect.
+    Committing,
+    /// It never will.
+    Killed,
+}
+
+impl KillSwitch {
+    pub(super) fn new(id: u64, db: u8, transaction: &Transaction) -> Self {
+        Self {
+            id,
+            db,
+            script_sha: transaction.script_sha().map(str::to_owned),
+            may_write: transaction.may_write(),
+            began: Instant::now(),
+            state: Mutex::new(StepState::Running),
+        }
+    }
+
+    pub(super) fn report(&self) -> LongStepReport {
+        LongStepReport {
+            id: self.id,
+            db: self.db,
+            age_ms: self.began.elapsed().as_millis().try_into().unwrap_or(u64::MAX),
+            script: self.script_sha.clone().unwrap_or_default(),
+            may_write: self.may_write,
+        }
+    }
+
+    /// Returns whether the step is now sure to have no effect.
+    pub(super) fn kill(&self) -> bool {
+        let mut state = lock(&self.state);
+        if self.script_sha.is_some() && *state == StepState::Running {
+            *state = StepState::Killed;
+        }
+        *state == StepState::Killed
+    }
+
+    /// Notes that no commit is under way, so that a kill may come. Fails if one has.
+    pub(super) fn note_running(&self) -> Result<(), Failure> {
+        self.enter(StepState::Running)
+    }
+
+    /// Refuses each kill from now on. Fails if one has come.
+    pub(super) fn refuse_kills(&self) -> Result<(), Failure> {
+        self.enter(StepState::Committing)
+    }
+
+    fn enter(&self, next: StepState) -> Result<(), Failure> {
+        let mut state = lock(&self.state);
+        if *state == StepState::Killed {
+            return Err(KILLED);
+        }
+        *state = next;
+        Ok(())
+    }
+}
