@@ -45,6 +45,7 @@ mod redis_calls_get_proper_replies;
 mod redis_journals_are_linearizable;
 mod redis_locks_never_end_early;
 mod redis_queues_are_linearizable;
+mod redis_resends_count_at_most_twice;
 mod redis_times_lie_within_their_calls;
 
 mod blocked_moves_are_woken;
@@ -79,7 +80,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 51] = [
+const ALL: [Invariant; 52] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -111,6 +112,7 @@ const ALL: [Invariant; 51] = [
     ("redis_locks_never_end_early", redis_locks_never_end_early::check),
     ("redis_times_lie_within_their_calls", redis_times_lie_within_their_calls::check),
     ("redis_calls_get_proper_replies", redis_calls_get_proper_replies::check),
+    ("redis_resends_count_at_most_twice", redis_resends_count_at_most_twice::check),
     ("bundle_steps_are_atomic", bundle_steps_are_atomic::check),
     ("bundle_steps_count_once", bundle_steps_count_once::check),
     ("bundle_watches_miss_no_write", bundle_watches_miss_no_write::check),

@@ -576,6 +576,7 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
         finished: Default::default(),
         second_rush: AtomicU64::new(u64::MAX),
         has_script_begun: AtomicBool::new(false),
+        scripts_stalled_until: Default::default(),
         redis_finished: Default::default(),
         sweeps_wanted: Default::default(),
         sweeps_done: Default::default(),

@@ -128,6 +128,8 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             config.table_bytes_max = scarcity.table_bytes_max;
             config.background_bytes_max = scarcity.background_bytes_max;
         }
+        let inbox = front_end::PresentInbox::default();
+        config.front_end = shared.plan.redis.short_timeout.map(|_| inbox.for_server());
         let ip = shared.ips[me.as_usize()];
         let socket = SimSocket::listen(ip, PORT, shared.network_faults.clone(), shared.trace.clone()).await?;
         parts.disk.lock().page_cache_hits = shared.plan.page_cache_hits;
@@ -155,7 +157,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
             stop.cancel();
             Ok(())
         };
-        try_join(until_stop, front_end::run(&shared, me, &server.server, &stop)).await?;
+        try_join(until_stop, front_end::run(&shared, me, &server.server, &inbox, &stop)).await?;
         let stopped = server.server.stop(GRACE).await;
         if stopped.is_ok() {
             parts.disk.mark_clean();

@@ -115,6 +115,8 @@ pub struct Shared {
     pub(crate) second_rush: AtomicU64,
     /// Whether a front end has read the values for a script in that rush.
     pub(crate) has_script_begun: AtomicBool,
+    /// No script ends before this time.
+    pub(crate) scripts_stalled_until: AtomicU64,
     /// Redis clients that have finished, and one more after the last reads.
     pub(crate) redis_finished: AtomicUsize,
     /// Number of the last sweep that was requested, counted from 1.

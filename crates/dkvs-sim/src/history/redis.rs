@@ -53,6 +53,19 @@ pub struct Call {
     pub outcome: Outcome,
 }
 
+/// What has become of a pipeline that its client sent again after each timeout, while all scripts stalled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Resent {
+    /// How often it was sent.
+    pub attempts: u64,
+    /// How often each of its writes has counted.
+    pub counts: [u64; 2],
+    /// The equal writes of other clients meanwhile, which closed their connections at once.
+    pub silent_writes: u64,
+    /// How many of those have counted.
+    pub silent_count: u64,
+}
+
 /// What a call asks for, in whatever form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Request {

@@ -67,6 +67,8 @@ pub struct Registers {
     pub calls: Vec<Call>,
     /// All calls of Redis clients, in order of time. They have registers of their own.
     pub redis: Vec<super::redis::Call>,
+    /// The result of the stall after the faults, if the run had one.
+    pub resent: Option<super::redis::Resent>,
     /// The registers that may have gone back, each from this time on, because a majority of its owners lost votes.
     pub lost: BTreeMap<Name, Time>,
     /// The registers that had no majority of sound voters when the faults had ended.

@@ -44,6 +44,9 @@ const LONG_STEPS: f64 = 0.3;
 /// Such a step takes a round trip for each page or two, so its clients pause this many times longer.
 const LONG_STEP_SLOWDOWN: u32 = 6;
 
+/// Part of the runs in which some clients have a short timeout.
+const IMPATIENT_RUNS: f64 = 0.3;
+
 /// The ways to send a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
@@ -118,6 +121,9 @@ pub struct RedisPlan {
     pub fills: bool,
     /// Whether clients flush the bundle. They then use only the bank.
     pub flushes: bool,
+    /// The timeout of some connections during the faults, after which they send their pops again. The front ends of such
+    /// a run reach each other, and its last client sends a write again and again.
+    pub short_timeout: Option<Duration>,
 }
 
 impl RedisPlan {
@@ -139,7 +145,10 @@ impl RedisPlan {
         }
         // On a slow network, a rush needs longer for as many calls.
         let think = Duration::from_millis(200) + 2 * plan.latency.1;
+        let impatience = &mut seed::random(plan.seed, "impatience", 0);
+        let short_timeout = Duration::from_millis(impatience.random_range(100..600));
         let redis = Self {
+            short_timeout: impatience.random_bool(IMPATIENT_RUNS).then_some(short_timeout),
             front_ends,
             keys,
             connections_per_host: CONNECTIONS.div_ceil(plan.client_hosts),

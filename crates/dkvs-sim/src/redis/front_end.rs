@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs::register::PageMemory;
-use dkvs_cluster::Server;
+use dkvs_cluster::{AskFrontEnd, Server};
 use dkvs_commands::tree::StepLimits;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_fake_disk::FakeStore;
-use dkvs_redis::Config;
 use dkvs_redis::testing::{self, ByteStream, Machine};
+use dkvs_redis::{Config, Inbox};
 use dkvs_replica::WallClock;
 use futures::future::join;
 use futures::{StreamExt, stream};
@@ -33,6 +33,17 @@ use crate::trace::now;
 /// Pause between two looks at whether the front end must stop.
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
 
+/// The way from a server to its present front end, which may start again while the server runs.
+#[derive(Clone, Default)]
+pub(crate) struct PresentInbox(Arc<Mutex<Inbox>>);
+
+impl PresentInbox {
+    pub(crate) fn for_server(&self) -> AskFrontEnd {
+        let inbox = self.0.clone();
+        Arc::new(move |ask| inbox.lock().expect("nobody panics with the lock").ask(ask))
+    }
+}
+
 struct SimMachine {
     clock: WallClock,
     random: Mutex<StdRng>,
@@ -51,6 +62,10 @@ impl Machine for SimMachine {
     fn work_time(&self) -> Duration {
         if now() >= self.shared.second_rush.load(Ordering::Relaxed) {
             self.shared.has_script_begun.store(true, Ordering::Relaxed);
+        }
+        let stall = self.shared.scripts_stalled_until.load(Ordering::Relaxed).saturating_sub(now());
+        if stall > 0 {
+            return Duration::from_micros(stall);
         }
         let share: f64 = self.random.lock().expect("nobody panics with the lock").random();
         // Most work is quick.
@@ -74,6 +89,7 @@ pub(crate) async fn run(
     shared: &Arc<Shared>,
     me: ServerIndex,
     server: &Server<SimSocket, FakeStore>,
+    inbox: &PresentInbox,
     stop: &CancellationToken,
 ) -> turmoil::Result {
     let host = me.as_usize();
@@ -97,6 +113,7 @@ pub(crate) async fn run(
         let end = stop.child_token();
         let config = Config { flush: true, ..Config::default() };
         config.inbox.watch(vec![server.metrics()]);
+        *inbox.0.lock().expect("nobody panics with the lock") = config.inbox.clone();
         let serving = testing::serve(machine, local, connections.boxed(), client, config, end.clone());
         let watching = end.run_until_cancelled(async {
             while !shared.is_redis_done() && !recorded.is_stranded() {

@@ -1,6 +1,7 @@
 //! The work of Redis clients. Each has one connection, and turns to any front end when that fails.
 
 mod bank;
+mod resends;
 mod stream;
 
 use std::collections::BTreeMap;
@@ -87,6 +88,7 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
     }
     if shared.redis_finished.fetch_add(1, Ordering::Relaxed) + 1 == shared.plan.redis_workers() {
         worker.read_all().await;
+        worker.resend_in_a_stall().await;
         shared.redis_finished.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())
@@ -119,8 +121,7 @@ impl Worker {
         // A watch ends the pipeline, since its `MULTI` needs the reply to its read.
         let watch = orders.iter().position(|order| order.form == Form::Watch);
         let Some(append) = watch.and_then(|at| orders.drain(at..).next()) else {
-            self.call(&orders).await;
-            return;
+            return self.call_and_resend_pops(orders).await;
         };
         orders.push(Order { request: Request::Read, ..append.clone() });
         match self.call(&orders).await.pop() {
@@ -224,8 +225,8 @@ impl Worker {
         for ((order, commands), number) in orders.iter().zip(&commands).zip(numbers) {
             let mut replies = Vec::new();
             while broken.is_none() && replies.len() < commands.len() {
-                let time_max =
-                    reply_timeout(shared.plan.redis.patience(shared.plan.timeout), order.request, id);
+                let patience = shared.plan.redis.patience(shared.plan.timeout);
+                let time_max = self.short_timeout(id).unwrap_or(reply_timeout(patience, order.request, id));
                 let reply =
                     timeout(time_max, connection.read()).await.unwrap_or_else(|late| Err(late.into()));
                 broken = reply.map(|reply| replies.push(reply)).err();

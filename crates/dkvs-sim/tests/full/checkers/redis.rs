@@ -5,7 +5,7 @@ mod stream;
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_sim::history::redis::Request::{Append, Lock, Pop, Push, Read, Unlock};
-use dkvs_sim::history::redis::{Answer, Call, KeyUse, Outcome, Request, Token};
+use dkvs_sim::history::redis::{Answer, Call, KeyUse, Outcome, Request, Resent, Token};
 use dkvs_sim::history::registers::Name;
 use dkvs_sim::history::{ClockState, History};
 use dkvs_sim::invariants;
@@ -253,4 +253,17 @@ fn calls_fail_only_around_faults_and_no_reply_is_malformed() {
         assert_eq!(broken(&healed(6_000, failure)), Some(REPLIES));
     }
     assert_eq!(broken(&healed(0, Outcome::Malformed("+OK".into()))), Some(REPLIES));
+}
+
+#[test]
+fn a_resent_write_counts_once_or_twice_and_a_silent_one_always() {
+    let broken_by = |counts, silent_count| {
+        let mut history = History::default();
+        history.registers.resent = Some(Resent { attempts: 6, counts, silent_writes: 3, silent_count });
+        broken(&history)
+    };
+    assert_eq!(broken_by([1, 2], 3), None);
+    for (counts, silent_count) in [([2, 3], 3), ([0, 1], 3), ([2, 2], 2)] {
+        assert_eq!(broken_by(counts, silent_count), Some("redis_resends_count_at_most_twice"));
+    }
 }
