@@ -16,6 +16,8 @@ x-server: &server
   <<: *image
   restart: unless-stopped
   stop_grace_period: 1m
+  # A server sizes its caches and budgets by this. Together the three have to fit the machine.
+  mem_limit: 512m
   depends_on:
     key: { condition: service_completed_successfully }
 

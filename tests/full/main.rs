@@ -31,6 +31,7 @@ mod live_page;
 mod long_values;
 mod lossy;
 mod manual;
+mod memory;
 mod monitoring;
 mod networks;
 mod openapi;

@@ -329,6 +329,7 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::Lag,
         AdminRequest::Activity,
         AdminRequest::DiskCapacity,
+        AdminRequest::Memory,
         AdminRequest::Cluster.aware(),
         AdminRequest::Change(Change { epoch, goal: None, lost: Vec::new() }).aware(),
         AdminRequest::Recover { epoch, lost: Vec::new() }.aware(),
@@ -459,6 +460,7 @@ fn place(request: &Request) -> usize {
             AdminRequest::Lag => 51,
             AdminRequest::Activity => 67,
             AdminRequest::DiskCapacity => 68,
+            AdminRequest::Memory => 76,
         },
         Request::Replica(request) => match request.ask {
             Ask::Merge { .. } => 12,
@@ -525,7 +527,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=75), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=76), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -189,7 +189,7 @@ async fn there_are_limits_on_connections_silence_and_memory() {
     second.send("*2\r\n$4\r\nECHO\r\n$2000000\r\nabc").await;
     assert_eq!(
         second.reply().await,
-        "ERR Protocol error: too big requests at the same time: the limit is redis_request_bytes_max"
+        "ERR Protocol error: too big request or transaction: the limit is redis_request_bytes_max"
     );
     drop(second);
     assert_eq!(first.line().await, None, "a silent connection is closed");

@@ -1,7 +1,11 @@
 //! Errors, with the texts of Redis. The first word of a text is its code.
 
+use dkvs_core::register::VALUE_LEN_MAX;
 use dkvs_proto::message::refused::RefusalReason;
 use serde::{Deserialize, Serialize};
+
+/// The limit for a reply that a server makes.
+pub(crate) const SHORT_REPLY_LEN_MAX: usize = 2 * VALUE_LEN_MAX;
 
 /// The limit for a reply that a client makes of the pages of a large collection.
 pub(crate) const LONG_REPLY_LEN_MAX: usize = 64 << 20;
@@ -93,17 +97,20 @@ pub enum CommandError {
     ArgumentsTooLong,
     /// One command or transaction would write too much.
     #[error(
-        "ERR change exceeds maximum allowed size (256 MiB for a stored result, or about 4 million places for LREM; \
-         16 MiB below protocol 17, or outside the Redis port): make it in several steps"
+        "ERR change exceeds maximum allowed size (256 MiB for a stored result, or about 4 million places for LREM; less \
+         on a server with little memory; 16 MiB below protocol 17, or outside the Redis port): make it in several steps"
     )]
     ChangeTooLarge,
     /// One command or transaction would read too many pages.
-    #[error("ERR the command reads more than 256 MiB of the collection: work on a smaller range")]
+    #[error(
+        "ERR the command reads too much of the collection (256 MiB, or less on a server with little memory): work on a \
+         smaller range"
+    )]
     ReadTooLarge,
     /// A reply with elements of a large collection would be too long.
     #[error(
-        "ERR reply exceeds maximum allowed size (256 MiB; 64 MiB below protocol 17, or for a key that merges): ask for a \
-         range or a smaller COUNT, or use HSCAN, SSCAN or ZSCAN"
+        "ERR reply exceeds maximum allowed size (256 MiB, or less on a server with little memory; 64 MiB below \
+         protocol 17, or for a key that merges): ask for a range or a smaller COUNT, or use HSCAN, SSCAN or ZSCAN"
     )]
     LongReplyTooLong,
     /// The command needs a large collection as one value.
@@ -281,7 +288,7 @@ impl CommandError {
 
     /// The error for a reply that passes this limit.
     pub(crate) fn reply_beyond(len_max: usize) -> Self {
-        if len_max < LONG_REPLY_LEN_MAX { Self::ReplyTooLong } else { Self::LongReplyTooLong }
+        if len_max <= SHORT_REPLY_LEN_MAX { Self::ReplyTooLong } else { Self::LongReplyTooLong }
     }
 }
 

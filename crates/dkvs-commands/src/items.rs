@@ -19,10 +19,10 @@ use dkvs_core::register::VALUE_LEN_MAX;
 use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{CommandError, LONG_STEP_LEN_MAX};
+use crate::error::{CommandError, LONG_STEP_LEN_MAX, SHORT_REPLY_LEN_MAX};
 
 /// Any flat collection fits as a whole. Only repeated elements can make a reply longer.
-pub(crate) const ITEMS_LEN_MAX: usize = 2 * VALUE_LEN_MAX;
+pub(crate) const ITEMS_LEN_MAX: usize = SHORT_REPLY_LEN_MAX;
 
 /// A longer buffer grows to its limit at once. The allocator would keep what doubling leaves behind, while untouched
 /// capacity takes no memory.

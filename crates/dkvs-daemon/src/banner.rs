@@ -19,7 +19,7 @@ pub(crate) struct Banner {
     /// The headline, such as "a local cluster of 3 servers".
     pub(crate) what: String,
     pub(crate) servers: Vec<Row>,
-    /// One line each: how to reach the front ends, and how to get a credential.
+    /// One line each: the memory, how to reach the front ends, and how to get a credential.
     pub(crate) hints: Vec<String>,
     pub(crate) quorum: Quorum,
     pub(crate) durability: Durability,

@@ -88,7 +88,7 @@ pub(crate) struct Config {
     pub(crate) requests_max: usize,
     pub(crate) sessions_max: usize,
     pub(crate) streams_max: usize,
-    pub(crate) stream_bytes_max: usize,
+    pub(crate) stream_bytes_max: Option<usize>,
 
     pub(crate) timeout_max_ms: u64,
     pub(crate) ping_interval_ms: u64,
@@ -242,7 +242,7 @@ impl Default for Config {
             requests_max: endpoint.requests_max,
             sessions_max: endpoint.sessions_max,
             streams_max: endpoint.streams_max,
-            stream_bytes_max: endpoint.stream_bytes_max,
+            stream_bytes_max: None,
             timeout_max_ms: 60_000,
             ping_interval_ms: 1_000,
             retransmit_min_ms: millis(endpoint.retransmit_min),
@@ -447,11 +447,17 @@ mod tests {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../configs/three-servers");
         let ring = fs::read_to_string(directory.join("servers.txt")).unwrap();
         let ring = dkvs_core::ring::servers::parse(&ring, "servers.txt").unwrap();
+        let small = Config {
+            table_bytes_max: Some(64 << 20),
+            cache_bytes_max: Some(16 << 20),
+            stream_bytes_max: Some(32 << 20),
+            ..Config::default()
+        };
         for (number, entry) in (1..).zip(&ring) {
             let mut config = Config::read(&directory.join(format!("server-{number}.toml"))).unwrap();
             assert_eq!(config.listen.take(), Some(entry.name.to_string()));
             assert_eq!(config.ring_file.take(), Some(directory.join("servers.txt")));
-            assert_eq!(config, Config::default());
+            assert_eq!(config, small);
         }
         assert_eq!(ring.len(), 3);
     }

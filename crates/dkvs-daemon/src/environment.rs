@@ -29,6 +29,13 @@ pub(crate) fn load_config(file: Option<&Path>) -> anyhow::Result<Config> {
     Ok(config)
 }
 
+/// Like [`load_config`], for a process that may still start itself again. It skips a pipe, which can be read only once,
+/// and leaves errors to [`load_config`].
+#[cfg(target_os = "linux")]
+pub(crate) fn peek_config(file: Option<&Path>) -> Config {
+    load_config(file.filter(|path| path.is_file())).unwrap_or_default()
+}
+
 /// Warns of misspelt variables.
 ///
 /// # Errors

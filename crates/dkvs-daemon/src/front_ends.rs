@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use dkvs::register::{Db0, PageMemory};
-use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
+use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ReadCacheConfig, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::Source;
 use dkvs_net::{Addresses, LocalServer};
@@ -91,6 +91,8 @@ struct Setup {
     other_metrics: Vec<Arc<dyn Source>>,
     redis: dkvs_redis::Config,
     page_cache_bytes: usize,
+    /// That of each thread.
+    read_cache: ReadCacheConfig,
     http_hosts: Vec<String>,
     http_connections_max: usize,
 }
@@ -131,6 +133,7 @@ impl Setup {
         if let Some(addresses) = &self.addresses {
             client.share_addresses(addresses, &self.servers);
         }
+        client.enable_read_cache(self.read_cache);
         client.link_locally(self.local).await;
         if let Some(clock) = self.clock {
             client.set_wall_clock(clock);
@@ -251,6 +254,9 @@ impl Ports {
         if has_redis {
             other_metrics.push(redis.metrics.clone());
         }
+        let mut read_cache = ReadCacheConfig::default();
+        let read_cache_count = (threads * listeners.len()).max(1);
+        read_cache.len_max = read_cache.len_max.min(settings.shares.read_cache_bytes / read_cache_count);
         let setup = Setup {
             servers,
             addresses,
@@ -263,6 +269,7 @@ impl Ports {
             other_metrics,
             redis,
             page_cache_bytes: settings.shares.front_end_page_bytes,
+            read_cache,
             http_hosts: settings.config.http_hosts.clone(),
             http_connections_max: settings.connections.http,
         };
@@ -335,6 +342,7 @@ fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
         connections_max: settings.connections.redis,
         idle_max: Some(Duration::from_millis(config.redis_idle_max_ms)).filter(|idle| !idle.is_zero()),
         request_bytes_max: settings.shares.redis_request_bytes_max,
+        reply_bytes_max: settings.shares.redis_reply_bytes_max,
         flush: config.redis_flush.unwrap_or(is_local),
         db0: config.redis_db0.map(Into::into),
         merge_keys: config.redis_merge_keys.clone(),
@@ -344,7 +352,6 @@ fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
         announce: settings.redis_announce.clone(),
         inbox: settings.redis_inbox.clone(),
         metrics: settings.redis_metrics.clone(),
-        ..dkvs_redis::Config::default()
     }
 }
 

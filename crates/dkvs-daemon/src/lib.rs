@@ -80,6 +80,7 @@ mod notify;
 
 mod health;
 
+mod cgroup;
 mod check;
 
 mod keygen;
@@ -96,10 +97,11 @@ use dkvs_core::limits::KEY_LEN_MAX;
 
 use crate::args::{Args, Command, Flags, LocalPlan, Plan, SinglePlan};
 use crate::banner::Banner;
+use crate::config::Config;
 use crate::descriptors::Process;
 use crate::far_link::FarLink;
 use crate::front_ends::{Ports, Protocol};
-use crate::memory::Memory;
+use crate::memory::MemoryLimit;
 use crate::reload::Reload;
 use crate::running::Running;
 use crate::settings::Settings;
@@ -146,18 +148,23 @@ enum Servers {
 
 fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     let local_count = if let Servers::Local(local) = &servers { Some(local.servers.into()) } else { None };
+    let has_datacenters = matches!(servers, Servers::Local(LocalPlan { has_datacenters: true, .. }));
+    let server_count = |config: &Config| local_count.unwrap_or(config.servers_per_machine.into());
+    let site_count = if has_datacenters { local::DATACENTERS.len() } else { 1 };
+    let find_limit = |config: &Config| MemoryLimit::find(config, server_count(config), site_count);
     #[cfg(target_os = "linux")]
-    Memory::of_process(local_count.unwrap_or(1)).restart_if_small();
+    find_limit(&environment::peek_config(flags.config.as_deref())).restart_if_small();
     let mut config = environment::load_config(flags.config.as_deref())?;
     flags.override_in(&mut config);
     logging::start(flags.log.as_deref(), &config)?;
     config.deprecations().for_each(|warning| tracing::warn!("{warning}"));
     environment::check_names(&config)?;
     config.data_dir.as_deref().into_iter().for_each(owner::create_files_as_owner_of);
-    let count = local_count.unwrap_or(config.servers_per_machine.into());
-    let memory = Memory::of_process(count);
-    let mut settings = Settings::new(config, memory)?;
-    tracing::info!(?memory, shares = ?settings.shares, "memory divided");
+    let count = server_count(&config);
+    let limit = find_limit(&config);
+    dkvs_metrics::memory::set(limit.memory, limit.source);
+    let mut settings = Settings::new(config, limit.memory)?;
+    tracing::info!(?limit, shares = ?settings.shares, "memory divided");
     let starting = notify::starting();
 
     // Each server has its own thread and runtime. This runtime waits for signals.
@@ -165,7 +172,6 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     let runtime = runtime.context("cannot start the runtime")?;
     let result = runtime.block_on(async {
         let is_local = matches!(servers, Servers::Local(_));
-        let has_datacenters = matches!(servers, Servers::Local(LocalPlan { has_datacenters: true, .. }));
         let mut ports = vec![Ports::bind(&settings.config, is_local, 0).await?];
         if has_datacenters {
             ports.push(Ports::bind(&settings.config, is_local, 1).await?);
@@ -188,6 +194,7 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
         }
         let mut signals = Signals::new()?;
         let (servers, mut banner, _link) = Box::pin(start(servers, &sites, &mut signals)).await?;
+        banner.hints.push(format!("memory  {limit}"));
         let names = banner.servers.iter().map(|row| row.name.clone());
         let own: Vec<_> = names.zip(&servers).map(|(name, server)| server.for_front_ends(name)).collect();
         let mut front_ends = Vec::new();

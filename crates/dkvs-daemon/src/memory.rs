@@ -1,30 +1,31 @@
-//! Sizes caches and budgets by the memory that the process may use: that of its machine, or the limit of its cgroup.
+//! Finds the memory that the process may use, and gives its shares to the settings that the operator has left out.
 //!
-//! The caches take about a third of it. The rest is for requests in flight, and for the kernel's cache of files.
+//! [`dkvs_metrics::memory`] has the shares.
 
+use std::fmt::{self, Display};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use dkvs_storage::DiskConfig;
+use dkvs::MemorySource;
+use dkvs_metrics::memory::{self, Memory, Share, kibibytes};
+use dkvs_net::config::stream_bytes_within;
 
+use crate::cgroup::{self, CgroupLimit};
 use crate::config::Config;
 
 const MIB: u64 = 1 << 20;
 
-/// A server with less has smaller budgets than the libraries' defaults. It is assumed on a system that does not tell.
-pub(crate) const USUAL_BYTES: u64 = 4 << 30;
+/// The memory of each server on a system that does not tell its own.
+const USUAL_BYTES: u64 = 4 << 30;
 
-/// What a busy server needs beside its record cache, with some margin.
-const RESERVED_BYTES: u64 = 384 * MIB;
+/// The memory of each server in a container that shows no limit, and so may have a hidden one.
+const MODEST_BYTES: u64 = 1 << 30;
 
-/// A server with less gets the shares of one with this much.
-const SERVER_BYTES_MIN: u64 = 64 * MIB;
-
-/// The memory of this process, and the number of servers that share it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Memory {
-    pub(crate) bytes: u64,
-    pub(crate) servers: u64,
+/// The memory of this process, and how that is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemoryLimit {
+    pub(crate) memory: Memory,
+    pub(crate) source: MemorySource,
 }
 
 /// The settings of each server, with defaults for those that the operator has not given.
@@ -33,18 +34,25 @@ pub(crate) struct MemoryShares {
     pub(crate) table_bytes_max: usize,
     pub(crate) cache_bytes_max: u64,
     pub(crate) log_bytes_max: u64,
+    pub(crate) stream_bytes_max: usize,
     pub(crate) redis_request_bytes_max: usize,
-    /// For the copies that wait for a slow owner. It has no setting.
+    /// The fields from here on have no setting.
+    pub(crate) change_bytes_max: usize,
     pub(crate) background_bytes_max: usize,
-    /// The Redis front end's cache of pages. It has no setting either.
+    pub(crate) redis_reply_bytes_max: usize,
     pub(crate) front_end_page_bytes: usize,
+    /// For all threads of both front ends together.
+    pub(crate) read_cache_bytes: usize,
 }
 
-impl Memory {
-    pub(crate) fn of_process(servers: usize) -> Self {
+impl MemoryLimit {
+    /// For a process with so many servers, and so many sets of front ends.
+    pub(crate) fn find(config: &Config, servers: usize, sites: usize) -> Self {
+        let read = |path: &Path| fs::read_to_string(path).ok();
+        let machine = read(Path::new("/proc/meminfo")).and_then(|info| kibibytes(&info, "MemTotal:"));
         let servers = servers.max(1) as u64;
-        let bytes = limit(|path| fs::read_to_string(path).ok()).unwrap_or(USUAL_BYTES * servers);
-        Self { bytes, servers }
+        let (bytes, source) = choose(machine, cgroup::limit(read), config, servers);
+        Self { memory: Memory { bytes, servers, sites: sites as u64 }, source }
     }
 
     /// If the memory is small, starts this program again with an allocator that keeps no spare pages. The allocator
@@ -62,7 +70,7 @@ impl Memory {
 
         let unset: Vec<_> =
             ALLOCATOR_OPTIONS.into_iter().filter(|name| std::env::var_os(name).is_none()).collect();
-        if self.bytes / self.servers >= SPARE_PAGES_BYTES_MIN || unset.is_empty() {
+        if self.memory.bytes / self.memory.servers >= SPARE_PAGES_BYTES_MIN || unset.is_empty() {
             return;
         }
         // Unlike `env::args`, these also name a dynamic loader or a symbolic link by which the program was started.
@@ -77,60 +85,59 @@ impl Memory {
     }
 }
 
+/// The line of the banner.
+impl Display for MemoryLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Memory { bytes, servers, .. } = self.memory;
+        write!(f, "{} MiB", bytes / MIB)?;
+        if servers > 1 {
+            write!(f, " for {servers} servers")?;
+        }
+        if self.source == MemorySource::Assumed {
+            f.write_str(", assumed because no limit is visible; in a container, set one")?;
+        } else {
+            write!(f, ", the limit of the {}", self.source.name())?;
+        }
+        let used = memory::report().and_then(|report| report.used);
+        used.map_or(Ok(()), |used| write!(f, "  ({} MiB in use)", used / MIB))
+    }
+}
+
 impl MemoryShares {
-    pub(crate) fn new(config: &Config, Memory { bytes, servers }: Memory) -> Self {
-        let server_bytes = (bytes / servers).max(SERVER_BYTES_MIN);
-        let spare_bytes = server_bytes.saturating_sub(RESERVED_BYTES);
-        let table_bytes = (server_bytes / 4).min(spare_bytes / 2).max(server_bytes / 16);
-        let table_bytes_max = config.table_bytes_max.unwrap_or(saturated(table_bytes));
+    pub(crate) fn new(config: &Config, memory: Memory) -> Self {
+        let share = |share| memory.share(share);
+        let table_bytes_max = config.table_bytes_max.unwrap_or(share(Share::Records));
         // Whoever gives the servers small caches does not want a large one in the front end.
-        let page_bytes = (table_bytes_max as u64 / 8).saturating_mul(servers).max(32 * MIB).min(bytes / 32);
-        let log_bytes = DiskConfig::default().log_bytes_max.min(server_bytes / 64);
-        let request_bytes =
-            saturated(bytes / 3).clamp(32 << 20, dkvs_redis::Config::default().request_bytes_max);
+        let servers = usize::try_from(memory.servers).unwrap_or(1);
+        let page_bytes = (table_bytes_max / 8).saturating_mul(servers).max(32 << 20);
         Self {
             table_bytes_max,
-            cache_bytes_max: config.cache_bytes_max.unwrap_or(server_bytes / 16),
-            log_bytes_max: config.log_bytes_max.unwrap_or(log_bytes),
-            redis_request_bytes_max: config.redis_request_bytes_max.unwrap_or(request_bytes),
-            background_bytes_max: saturated(server_bytes.min(USUAL_BYTES) / 16),
-            front_end_page_bytes: saturated(page_bytes),
+            cache_bytes_max: config.cache_bytes_max.unwrap_or(share(Share::Indexes) as u64),
+            log_bytes_max: config.log_bytes_max.unwrap_or(share(Share::Unflushed) as u64 / 3),
+            stream_bytes_max: config.stream_bytes_max.unwrap_or(stream_bytes_within(share(Share::Streams))),
+            redis_request_bytes_max: config.redis_request_bytes_max.unwrap_or(share(Share::Requests) / 2),
+            change_bytes_max: share(Share::Uncommitted),
+            background_bytes_max: share(Share::Copies),
+            redis_reply_bytes_max: share(Share::Replies),
+            front_end_page_bytes: page_bytes.min(share(Share::PageCache)),
+            read_cache_bytes: share(Share::ReadCaches),
         }
     }
 }
 
-fn saturated(bytes: u64) -> usize {
-    usize::try_from(bytes).unwrap_or(usize::MAX)
-}
-
-/// The least of the machine's memory and of the limits of the process's cgroups, on Linux.
-fn limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let machine = read(Path::new("/proc/meminfo")).and_then(|info| total_bytes(&info));
-    let cgroups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
-    // A cgroup without a limit has "max" or a huge number.
-    let limits = cgroups.lines().flat_map(limit_files).filter_map(|file| read(&file)?.trim().parse().ok());
-    limits.chain(machine).min()
-}
-
-fn total_bytes(meminfo: &str) -> Option<u64> {
-    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    total.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1_024)
-}
-
-/// The files that may limit the cgroup in a line of `/proc/self/cgroup`. Its ancestors limit it too, and in a container
-/// its own files are often those of the root.
-fn limit_files(line: &str) -> Vec<PathBuf> {
-    let mut fields = line.splitn(3, ':').skip(1);
-    let (mount, names): (_, &[_]) = match fields.next() {
-        Some("") => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
-        Some(controllers) if controllers.split(',').any(|controller| controller == "memory") => {
-            ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
+/// The bytes that a process may use, given those of its machine.
+fn choose(machine: Option<u64>, cgroup: CgroupLimit, config: &Config, servers: u64) -> (u64, MemorySource) {
+    let of_process = match cgroup {
+        CgroupLimit::Bytes(bytes) => Some((bytes, MemorySource::Cgroup)),
+        CgroupLimit::Unknown => {
+            // The record cache is a quarter of the memory, so an operator who sets a large one tells that there is more.
+            let implied = (config.table_bytes_max.unwrap_or(0) as u64).saturating_mul(4);
+            Some((implied.max(MODEST_BYTES).saturating_mul(servers), MemorySource::Assumed))
         }
-        Some(_) | None => return Vec::new(),
+        CgroupLimit::None => None,
     };
-    let cgroup = Path::new(fields.next().unwrap_or_default().trim_start_matches('/'));
-    let directories = cgroup.ancestors().map(|ancestor| Path::new(mount).join(ancestor));
-    directories.flat_map(|directory| names.iter().map(move |name| directory.join(name))).collect()
+    let limits = of_process.into_iter().chain(machine.map(|bytes| (bytes, MemorySource::Machine)));
+    limits.min_by_key(|(bytes, _)| *bytes).unwrap_or((USUAL_BYTES * servers, MemorySource::Assumed))
 }
 
 #[cfg(test)]
@@ -139,44 +146,32 @@ mod tests {
 
     const GIB: u64 = 1 << 30;
 
-    fn limit_with(cgroups: &str, files: &[(&str, &str)]) -> Option<u64> {
-        let machine =
-            [("/proc/meminfo", "MemTotal:  8388608 kB\nMemFree: 1 kB\n"), ("/proc/self/cgroup", cgroups)];
-        let all = [&machine, files].concat();
-        limit(|path| all.iter().find(|(name, _)| Path::new(name) == path).map(|(_, text)| text.to_string()))
-    }
-
     #[test]
-    fn the_limit_is_the_least_of_the_machine_and_of_all_cgroups_above_the_process() {
-        let unit = "0::/system.slice/dkvs.service\n";
-        let own = "/sys/fs/cgroup/system.slice/dkvs.service/memory.max";
-        assert_eq!(limit_with(unit, &[(own, "max\n")]), Some(8 * GIB));
-        assert_eq!(limit_with(unit, &[(own, "4096\n")]), Some(4_096));
-        assert_eq!(
-            limit_with(unit, &[(own, "4096\n"), ("/sys/fs/cgroup/system.slice/memory.high", "7\n")]),
-            Some(7)
-        );
-        assert_eq!(limit_with("0::/\n", &[("/sys/fs/cgroup/memory.max", "5\n")]), Some(5));
-
-        let docker = "5:cpu,cpuacct:/docker/ab\n4:memory:/docker/ab\n0::/\n";
-        let root = "/sys/fs/cgroup/memory/memory.limit_in_bytes";
-        assert_eq!(limit_with(docker, &[(root, "6\n")]), Some(6));
-        assert_eq!(limit_with(docker, &[(root, "9223372036854771712\n")]), Some(8 * GIB));
-        assert_eq!(limit(|_| None), None);
+    fn a_container_that_shows_no_limit_is_modest_unless_it_has_a_large_cache() {
+        let usual = Config::default();
+        let of_64_gib = |cgroup, config, servers| choose(Some(64 * GIB), cgroup, config, servers);
+        assert_eq!(of_64_gib(CgroupLimit::None, &usual, 1), (64 * GIB, MemorySource::Machine));
+        assert_eq!(of_64_gib(CgroupLimit::Bytes(GIB), &usual, 3), (GIB, MemorySource::Cgroup));
+        assert_eq!(of_64_gib(CgroupLimit::Bytes(99 * GIB), &usual, 1), (64 * GIB, MemorySource::Machine));
+        assert_eq!(of_64_gib(CgroupLimit::Unknown, &usual, 3), (3 * GIB, MemorySource::Assumed));
+        let large = Config { table_bytes_max: Some(2 << 30), ..Config::default() };
+        assert_eq!(of_64_gib(CgroupLimit::Unknown, &large, 1), (8 * GIB, MemorySource::Assumed));
+        assert_eq!(choose(Some(GIB / 2), CgroupLimit::Unknown, &usual, 1), (GIB / 2, MemorySource::Machine));
+        assert_eq!(choose(None, CgroupLimit::None, &usual, 2), (8 * GIB, MemorySource::Assumed));
     }
 
     #[test]
     fn caches_follow_the_memory_of_each_server_unless_they_are_set() {
         let mib = |config: &Config, bytes, servers| {
-            let it = MemoryShares::new(config, Memory { bytes, servers });
+            let it = MemoryShares::new(config, Memory { bytes, servers, sites: 1 });
             [it.table_bytes_max as u64, it.cache_bytes_max, it.log_bytes_max, it.front_end_page_bytes as u64]
                 .map(|bytes| bytes / MIB)
         };
         let default = Config::default();
-        assert_eq!(mib(&default, GIB, 1), [256, 64, 16, 32]);
-        assert_eq!(mib(&default, GIB / 2, 1), [64, 32, 8, 16]);
+        assert_eq!(mib(&default, GIB, 1), [256, 32, 16, 32]);
+        assert_eq!(mib(&default, GIB / 2, 1), [32, 12, 8, 8]);
         assert_eq!(mib(&default, 24 * GIB, 3), [2_048, 512, 16, 768]);
-        assert_eq!(mib(&default, GIB / 2, 64), [4, 4, 1, 16]);
+        assert_eq!(mib(&default, GIB / 2, 64), [4, 1, 1, 8]);
 
         let given = Config {
             table_bytes_max: Some(8 << 20),

@@ -21,13 +21,14 @@ use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName, ServersFault, Zone};
+use dkvs_metrics::memory::Memory;
 use dkvs_net::{Addresses, EndpointConfig};
 use dkvs_storage::DiskConfig;
 use dkvs_tls::Tls;
 
 use crate::config::{Config, check_path, millis};
 use crate::descriptors::ConnectionLimits;
-use crate::memory::{Memory, MemoryShares};
+use crate::memory::MemoryShares;
 
 /// Upper bound on counts. A larger value is surely a typo.
 const COUNT_MAX: usize = 1 << 24;
@@ -91,7 +92,7 @@ impl Settings {
         within("log_bytes_max", shares.log_bytes_max, 1 << 16..=u64::MAX)?;
         within("sessions_max", config.sessions_max, 1..=COUNT_MAX)?;
         within("streams_max", config.streams_max, 1..=COUNT_MAX)?;
-        within("stream_bytes_max", config.stream_bytes_max, 1..=usize::MAX)?;
+        within("stream_bytes_max", shares.stream_bytes_max, 1..=usize::MAX)?;
         within("timeout_max_ms", config.timeout_max_ms, 1..=MS_MAX)?;
         within("ping_interval_ms", config.ping_interval_ms, 10..=MS_MAX)?;
         within("retransmit_max_ms", config.retransmit_max_ms, 1..=MS_MAX)?;
@@ -111,7 +112,7 @@ impl Settings {
             calls_max: config.calls_max,
             requests_max: config.requests_max,
             sessions_max: config.sessions_max,
-            stream_bytes_max: config.stream_bytes_max,
+            stream_bytes_max: shares.stream_bytes_max,
             retransmit_min: Duration::from_millis(config.retransmit_min_ms),
             retransmit_max: Duration::from_millis(config.retransmit_max_ms),
             stream_idle_max: Duration::from_millis(config.stream_idle_max_ms),
@@ -222,6 +223,7 @@ impl Settings {
             scrub_pause: Duration::from_millis(self.config.scrub_pause_ms),
             hint_bytes_max: self.config.hint_bytes_max,
             table_bytes_max: self.shares.table_bytes_max,
+            change_bytes_max: self.shares.change_bytes_max,
             background_bytes_max: self.shares.background_bytes_max,
             repair_interval: Duration::from_millis(self.config.repair_interval_ms),
             repair_bytes_per_s_max: self.config.repair_bytes_per_s_max,
@@ -319,7 +321,7 @@ mod tests {
 
     use super::*;
 
-    const MEMORY: Memory = Memory { bytes: crate::memory::USUAL_BYTES, servers: 1 };
+    const MEMORY: Memory = Memory::AMPLE;
 
     fn ring() -> Arc<Ring> {
         let list = parse("127.0.0.1 1 1\n127.0.0.1 2 1\n127.0.0.1 3 1\n", "test").unwrap();
@@ -372,6 +374,11 @@ mod tests {
         let config = Config { cache_bytes_max: Some(store.cache_bytes_max), ..Config::default() };
         assert_eq!(Settings::new(config, MEMORY).unwrap().store, Some(store));
         assert_eq!(ours.background_bytes_max, theirs.background_bytes_max);
+        assert_eq!(ours.change_bytes_max, theirs.change_bytes_max);
+        let shares = MemoryShares::new(&Config::default(), MEMORY);
+        let redis = dkvs_redis::Config::default();
+        assert_eq!(shares.redis_request_bytes_max, redis.request_bytes_max);
+        assert_eq!(shares.redis_reply_bytes_max, redis.reply_bytes_max);
     }
 
     #[test]

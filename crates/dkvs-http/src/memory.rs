@@ -10,12 +10,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs_metrics::memory::{self, Share};
 use dkvs_metrics::{Budget, Permit};
 use tokio::sync::Mutex;
 use tokio::task::yield_now;
-
-/// Each of the two budgets. It is raised if two of the longest values would not fit.
-const BYTES_MAX: usize = 64 << 20;
 
 const SHORT_LEN: usize = 8 << 10;
 
@@ -46,7 +44,8 @@ impl Reservation {
 
 impl ValueMemory {
     pub(crate) fn new(value_len_max: usize) -> Self {
-        let limit = BYTES_MAX.max(2 * value_len_max);
+        // With the overdraft, two of the longest values always fit.
+        let limit = (memory::share(Share::HttpValues) / 2).max(value_len_max);
         Self {
             requests: Budget::new(limit),
             overdraft: Budget::new(1),
@@ -106,6 +105,8 @@ impl ValueMemory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const BYTES_MAX: usize = 64 << 20;
 
     #[test]
     fn one_of_the_bodies_that_fill_the_budget_can_always_complete() {

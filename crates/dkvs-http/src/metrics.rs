@@ -81,6 +81,12 @@ impl Families {
         for metric in front_ends.chain(front_end.requests.metrics()) {
             families.add(metric);
         }
+        if let Some(memory) = dkvs_metrics::memory::report() {
+            let help = "The memory by which the process sizes its caches and budgets.";
+            let limit =
+                Metric::new("memory_limit_bytes", help, Value::Gauge(dkvs_metrics::to_f64(memory.limit)));
+            families.add(limit.label("source", memory.source.name()));
+        }
         for metric in process::metrics() {
             families.0.insert(metric.name.into(), vec![metric]);
         }

@@ -41,6 +41,12 @@ pub trait Host {
     fn data_len(&self) -> usize {
         0
     }
+
+    /// The most memory that it has for the script. The sandbox's own limits apply too.
+    #[doc(hidden)]
+    fn memory_bytes_max(&self) -> usize {
+        usize::MAX
+    }
 }
 
 /// Lets functions that live as long as the VM reach a host that is borrowed for one run. Only a scoped Lua function

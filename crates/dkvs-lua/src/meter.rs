@@ -55,6 +55,8 @@ pub(crate) struct Meter {
     cpu_deadline: Cell<Option<Duration>>,
     /// How many times the usual steps and time it has.
     allowances: Cell<u32>,
+    /// The most memory that the host has for the script.
+    host_memory_bytes: Cell<usize>,
     cancellation: RefCell<Option<Arc<AtomicBool>>>,
     reason: RefCell<Option<String>>,
     has_passed_limit: Cell<bool>,
@@ -70,6 +72,7 @@ impl Meter {
             next_cpu_check: Cell::new(Instant::now()),
             cpu_deadline: Cell::new(None),
             allowances: Cell::new(1),
+            host_memory_bytes: Cell::new(LONG_MEMORY_BYTES_MAX),
             cancellation: RefCell::new(None),
             reason: RefCell::new(None),
             has_passed_limit: Cell::new(false),
@@ -105,7 +108,12 @@ impl Meter {
 
     pub(crate) fn memory_bytes_max(&self) -> usize {
         let multiple = (self.allowances.get() as usize).div_ceil(ALLOWANCES_PER_MEMORY);
-        MEMORY_BYTES_MAX.saturating_mul(multiple).min(LONG_MEMORY_BYTES_MAX)
+        MEMORY_BYTES_MAX.saturating_mul(multiple).min(self.host_memory_bytes.get())
+    }
+
+    /// Keeps the script within the memory that [its host has](crate::Host::memory_bytes_max).
+    pub(crate) fn limit_memory(&self, bytes_max: usize) {
+        self.host_memory_bytes.set(bytes_max.min(LONG_MEMORY_BYTES_MAX));
     }
 
     /// Limits the steps until the next command after a [page miss](crate::Host::has_page_miss). The run may double its

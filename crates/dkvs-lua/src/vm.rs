@@ -66,6 +66,8 @@ impl Vm {
         let outcome = self.function(script).and_then(|function| match function {
             Ok(function) => {
                 self.state.settings.set(Settings::new(script.sha(), host.random()));
+                self.meter().limit_memory(host.memory_bytes_max());
+                self.lua.set_memory_limit(MEMORY_BYTES_MAX.min(host.memory_bytes_max()))?;
                 self.set_strings("KEYS", keys)?;
                 self.set_strings("ARGV", arguments)?;
                 self.execute(&function, version, host)

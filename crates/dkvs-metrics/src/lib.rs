@@ -23,6 +23,8 @@ mod estimate;
 mod gauge;
 #[doc(hidden)]
 pub mod log_filter;
+#[doc(hidden)]
+pub mod memory;
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, Ordering};

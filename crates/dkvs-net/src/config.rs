@@ -5,6 +5,9 @@ use std::time::Duration;
 use dkvs_auth::Keys;
 use dkvs_proto::limits::{DATAGRAM_LEN_DEFAULT, DATAGRAM_LEN_MAX, DATAGRAM_LEN_MIN};
 
+/// Four of the longest values that a server takes by default.
+const CLIENT_STREAM_BYTES_MIN: usize = 32 << 20;
+
 /// An endpoint's settings. The defaults suit servers and clients in one data centre.
 #[derive(Clone, Debug)]
 pub struct EndpointConfig {
@@ -32,9 +35,9 @@ pub struct EndpointConfig {
     pub streams_max: usize,
     /// Outbound TCP connections, idle ones included; at least 1. Further calls wait for one.
     pub outgoing_streams_max: usize,
-    /// Bytes buffered for other servers' requests and answers by TCP. Clients get a separate budget of an eighth of
-    /// this. A request over budget is answered as overloaded. Also limits the bytes of answers that a caller reads at
-    /// once.
+    /// Bytes buffered for other servers' requests and answers by TCP. Clients get a separate budget: as much up to
+    /// 32 MiB, or an eighth if that is more. A request over budget is answered as overloaded. Also limits the bytes of
+    /// answers that a caller reads at once.
     pub stream_bytes_max: usize,
     /// The least retransmission timeout. Above it, the timeout follows the round trips measured to each peer.
     pub retransmit_min: Duration,
@@ -113,4 +116,18 @@ impl EndpointConfig {
         }
         Ok(self)
     }
+}
+
+/// The budget for the long requests and answers of clients. It is an eighth of that for servers, because the coordinator
+/// holds copies of each long request while it calls the replicas. But a small one still takes a few long values.
+pub(crate) fn client_stream_bytes(stream_bytes_max: usize) -> usize {
+    (stream_bytes_max / 8).max(stream_bytes_max.min(CLIENT_STREAM_BYTES_MIN))
+}
+
+/// The `stream_bytes_max` with which the budgets for servers, for answers and for clients take `bytes` together.
+#[doc(hidden)]
+#[must_use]
+pub fn stream_bytes_within(bytes: usize) -> usize {
+    let beside_clients = bytes.saturating_sub(CLIENT_STREAM_BYTES_MIN) / 2;
+    beside_clients.max(bytes / 3).min(bytes / 17 * 8)
 }

@@ -187,6 +187,7 @@ impl Request {
                 | AdminRequest::RegisterCounts
                 | AdminRequest::Aware(AboutView::Ring)
                 | AdminRequest::DiskCapacity
+                | AdminRequest::Memory
                 | AdminRequest::Lag,
             ) => false,
             Self::Admin(

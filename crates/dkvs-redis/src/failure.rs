@@ -58,9 +58,9 @@ impl Failure {
         FailureKind::Refused(RefusalReason::Unsupported),
         "ERR a step across databases is not supported: DKVS needs all its keys in the same one",
     );
-    pub(crate) const NO_REQUEST_MEMORY: Self = Self::of(
+    pub(crate) const NO_WAITER_MEMORY: Self = Self::of(
         FailureKind::NoSpace,
-        "OOM subscriptions, blocked commands and long requests take all of redis_request_bytes_max",
+        "OOM subscriptions and blocked commands take all of their share of the memory, or of redis_request_bytes_max",
     );
 
     pub(crate) const NO_CREDENTIAL: Self = Self::fixed("NOAUTH Authentication required.");

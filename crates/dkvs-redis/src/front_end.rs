@@ -13,6 +13,7 @@ use dkvs_commands::glob;
 use dkvs_lua::ScriptCache;
 use dkvs_metrics::Budget;
 use dkvs_metrics::busy_keys::BusyKeys;
+use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::activity::FrontEndActivity;
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
@@ -32,6 +33,7 @@ use crate::machine::workers::Workers;
 use crate::peers::Peers;
 use crate::peers::drain::Drain;
 use crate::pubsub::Subscriptions;
+use crate::request_budget::RequestBudget;
 use crate::slow_log::SlowLog;
 
 /// How long an operation may take at servers that are slow, but not silent.
@@ -65,8 +67,10 @@ pub(crate) struct FrontEnd {
     pub(crate) config: Config,
     pub(crate) clients: Arc<Clients>,
     pub(crate) started: Instant,
-    /// Memory for long requests, subscriptions and blocked commands.
-    pub(crate) request_bytes: Budget,
+    /// Memory for long requests.
+    pub(crate) request_bytes: RequestBudget,
+    /// Memory for subscriptions and blocked commands. They may stay for days, so long requests must not wait for them.
+    pub(crate) waiter_bytes: Budget,
     /// The connections that outages have closed since the last tick.
     closed_by_outage: Arc<AtomicU64>,
     /// The connections whose last writes were dropped since the last tick.
@@ -79,7 +83,7 @@ pub(crate) struct FrontEnd {
 impl FrontEnd {
     pub(crate) fn new(cluster: Client, config: Config, command_stats: CommandStats) -> Self {
         let budget = config.metrics.reply_bytes.get_or_init(|| Budget::new(config.reply_bytes_max)).clone();
-        let request_bytes = Budget::new(config.request_bytes_max);
+        let waiter_bytes = Budget::new(config.request_bytes_max.min(memory::share(Share::Waiters)));
         let cluster = prepared(&cluster, &config);
         let backpressure = Backpressure::new(cluster.timeout(), budget.clone());
         let quorum_client = Arc::new(QuorumClient::new(cluster.clone(), backpressure.clone()));
@@ -102,7 +106,7 @@ impl FrontEnd {
             databases: Databases::new(cluster.clone(), config.db0).into(),
             cluster,
             registers,
-            blocked: Arc::new(Blocked::new(request_bytes.clone())),
+            blocked: Arc::new(Blocked::new(waiter_bytes.clone())),
             scripts: Arc::default(),
             workers,
             subscriptions,
@@ -114,7 +118,8 @@ impl FrontEnd {
             register_counts: Default::default(),
             counting: Arc::default(),
             budget,
-            request_bytes,
+            request_bytes: RequestBudget::new(config.request_bytes_max),
+            waiter_bytes,
             config,
             clients: Arc::default(),
             started: Instant::now(),

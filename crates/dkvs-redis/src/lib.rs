@@ -31,6 +31,7 @@ mod metrics;
 mod peers;
 mod pubsub;
 mod reply_budget;
+mod request_budget;
 mod requests;
 mod scripts;
 mod session;

@@ -5,14 +5,11 @@
 
 use std::time::Duration;
 
+use dkvs_metrics::memory::{self, Share};
 use dkvs_metrics::{Budget, Permit};
-use dkvs_resp::BULK_LEN_MAX;
 use tokio::time::timeout_at;
 
 use crate::failure::{Failure, FailureKind};
-
-/// Limit on the bytes of values in the reply to an `MGET` or a transaction, which is held in memory as a whole.
-pub(crate) const VALUES_LEN_MAX: usize = 4 * BULK_LEN_MAX;
 
 /// Longer values are referenced instead of copied, so clients that read the same value share its memory.
 pub(crate) const COPY_LEN_MAX: usize = 32 * 1024;
@@ -38,21 +35,29 @@ pub(crate) struct ReplyValues {
     budget: Budget,
     charges: Vec<Permit>,
     len: usize,
+    len_max: usize,
     charged: usize,
     short_len: usize,
 }
 
 impl ReplyValues {
     pub(crate) fn new(budget: &Budget) -> Self {
-        Self { budget: budget.clone(), charges: Vec::new(), len: 0, charged: 0, short_len: 0 }
+        Self {
+            budget: budget.clone(),
+            charges: Vec::new(),
+            len: 0,
+            len_max: values_len_max(),
+            charged: 0,
+            short_len: 0,
+        }
     }
 
     /// Counts a value that the reply has `count` times.
     pub(crate) async fn add(&mut self, value_len: usize, count: usize) -> Result<(), Failure> {
         self.len += value_len * count;
         self.short_len += if value_len <= COPY_LEN_MAX { value_len * count } else { 0 };
-        if self.len > VALUES_LEN_MAX {
-            let text = format_args!("the values have more than {VALUES_LEN_MAX} bytes: ask for fewer keys");
+        if self.len > self.len_max {
+            let text = format_args!("the values have more than {} bytes: ask for fewer keys", self.len_max);
             return Err(Failure::limit(text));
         }
         if self.len - self.charged >= CHARGE_LEN {
@@ -64,6 +69,11 @@ impl ReplyValues {
         }
         Ok(())
     }
+}
+
+/// Limit on the bytes of values in the reply to an `MGET` or a transaction, which is held in memory as a whole.
+pub(crate) fn values_len_max() -> usize {
+    memory::share(Share::StepValue)
 }
 
 /// Charges a result of `len` bytes, unless it is short.

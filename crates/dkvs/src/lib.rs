@@ -134,7 +134,7 @@ mod front_end;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use admin::health::{Health, HealthState, ServerHealth};
+pub use admin::health::{Health, HealthState, MemoryReport, MemorySource, ServerHealth};
 pub use admin::inspect::{
     Entry, HintReport, KeyReport, Lag, Liveness, Operation, Page, Peer, RequestsReport, ServerRef,
     SiblingReport, SiblingState, Status,

@@ -283,7 +283,7 @@ async fn a_put_whose_lease_ends_on_a_slow_link_is_sent_again_while_the_server_sh
 
 #[tokio::test]
 async fn a_server_that_falls_behind_stops_reading_a_link_and_refuses_nothing() {
-    let small = EndpointConfig { stream_bytes_max: 16 << 20, ..EndpointConfig::default() };
+    let small = EndpointConfig { stream_bytes_max: 2 << 20, ..EndpointConfig::default() };
     let closes_links = EndpointConfig { retransmit_max: FAILOVER_SILENCE / 2, ..EndpointConfig::default() };
     let linked = Linked::start(small, closes_links).await;
     let connections = linked.path.connections.load(Ordering::SeqCst);

@@ -784,8 +784,8 @@ fn every_message_has_a_vector() {
         ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 22),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 8),
         ("replica_answer", Kind::ReplicaAnswer, "", 17),
-        ("admin_request", Kind::AdminRequest, "", 15),
-        ("admin_answer", Kind::AdminAnswer, "", 16),
+        ("admin_request", Kind::AdminRequest, "", 16),
+        ("admin_answer", Kind::AdminAnswer, "", 17),
     ] {
         let head = from_hex(head);
         assert_eq!(variants(prefix, head.len()), (0..count).collect(), "{prefix}");

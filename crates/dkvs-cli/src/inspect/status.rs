@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use dkvs::register::{RegisterStatus, Voting};
 use dkvs::servers::ServerEntry;
-use dkvs::{Client, Health, HealthState, Liveness, Ring, ServerHealth, ServerName, Status};
+use dkvs::{
+    Client, Health, HealthState, Liveness, MemoryReport, MemorySource, Ring, ServerHealth, ServerName, Status,
+};
 use dkvs_bulk::terminal::{counted, grouped, note, one_line};
 use dkvs_json::{DatacenterJson, ServerJson};
 use serde::Serialize;
@@ -27,8 +29,19 @@ const LOOK_PAUSE: Duration = Duration::from_millis(200);
 /// After this time, `--wait` says what it waits for.
 const QUIET_TIME: Duration = Duration::from_secs(5);
 
-const HEADING: [&str; 10] =
-    ["SERVER", "STATE", "DATACENTER", "VERSION", "UPTIME", "EQUAL", "KEYS", "BYTES", "SECRET", "DISK FREE"];
+const HEADING: [&str; 11] = [
+    "SERVER",
+    "STATE",
+    "DATACENTER",
+    "VERSION",
+    "UPTIME",
+    "EQUAL",
+    "KEYS",
+    "BYTES",
+    "SECRET",
+    "MEMORY",
+    "DISK FREE",
+];
 
 pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
     ring.servers().iter().map(|entry| &entry.name)
@@ -198,8 +211,12 @@ fn write_servers(
     if !rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|status| status.disk_free.is_some())) {
         remove_column(&mut table, "DISK FREE");
     }
-    let numbers: Vec<_> =
-        (0..table[0].len()).filter(|&at| ["KEYS", "BYTES", "DISK FREE"].contains(&&*table[0][at])).collect();
+    if rows.iter().all(|(_, report)| report.memory.is_none()) {
+        remove_column(&mut table, "MEMORY");
+    }
+    let numbers: Vec<_> = (0..table[0].len())
+        .filter(|&at| ["KEYS", "BYTES", "MEMORY", "DISK FREE"].contains(&&*table[0][at]))
+        .collect();
     out.table(&table, &numbers)
 }
 
@@ -264,7 +281,8 @@ fn status_row(entry: &ServerEntry, report: &ServerHealth) -> Vec<String> {
             grouped(status.keys),
             grouped(status.bytes),
             secret(status),
-            status.disk_free.map_or_else(|| "-".into(), |free| disk(free, report.disk_capacity)),
+            report.memory.map_or_else(|| "-".into(), memory),
+            status.disk_free.map_or_else(|| "-".into(), |free| part_of(free, report.disk_capacity)),
         ]);
     }
     row.resize(HEADING.len(), "-".into());
@@ -278,18 +296,25 @@ fn version(status: &Status, commit: Option<&str>) -> String {
     }
 }
 
-/// The free space and the capacity in one unit, as in `12/98 GiB`. Older servers tell no capacity.
-fn disk(free: u64, capacity: Option<u64>) -> String {
+/// The use and the limit, as in `80/512 MiB`.
+fn memory(report: MemoryReport) -> String {
+    let used =
+        report.used.map_or_else(|| part_of(report.limit, None), |used| part_of(used, Some(report.limit)));
+    if report.source == MemorySource::Assumed { format!("{used} (assumed)") } else { used }
+}
+
+/// Two sizes in one unit, as in `12/98 GiB`. The whole may be unknown.
+fn part_of(part: u64, whole: Option<u64>) -> String {
     const UNITS: [(&str, u64); 3] = [("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
-    let fitting = UNITS.into_iter().rfind(|(_, size)| capacity.unwrap_or(free) >= 10 * size);
+    let fitting = UNITS.into_iter().rfind(|(_, size)| whole.unwrap_or(part) >= 10 * size);
     let (unit, size) = fitting.unwrap_or(UNITS[0]);
     let number = |bytes: u64| match bytes / size {
         0..10 => format!("{:.1}", bytes as f64 / size as f64),
-        whole => grouped(whole),
+        units => grouped(units),
     };
-    match capacity {
-        Some(capacity) => format!("{}/{} {unit}", number(free), number(capacity)),
-        None => format!("{} {unit}", number(free)),
+    match whole {
+        Some(whole) => format!("{}/{} {unit}", number(part), number(whole)),
+        None => format!("{} {unit}", number(part)),
     }
 }
 
@@ -359,9 +384,9 @@ mod tests {
 
     #[test]
     fn free_space_and_capacity_share_a_unit() {
-        assert_eq!(disk(12 << 30, Some(2 << 40)), "12/2,048 GiB");
-        assert_eq!(disk(200 << 20, Some(98 << 30)), "0.2/98 GiB");
-        assert_eq!(disk(200 << 20, None), "200 MiB");
+        assert_eq!(part_of(12 << 30, Some(2 << 40)), "12/2,048 GiB");
+        assert_eq!(part_of(200 << 20, Some(98 << 30)), "0.2/98 GiB");
+        assert_eq!(part_of(200 << 20, None), "200 MiB");
     }
 
     #[test]

@@ -65,6 +65,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | AdminRequest::Lag
             | AdminRequest::Activity
             | AdminRequest::DiskCapacity
+            | AdminRequest::Memory
             | AdminRequest::Explain { .. }
             | AdminRequest::Cluster
             | AdminRequest::Change(_)

@@ -70,6 +70,7 @@ impl Status {
             AdminRequest::Lag => AdminAnswer::Lag(self.owners.lag()),
             AdminRequest::Activity => self.activity.answer(&self.config).await,
             AdminRequest::DiskCapacity => AdminAnswer::DiskCapacity(self.owners.replica.disk_capacity()),
+            AdminRequest::Memory => AdminAnswer::Memory(dkvs_metrics::memory::report()),
             AdminRequest::Ring => match self.owners.peers.exclusion.get() {
                 Some(why) if self.has_wrong_ring(why) => AdminAnswer::Refused(why.refusal()),
                 Some(_) | None if is_aware => AdminAnswer::ScopedRing(self.ring(), self.defaults()),

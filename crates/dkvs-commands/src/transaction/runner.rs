@@ -51,6 +51,14 @@ impl<'a> Runner<'a> {
         self
     }
 
+    /// Lowers the bytes of stored pages that a command may read, for a server with little memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_read_len_max(mut self, len_max: usize) -> Self {
+        self.pager.read_len_max = self.pager.read_len_max.min(len_max);
+        self
+    }
+
     /// A runner that makes no pages.
     pub fn for_reads(source: &'a dyn PageSource) -> Self {
         Self::new(source, PageLimits::default(), PageIds::default(), None)

@@ -20,6 +20,7 @@ use dkvs_proto::page::{Page, PageId, total_len};
 use super::cache::PageCache;
 use super::pager::{PageMap, PageSource};
 use super::read::FILL_MAX;
+use crate::error::LONG_STEP_LEN_MAX;
 
 /// A second miss below one of so many parents shows a pass over their children.
 const RECENT_PARENTS: usize = 8;
@@ -54,6 +55,8 @@ pub type AskOwners = Box<dyn Fn(PageRequest) -> Option<Vec<Page>> + Send>;
 /// The source of a long run's stored pages, and the way out for its new ones.
 pub struct LongRun {
     pub(crate) limits: StepLimits,
+    /// The most bytes that a command holds in one piece: its sources, its result or its reply.
+    pub(crate) value_len_max: usize,
     ask_owners: AskOwners,
     is_cancelled: Arc<AtomicBool>,
     has_failed: Cell<bool>,
@@ -80,6 +83,22 @@ impl Default for StepLimits {
 }
 
 impl StepLimits {
+    /// The limits of a long step that has so many bytes for its pages and keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within(len: usize) -> Self {
+        /// About what a touched key takes until it is in the directory.
+        const TOUCHED_KEY_LEN: usize = 1_400;
+
+        let full = Self::default();
+        // Keys come first, because each write of the directory replaces most of their leaves.
+        let touched_keys_max = full.touched_keys_max.min(len / 2 / TOUCHED_KEY_LEN);
+        let pages_len = len - touched_keys_max * TOUCHED_KEY_LEN;
+        let new_len_max = full.new_len_max.min(pages_len / 4);
+        let kept_len_max = full.kept_len_max.min(pages_len - new_len_max);
+        Self { new_len_max, kept_len_max, touched_keys_max, ..full }
+    }
+
     /// The most bytes of a page commit, of the pages that it replaces, and of the keys that wait for the directory.
     pub(crate) fn change_len_max(self) -> usize {
         self.new_len_max / 4
@@ -92,6 +111,7 @@ impl LongRun {
     pub fn new(limits: StepLimits, ask_owners: AskOwners, is_cancelled: Arc<AtomicBool>) -> Self {
         Self {
             limits,
+            value_len_max: LONG_STEP_LEN_MAX,
             ask_owners,
             is_cancelled,
             has_failed: Cell::new(false),
@@ -103,6 +123,13 @@ impl LongRun {
             // A step that removes a backlog must get through a nearly full disk, even before its first command ends.
             effect: Cell::new(Effect::Removal),
         }
+    }
+
+    /// Lowers the bytes that a command holds in one piece, for a server with little memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_value_len_max(self, len_max: usize) -> Self {
+        Self { value_len_max: self.value_len_max.min(len_max), ..self }
     }
 
     pub(crate) fn cancellation(&self) -> &Arc<AtomicBool> {

@@ -11,7 +11,7 @@ use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds, reachable};
 
 use super::long_run::LongRun;
-use crate::error::{CommandError, LONG_REPLY_LEN_MAX, LONG_STEP_LEN_MAX};
+use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::reply::Reply;
 use crate::slot::Slot;
 
@@ -103,6 +103,8 @@ pub(crate) struct Pager<'a> {
     fault: Cell<Option<Fault>>,
     /// Whether the command has met a limit. Unlike one that only lacks pages, it then has no reason to go on.
     is_stopped: Cell<bool>,
+    /// The most bytes of stored pages that a command reads.
+    pub(crate) read_len_max: usize,
     /// The bytes of stored pages that the command may still read.
     pub(crate) read_len_left: Cell<usize>,
     reply_len_max: Cell<usize>,
@@ -122,6 +124,7 @@ impl<'a> Pager<'a> {
             first_missed_leaf: Cell::new(None),
             fault: Cell::new(None),
             is_stopped: Cell::new(false),
+            read_len_max: READ_LEN_MAX,
             read_len_left: Cell::new(usize::MAX),
             reply_len_max: Cell::new(LONG_REPLY_LEN_MAX),
         }
@@ -150,8 +153,8 @@ impl<'a> Pager<'a> {
     pub(crate) fn begin_command(&self, reply_len_max: usize) {
         self.fault.set(None);
         self.is_stopped.set(false);
-        self.read_len_left.set(self.unless_long(READ_LEN_MAX));
-        self.reply_len_max.set(if self.long_run.is_some() { LONG_STEP_LEN_MAX } else { reply_len_max });
+        self.read_len_left.set(self.unless_long(self.read_len_max));
+        self.reply_len_max.set(self.long_run.map_or(reply_len_max, |run| run.value_len_max));
     }
 
     /// A limit that only a short run has.

@@ -81,6 +81,9 @@ pub const SCRIPT_KILL_PROTOCOL: u16 = 18;
 /// The protocol in which front ends tell each other of the writes that their clients have abandoned.
 pub const RESENDS_PROTOCOL: u16 = 18;
 
+/// The protocol in which servers report the limit and the use of their memory.
+pub const MEMORY_PROTOCOL: u16 = 18;
+
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
 #[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
 pub const THIRD_PROTOCOL: u16 = REGISTER_CLOCKS_PROTOCOL;

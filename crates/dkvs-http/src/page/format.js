@@ -17,7 +17,7 @@ function bytes(count) {
   return step ? `${(count / step[1]).toFixed(count / step[1] < 10 ? 1 : 0)}\u00a0${step[0]}` : `${count}\u00a0B`;
 }
 
-/** For disks, rounded as in `dkvs-client status`. */
+/** For disks and memory, rounded as in `dkvs-client status`. */
 function gibibytes(count) {
   const number = count / 2 ** 30;
   return `${number < 10 ? number.toFixed(1) : whole(Math.floor(number))}\u00a0GiB`;

@@ -109,9 +109,15 @@ function traffic(server, report) {
   return seconds > 0 ? { reads: (count('get') + count('read')) / seconds, writes: (count('put') + count('delete')) / seconds, times } : null;
 }
 
-function diskAndRelease({ disk_free: free, disk_capacity: capacity, version, commit }) {
+function memoryUse({ memory_limit: limit, memory_used: used, memory_source: source }) {
+  if (!limit) return false;
+  return `${used ? `${gibibytes(used)} of ` : ''}${gibibytes(limit)} memory${source === 'assumed' ? ' (assumed)' : ''}`;
+}
+
+function machineAndRelease(report) {
+  const { disk_free: free, disk_capacity: capacity, version, commit } = report;
   const disk = free !== null && `${gibibytes(free)} ${capacity ? `of ${gibibytes(capacity)} ` : ''}free on disk`;
-  return dotted(disk, `release ${version}`, commit && `commit ${commit}`);
+  return dotted(memoryUse(report), disk, `release ${version}`, commit && `commit ${commit}`);
 }
 
 function showServer(name, report, reports) {
@@ -135,7 +141,7 @@ function showServer(name, report, reports) {
   server.facts.textContent = report.state === 'up'
     ? [share, `${short(report.keys)} ${report.keys === 1 ? 'key' : 'keys'}`, held, bytes(report.bytes + registerBytes), kept, how && report.health_reason].filter(Boolean).join(' · ')
     : [share, kept || 'others answer for it'].join(' · ');
-  write(server.machine, report.state === 'up' ? diskAndRelease(report) : '');
+  write(server.machine, report.state === 'up' ? machineAndRelease(report) : '');
   server.number.replaceChildren(...report.state === 'up' ? [short(rate), make('small', {}, ' /s')] : ['–']);
   return now;
 }

@@ -76,6 +76,8 @@ pub enum AdminRequest {
     Activity,
     /// The size of the file system that has the server's data. Needs protocol 16.
     DiskCapacity,
+    /// The memory of the server's process. Needs protocol 18.
+    Memory,
 }
 
 /// The requests that a cluster with datacenters refuses with [`NEEDS_DATACENTERS`] in their plain form. An older client
@@ -132,7 +134,8 @@ impl AdminRequest {
             | Self::Aware(_)
             | Self::Lag
             | Self::Activity
-            | Self::DiskCapacity => self,
+            | Self::DiskCapacity
+            | Self::Memory => self,
         }
     }
 
@@ -189,6 +192,53 @@ pub enum AdminAnswer {
     Activity(Box<ActivityReport>),
     /// The size of its file system in bytes; `None` when the data is in memory or the kernel does not report it.
     DiskCapacity(Option<u64>),
+    /// The memory of its process; `None` if another program than `dkvs-server` runs it.
+    Memory(Option<MemoryReport>),
+}
+
+/// The memory of a process, which all its servers share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MemoryReport {
+    /// The bytes by which it sizes its caches and budgets.
+    pub limit: u64,
+    /// Where that number comes from.
+    pub source: MemorySource,
+    /// Its resident bytes; `None` if the system does not tell.
+    pub used: Option<u64>,
+}
+
+impl MemoryReport {
+    /// A report with these fields.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new(limit: u64, source: MemorySource, used: Option<u64>) -> Self {
+        Self { limit, source, used }
+    }
+}
+
+/// How a process knows its memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum MemorySource {
+    /// It may use all memory of its machine.
+    Machine,
+    /// Its cgroup, or one above that, has this limit.
+    Cgroup,
+    /// It sees no limit, but one may be hidden, as in a container.
+    Assumed,
+}
+
+impl MemorySource {
+    /// Its name in JSON and in metrics.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Machine => "machine",
+            Self::Cgroup => "cgroup",
+            Self::Assumed => "assumed",
+        }
+    }
 }
 
 /// What a server's settings say about requests that choose nothing.

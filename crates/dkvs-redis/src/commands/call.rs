@@ -13,7 +13,7 @@ use super::spec::{Answer, CallContext, Spec};
 use crate::failure::Failure;
 use crate::keyspace::atomic::{Procedure, Returned};
 use crate::machine;
-use crate::reply_budget::VALUES_LEN_MAX;
+use crate::reply_budget::values_len_max;
 use crate::session::Session;
 
 /// With at most so many words, a [quick](Spec::is_quick) command needs no worker.
@@ -76,8 +76,8 @@ pub(crate) fn run_plan(plan: Plan, seed: u64, copy: &mut WorkingCopy<'_>) -> Ans
     for Step { key, command, count } in plan.steps {
         let reply = Failure::unless_limit(copy.run(&key, &command.seeded(seed)))?;
         len += reply.carried_len() * count;
-        if len > VALUES_LEN_MAX && !replies.is_empty() {
-            return Err(Failure::limit(format_args!("the values have more than {VALUES_LEN_MAX} bytes")));
+        if !replies.is_empty() && len > values_len_max() {
+            return Err(Failure::limit(format_args!("the values have more than {} bytes", values_len_max())));
         }
         replies.push(reply);
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use dkvs_metrics::Budget;
-use dkvs_resp::{Decoder, ProtocolError};
+use dkvs_resp::Decoder;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -66,7 +66,7 @@ impl Connection {
         self.has_written &= !is_pipeline_over;
         self.presence.note_answered();
         self.resends.note_answered(is_pipeline_over);
-        let len = self.take_capacity()?;
+        let len = self.take_capacity().await?;
         if let Some(chunk) = self.backlog.pop() {
             self.input.extend_from_slice(&chunk);
             self.session.client.enter(Activity::Busy);
@@ -126,7 +126,7 @@ impl Connection {
         self.input = BytesMut::new();
         self.decoder = Decoder::default();
         self.queue = None;
-        self.request_bytes.release();
+        self.request_bytes = None;
         if self.stream.shutdown().await.is_ok() {
             // An error means that the client has gone.
             let _ = self.stop.run_until_cancelled(copy(&mut self.stream, &mut sink())).await;
@@ -156,18 +156,17 @@ impl Connection {
     }
 
     /// Grows or releases the permit for the incoming request. Returns how many bytes to read.
-    fn take_capacity(&mut self) -> Result<usize, End> {
+    async fn take_capacity(&mut self) -> Result<usize, End> {
         let queued = self.queue.as_ref().map_or(0, |queue| queue.len);
         let needed = self.decoder.needed() + queued;
         if needed <= SHORT_LEN {
-            self.request_bytes.release();
+            self.request_bytes = None;
             return Ok(READ_LEN);
         }
-        if !self.request_bytes.try_grow(needed.saturating_sub(self.request_bytes.amount())) {
-            return Err(End::Protocol(ProtocolError::TooBig(
-                "requests at the same time: the limit is redis_request_bytes_max",
-            )));
-        }
+        let covering = self.session.front_end().request_bytes.cover(&mut self.request_bytes, needed);
+        // Boxed, to keep the task of an idle connection small.
+        let covered = Box::pin(self.stop.run_until_cancelled(covering)).await;
+        covered.ok_or(End::Stopped)?.map_err(End::Protocol)?;
         Ok(self.decoder.needed().clamp(READ_LEN, READ_LEN_LONG))
     }
 

@@ -54,7 +54,6 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use dkvs_metrics::Permit;
 use dkvs_metrics::busy_keys::Sampler;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::{Decoder, ProtocolError};
@@ -74,6 +73,7 @@ use crate::connection::transport::Transport;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::databases::Keyspace;
+use crate::request_budget::RequestPermit;
 use crate::session::{Session, Watch};
 
 /// Initial estimate of a reply's length.
@@ -96,7 +96,7 @@ pub(crate) struct Connection {
     /// Decaying maximum of recent reply lengths, which limits the pipeline's depth.
     value_len: usize,
     /// Covers a long request, and the commands queued for `EXEC`.
-    request_bytes: Permit,
+    request_bytes: Option<Box<RequestPermit>>,
     /// Whether replies may wait in the kernel for a client that reads slowly.
     has_sent_much: bool,
     /// Whether a write has succeeded since the client's requests last came to an end.
@@ -136,7 +136,7 @@ impl Connection {
             input: BytesMut::new(),
             backlog: Backlog::default(),
             output: Output::default(),
-            request_bytes: session.front_end().request_bytes.empty_permit(),
+            request_bytes: None,
             stopwatch: Stopwatch::start(),
             sampler: Sampler::new(session.client.id),
             session,
@@ -204,6 +204,7 @@ impl Connection {
 
     /// Runs all requests that have arrived, and writes their replies.
     async fn run_arrived(&mut self) -> Result<(), End> {
+        let mut has_run = false;
         self.db0 = None;
         if let Some(Watch::Failed { is_told }) = self.session.watch.as_deref_mut() {
             *is_told = true;
@@ -215,11 +216,16 @@ impl Connection {
                 Ok(None) => break,
                 Err(error) => return Err(End::Protocol(error)),
             }
+            has_run = true;
             if self.session.is_ending {
                 return Err(End::Asked);
             }
         }
         self.flush_pipeline().await?;
+        if has_run && self.queue.is_none() {
+            // Its next long request queues behind those of other clients.
+            self.request_bytes = None;
+        }
         if self.session.subscriber.is_some() {
             self.deliver().await?;
         }

@@ -151,9 +151,7 @@ impl Connection {
         }
         let front_end = self.session.front_end();
         let len = CONNECTION_LEN + self.input.capacity() + self.backlog.len();
-        // The other half is for the long requests of clients that are there.
-        let budget = &front_end.request_bytes;
-        if budget.taken() + len <= budget.limit() / 2 && self.request_bytes.try_grow(len) {
+        if front_end.request_bytes.try_keep(&mut self.request_bytes, len) {
             return true;
         }
         front_end.note_dropped_writes();

@@ -32,7 +32,7 @@ pub(crate) struct Blocked {
     queues: Mutex<BTreeMap<QueueName, WaiterQueue>>,
     tickets: AtomicU64,
     /// The budget of requests, which the entries count against.
-    request_bytes: Budget,
+    waiter_bytes: Budget,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,8 +91,8 @@ impl Wanted {
 }
 
 impl Blocked {
-    pub(crate) fn new(request_bytes: Budget) -> Self {
-        Self { queues: Mutex::default(), tickets: AtomicU64::new(0), request_bytes }
+    pub(crate) fn new(waiter_bytes: Budget) -> Self {
+        Self { queues: Mutex::default(), tickets: AtomicU64::new(0), waiter_bytes }
     }
 
     /// Orders a command that arrives now.
@@ -114,7 +114,7 @@ impl Blocked {
         ticket: u64,
     ) -> Result<Waiter, Failure> {
         let lens = lengths.iter().map(|(key, length)| WAITER_LEN + key.len() + length.carried_len());
-        let _bytes = self.request_bytes.try_take(lens.sum()).ok_or(Failure::NO_REQUEST_MEMORY)?;
+        let _bytes = self.waiter_bytes.try_take(lens.sum()).ok_or(Failure::NO_WAITER_MEMORY)?;
         let mut names = Vec::with_capacity(lengths.len());
         let notify = Arc::<Notify>::default();
         let mut queues = lock(&self.queues);

@@ -12,7 +12,7 @@ use dkvs_net::join::join_all;
 
 use crate::failure::Failure;
 use crate::keyspace::atomic::{Done, Job, Registers};
-use crate::reply_budget::VALUES_LEN_MAX;
+use crate::reply_budget::values_len_max;
 use crate::requests::RegisterName;
 
 /// Few, because the reply of each may be long.
@@ -20,9 +20,6 @@ const REGISTERS_AT_ONCE: usize = 16;
 
 /// A step that meets a limit is repeated with these counts. No entry has over 1 MiB, so 16 fit the reply of one stream.
 const SMALLER_COUNTS: [usize; 4] = [10_000, 500, 16, 1];
-
-/// A read with so many bytes of entries leaves its further streams to the next one.
-const ENOUGH_LEN: usize = VALUES_LEN_MAX / 2;
 
 /// A delivery that has changed so many bytes leaves its further streams to another step. That is about what the longest
 /// delivery of one stream changes, so a backlog holds up the bundle no longer than that does.
@@ -76,7 +73,7 @@ pub(crate) fn read_copy(
             if copy.has_missed() && read.group.is_some() {
                 missed_len += MISSED_STREAM_LEN;
             }
-            if len > ENOUGH_LEN || copy.changed_len() + missed_len > changed_len_max {
+            if len > enough_len() || copy.changed_len() + missed_len > changed_len_max {
                 break;
             }
         }
@@ -143,7 +140,7 @@ where
 {
     let mut results = Vec::new();
     let mut len = 0;
-    while results.len() < read.keys.len() && len <= ENOUGH_LEN {
+    while results.len() < read.keys.len() && len <= enough_len() {
         let part = run(results.len()).await;
         len += part.iter().flatten().map(Reply::carried_len).sum::<usize>();
         results.extend(part);
@@ -180,4 +177,9 @@ fn needs_check(read: &StreamRead) -> bool {
 
 fn has_error(replies: &[Reply]) -> bool {
     replies.iter().any(|reply| matches!(reply, Reply::Error(_)))
+}
+
+/// A read with so many bytes of entries leaves its further streams to the next one.
+fn enough_len() -> usize {
+    values_len_max() / 2
 }

@@ -15,6 +15,7 @@ use std::time::Duration;
 use dkvs::WallMs;
 use dkvs::register::PageMemory;
 use dkvs_commands::tree::StepLimits;
+use dkvs_metrics::memory::{self, Share};
 use tokio::runtime::{Handle, Id};
 
 /// The bytes of the page cache, which all threads of a front end share, unless its client brings one.
@@ -76,5 +77,6 @@ pub(crate) fn page_memory() -> PageMemory {
 }
 
 pub(crate) fn step_limits() -> StepLimits {
-    simulated().map_or_else(StepLimits::default, |machine| machine.step_limits())
+    let of_process = || StepLimits::within(memory::share(Share::StepPages));
+    simulated().map_or_else(of_process, |machine| machine.step_limits())
 }

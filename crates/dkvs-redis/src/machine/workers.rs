@@ -6,14 +6,27 @@
 use std::sync::OnceLock;
 
 use dkvs_lua::STACK_LEN;
+use dkvs_metrics::memory::{self, Share};
 use futures::FutureExt;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::failure::Failure;
 use crate::machine;
 
-/// Each may take the memory of one script.
+/// Each may take the memory of one script, so a small server has fewer.
 pub(crate) const THREADS_MAX: usize = 16;
+
+/// With fewer, each slow script would delay all others.
+const THREADS_MIN: usize = 2;
+
+/// The memory of a script that is no long step.
+pub(crate) fn script_bytes_max() -> usize {
+    memory::share(Share::Scripts) / thread_count()
+}
+
+fn thread_count() -> usize {
+    memory::scaled(THREADS_MAX, Share::Scripts).max(THREADS_MIN)
+}
 
 /// The runtime serves only as a pool of blocking threads, whose number and stacks are ours to choose.
 #[derive(Default)]
@@ -33,7 +46,7 @@ impl Workers {
             let mut pool = Builder::new_current_thread();
             pool.thread_name("redis-worker")
                 .thread_stack_size(STACK_LEN)
-                .max_blocking_threads(THREADS_MAX)
+                .max_blocking_threads(thread_count())
                 .build()
         });
         let pool =

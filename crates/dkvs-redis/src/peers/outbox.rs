@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use dkvs::{Client, ServerName};
+use dkvs_metrics::memory::{self, Share};
 use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
 use futures::future::{join, join4};
@@ -27,9 +28,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// The same for news of a topic, which is repeated for up to a minute.
 const NEWS_PAUSE: Duration = Duration::from_millis(250);
-
-/// Limit on the bytes that wait for one server.
-const WAITING_LEN_MAX: usize = 64 << 20;
 
 /// No further message joins a request of this many bytes.
 const REQUEST_LEN: usize = 128 << 10;
@@ -205,19 +203,19 @@ impl Outbox {
     }
 
     pub(super) fn is_full(&self) -> bool {
-        lock(&self.state).waiting_len >= WAITING_LEN_MAX
+        lock(&self.state).waiting_len >= memory::share(Share::Messages)
     }
 
     /// Whether publishers should wait. The other half is for scripts, which cannot, and for other threads.
     pub(super) fn is_backed_up(&self) -> bool {
         let state = lock(&self.state);
-        state.waiting_len >= WAITING_LEN_MAX / 2 && state.peer.is_up()
+        state.waiting_len >= memory::share(Share::Messages) / 2 && state.peer.is_up()
     }
 
     /// Queues a message unless the outbox is full. Returns its number of receivers if that is worth waiting for.
     pub(super) fn push(&self, message: Published, way: Way) -> Option<oneshot::Receiver<u32>> {
         let mut state = lock(&self.state);
-        if state.waiting_len >= WAITING_LEN_MAX {
+        if state.waiting_len >= memory::share(Share::Messages) {
             return None;
         }
         // No publisher waits for a server that is down.

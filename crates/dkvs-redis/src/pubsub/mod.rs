@@ -27,6 +27,12 @@ use crate::lock;
 /// Longest message, with its channel.
 pub(crate) const MESSAGE_LEN_MAX: usize = 8 << 20;
 
+/// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
+const WAITING_LEN_MAX: usize = 32 << 20;
+
+/// The same while the messages for all subscribers exceed their budget, because publishers wait for nobody.
+const CROWDED_LEN_MAX: usize = 256 << 10;
+
 /// What a message or a subscription costs in a queue or a table, beside its bytes.
 const ENTRY_LEN: usize = 64;
 
@@ -47,6 +53,8 @@ pub(crate) struct Subscriptions {
     tables: Mutex<[Table; 3]>,
     /// The budget of replies, which undelivered messages count against.
     budget: Budget,
+    /// The undelivered messages alone. Long replies may overdraw the other budget, through no fault of a subscriber.
+    undelivered: Budget,
     master_name: String,
     version: AtomicU64,
 }
@@ -88,7 +96,8 @@ pub(crate) fn may_be_cut(topics: &[Topic]) -> bool {
 
 impl Subscriptions {
     pub(crate) fn new(budget: Budget, master_name: String) -> Self {
-        Self { tables: Mutex::default(), budget, master_name, version: AtomicU64::new(0) }
+        let undelivered = Budget::new(budget.limit().max(WAITING_LEN_MAX));
+        Self { tables: Mutex::default(), budget, undelivered, master_name, version: AtomicU64::new(0) }
     }
 
     /// Rises whenever a topic gets its first subscriber.
@@ -125,10 +134,12 @@ impl Subscriptions {
         let receivers = self.receivers(&message.topic);
         let count = receivers.len();
         if count > 0 {
-            let _charge = self.budget.charge(message_len(&message) + count * ENTRY_LEN);
-            let delivery = Arc::new(Delivery { message, _charge });
+            let len = message_len(&message) + count * ENTRY_LEN;
+            let _charges = Some([self.budget.charge(len), self.undelivered.charge(len)]);
+            let delivery = Arc::new(Delivery { message, _charges });
+            let len_max = if self.undelivered.is_overdrawn() { CROWDED_LEN_MAX } else { WAITING_LEN_MAX };
             for (mailbox, pattern) in receivers {
-                mailbox.push(delivery.clone(), pattern);
+                mailbox.push(delivery.clone(), pattern, len_max);
             }
         }
         count
@@ -147,7 +158,7 @@ impl Subscriptions {
         for (mailbox, pattern) in self.receivers(&topic) {
             let message =
                 Published { topic: topic.clone(), payload: payload(&mailbox.client.announced).into() };
-            mailbox.push(Arc::new(Delivery { message, _charge: self.budget.empty_permit() }), pattern);
+            mailbox.push(Arc::new(Delivery { message, _charges: None }), pattern, WAITING_LEN_MAX);
         }
     }
 

@@ -15,13 +15,10 @@ use crate::failure::Failure;
 use crate::lock;
 use crate::metrics::Metrics;
 
-/// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
-const WAITING_LEN_MAX: usize = 32 << 20;
-
 /// Dropping it ends all its subscriptions.
 pub(crate) struct Subscriber {
     subscriptions: Arc<Subscriptions>,
-    request_bytes: Budget,
+    waiter_bytes: Budget,
     mailbox: Arc<Mailbox>,
     /// Indexed by [`TopicKind`]. The names count against the budget of requests.
     names: [BTreeMap<Bytes, Permit>; 3],
@@ -44,18 +41,18 @@ struct Undelivered {
 /// A message that its subscribers share.
 pub(super) struct Delivery {
     pub(super) message: Published,
-    pub(super) _charge: Permit,
+    pub(super) _charges: Option<[Permit; 2]>,
 }
 
 impl Subscriber {
     pub(crate) fn new(
         client: Arc<Client>,
         subscriptions: Arc<Subscriptions>,
-        request_bytes: Budget,
+        waiter_bytes: Budget,
         metrics: Arc<Metrics>,
     ) -> Self {
         let mailbox = Mailbox { client, metrics, waiting: Mutex::default(), has_messages: Notify::new() };
-        Self { subscriptions, request_bytes, mailbox: Arc::new(mailbox), names: Default::default() }
+        Self { subscriptions, waiter_bytes, mailbox: Arc::new(mailbox), names: Default::default() }
     }
 
     pub(crate) fn subscribe(&mut self, kind: TopicKind, name: &Bytes) -> Result<(), Failure> {
@@ -63,7 +60,7 @@ impl Subscriber {
             return Ok(());
         }
         let permit =
-            self.request_bytes.try_take(name.len() + 4 * ENTRY_LEN).ok_or(Failure::NO_REQUEST_MEMORY)?;
+            self.waiter_bytes.try_take(name.len() + 4 * ENTRY_LEN).ok_or(Failure::NO_WAITER_MEMORY)?;
         // Copy the name, because a slice would pin the whole request buffer.
         let name = Bytes::copy_from_slice(name);
         self.subscriptions.add(Topic { kind, name: name.clone() }, &self.mailbox);
@@ -135,9 +132,10 @@ impl Drop for Subscriber {
 }
 
 impl Mailbox {
-    pub(super) fn push(&self, delivery: Arc<Delivery>, pattern: Option<Bytes>) {
+    /// Disconnects the subscriber instead if it is `len_max` bytes behind.
+    pub(super) fn push(&self, delivery: Arc<Delivery>, pattern: Option<Bytes>, len_max: usize) {
         let mut waiting = lock(&self.waiting);
-        if waiting.len < WAITING_LEN_MAX {
+        if waiting.len < len_max {
             waiting.len += message_len(&delivery.message);
             waiting.messages.push_back((delivery, pattern));
             self.has_messages.notify_one();
@@ -145,7 +143,9 @@ impl Mailbox {
             self.metrics.evicted();
             tracing::warn!(
                 client = %self.client.address,
-                "a Redis subscriber is 32 MiB of messages behind, so its connection is closed"
+                bytes = waiting.len,
+                "a Redis subscriber is too far behind, so its connection is closed: the limit is 32 MiB of messages, \
+                 and less while all subscribers together exceed the memory for replies"
             );
             self.client.closed.cancel();
         }

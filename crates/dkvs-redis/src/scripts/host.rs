@@ -9,6 +9,7 @@ use dkvs_auth::Role;
 use dkvs_commands::StreamRead;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_lua::DATA_LEN_PER_ALLOWANCE;
+use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
@@ -21,13 +22,11 @@ use crate::commands::spec::{Answer, CallContext, Execution, Spec};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::atomic::Returned;
 use crate::keyspace::databases;
+use crate::machine::workers::script_bytes_max;
 use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
 
 /// What a reply or an argument counts as, beside its values.
 const REPLY_LEN: usize = 16;
-
-/// Most bytes of a long step's messages. So many may wait for another server.
-const LONG_MESSAGES_LEN_MAX: usize = 64 << 20;
 
 /// Redis runs these commands in scripts, and the `HELP` of any command. Here they need more than a working copy.
 const ONLY_IN_SCRIPTS_OF_REDIS: [&str; 5] = ["cluster", "command", "info", "pubsub", "slowlog"];
@@ -204,7 +203,9 @@ impl<'a, 'p> Host<'a, 'p> {
     /// The message leaves later, so only the subscribers of this front end can be counted.
     fn publish(&mut self, message: Published) -> Answer {
         self.messages_len += message_len(&message);
-        let len_max = if self.copy.is_long() { LONG_MESSAGES_LEN_MAX } else { MESSAGE_LEN_MAX };
+        // A long step may publish as much as may wait for another server.
+        let long_len_max = memory::share(Share::Messages).max(MESSAGE_LEN_MAX);
+        let len_max = if self.copy.is_long() { long_len_max } else { MESSAGE_LEN_MAX };
         if self.messages_len > len_max {
             let text = format!("ERR the script had no effect: its messages have more than {len_max} bytes");
             return Err(Failure::new(limit_kind(self.copy.may_become_long()), text));
@@ -261,6 +262,10 @@ impl dkvs_lua::Host for Host<'_, '_> {
 
     fn data_len(&self) -> usize {
         self.data_len
+    }
+
+    fn memory_bytes_max(&self) -> usize {
+        if self.copy.is_long() { memory::share(Share::StepScript) } else { script_bytes_max() }
     }
 
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {

@@ -69,13 +69,13 @@ impl Session {
 
     /// The client's subscriptions. From now on it is a subscriber.
     pub(crate) fn subscriber(&mut self) -> &mut Subscriber {
-        let FrontEnd { subscriptions, request_bytes, config, .. } = &*self.caller.front_end;
+        let FrontEnd { subscriptions, waiter_bytes, config, .. } = &*self.caller.front_end;
         self.subscriber.get_or_insert_with(|| {
             let metrics = config.metrics.clone();
             Box::new(Subscriber::new(
                 self.client.clone(),
                 subscriptions.clone(),
-                request_bytes.clone(),
+                waiter_bytes.clone(),
                 metrics,
             ))
         })

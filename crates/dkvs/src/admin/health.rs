@@ -11,9 +11,10 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::join::join_all;
 use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+pub use dkvs_proto::message::admin::{MemoryReport, MemorySource};
 pub use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::{Answer, Refusal, Request};
-use futures::future::join4;
+use futures::future::{join, join4};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::inspect::{Lag, Status};
@@ -44,6 +45,8 @@ pub struct ServerHealth {
     pub commit: Option<String>,
     /// The size in bytes of the file system with its data. `None` if the data is in memory, or it does not tell.
     pub disk_capacity: Option<u64>,
+    /// The memory of its process, if it tells that.
+    pub memory: Option<MemoryReport>,
 }
 
 impl<S: Socket> Client<S> {
@@ -82,13 +85,16 @@ impl ClientCore {
         let answers = join_all(snapshot.ring.servers().indices().map(ask));
         let lags = async |server| timeout_at(deadline, self.lags_on(snapshot, server)).await.ok()?.ok();
         let lags = join_all(snapshot.ring.servers().indices().map(&lags));
-        let capacity = |server| timeout_at(deadline, self.disk_capacity_on(snapshot, server));
-        let capacities = join_all(snapshot.ring.servers().indices().map(capacity));
+        let resources = |server| {
+            let capacity = timeout_at(deadline, self.disk_capacity_on(snapshot, server));
+            join(capacity, timeout_at(deadline, self.memory_on(snapshot, server)))
+        };
+        let resources = join_all(snapshot.ring.servers().indices().map(resources));
         let statuses = self.statuses_with_commits(snapshot, timeout);
-        let (answers, statuses, lags, capacities) = join4(answers, statuses, lags, capacities).await;
+        let (answers, statuses, lags, resources) = join4(answers, statuses, lags, resources).await;
         let mut servers = Vec::new();
-        for (((answer, status), lags), capacity) in
-            answers.into_iter().zip(statuses).zip(lags).zip(capacities)
+        for (((answer, status), lags), (capacity, memory)) in
+            answers.into_iter().zip(statuses).zip(lags).zip(resources)
         {
             let commit = status.as_ref().ok().and_then(|(_, commit)| commit.clone());
             let status = status.map(|(status, _)| status);
@@ -98,6 +104,7 @@ impl ClientCore {
                 lags: lags.unwrap_or_default(),
                 commit,
                 disk_capacity: capacity.ok().flatten(),
+                memory: memory.ok().flatten(),
             });
         }
         servers

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::ACTIVITY_PROTOCOL;
+use dkvs_core::membership::features::{ACTIVITY_PROTOCOL, MEMORY_PROTOCOL};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Socket;
 use dkvs_net::join::join_all;
+use dkvs_proto::message::admin::MemoryReport;
 use dkvs_proto::message::admin::{
     AdminAnswer, AdminRequest, LagReport, PeerReport, ScanEntry, ScanPage, StatusReport,
 };
@@ -291,6 +292,14 @@ impl ClientCore {
         }
         let answer = self.ask_admin(snapshot, server, AdminRequest::DiskCapacity).await;
         if let Ok(AdminAnswer::DiskCapacity(capacity)) = answer { capacity } else { None }
+    }
+
+    pub(crate) async fn memory_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Option<MemoryReport> {
+        if !snapshot.ring.features().speaks(MEMORY_PROTOCOL) {
+            return None;
+        }
+        let answer = self.ask_admin(snapshot, server, AdminRequest::Memory).await;
+        if let Ok(AdminAnswer::Memory(report)) = answer { report } else { None }
     }
 
     pub(crate) async fn lags_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<Vec<Lag>, Error> {

@@ -112,6 +112,7 @@ fn asks_for_own_data(request: &AdminRequest) -> bool {
         | AdminRequest::Cluster
         | AdminRequest::Aware(_)
         | AdminRequest::DiskCapacity
+        | AdminRequest::Memory
         | AdminRequest::RegisterCounts
         | AdminRequest::Change(_)
         | AdminRequest::Recover { .. }

@@ -5,10 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use dkvs_commands::tree::{PageCache, PageLimits};
 use dkvs_metrics::Budget;
+use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::page::PageId;
 use tokio::sync::Semaphore;
-
-const SHARED_LEN_MAX: usize = 64 << 20;
 
 /// Few, since they are wasted where collections do not fit the cache.
 const BACKGROUND_FETCHES_MAX: usize = 4;
@@ -20,7 +19,7 @@ pub struct PageMemory {
     pub(super) limits: PageLimits,
     /// Only one reader at a time may keep pages up to the limit of a transaction.
     pub(super) large_permit: Arc<Semaphore>,
-    /// What the other large readers share meanwhile.
+    /// What the other readers share.
     pub(super) shared_budget: Budget,
     /// Fetches of the pages and roots that reads from the cache have lacked.
     pub(super) background_fetches: Budget,
@@ -42,7 +41,7 @@ impl PageMemory {
             cache: PageCache::new(cache_len_max),
             limits,
             large_permit: Arc::new(Semaphore::new(1)),
-            shared_budget: Budget::new(SHARED_LEN_MAX),
+            shared_budget: Budget::new(memory::share(Share::Readers)),
             background_fetches: Budget::new(BACKGROUND_FETCHES_MAX),
             bundle_roots: Arc::default(),
         }

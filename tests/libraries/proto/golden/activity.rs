@@ -1,7 +1,7 @@
-//! The messages about activity, disks, long steps and abandoned writes that have test vectors.
+//! The messages about activity, disks, memory, long steps and abandoned writes that have test vectors.
 
 use dkvs_proto::message::activity::{ActivityReport, FrontEndActivity, KeySpace, KeyTraffic, SlowCommand};
-use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, MemoryReport, MemorySource};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{AbandonedWrite, FrontEndAnswer, FrontEndAsk, LongStepReport};
 use dkvs_proto::message::{Answer, Request};
@@ -34,6 +34,7 @@ pub(super) fn messages() -> Vec<Golden> {
     let abandoned = AbandonedWrite { fingerprint: 3, is_waiting: true };
     let ask = |name, ask| request(name, Request::Client(ClientRequest::FrontEnd(ask)));
     let tell = |name, told| answer(name, Answer::Client(ClientAnswer::FrontEnd(told)));
+    let memory = MemoryReport::new(2, MemorySource::Cgroup, Some(3));
     vec![
         ask("front_end_ask/long_steps", FrontEndAsk::LongSteps),
         ask("front_end_ask/kill_script", FrontEndAsk::KillScript(1)),
@@ -46,5 +47,7 @@ pub(super) fn messages() -> Vec<Golden> {
         answer("admin_answer/activity", Answer::Admin(AdminAnswer::Activity(Box::new(report)))),
         answer("admin_answer/disk_capacity", Answer::Admin(AdminAnswer::DiskCapacity(Some(1_000)))),
         answer("front_end_answer/activity", Answer::Client(ClientAnswer::FrontEnd(front_end))),
+        request("admin_request/memory", Request::Admin(AdminRequest::Memory)),
+        answer("admin_answer/memory", Answer::Admin(AdminAnswer::Memory(Some(memory)))),
     ]
 }

@@ -37,6 +37,7 @@ use bytes::Bytes;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::tombstone_gc::{ForgetStep, WATCHES_MAX};
+use dkvs_metrics::memory::{self, Share};
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::OwnerAnswer;
@@ -58,6 +59,7 @@ use crate::shared::peers::another_question;
 /// Concurrent batches overlap their waits for disks and peers.
 const BATCHES_IN_FLIGHT: usize = 4;
 
+/// The keys of a round, with ample memory. The rest of the share is for the watches.
 const ROUND_BYTES_MAX: usize = 512 << 20;
 
 /// Every release can watch at least this many keys, or key bytes, per round. Beyond that, a server that refuses a whole
@@ -207,7 +209,8 @@ impl GcRound<'_> {
         };
         let mut batches = pin!(batches.map_ok(fence).try_buffered(self.batches_in_flight()));
         // Every server leads a round, and all those rounds share the watch limit.
-        let keys_max = WATCHES_MAX / everybody.len();
+        let keys_max = memory::scaled(WATCHES_MAX, Share::TombstoneGc) / everybody.len();
+        let bytes_max = memory::scaled(ROUND_BYTES_MAX, Share::TombstoneGc);
         let mut fenced = Vec::new();
         let mut fenced_keys = 0;
         let mut fenced_bytes = 0;
@@ -231,7 +234,7 @@ impl GcRound<'_> {
                 fenced_bytes += packed.byte_len();
                 fenced.push((fenced_at, packed));
             }
-            if fenced_keys >= keys_max || fenced_bytes >= ROUND_BYTES_MAX {
+            if fenced_keys >= keys_max || fenced_bytes >= bytes_max {
                 return Ok((fenced, true));
             }
         }

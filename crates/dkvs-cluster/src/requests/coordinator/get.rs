@@ -29,7 +29,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::timer::{Alarm, Timer, Times};
-use super::{Coordinator, READ_BYTES_MAX, ask_owner, number, quorum_missed, stand_ins};
+use super::{Coordinator, ask_owner, number, quorum_missed, stand_ins};
 use crate::shared::owners::{FetchedRecord, Owners, to_owner_answer};
 
 /// Delay before retrying a get that hit a corrupt copy.
@@ -134,7 +134,7 @@ impl Coordinator {
             active.read_own_copy().await;
         }
         // The own copy is the best guess at the length of the others.
-        let len = active.own_copy.record.value_len().min(READ_BYTES_MAX);
+        let len = active.own_copy.record.value_len().min(self.read_bytes.limit());
         let _permit = self.read_bytes.try_take(len).ok_or(Failure::Refused(Refusal::Overloaded))?;
         active.run().await;
         active.outcome(quorums)

@@ -55,6 +55,7 @@ use dkvs_core::quorum::{Answer, Quorum, QuorumError};
 use dkvs_core::ring::placement;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Budget;
+use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{Failure, OwnerAnswer, QuorumMissed, StandIn};
 use tokio::time::{Instant, sleep};
@@ -73,11 +74,6 @@ use crate::shared::millis::ms_u32;
 use crate::shared::owners::Owners;
 
 const RING_PAUSE: Duration = Duration::from_millis(10);
-
-/// Budget for the values held by all gets in flight; further gets are refused at once. Without it, a hundred readers of
-/// the largest value would exhaust memory and all time out. A get is charged by the length of this server's own copy,
-/// so one of a key that it lacks is free.
-const READ_BYTES_MAX: usize = 64 << 20;
 
 /// The edits of long records that one server has under way take this part of `change_bytes_max`: 4 MiB by default.
 const EDIT_BYTES_SHARE: usize = 64;
@@ -99,6 +95,9 @@ pub(crate) struct Coordinator {
     configured: Quorum,
     pub(crate) value_len_max: usize,
     pub(crate) timeout_max: Duration,
+    /// Budget for the values held by all gets in flight; further gets are refused at once. Without it, a hundred readers
+    /// of the largest value would exhaust memory and all time out. A get is charged by the length of this server's own
+    /// copy, so one of a key that it lacks is free.
     pub(crate) read_bytes: Budget,
     /// Budget for the long records that edits are writing.
     pub(crate) edit_bytes: Budget,
@@ -131,7 +130,7 @@ impl Coordinator {
             value_len_max: config.value_len_max,
             timeout_max: config.timeout_max,
             outbox: Outbox::new(config.endpoint.calls_max),
-            read_bytes: Budget::new(READ_BYTES_MAX),
+            read_bytes: Budget::new(memory::share(Share::Gets)),
             edit_bytes: Budget::new(config.change_bytes_max.div_ceil(EDIT_BYTES_SHARE)),
             background_bytes: Budget::new(config.background_bytes_max),
             tasks: TaskTracker::new(),

@@ -8,6 +8,7 @@ use dkvs_core::register::state::{
     Answer, Applied, COMMANDS_MAX, NO_TIMEKEEPER, Now, Proposal, Ran, Reading, State,
 };
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
+use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::{Effect, Outcome, Purpose};
@@ -92,7 +93,8 @@ impl Registers {
                 let has_paged_strings = self.has_paged_strings();
                 move |source: &dyn PageSource| {
                     let runner = Runner::new(source, limits, ids, proposal.state.value.as_ref())
-                        .with_paged_strings(has_paged_strings);
+                        .with_paged_strings(has_paged_strings)
+                        .with_read_len_max(memory::share(Share::LongCommands));
                     AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, clock, Some(runner))
                 }
             };

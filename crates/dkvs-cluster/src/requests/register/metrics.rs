@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use dkvs_core::membership::view::Db0;
+use dkvs_metrics::memory::{self, Share};
 use dkvs_metrics::{Budget, Gauge, Level, Metric, Value, to_f64};
 use dkvs_proto::message::register::{Outcome, RefusedCommand, RegistersReport};
 use dkvs_replica::Totals;
@@ -13,7 +14,7 @@ use tokio::time::sleep;
 use super::Registers;
 use super::backpressure::PROPOSAL_BYTES_MAX;
 use super::bundles::BundleSize;
-use super::pages::catch_up::{BACKLOG_BYTES_MAX, CATCH_UPS_MAX};
+use super::pages::catch_up::CATCH_UPS_MAX;
 use super::pages::largest::Largest;
 use super::queue::WAITING_MAX;
 use super::votes::BYTES_MAX;
@@ -57,7 +58,7 @@ impl RegisterMetrics {
             vote_bytes: Gauge::new(BYTES_MAX),
             proposal_bytes: Budget::new(PROPOSAL_BYTES_MAX),
             catch_ups: Budget::new(CATCH_UPS_MAX),
-            backlog_bytes: Budget::new(BACKLOG_BYTES_MAX),
+            backlog_bytes: Budget::new(memory::share(Share::Backlog)),
             pulled_bytes: AtomicU64::new(0),
             largest: Mutex::default(),
             bundles: Mutex::default(),

@@ -1,9 +1,9 @@
 //! Limits what all clients together may watch at one server.
 
 use dkvs_metrics::Budget;
+use dkvs_metrics::memory::{self, Share};
 
 const WATCHED_KEYS_MAX: usize = 131_072;
-const WATCH_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct WatchBudgets {
@@ -13,6 +13,6 @@ pub(crate) struct WatchBudgets {
 
 impl WatchBudgets {
     pub(crate) fn new() -> Self {
-        Self { keys: Budget::new(WATCHED_KEYS_MAX), bytes: Budget::new(WATCH_BYTES_MAX) }
+        Self { keys: Budget::new(WATCHED_KEYS_MAX), bytes: Budget::new(memory::share(Share::Watches)) }
     }
 }

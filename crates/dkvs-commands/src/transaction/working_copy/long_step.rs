@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use super::WorkingCopy;
-use crate::error::{CommandError, LONG_STEP_LEN_MAX};
+use crate::error::CommandError;
 
 #[doc(hidden)]
 impl WorkingCopy<'_> {
@@ -28,7 +28,7 @@ impl WorkingCopy<'_> {
 
     /// The limit of a value that a command holds in one piece, given that in a short run.
     pub(in crate::transaction) fn flat_len_max(&self, short: usize) -> usize {
-        if self.is_long() { LONG_STEP_LEN_MAX } else { short }
+        self.tree.long_run().map_or(short, |run| run.value_len_max)
     }
 
     /// Comes before each command. Afterwards no key may be touched any more, so the command must look up its own.

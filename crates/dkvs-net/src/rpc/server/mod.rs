@@ -39,7 +39,7 @@ use self::responder::{Answering, Caller};
 pub use self::responder::{Reach, Responder};
 use self::sessions::{Admission, RequestName, Sessions};
 use crate::admission::AdmissionQueue;
-use crate::config::EndpointConfig;
+use crate::config::{EndpointConfig, client_stream_bytes};
 use crate::counters::Counters;
 use crate::dyn_socket::DynSocket;
 use crate::event_loop::Shared;
@@ -54,10 +54,6 @@ use crate::udp::datagrams::Requests;
 /// A caller may count on a server for this long after it sent an edit or a ping that the server answered. A server that
 /// stops in order refuses requests until then, because silence would leave their outcome unknown.
 pub const STOP_NOTICE: Duration = Duration::from_millis(500);
-
-/// Clients get an eighth as much as `stream_bytes_max`, because the coordinator holds copies of each long request while
-/// it calls the replicas.
-const CLIENTS_PART: usize = 8;
 
 /// A request as it arrived.
 #[derive(Debug)]
@@ -168,7 +164,7 @@ impl<S: Socket, V: Service> Server<S, V> {
             sessions: RefCell::new(Sessions::new(config.sessions_max)),
             queue: RefCell::new(AdmissionQueue::new()),
             clock,
-            clients: Budgets::new(config.requests_max, config.stream_bytes_max / CLIENTS_PART),
+            clients: Budgets::new(config.requests_max, client_stream_bytes(config.stream_bytes_max)),
             servers: Budgets::new(config.requests_max, config.stream_bytes_max),
             streams: StreamPermits::new(config.streams_max, config.stream_idle_max),
             links: Links::default(),

@@ -200,7 +200,7 @@ mod tests {
 
     use super::*;
     use crate::keyspace::atomic::{Done, Watched};
-    use crate::reply_budget::VALUES_LEN_MAX;
+    use crate::reply_budget::values_len_max;
 
     const INCR: Command = Command::Add { by: 1, ttl_ms: None };
     const INCR_FOR_A_WHILE: Command = Command::Add { by: 1, ttl_ms: Some(9) };
@@ -278,7 +278,7 @@ mod tests {
     async fn long_replies_end_a_write_and_too_long_ones_undo_their_transaction() {
         let value = Value::string(Bytes::from(vec![0; VALUE_LEN_MAX]));
         let set = Command::Store { value: Some(value.clone()), ttl_ms: Some(1) };
-        let too_long = [vec![set], vec![GET; VALUES_LEN_MAX / VALUE_LEN_MAX + 1]].concat();
+        let too_long = [vec![set], vec![GET; values_len_max() / VALUE_LEN_MAX + 1]].concat();
         let commands = [too_long, vec![GET; REPLIES_LEN_MAX / VALUE_LEN_MAX], vec![Command::DELETE]];
         let transactions = commands.map(|commands| transaction(commands, None));
         let Ran { slot, outcomes, .. } = run(transactions.into(), 3, Some(value));

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::Charged;
 use crate::failure::Failure;
 use crate::keyspace::stream_reads::read_copy;
-use crate::reply_budget::VALUES_LEN_MAX;
+use crate::reply_budget::values_len_max;
 use crate::scripts::ScriptCalls;
 
 /// Jobs that run in one step.
@@ -227,9 +227,10 @@ impl Transaction {
         for job in &self.jobs {
             let (done, len) = job.run(key, copy)?;
             replies_len += len;
-            if replies_len > VALUES_LEN_MAX {
+            if replies_len > values_len_max() {
                 return Err(Failure::limit(format_args!(
-                    "the replies have more than {VALUES_LEN_MAX} bytes"
+                    "the replies have more than {} bytes",
+                    values_len_max()
                 )));
             }
             results.push(done);

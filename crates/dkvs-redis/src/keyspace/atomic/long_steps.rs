@@ -19,6 +19,7 @@ use std::time::Duration;
 use dkvs::register::Transaction;
 use dkvs_commands::CommandError;
 use dkvs_commands::tree::{LongRun, StepLimits};
+use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -30,9 +31,6 @@ use super::kill_switch::KillSwitch;
 use crate::failure::{Failure, FailureKind};
 use crate::lock;
 use crate::machine::long_worker::{Event, LongWorker};
-
-/// Most long steps that run at a time, since each may take much memory.
-const RUNNING_MAX: usize = 4;
 
 const TIME_MAX: Duration = Duration::from_secs(600);
 
@@ -70,7 +68,7 @@ struct CancelOnDrop(Arc<AtomicBool>);
 
 impl LongSteps {
     pub(super) fn new(limits: StepLimits) -> Self {
-        let permits = Arc::new(Semaphore::new(RUNNING_MAX));
+        let permits = Arc::new(Semaphore::new(memory::of_process().long_steps()));
         Self { limits, permits, switches: Mutex::default(), next_id: 0.into(), is_stopping: false.into() }
     }
 
@@ -138,7 +136,8 @@ impl LongStep<'_> {
         let is_cancelled = Arc::<AtomicBool>::default();
         let _cancel = CancelOnDrop(is_cancelled.clone());
         let mut worker = LongWorker::start(move |ask| {
-            let pages = pages.with_long_run(LongRun::new(limits, ask, is_cancelled));
+            let run = LongRun::new(limits, ask, is_cancelled);
+            let pages = pages.with_long_run(run.with_value_len_max(memory::share(Share::StepValue)));
             // A long run misses no page.
             batch.run(Some(&pages), began).unwrap_or(Err(CommandError::Malformed))
         })?;
@@ -217,7 +216,7 @@ mod tests {
     #[tokio::test]
     async fn a_kill_ends_a_step_that_waits_for_a_permit_and_a_stop_ends_all() {
         let steps = LongSteps::new(StepLimits::default());
-        let switches = Vec::from_iter((0..RUNNING_MAX).map(|_| list(&steps, script())));
+        let switches = Vec::from_iter((0..memory::of_process().long_steps()).map(|_| list(&steps, script())));
         let running = try_join_all(switches.iter().map(|switch| steps.begin(switch))).await.unwrap();
         let last = list(&steps, script());
         let mut waiting = pin!(steps.begin(&last));

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::tombstone_gc::{ForgetStep, WATCHES_MAX, Watches};
 use dkvs_metrics::Gauge;
+use dkvs_metrics::memory::{self, Share};
 use tokio::time::Instant;
 
 /// The keys in use on one server. Clones share them.
@@ -38,9 +39,10 @@ impl Drop for UnderWay {
 
 impl InUse {
     pub(crate) fn new(watches: Watches) -> Self {
+        let watched_max = memory::scaled(WATCHES_MAX, Share::TombstoneGc);
         Self {
-            watches: Rc::new(RefCell::new(watches)),
-            gauge: Arc::new(Gauge::new(WATCHES_MAX)),
+            watches: Rc::new(RefCell::new(watches.with_limit(watched_max))),
+            gauge: Arc::new(Gauge::new(watched_max)),
             start: Instant::now(),
         }
     }

@@ -12,6 +12,7 @@ use dkvs_core::membership::features::PAGE_COMMITS_PROTOCOL;
 use dkvs_core::register::{Kind, Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Permit;
+use dkvs_metrics::memory::{self, Share};
 use dkvs_net::CallOptions;
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure};
@@ -34,11 +35,11 @@ const PIN_AFTER: Duration = Duration::from_millis(200);
 /// A reader that waits for memory renews its pin this often.
 const PIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// A reader that keeps more bytes than this is *large*. It needs a share of memory, and bypasses the cache.
-const SMALL_LEN_MAX: usize = 8 << 20;
+/// A reader that keeps more bytes than this needs a share of memory.
+const FREE_LEN_MAX: usize = 512 << 10;
 
-/// Most bytes of pages that one transaction or read keeps.
-const FETCHED_LEN_MAX: usize = 256 << 20;
+/// A reader that keeps more bytes than this is *large*, and bypasses the cache.
+const SMALL_LEN_MAX: usize = 8 << 20;
 
 /// A front end that has not used a bundle for longer fetches only what its commands miss.
 const CATCH_UP_MS_MAX: u64 = 200;
@@ -68,7 +69,7 @@ impl PageReader {
             register,
             root: Descriptor::root_of(value),
             fetched: FetchedPages::default(),
-            len_max: FETCHED_LEN_MAX,
+            len_max: memory::share(Share::LargeReader),
             large_permit: None,
             shares: Vec::new(),
             began: Instant::now(),
@@ -130,7 +131,7 @@ impl PageReader {
 
     /// Lets further fetches fail once it has so many bytes. `None` is the usual limit.
     pub(crate) fn set_len_max(&mut self, len_max: Option<usize>) {
-        self.len_max = len_max.unwrap_or(FETCHED_LEN_MAX);
+        self.len_max = len_max.unwrap_or(usize::MAX).min(memory::share(Share::LargeReader));
     }
 
     pub(crate) fn fetched_len(&self) -> usize {
@@ -171,7 +172,7 @@ impl PageReader {
         pages.retain(|page| !self.fetched.pages.contains_key(&page.id()));
         let added_len = total_len(&pages);
         self.keep(pages);
-        self.await_memory_if_large(added_len).await
+        self.await_memory(added_len).await
     }
 
     /// If this is a busy bundle, fetches the pages that other front ends have just written. The run will probably need
@@ -261,15 +262,15 @@ impl PageReader {
         Arc::make_mut(&mut self.fetched.pages).extend(pages.into_iter().map(|page| (page.id(), page)));
     }
 
-    async fn await_memory_if_large(&mut self, added_len: usize) -> Result<(), Error> {
-        if self.fetched.len <= SMALL_LEN_MAX || self.large_permit.is_some() {
+    async fn await_memory(&mut self, added_len: usize) -> Result<(), Error> {
+        if self.fetched.len <= FREE_LEN_MAX || self.large_permit.is_some() {
             return Ok(());
         }
         let Some(memory) = self.memory().cloned() else { return Ok(()) };
-        if memory.large_permit.available_permits() == 0
+        // A large reader leaves the shared memory to others, unless the permit is taken: its holder may be slow.
+        if (self.fetched.len <= SMALL_LEN_MAX || memory.large_permit.available_permits() == 0)
             && let Some(share) = memory.shared_budget.try_take(added_len)
         {
-            // The holder of the permit may be slow.
             self.shares.push(share);
             return Ok(());
         }

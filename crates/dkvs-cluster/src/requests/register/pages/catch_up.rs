@@ -33,9 +33,6 @@ use crate::requests::register::Registers;
 /// Most registers that catch up at a time. Anti-entropy comes back for the others.
 pub(in crate::requests::register) const CATCH_UPS_MAX: usize = 128;
 
-/// Budget for the inner pages of all backlogs.
-pub(in crate::requests::register) const BACKLOG_BYTES_MAX: usize = 256 << 20;
-
 /// A backlog drops its replaced pages when it has doubled, and has this many bytes.
 const PRUNE_LEN_MIN: usize = 256 << 10;
 

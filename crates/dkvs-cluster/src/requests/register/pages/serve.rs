@@ -8,6 +8,7 @@ use dkvs_commands::transaction::{Runner, prefetch};
 use dkvs_commands::tree::{PageMap, PageSource};
 use dkvs_commands::{Command, Slot};
 use dkvs_core::membership::features::{PAGED_STRINGS_PROTOCOL, PAGES_PROTOCOL};
+use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::{IDS_MAX, PAGES_LEN_MAX, ReadPages, WritePages};
 use dkvs_proto::message::register::Effect;
@@ -144,7 +145,8 @@ impl Registers {
 }
 
 fn read(source: &dyn PageSource, command: &Command, slot: &mut Slot) -> Bytes {
-    Runner::for_reads(source).read(command, slot).encode()
+    let runner = Runner::for_reads(source).with_read_len_max(memory::share(Share::LongCommands));
+    runner.read(command, slot).encode()
 }
 
 fn collect(source: &dyn PageSource, request: &ReadPages) -> Vec<Page> {

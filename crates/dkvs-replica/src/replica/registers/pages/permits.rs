@@ -6,19 +6,22 @@
 
 use std::sync::Arc;
 
+use dkvs_metrics::memory::{self, Share};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// Together they leave 8 of the store's 32 threads to the reads of records.
 const CLASSES: [PermitClass; 3] = [
-    PermitClass { work_max: 2 << 20, permits: 16 },
-    PermitClass { work_max: 16 << 20, permits: 6 },
-    PermitClass { work_max: usize::MAX, permits: 2 },
+    PermitClass { work_max: 2 << 20, permits: 16, share: Share::ShortCommands },
+    PermitClass { work_max: 16 << 20, permits: 6, share: Share::ShortCommands },
+    PermitClass { work_max: usize::MAX, permits: 2, share: Share::LongCommands },
 ];
 
 struct PermitClass {
     /// In bytes of pages.
     work_max: usize,
+    /// Their number with ample memory, and the share that it follows.
     permits: usize,
+    share: Share,
 }
 
 /// The free permits of each class. Its clones share them.
@@ -37,7 +40,7 @@ pub struct PagePermit {
 
 impl PagePermits {
     pub(super) fn new() -> Self {
-        Self(CLASSES.map(|class| Arc::new(Semaphore::new(class.permits))))
+        Self(CLASSES.map(|class| Arc::new(Semaphore::new(memory::scaled(class.permits, class.share)))))
     }
 
     /// Waits for a permit that covers this much work, first come, first served.

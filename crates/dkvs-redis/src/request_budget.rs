@@ -1,0 +1,124 @@
+//! One budget for the long requests and transactions of all connections.
+//!
+//! A request takes its memory before it is read, and keeps it until it has run. One that gets none waits, and its
+//! socket is not read meanwhile. But a request tells its length only argument by argument, so those that have begun could
+//! wait for each other forever. One of them at a time may therefore exceed the budget: it has the *overdraft*.
+
+use std::time::Duration;
+
+use dkvs_metrics::{Budget, Permit};
+use dkvs_resp::ProtocolError;
+use tokio::time::timeout;
+
+/// A request is refused after waiting this long, as it may behind clients that stall within theirs.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// How often a request that waits for the overdraft checks whether it still needs that.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+const TOO_LONG: ProtocolError =
+    ProtocolError::TooBig("request or transaction: the limit is redis_request_bytes_max");
+const CROWDED: ProtocolError =
+    ProtocolError::TooBig("requests at the same time: the limit is redis_request_bytes_max");
+
+/// Its clones share it.
+#[derive(Clone)]
+pub(crate) struct RequestBudget {
+    bytes: Budget,
+    overdraft: Budget,
+}
+
+/// The memory of one connection's request, released on drop.
+pub(crate) struct RequestPermit {
+    bytes: Permit,
+    overdraft: Option<Permit>,
+}
+
+impl RequestBudget {
+    pub(crate) fn new(limit: usize) -> Self {
+        Self { bytes: Budget::new(limit), overdraft: Budget::new(1) }
+    }
+
+    /// Waits until `permit` covers `len` bytes.
+    pub(crate) async fn cover(
+        &self,
+        permit: &mut Option<Box<RequestPermit>>,
+        len: usize,
+    ) -> Result<(), ProtocolError> {
+        if len > self.bytes.limit() {
+            return Err(TOO_LONG);
+        }
+        let covering = async {
+            if let Some(permit) = permit {
+                self.grow(permit, len).await;
+            } else {
+                *permit =
+                    Some(Box::new(RequestPermit { bytes: self.bytes.take(len).await, overdraft: None }));
+            }
+        };
+        timeout(WAIT_MAX, covering).await.map_err(|_| CROWDED)
+    }
+
+    /// Adds `more` bytes to the permit of a connection whose client has gone, if they fit half of the budget. The other
+    /// half is for the long requests of clients that are there.
+    pub(crate) fn try_keep(&self, permit: &mut Option<Box<RequestPermit>>, more: usize) -> bool {
+        if self.bytes.taken() + more > self.bytes.limit() / 2 {
+            return false;
+        }
+        let empty = || Box::new(RequestPermit { bytes: self.bytes.empty_permit(), overdraft: None });
+        let permit = permit.get_or_insert_with(empty);
+        permit.bytes = self.bytes.charge(permit.bytes.amount() + more);
+        true
+    }
+
+    /// Overtakes the requests that have not begun, because those wait for this one's memory.
+    async fn grow(&self, permit: &mut RequestPermit, len: usize) {
+        let more = len.saturating_sub(permit.bytes.amount());
+        if more == 0 {
+            return;
+        }
+        while permit.overdraft.is_none() && self.bytes.taken() + more > self.bytes.limit() {
+            permit.overdraft = timeout(CHECK_INTERVAL, self.overdraft.take(1)).await.ok();
+        }
+        permit.bytes = self.bytes.charge(len);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::poll;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn of_the_requests_that_fill_the_budget_one_can_always_complete() {
+        let budget = RequestBudget::new(10);
+        let [mut first, mut second, mut third] = [None, None, None];
+        budget.cover(&mut first, 5).await.unwrap();
+        budget.cover(&mut second, 5).await.unwrap();
+        let mut new = pin!(budget.cover(&mut third, 1));
+        assert!(poll!(&mut new).is_pending());
+
+        budget.cover(&mut first, 10).await.unwrap();
+        {
+            let mut growing = pin!(budget.cover(&mut second, 10));
+            assert!(poll!(&mut growing).is_pending());
+            drop(first);
+            growing.await.unwrap();
+        }
+        drop(second);
+        new.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_is_refused_if_it_can_never_fit_or_others_stall() {
+        let budget = RequestBudget::new(10);
+        let refusal = async |len| budget.cover(&mut None, len).await.unwrap_err().to_string();
+        assert_eq!(refusal(11).await, TOO_LONG.to_string());
+        let mut stalled = None;
+        budget.cover(&mut stalled, 10).await.unwrap();
+        assert_eq!(refusal(1).await, CROWDED.to_string());
+    }
+}
