@@ -239,6 +239,16 @@ groups:
             Only {{ $value | humanize1024 }}B are free, less than disk_free_bytes_min. So {{ $labels.server }} refuses
             puts. Delete other files on its disk, or move its data directory to a larger one.
 
+      # The kernel kills a process at its limit without warning, so this does not wait.
+      - alert: DkvsMemoryNearlyFull
+        expr: process_resident_memory_bytes / ignoring (source) dkvs_memory_limit_bytes > 0.9
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} is about to run out of memory"
+          description: >-
+            The process uses {{ $value | humanizePercentage }} of its memory, and may soon be killed. Give it more, or
+            remove table_bytes_max and the other settings of memory, so that they follow its limit.
+
       - alert: DkvsRequestsFail
         expr: >-
           sum by (door) (rate(dkvs_requests_total{outcome=~"unknown|unavailable"}[5m]))

@@ -152,6 +152,20 @@ tests:
         exp_samples:
           - { labels: '{db="16", script="e0e1"}', value: 1 }
 
+  - name: a process near its memory limit
+    interval: 1m
+    input_series:
+      - { series: 'dkvs_memory_limit_bytes{instance="a", source="cgroup"}', values: '1000x20' }
+      - { series: 'process_resident_memory_bytes{instance="a"}', values: '820+10x20' }
+      - { series: 'dkvs_memory_limit_bytes{instance="b", source="machine"}', values: '1000x20' }
+      - { series: 'process_resident_memory_bytes{instance="b"}', values: '850x20' }
+      - { series: 'process_resident_memory_bytes{instance="another program"}', values: '5000x20' }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="DkvsMemoryNearlyFull", alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - { labels: '{instance="a"}', value: 1 }
+
   - name: a collection that is nearly full
     interval: 1m
     input_series:
