@@ -84,7 +84,7 @@ async fn status_and_metrics_tell_the_limit_around_a_container_and_the_use() {
     let server = &http(web, "GET /v2/status", &[], b"").json()["servers"][0];
     assert!(server["memory_limit"] == 512 * MIB && server["memory_source"] == "cgroup", "{server}");
     let metrics = http(web, "GET /metrics", &[], b"").text();
-    assert!(metrics.contains("dkvs_memory_limit_bytes{source=\"cgroup\"} 536870912\n"), "{metrics}");
+    assert!(metrics.contains("dkvs_memory_limit_bytes{source=\"cgroup\"} 536870912.0\n"), "{metrics}");
 }
 
 #[test]

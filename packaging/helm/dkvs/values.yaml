@@ -27,7 +27,7 @@ storage:
   # Default: the cluster's default class.
   className: ""
 
-# With limits.memory, a server sizes its caches by that. Without it, its record cache has 256 MiB, which 1 GiB covers.
+# With limits.memory, a server sizes its caches and budgets by that. Without it, it sizes them for 1 GiB.
 resources:
   requests:
     cpu: 500m
