@@ -8,8 +8,6 @@ use std::time::Duration;
 use dkvs_metrics::to_f64;
 use rustc_hash::FxHashMap;
 
-use crate::commands::hits::KeyLookups;
-
 /// All threads of a front end share it.
 pub(crate) struct CommandStats {
     /// By the command's name in the table.
@@ -22,6 +20,13 @@ pub(crate) struct CommandStats {
 struct Calls {
     count: AtomicU64,
     total_ns: AtomicU64,
+}
+
+/// As in Redis, a key counts each time that a command names it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct KeyLookups {
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
 }
 
 impl CommandStats {

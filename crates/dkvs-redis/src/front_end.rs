@@ -220,7 +220,8 @@ impl FrontEnd {
         }
     }
 
-    /// Runs once a second: closes connections that have timed out, updates figures, and logs what clients cannot be told.
+    /// Runs once a second: closes connections that have timed out, updates figures, and logs what clients cannot be
+    /// told.
     pub(crate) fn tick(&self) {
         self.clients.check(self.config.idle_max, &self.config.credentials);
         self.peers.abandoned.tick();

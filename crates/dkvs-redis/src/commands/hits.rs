@@ -8,16 +8,10 @@ use dkvs_commands::is;
 use dkvs_resp::Reply;
 
 use super::spec::{Answer, Spec};
+use crate::command_stats::KeyLookups;
 
 /// The reply of `TTL` and its kin for an absent key.
 const NO_KEY: i64 = -2;
-
-/// As in Redis, a key counts each time that a command names it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct KeyLookups {
-    pub(crate) hits: u64,
-    pub(crate) misses: u64,
-}
 
 impl KeyLookups {
     /// The lookups of one command. Writes have none, unless they reply with the old value.

@@ -15,7 +15,7 @@ use dkvs_resp::Reply;
 use tokio::time::Instant;
 
 use super::Connection;
-use crate::commands::hits::KeyLookups;
+use crate::command_stats::KeyLookups;
 use crate::commands::spec::{Answer, Execution, Spec};
 use crate::keyspace::atomic::Procedure;
 use crate::keyspace::databases::Keyspace;

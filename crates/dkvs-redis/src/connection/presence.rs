@@ -1,8 +1,8 @@
 //! Notices a client that leaves while its commands wait, as they do behind a long step or in an outage.
 //!
 //! The end of its requests does not tell whether it has gone: it may have closed only its sending side. So its commands
-//! go on and get their replies, unless they are a [resend](super::resends). But it keeps its place among the connections
-//! only until a new client needs that. Then it loses its socket, and its writes go on without one.
+//! go on and get their replies, unless they are a [resend](super::resends). But it keeps its place among the
+//! connections only until a new client needs that. Then it loses its socket, and its writes go on without one.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -16,8 +16,8 @@ use tokio::time::{Instant, timeout_at};
 use super::Connection;
 use super::transport::Transport;
 
-/// The socket is watched once the requests have waited this long. A client that has closed it by then has not timed out:
-/// few have a timeout below 100 ms.
+/// The socket is watched once the requests have waited this long. A client that has closed it by then has not timed
+/// out: few have a timeout below 100 ms.
 const WATCHED_AFTER: Duration = Duration::from_millis(80);
 
 /// About the memory of a connection, without its requests.

@@ -1,8 +1,8 @@
 //! Keeps a write from counting once for each time that its client has timed out.
 //!
-//! A client that gets no reply closes its connection, opens another, and sends its commands again. A busy Redis answers no
-//! handshake, so there the client sends nothing until the first copy has run, and a command counts at most twice. A front
-//! end has to answer handshakes, because other keys are served meanwhile. So it recognizes the resend itself:
+//! A client that gets no reply closes its connection, opens another, and sends its commands again. A busy Redis answers
+//! no handshake, so there the client sends nothing until the first copy has run, and a command counts at most twice. A
+//! front end has to answer handshakes, because other keys are served meanwhile. So it recognizes the resend itself:
 //!
 //! | a client that has timed out on | its commands |
 //! |---|---|

@@ -3,8 +3,8 @@
 //! If all queued commands that touch a key touch the same register, they run as one transaction on it. Otherwise they
 //! are a *batch* of separate steps, which others may see half done. A batch cannot honor a `WATCH`, so after one it is
 //! refused. In a batch, neighbors with the same register, or the same key that merges, are still one step. Each step
-//! waits for the one before, except in a [long run](super::runs). All keys of a bundle are one register. Commands without
-//! a key, such as `PUBLISH`, run after the transaction.
+//! waits for the one before, except in a [long run](super::runs). All keys of a bundle are one register. Commands
+//! without a key, such as `PUBLISH`, run after the transaction.
 //!
 //! A [limit](Failure::is_limit) discards the transaction. One that shows in the arguments discards a batch too.
 

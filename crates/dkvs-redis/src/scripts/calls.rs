@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dkvs_proto::message::refused::RefusalReason;
 
-use crate::commands::hits::KeyLookups;
+use crate::command_stats::KeyLookups;
 use crate::commands::spec::{Answer, Spec};
 use crate::front_end::FrontEnd;
 

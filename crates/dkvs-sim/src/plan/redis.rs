@@ -121,8 +121,8 @@ pub struct RedisPlan {
     pub fills: bool,
     /// Whether clients flush the bundle. They then use only the bank.
     pub flushes: bool,
-    /// The timeout of some connections during the faults, after which they send their pops again. The front ends of such
-    /// a run reach each other, and its last client sends a write again and again.
+    /// The timeout of some connections during the faults, after which they send their pops again. The front ends of
+    /// such a run reach each other, and its last client sends a write again and again.
     pub short_timeout: Option<Duration>,
 }
 

@@ -11,7 +11,7 @@ use dkvs_resp::Reply;
 
 use super::connection::REDIS_VERSION;
 use super::counts::estimate_all;
-use crate::commands::hits::KeyLookups;
+use crate::command_stats::KeyLookups;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;

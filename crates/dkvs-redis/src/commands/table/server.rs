@@ -35,7 +35,8 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
     row("script|exists", "sha1 [sha1 ...]", TALK, NONE, Session(scripting::exists), "Tells which scripts are cached"),
     row("script|flush", "[ASYNC|SYNC]", TALK, NONE, Session(scripting::flush), "Empties the cache").role(Role::Write),
     row("script|help", "", TALK, NONE, Commands(introspection::help), "Lists the subcommands"),
-    row("script|kill", "", TALK, NONE, Keys(All, Own(script_kill::kill)), "Ends a long script at any server, without an effect"),
+    row("script|kill", "", TALK, NONE, Keys(All, Own(script_kill::kill)),
+        "Ends a long script at any server, without an effect"),
     row("script|load", "script", TALK, NONE, Keys(All, Own(scripting::load)), "Caches a script, and tells its hash"),
 ];
 
