@@ -208,6 +208,8 @@ class Healthy(Story):
             ("InvalidRequestError.*integer", lambda: client.register("add", "kept", 1)),
             ("InvalidRequestError.*no lock", lambda: client.lock("kept")),
             ("InvalidRequestError.*URL", lambda: self.client(["127.0.0.1:8080"])),
+            ("InvalidRequestError(?!.*cret).*URL", lambda: self.client(["http://me:s3cret/s3cret@127.0.0.1"])),
+            ("InvalidRequestError(?!.*cret).*URL", lambda: self.client(["redis://127.0.0.1?password=s3@cret"])),
             ("InvalidRequestError.*URL", lambda: self.client([self.urls[0] + "/wrong"]).key("get", "kept")),
             ("InvalidRequestError.*URL", lambda: self.client([self.urls[0] + "/wrong"]).register("get", "kept")),
         ]:

@@ -181,7 +181,9 @@ const closed = (): DkvsError => new InvalidRequestError('the client is closed');
 
 function checked(url: string): URL {
   if (/^\s*https?:\/\//.test(url) && URL.canParse(url)) return new URL(url);
-  throw new InvalidRequestError(`${JSON.stringify(url)} is no URL of an HTTP front end, such as http://127.0.0.1:8080`);
+  // A login or a query may have a password, which may itself have any character.
+  const shown = /[@?#]/.test(url) ? url.replace(/^(\s*\w+:\/\/)?.*/s, '$1***') : url;
+  throw new InvalidRequestError(`${JSON.stringify(shown)} is no URL of an HTTP front end, such as http://127.0.0.1:8080`);
 }
 
 function bearer(credential: string): string {

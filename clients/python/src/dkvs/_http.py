@@ -43,7 +43,8 @@ class Server:
     """The parts of a front end's URL."""
 
     def __init__(self, url: str) -> None:
-        shown = re.sub(r"[^/]*@", "", str(url))
+        # A login or a query may have a password, which may itself have any character.
+        shown = re.sub(r"(?s)^(\s*\w+://)?.*[@?#].*", r"\1***", str(url))
         wrong = InvalidRequestError(f"{shown!r} is no URL of an HTTP front end, such as http://127.0.0.1:8080")
         try:
             parts = urlsplit(str(url).strip())

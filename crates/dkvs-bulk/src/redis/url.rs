@@ -7,6 +7,11 @@ use url::{Host, Url};
 
 const PORT_DEFAULT: u16 = 6379;
 
+const MALFORMED: &str = "the URL must look like redis://HOST:PORT/0 or rediss://:PASSWORD@HOST:PORT";
+
+const AMBIGUOUS: &str = "the URL has an @ after a ? or #, so its host is unclear: \
+    in a password or an option, write @ as %40, ? as %3F and # as %23";
+
 /// A Redis server, one of its databases, and how to log in.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RedisUrl {
@@ -22,17 +27,36 @@ pub struct RedisUrl {
 
 impl RedisUrl {
     pub fn read(url: &str) -> Result<Self, String> {
-        Self::parse(url).ok_or_else(|| {
-            "the URL must look like redis://HOST:PORT/0 or rediss://:PASSWORD@HOST:PORT".into()
-        })
+        let (scheme, rest) = url.split_once("://").ok_or(MALFORMED)?;
+        let (address, query) = rest.split_at(Self::address_len(scheme, rest));
+        if query.contains('@') {
+            // A wrong guess would send the password to another host, or take a part of it for the host's name.
+            let location = address.rsplit_once('@').map_or(address, |(_, location)| location);
+            let has_port_or_database =
+                location.contains([':', '/']) && location.ends_with(|last: char| last.is_ascii_digit());
+            if !has_port_or_database || !begins_with_option(query) {
+                return Err(AMBIGUOUS.into());
+            }
+        }
+        Self::parse(scheme, address, query).ok_or_else(|| MALFORMED.into())
     }
 
-    fn parse(text: &str) -> Option<Self> {
-        // People paste passwords unescaped, and these characters would end the login part.
-        let (scheme, rest) = text.split_once("://")?;
-        let (login, location) = rest.split_at(rest.rfind('@').unwrap_or(0));
+    /// The length of all before the query or the fragment. People paste passwords unescaped, so a `?` or `#` counts only
+    /// after a valid address. A mistyped one shows by its `@` or `/`, and by the option after it.
+    fn address_len(scheme: &str, rest: &str) -> usize {
+        let is_end = |&at: &usize| {
+            let (address, query) = rest.split_at(at);
+            Self::parse(scheme, address, "").is_some()
+                || address.contains(['@', '/']) && begins_with_option(query)
+        };
+        rest.match_indices(['?', '#']).map(|(at, _)| at).find(is_end).unwrap_or(rest.len())
+    }
+
+    fn parse(scheme: &str, address: &str, query: &str) -> Option<Self> {
+        let (login, location) = address.split_at(address.rfind('@').unwrap_or(0));
+        // These characters would end the login.
         let login = login.replace('/', "%2F").replace('?', "%3F").replace('#', "%23");
-        let url = Url::parse(&format!("{scheme}://{login}{location}")).ok()?;
+        let url = Url::parse(&format!("{scheme}://{login}{location}{query}")).ok()?;
         let is_tls = match url.scheme() {
             "redis" | "valkey" => false,
             // Other clients skip the check of the certificate for `#insecure`. This one never does.
@@ -76,6 +100,14 @@ impl RedisUrl {
         };
         Self { database, ..self.clone() }.to_string().replacen("://", login, 1)
     }
+}
+
+/// Whether a text begins like `?client_name=`.
+fn begins_with_option(text: &str) -> bool {
+    let Some((name, _)) = text.strip_prefix('?').and_then(|query| query.split_once('=')) else {
+        return false;
+    };
+    !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_')
 }
 
 /// The URL without the login.
@@ -146,6 +178,24 @@ mod tests {
         ] {
             assert!(RedisUrl::read(bad).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn an_at_sign_in_the_query_never_names_the_host() {
+        for (text, same) in [
+            ("redis://h:7000?client_name=me@example.com", "redis://h:7000"),
+            ("redis://:secret@h/2?client_name=me@example.com", "redis://:secret@h/2"),
+            ("redis://:a?b@h/2?protocol=3&password=p@ss", "redis://:a%3Fb@h/2"),
+            ("redis://me:a?b=c@h", "redis://me:a%3Fb%3Dc@h"),
+            ("redis://:a?b@h?db=2", "redis://:a%3Fb@h/2"),
+        ] {
+            assert_eq!(RedisUrl::read(text).unwrap(), RedisUrl::read(same).unwrap(), "{text}");
+        }
+        // These could as well have a password with a `?` or `#`.
+        for unclear in ["redis://:p@ss?x=y@h", "redis://:pw@h/0?me@other", "redis://:pw@h/0#me@other"] {
+            assert!(RedisUrl::read(unclear).unwrap_err().contains("%40"), "{unclear}");
+        }
+        assert!(RedisUrl::read("redis://:pw@h/typo?client_name=me@other").is_err());
     }
 
     #[test]

@@ -438,11 +438,11 @@ fn bytes() -> impl TypedValueParser<Value = Bytes> {
     OsStringValueParser::new().map(|text: OsString| Bytes::from(text.into_vec()))
 }
 
-/// Escapes the arguments that an error of clap quotes, and hides the login of a URL.
+/// Escapes the arguments that an error of clap quotes, and hides the password of a URL.
 fn escape_arguments(mut error: clap::Error) -> clap::Error {
     for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
         let Some(ContextValue::String(argument)) = error.get(kind) else { continue };
-        let shown = one_line(&without_login(argument));
+        let shown = one_line(&without_password(argument));
         if shown != *argument {
             error.insert(kind, ContextValue::String(shown));
             // A tip would repeat the argument.
@@ -468,13 +468,17 @@ fn explain_db(mut error: clap::Error) -> clap::Error {
     error
 }
 
-fn without_login(argument: &str) -> String {
-    if let Some((scheme, rest)) = argument.split_once("://")
-        && let Some((_, location)) = rest.rsplit_once('@')
-    {
-        return format!("{scheme}://***@{location}");
+/// Hides what may be a password, if the argument is a URL.
+pub(crate) fn without_password(argument: &str) -> String {
+    let Some((scheme, rest)) = argument.split_once("://") else { return argument.into() };
+    // A query may have a password, and a password may have a `?`, so no part of such a URL is safe to show.
+    if rest.contains(['?', '#']) {
+        return format!("{scheme}://***");
     }
-    argument.into()
+    match rest.rsplit_once('@') {
+        Some((_, location)) => format!("{scheme}://***@{location}"),
+        None => argument.into(),
+    }
 }
 
 #[cfg(test)]
@@ -494,6 +498,12 @@ mod tests {
         for line in ["import redis://:s3@cret@host/x", "import file redis://me:s3cret@host/x"] {
             let error = parse(line).err().unwrap();
             assert!(error.contains("redis://***@host/x") && !error.contains("cret"), "{error}");
+        }
+        for url in
+            ["redis://host/x?password=s3@cret", "redis://:pw@host/x?password=s3cret", "redis://:s3@cret?x@h"]
+        {
+            let error = parse(&format!("import file {url}")).err().unwrap();
+            assert!(error.contains("redis://***") && !error.contains("cret"), "{error}");
         }
     }
 

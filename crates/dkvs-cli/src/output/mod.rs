@@ -370,6 +370,8 @@ pub(crate) fn help_or_usage(not_run: &clap::Error) -> Exit {
 
 /// Prints a usage error in clap's style, for checks that clap cannot make.
 fn usage(op: &str, reason: &str) -> Exit {
+    // It may quote a URL that was given in place of a file.
+    let reason = Vec::from_iter(reason.split(' ').map(args::without_password)).join(" ");
     let mut command = args::command();
     command.build();
     let error = match command.find_subcommand_mut(op) {
