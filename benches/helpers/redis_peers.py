@@ -28,6 +28,8 @@ def kvrocks_cluster(count: int, directory: Path) -> Iterator[list[Server]]:
     with contextlib.ExitStack() as stack:
         for server in servers:
             settings = f"bind 127.0.0.1\nport {server.redis}\ndir {server.data}\nrocksdb.write_options.sync yes\n"
+            # Only the writes of different workers share a sync, and a benchmark has up to 50 connections.
+            settings += "workers 64\nreplication-group-sync yes\n"
             ready = b"role:master"
             if server is not servers[0]:
                 settings += f"slaveof 127.0.0.1 {servers[0].redis}\n"

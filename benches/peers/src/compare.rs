@@ -12,8 +12,10 @@ use crate::load::{ATOMIC_DB, BUNDLE_DB, Client, Data, Durability, Load, Mix, Op,
 use crate::name::Name;
 use crate::ranges;
 use crate::redis::{Flavor, Redis};
-use crate::report::{Report, Row};
+use crate::report::{Report, Row, SystemResult};
 use crate::rounds::{Contender, Schedule, System};
+use crate::settings::Candidate;
+use crate::tuning::Tuned;
 
 /// All systems with a Redis port.
 const REDIS_SERVERS: &[Name] = &[Name::Dkvs, Name::Redis, Name::Valkey, Name::Kvrocks];
@@ -93,7 +95,7 @@ pub(crate) fn run(
         }
     }
     ensure!(!rows.is_empty(), "no row of these parts has such a title: choose other parts with --only");
-    Ok(Report(rows))
+    Ok(Report { rows, versions: installed.versions.clone() })
 }
 
 impl Comparison {
@@ -254,11 +256,8 @@ impl Trial {
 
     /// Keeps the loads whose title contains one of the texts.
     fn select(&mut self, texts: &[String]) {
-        self.loads.retain(|&load| {
-            let title =
-                Row { load, data: self.data, durability: self.durability, systems: Vec::new() }.title();
-            texts.iter().any(|text| title.contains(text))
-        });
+        let is_named = |&load: &Load| texts.iter().any(|text| self.empty_row(load).title().contains(text));
+        self.loads = self.loads.iter().copied().filter(is_named).collect();
     }
 
     fn run(&self, schedule: Schedule, installed: &Installed) -> Result<Vec<Row>> {
@@ -266,38 +265,50 @@ impl Trial {
             installed.redis_benchmark || !matches!(self.loads[0].client, Client::RedisBenchmark { .. });
         let names: Vec<Name> =
             installed.systems.iter().copied().filter(|&name| has_client && self.takes(name)).collect();
-        let mut contenders =
-            names.iter().map(|&name| self.start(name, installed)).collect::<Result<Vec<_>>>()?;
-        let results = schedule.run(&mut contenders, &self.loads)?;
-        let row = |(&load, phases)| Row {
-            load,
-            data: self.data,
-            durability: self.durability,
-            systems: names.iter().copied().zip(phases).collect(),
-        };
-        Ok(self.loads.iter().zip(results).map(row).collect())
+        let mut rows: Vec<Row> = self.loads.iter().map(|&load| self.empty_row(load)).collect();
+        let mut contenders = Vec::new();
+        for name in names {
+            let start = |candidate| self.start(name, candidate, installed);
+            let tuned = Tuned::new(Candidate::all_of(name), &self.loads, schedule.phase, start)?;
+            for row in &mut rows {
+                row.systems.push(SystemResult { name, settings: tuned.label(row.load), phases: Vec::new() });
+            }
+            let label = format!("{}, {} B", name.as_str(), self.data.value_len);
+            contenders.push(Contender::new(label, Box::new(tuned))?);
+        }
+        for (row, results) in rows.iter_mut().zip(schedule.run(&mut contenders, &self.loads)?) {
+            for (system, phases) in row.systems.iter_mut().zip(results) {
+                system.phases = phases;
+            }
+        }
+        Ok(rows)
+    }
+
+    fn empty_row(&self, load: Load) -> Row {
+        Row { load, data: self.data, durability: self.durability, systems: Vec::new() }
     }
 
     fn takes(&self, name: Name) -> bool {
         self.systems.contains(if name == Name::Baseline { &Name::Dkvs } else { &name })
     }
 
-    fn start(&self, name: Name, installed: &Installed) -> Result<Contender> {
+    fn start(&self, name: Name, candidate: Candidate, installed: &Installed) -> Result<Contender> {
         let Self { durability, data, .. } = *self;
         let client = self.loads[0].client;
         let dkvs =
             |programs| Dkvs::start(programs, Settings { durability, ..Settings::DEFAULT }, data, client);
-        let redis = |flavor| Redis::start(flavor, durability, data, client);
+        let redis = |flavor| Redis::start(flavor, candidate, durability, data, client);
         let system: Box<dyn System> = match name {
             Name::Dkvs => Box::new(dkvs(None)?),
             Name::Baseline => Box::new(dkvs(installed.baseline.as_deref())?),
             Name::Redis => Box::new(redis(Flavor::Redis)?),
             Name::Valkey => Box::new(redis(Flavor::Valkey)?),
             Name::Kvrocks => Box::new(redis(Flavor::Kvrocks)?),
-            Name::Etcd => Box::new(Etcd::start(data, client)?),
+            Name::Etcd => Box::new(Etcd::start(candidate, data, client)?),
             Name::Garage => Box::new(Garage::start(client)?),
             Name::Echo => Box::new(Echo::start()?),
         };
-        Contender::new(format!("{}, {} B", name.as_str(), data.value_len), system)
+        let label = format!("{} {}", name.as_str(), candidate.label);
+        Contender::new(label.trim_end().into(), system)
     }
 }

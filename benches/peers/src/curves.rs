@@ -17,6 +17,7 @@ use crate::name::Name;
 use crate::process::Process;
 use crate::redis::{Flavor, Redis};
 use crate::rounds::{Contender, Phases, Schedule};
+use crate::settings::Candidate;
 use dkvs_plot::digits::{exact, numbers};
 use dkvs_plot::plot::{Line, Plot};
 
@@ -112,7 +113,13 @@ fn value_size(schedule: Schedule, installed: &Installed) -> Result<Chart> {
             let size = format!("{} B", data.value_len);
             contenders.push(dkvs(&size, Settings::DEFAULT, data, REDIS_BENCHMARK)?);
             if has_redis {
-                let redis = Redis::start(Flavor::Redis, Durability::Fsync, data, REDIS_BENCHMARK)?;
+                let redis = Redis::start(
+                    Flavor::Redis,
+                    Candidate::DEFAULT,
+                    Durability::Fsync,
+                    data,
+                    REDIS_BENCHMARK,
+                )?;
                 contenders.push(Contender::new(format!("Redis, {size}"), Box::new(redis))?);
             }
         }

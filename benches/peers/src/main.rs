@@ -13,6 +13,8 @@
 //! | Garage | two nodes | two nodes |
 //! | etcd | two members | the leader, which confirms its role with another member |
 //!
+//! Each peer runs each row with the best of [a few settings](settings), and DKVS always with its defaults.
+//!
 //! Servers and client share the cores, which those of a real cluster do not. So the report also has each server's CPU
 //! time per operation. It leaves out a network, and more than one client process.
 
@@ -21,6 +23,10 @@ mod name;
 mod load;
 
 mod rounds;
+
+mod settings;
+
+mod tuning;
 
 mod compare;
 
@@ -100,7 +106,8 @@ const COMPARISON: Schedule = Schedule { rounds: 5, phase: Duration::from_millis(
 const CURVES: Schedule = Schedule { rounds: 3, phase: Duration::from_millis(500) };
 
 const NOTES: &str = "\
-Figures are medians of the rounds. A ratio is the median of the ratios within each round. CPU time is per operation \
+Figures are medians of the rounds. Short trial phases before them choose the settings of each peer for each row. \
+A ratio is the median of the ratios within each round. CPU time is per operation \
 and server, and includes the background work that a phase leaves. The first server is the front end of DKVS or \
 Garage, the primary of Redis, Valkey or Kvrocks, or the leader of etcd.
 

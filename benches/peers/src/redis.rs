@@ -16,6 +16,7 @@ use crate::process::{Process, data_directory, free_ports, retry};
 use crate::redis_benchmark::RedisBenchmark;
 use crate::resp::{self, Connection, Traffic};
 use crate::rounds::System;
+use crate::settings::Candidate;
 use crate::{SERVERS, collections, counter, large, pairs, ranges, rate_limit, shared_keys};
 
 /// A server of the Redis protocol.
@@ -28,6 +29,8 @@ pub(crate) enum Flavor {
 
 pub(crate) struct Redis {
     flavor: Flavor,
+    /// How many I/O threads Valkey has during a phase, if it has any.
+    io_threads: Option<&'static str>,
     servers: Vec<Process>,
     /// The primary comes first.
     addresses: Vec<SocketAddrV4>,
@@ -51,6 +54,8 @@ impl Flavor {
         let syncs = if durability == Durability::Fsync { "yes" } else { "no" };
         if self == Self::Kvrocks {
             command.args(["--rocksdb.write_options.sync", syncs]);
+            // A replica then syncs once for all that it has pulled. Scripts that name their keys run concurrently.
+            command.args(["--replication-group-sync", "yes", "--lua-strict-key-accessing", "yes"]);
             if address != primary {
                 command.args(["--slaveof", &format!("127.0.0.1 {}", primary.port())]);
             }
@@ -79,13 +84,23 @@ impl Flavor {
 
 impl Redis {
     /// Starts the servers, and writes the keys that `client` will ask for.
-    pub(crate) fn start(flavor: Flavor, durability: Durability, data: Data, client: Client) -> Result<Self> {
+    pub(crate) fn start(
+        flavor: Flavor,
+        candidate: Candidate,
+        durability: Durability,
+        data: Data,
+        client: Client,
+    ) -> Result<Self> {
         let addresses = free_ports(SERVERS)?;
         let primary = addresses[0];
         let directories = addresses.iter().map(|_| data_directory()).collect::<Result<Vec<_>>>()?;
         let mut servers = Vec::new();
         for (&address, directory) in addresses.iter().zip(&directories) {
             let mut command = flavor.command(address, primary, durability);
+            // The replicas have no clients, so more threads there would only take the primary's CPU time.
+            if address == primary {
+                command.args(candidate.options);
+            }
             servers.push(Process::start(command.arg("--dir").arg(directory.path()).current_dir(directory))?);
         }
         retry(|| flavor.require_replicas(primary))?;
@@ -106,16 +121,29 @@ impl Redis {
             | Client::Lock { .. }
             | Client::SharedLimit { .. } => {}
         }
-        Ok(Self { flavor, servers, addresses, data, benchmark, _directories: directories })
-    }
-}
-
-impl System for Redis {
-    fn servers(&self) -> &[Process] {
-        &self.servers
+        let io_threads = candidate.value_of("--io-threads").filter(|_| flavor == Flavor::Valkey);
+        let redis =
+            Self { flavor, io_threads, servers, addresses, data, benchmark, _directories: directories };
+        redis.stop_io_threads()?;
+        Ok(redis)
     }
 
-    fn run(&mut self, Load { op, client }: Load, time: Duration) -> Result<Sample> {
+    /// Valkey's I/O threads go on spinning for many seconds after a load, which would slow the next system's phase.
+    fn stop_io_threads(&self) -> Result<()> {
+        if self.io_threads.is_some() { self.set_io_threads("1") } else { Ok(()) }
+    }
+
+    fn wake_io_threads(&self) -> Result<()> {
+        self.io_threads.map_or(Ok(()), |count| self.set_io_threads(count))
+    }
+
+    fn set_io_threads(&self, count: &str) -> Result<()> {
+        let set =
+            Connection::open(self.addresses[0])?.ok(&[b"CONFIG", b"SET", b"io-threads", count.as_bytes()]);
+        set.context("cannot change Valkey's io-threads; that needs Valkey 9")
+    }
+
+    fn drive(&mut self, Load { op, client }: Load, time: Duration) -> Result<Sample> {
         let (connections, pipeline) = match client {
             Client::Native { in_flight } => (in_flight, 1),
             Client::Resp { pipeline } => (REDIS_CLIENTS, pipeline),
@@ -138,6 +166,19 @@ impl System for Redis {
             }
         };
         Traffic { op, connections, pipeline, waits_for_replica: true }.run(self.addresses[0], self.data, time)
+    }
+}
+
+impl System for Redis {
+    fn servers(&self) -> &[Process] {
+        &self.servers
+    }
+
+    fn run(&mut self, load: Load, time: Duration) -> Result<Sample> {
+        self.wake_io_threads()?;
+        let sample = self.drive(load, time)?;
+        self.stop_io_threads()?;
+        Ok(sample)
     }
 
     fn prepare(&mut self, load: Load) -> Result<Vec<Duration>> {

@@ -7,7 +7,7 @@ use crate::load::{self, Client, Data, Durability, Load, Op, REDIS_CLIENTS};
 use crate::name::Name;
 use crate::rounds::{Measured, Phases};
 use crate::{SERVERS, ranges};
-use dkvs_plot::digits::numbers;
+use dkvs_plot::digits::{number, numbers};
 use dkvs_plot::ratio_chart::{RatioChart, RatioRow};
 
 const P50_US: Figure = |measured| measured.sample.p50_us;
@@ -21,44 +21,83 @@ const PAIRS: [[Client; 2]; 3] = [
     [Client::Library { are_items: true }, Client::Library { are_items: false }],
 ];
 
-pub(crate) struct Report(pub(crate) Vec<Row>);
+pub(crate) struct Report {
+    pub(crate) rows: Vec<Row>,
+    pub(crate) versions: Vec<(Name, String)>,
+}
 
 /// One load, on all systems that took it.
 pub(crate) struct Row {
     pub(crate) load: Load,
     pub(crate) data: Data,
     pub(crate) durability: Durability,
-    pub(crate) systems: Vec<(Name, Phases)>,
+    pub(crate) systems: Vec<SystemResult>,
+}
+
+/// One system under one load.
+pub(crate) struct SystemResult {
+    pub(crate) name: Name,
+    /// The label of its best settings. Empty if it has no choice.
+    pub(crate) settings: &'static str,
+    pub(crate) phases: Phases,
 }
 
 impl Report {
-    /// For people, and for docs/reference/performance.md.
+    /// Two Markdown tables, and notes.
     pub(crate) fn table(&self) -> String {
-        let mut heading = vec![String::new()];
-        heading.extend(self.names().map(|name| name.as_str().to_owned()));
-        heading.extend(self.peers().map(|peer| format!("DKVS / {} (range)", peer.as_str())));
-        heading.extend(self.names().map(|name| format!("CPU µs/op, each {} server", name.as_str())));
-        let cells = |row: &Row| {
-            let (unit, figure) = row.figure();
-            let mut cells = vec![format!("{}, {unit}", row.title())];
-            cells.extend(self.names().map(|name| cell(row.phases(name), figure)));
-            cells.extend(
-                self.peers()
-                    .map(|peer| row.ratio(peer, figure).map(|ratio| ratio.to_string()).unwrap_or_default()),
-            );
-            cells.extend(self.names().map(|name| numbers(&cpu_us(row.phases(name)))));
-            cells
-        };
-        let mut text = figures::table(heading, self.0.iter().map(cells).collect());
+        let mut text = format!("{}\n{}", self.figures_table(), self.ratios_table());
         let notes: Vec<String> = PAIRS
             .into_iter()
             .filter_map(|pair| self.pair_note(pair))
-            .chain(self.0.iter().filter_map(Row::shares_note))
+            .chain(self.rows.iter().filter_map(Row::shares_note))
             .collect();
         if !notes.is_empty() {
             text = format!("{text}\n{}\n", notes.join("\n"));
         }
         text
+    }
+
+    /// It has the columns of the table in docs/reference/performance.md.
+    fn figures_table(&self) -> String {
+        let mut heading = vec!["ops/s".to_owned()];
+        heading.extend(self.names().map(|name| self.with_version(name)));
+        heading.push("CPU µs of all DKVS servers".into());
+        let cells = |row: &Row| {
+            let (unit, figure) = row.figure();
+            let mut cells =
+                vec![if unit == "ops/s" { row.title() } else { format!("{}: {unit}", row.title()) }];
+            cells.extend(self.names().map(|name| match row.settings(name) {
+                Some(settings) => format!("{} ({settings})", cell(row.phases(name), figure)),
+                None => cell(row.phases(name), figure),
+            }));
+            cells.push(
+                median(row.phases(Name::Dkvs).iter().map(CPU_US_OF_ALL)).map(number).unwrap_or_default(),
+            );
+            cells
+        };
+        figures::table(heading, self.rows.iter().map(cells).collect())
+    }
+
+    fn ratios_table(&self) -> String {
+        let mut heading = vec![String::new()];
+        heading.extend(self.peers().map(|peer| format!("DKVS / {} (range)", peer.as_str())));
+        heading.extend(self.names().map(|name| format!("CPU µs/op, each {} server", name.as_str())));
+        let cells = |row: &Row| {
+            let (unit, figure) = row.figure();
+            let mut cells = vec![format!("{}, {unit}", row.title())];
+            let ratio_to = |peer| row.ratio(peer, figure).map(|ratio| ratio.to_string()).unwrap_or_default();
+            cells.extend(self.peers().map(ratio_to));
+            cells.extend(self.names().map(|name| numbers(&cpu_us(row.phases(name)))));
+            cells
+        };
+        figures::table(heading, self.rows.iter().map(cells).collect())
+    }
+
+    fn with_version(&self, system: Name) -> String {
+        match self.versions.iter().find(|(name, _)| *name == system) {
+            Some((_, version)) => format!("{} {version}", system.as_str()),
+            None => system.as_str().to_owned(),
+        }
     }
 
     /// An SVG document.
@@ -69,16 +108,16 @@ impl Report {
         };
         let chart = RatioChart {
             title: "Throughput of DKVS, divided by that of each peer",
-            subtitle: "Right of the black line, DKVS is faster. Each system has three servers.",
+            subtitle: "Right of the black line, DKVS is faster. Each system has three servers, and each peer its best settings.",
             peers: self.peers().map(Name::as_str).collect(),
-            rows: self.0.iter().map(ratios_of).collect(),
+            rows: self.rows.iter().map(ratios_of).collect(),
         };
         chart.to_string()
     }
 
     /// The systems that have run.
     fn names(&self) -> impl Iterator<Item = Name> {
-        Name::all().filter(|&name| self.0.iter().any(|row| !row.phases(name).is_empty()))
+        Name::all().filter(|&name| self.rows.iter().any(|row| !row.phases(name).is_empty()))
     }
 
     fn peers(&self) -> impl Iterator<Item = Name> {
@@ -87,18 +126,18 @@ impl Report {
 
     /// The throughput of one row over that of another, in DKVS. Each is the first with its client.
     fn pair_note(&self, clients: [Client; 2]) -> Option<String> {
-        let [row, base] = clients.map(|client| self.0.iter().find(|row| row.load.client == client));
+        let [row, base] = clients.map(|client| self.rows.iter().find(|row| row.load.client == client));
         let (row, base) = row.zip(base)?;
         let ratio = Ratio::new(row.phases(Name::Dkvs), base.phases(Name::Dkvs), OPS_PER_S)?;
         Some(format!("{}: {ratio} of the throughput of {}, in DKVS.", row.title(), base.title()))
     }
 
     pub(crate) fn json(&self) -> String {
-        let rows = self.0.iter().map(|row| {
+        let rows = self.rows.iter().map(|row| {
             let (unit, figure) = row.figure();
             row.json(&format!("{} {unit}", row.metric()), figure)
         });
-        let totals = self.0.iter().filter_map(|row| Some(row.json(row.cpu_metric()?, CPU_US_OF_ALL)));
+        let totals = self.rows.iter().filter_map(|row| Some(row.json(row.cpu_metric()?, CPU_US_OF_ALL)));
         json!({ "metrics": rows.chain(totals).collect::<Vec<_>>() }).to_string() + "\n"
     }
 }
@@ -106,7 +145,16 @@ impl Report {
 impl Row {
     /// Empty if the system has not run.
     fn phases(&self, of: Name) -> &[Measured] {
-        self.systems.iter().find(|(name, _)| *name == of).map_or(&[], |(_, phases)| phases)
+        self.result(of).map_or(&[], |result| &result.phases)
+    }
+
+    /// `None` if the system has not run, or has no choice.
+    fn settings(&self, of: Name) -> Option<&'static str> {
+        self.result(of).map(|result| result.settings).filter(|settings| !settings.is_empty())
+    }
+
+    fn result(&self, of: Name) -> Option<&SystemResult> {
+        self.systems.iter().find(|result| result.name == of)
     }
 
     fn ratio(&self, peer: Name, figure: Figure) -> Option<Ratio> {
@@ -163,7 +211,7 @@ impl Row {
     }
 
     fn shares_note(&self) -> Option<String> {
-        let of = |(name, phases): &(Name, Phases)| {
+        let of = |SystemResult { name, phases, .. }: &SystemResult| {
             shares(phases).map(|(fewest, most)| format!("{fewest} to {most} calls in {}", name.as_str()))
         };
         let systems: Vec<String> = self.systems.iter().filter_map(of).collect();
@@ -216,6 +264,7 @@ impl Row {
             let detail = json!({
                 "ops_per_s": of(OPS_PER_S), "p50_us": of(P50_US), "p99_us": of(P99_US),
                 "cpu_us": cpu_us(phases), "errors": errors(phases), "calls_per_connection": shares(phases),
+                "settings": self.settings(name),
             });
             details.insert(key, if phases.is_empty() { Value::Null } else { detail });
         }
@@ -261,17 +310,23 @@ mod tests {
     }
 
     #[test]
-    fn json_has_the_cpu_time_of_each_server_and_null_for_a_missing_system() {
+    fn a_report_has_settings_and_cpu_times_and_null_for_a_missing_system() {
         let phases = |ops_per_s| {
             vec![Measured { sample: Sample { ops_per_s, ..Sample::default() }, cpu_us: vec![3.0, 2.0, 1.0] }]
         };
         let load = Load { op: Op::Get, client: Client::Native { in_flight: 64 } };
-        let systems = vec![(Name::Dkvs, phases(50.0)), (Name::Redis, phases(100.0))];
-        let report = Report(vec![Row { load, data: Data::SHORT, durability: Durability::Fsync, systems }]);
+        let systems = vec![
+            SystemResult { name: Name::Dkvs, settings: "", phases: phases(50.0) },
+            SystemResult { name: Name::Redis, settings: "1 thread", phases: phases(100.0) },
+        ];
+        let rows = vec![Row { load, data: Data::SHORT, durability: Durability::Fsync, systems }];
+        let report = Report { rows, versions: vec![(Name::Redis, "7.0.15".into())] };
+        assert!(report.table().contains("Redis 7.0.15") && report.table().contains("100 (1 thread)"));
         let json: Value = serde_json::from_str(&report.json()).unwrap();
         let (get, cpu) = (&json["metrics"][0], &json["metrics"][1]);
         let fields = ["metric", "dkvs", "redis", "ratio", "etcd", "etcd_ratio"].map(|field| &get[field]);
         assert_eq!(json!(fields), json!(["get 64 ops/s", 50.0, 100.0, 0.5, null, null]));
+        assert_eq!(get["details"]["redis"]["settings"], "1 thread");
         assert_eq!(get["details"]["dkvs"]["cpu_us"], json!([3.0, 2.0, 1.0]));
         assert_eq!(json!([cpu["metric"], cpu["dkvs"]]), json!(["server CPU µs a get", 6.0]));
     }

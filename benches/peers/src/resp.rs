@@ -83,11 +83,17 @@ impl Connection {
         integer.with_context(|| format!("the reply is no integer: {line:?}"))
     }
 
+    /// Runs a command whose reply is `OK`.
+    pub(crate) fn ok(&mut self, words: &[&[u8]]) -> Result<()> {
+        self.0.get_mut().write_all(&command(words))?;
+        let reply = self.line()?;
+        ensure!(reply.as_bytes() == OK, "{} fails: {reply:?}", words[0].escape_ascii());
+        Ok(())
+    }
+
     pub(crate) fn open_in(db: u8, server: SocketAddrV4) -> Result<Self> {
         let mut connection = Self::open(server)?;
-        connection.0.get_mut().write_all(&command(&[b"SELECT", db.to_string().as_bytes()]))?;
-        let reply = connection.line()?;
-        ensure!(reply.as_bytes() == OK, "SELECT fails: {reply:?}");
+        connection.ok(&[b"SELECT", db.to_string().as_bytes()])?;
         Ok(connection)
     }
 

@@ -83,11 +83,11 @@ impl Schedule {
                     order.reverse();
                 }
                 for (contender, phases) in order {
-                    let time = if round == 0 { self.phase.min(WARM_UP_MAX) } else { self.phase };
-                    let measured = contender.measure(round, load, time);
-                    let measured = measured.with_context(|| format!("{}, {load}", contender.label))?;
-                    if round > 0 {
-                        phases.push(measured);
+                    if round == 0 {
+                        contender.warm_up(load, self.phase.min(WARM_UP_MAX))?;
+                    } else {
+                        let measured = contender.measure(round, load, self.phase);
+                        phases.push(measured.with_context(|| format!("{}, {load}", contender.label))?);
                     }
                 }
             }
@@ -102,6 +102,12 @@ impl Contender {
         let contender = Self { label, system };
         contender.settle(FIRST_SETTLE_TIME_MAX)?;
         Ok(contender)
+    }
+
+    /// Runs a phase that does not count.
+    pub(crate) fn warm_up(&mut self, load: Load, time: Duration) -> Result<Sample> {
+        let measured = self.measure(0, load, time).with_context(|| format!("{}, {load}", self.label))?;
+        Ok(measured.sample)
     }
 
     /// Round 0 is the warm-up.

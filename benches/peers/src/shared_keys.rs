@@ -8,11 +8,11 @@ use anyhow::Result;
 use crate::callers::{self, Pipeline};
 use crate::large::{value, zipfian};
 use crate::load::{ATOMIC_DB, BUNDLE_DB, Data, HASHES, Mix, REDIS_CLIENTS, Sample, SharedKeys};
-use crate::resp::{self, command};
+use crate::resp::{Connection, command};
 use crate::signals;
 
-/// Fields in one `HSET` of the fill.
-const FILL_FIELDS: u32 = 500;
+/// Keys in one `MSET` of the fill, or fields in one `HSET`. Kvrocks syncs once for each command.
+const FILL_LEN: usize = 500;
 
 /// The end of a word in a [`Template`] that takes a number. It is as long as the number in [`Data::key`].
 const BLANK: &str = "############";
@@ -26,19 +26,24 @@ struct Template {
 /// Writes the hashes, or the strings of each kind of database.
 pub(crate) fn fill(server: SocketAddrV4, data: Data, load: SharedKeys) -> Result<()> {
     let value = value(data);
-    if !load.mix.has_hashes() {
-        return [0, ATOMIC_DB, BUNDLE_DB]
-            .into_iter()
-            .try_for_each(|db| resp::fill_in(db, server, data, &value));
-    }
-    let mut connection = callers::open(server)?;
-    for hash in (0..HASHES).map(|number| format!("hash:{number:012}")) {
-        signals::check()?;
-        for first in (0..data.keys).step_by(FILL_FIELDS as usize) {
-            let fields: Vec<_> = (first..data.keys.min(first + FILL_FIELDS)).map(Data::key).collect();
-            let mut words = vec![b"HSET", hash.as_bytes()];
-            words.extend(fields.iter().flat_map(|field| [field.as_bytes(), &value]));
-            connection.integer(&words)?;
+    let names: Vec<String> = (0..data.keys).map(Data::key).collect();
+    let pairs: Vec<&[u8]> = names.iter().flat_map(|name| [name.as_bytes(), &value]).collect();
+    let batches = pairs.chunks(2 * FILL_LEN);
+    if load.mix.has_hashes() {
+        let mut connection = callers::open(server)?;
+        for hash in (0..HASHES).map(|number| format!("hash:{number:012}")) {
+            signals::check()?;
+            for batch in batches.clone() {
+                connection.integer(&[&[b"HSET", hash.as_bytes()], batch].concat())?;
+            }
+        }
+    } else {
+        for db in [0, ATOMIC_DB, BUNDLE_DB] {
+            let mut connection = Connection::open_in(db, server)?;
+            for batch in batches.clone() {
+                signals::check()?;
+                connection.ok(&[&[&b"MSET"[..]], batch].concat())?;
+            }
         }
     }
     Ok(())

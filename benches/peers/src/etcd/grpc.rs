@@ -1,5 +1,6 @@
 //! gRPC calls over HTTP/2, without TLS or compression.
 
+use std::cell::Cell;
 use std::net::SocketAddrV4;
 
 use anyhow::{Context, Result, ensure};
@@ -16,9 +17,13 @@ const WINDOW_BYTES: u32 = 16 << 20;
 /// A flag for compression, and the message's length in four bytes.
 const PREFIX_LEN: usize = 5;
 
-/// Clones share one TCP connection, as the calls of etcd's own client do.
-#[derive(Clone)]
+/// Its calls go to its TCP connections in round robin, as in etcd's own client.
 pub(super) struct Channel {
+    connections: Vec<Connection>,
+    calls: Cell<usize>,
+}
+
+struct Connection {
     sender: SendRequest<Bytes>,
     authority: Authority,
 }
@@ -32,14 +37,16 @@ pub(super) struct Replies {
 
 impl Channel {
     pub(super) async fn open(server: SocketAddrV4) -> Result<Self> {
-        let stream = TcpStream::connect(server).await?;
-        stream.set_nodelay(true)?;
-        let mut builder = h2::client::Builder::new();
-        let (sender, connection) =
-            builder.initial_connection_window_size(WINDOW_BYTES).handshake(stream).await?;
-        // If the connection fails, so do its calls.
-        tokio::spawn(connection);
-        Ok(Self { sender, authority: server.to_string().parse()? })
+        Self::balanced(&[server]).await
+    }
+
+    /// Opens a connection to each endpoint. There must be at least one.
+    pub(super) async fn balanced(endpoints: &[SocketAddrV4]) -> Result<Self> {
+        let mut connections = Vec::new();
+        for &endpoint in endpoints {
+            connections.push(Connection::open(endpoint).await?);
+        }
+        Ok(Self { connections, calls: Cell::new(0) })
     }
 
     /// Returns the reply's message if its `grpc-status` is OK.
@@ -71,14 +78,29 @@ impl Channel {
         message: &[u8],
         is_last: bool,
     ) -> Result<(ResponseFuture, SendStream<Bytes>)> {
-        let uri = Uri::builder().scheme(Scheme::HTTP).authority(self.authority.clone());
+        let call = self.calls.replace(self.calls.get() + 1);
+        let Connection { sender, authority } = &self.connections[call % self.connections.len()];
+        let uri = Uri::builder().scheme(Scheme::HTTP).authority(authority.clone());
         let request = Request::post(uri.path_and_query(PathAndQuery::from_static(method)).build()?)
             .header(http::header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
             .header(http::header::TE, HeaderValue::from_static("trailers"))
             .body(())?;
-        let (response, mut stream) = self.sender.clone().ready().await?.send_request(request, false)?;
+        let (response, mut stream) = sender.clone().ready().await?.send_request(request, false)?;
         stream.send_data([&prefix(message.len())?, message].concat().into(), is_last)?;
         Ok((response, stream))
+    }
+}
+
+impl Connection {
+    async fn open(server: SocketAddrV4) -> Result<Self> {
+        let stream = TcpStream::connect(server).await?;
+        stream.set_nodelay(true)?;
+        let mut builder = h2::client::Builder::new();
+        let (sender, connection) =
+            builder.initial_connection_window_size(WINDOW_BYTES).handshake(stream).await?;
+        // If the connection fails, so do its calls.
+        tokio::spawn(connection);
+        Ok(Self { sender, authority: server.to_string().parse()? })
     }
 }
 

@@ -1,4 +1,4 @@
-//! etcd: three members with default settings, and a gRPC client of one thread that talks to the leader.
+//! etcd: three members, and a gRPC client of one thread.
 //!
 //! A put is acknowledged when two members have synced it. A get is linearizable, like that of a register.
 //! Field numbers are those of `etcdserverpb` and `mvccpb`.
@@ -27,6 +27,7 @@ use crate::generator::{self, Keys, Store, block_on};
 use crate::load::{Client, Data, Load, Op, Sample};
 use crate::process::{Process, data_directory, free_ports, retry};
 use crate::rounds::System;
+use crate::settings::{Candidate, Connections};
 use crate::waiting::contend;
 
 pub(crate) const PROGRAM: &str = "etcd";
@@ -40,6 +41,7 @@ pub(crate) struct Etcd {
     /// The leader comes first, here and in `addresses`.
     servers: Vec<Process>,
     addresses: Vec<SocketAddrV4>,
+    connections: Connections,
     data: Data,
     /// The value of all keys.
     value: Vec<u8>,
@@ -48,7 +50,7 @@ pub(crate) struct Etcd {
 
 impl Etcd {
     /// Starts the members, and writes every key.
-    pub(crate) fn start(data: Data, client: Client) -> Result<Self> {
+    pub(crate) fn start(candidate: Candidate, data: Data, client: Client) -> Result<Self> {
         let directory = data_directory()?;
         let mut addresses = free_ports(2 * SERVERS)?;
         let peers = addresses.split_off(SERVERS);
@@ -69,13 +71,15 @@ impl Etcd {
             ]);
             command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
             command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
+            command.args(candidate.options);
             servers.push(Process::start(command.current_dir(&directory).stderr(log.try_clone()?))?);
         }
-        let mut etcd = Self { servers, addresses, data, value: data.value(), directory };
+        let connections = candidate.connections;
+        let mut etcd = Self { servers, addresses, connections, data, value: data.value(), directory };
         retry(|| etcd.find_leader())
             .with_context(|| format!("etcd does not start: {}", etcd.last_message()))?;
         if let Client::Range { .. } | Client::HttpRange { .. } = client {
-            crate::ranges::fill(client, || Prefixed::open(etcd.addresses[0]))?;
+            crate::ranges::fill(client, || Prefixed::open(etcd.endpoints()))?;
         } else {
             etcd.drive(Op::Put, FILL_IN_FLIGHT, Keys::Each(0..data.keys))?;
         }
@@ -99,9 +103,17 @@ impl Etcd {
         bail!("etcd has no leader")
     }
 
+    /// The member at the other end of each connection.
+    fn endpoints(&self) -> Vec<SocketAddrV4> {
+        match self.connections {
+            Connections::ToLeader(count) => vec![self.addresses[0]; count],
+            Connections::ToEachMember => self.addresses.clone(),
+        }
+    }
+
     fn drive(&self, op: Op, in_flight: usize, keys: Keys) -> Result<Sample> {
         let connect = async {
-            Ok(Connected { channel: Channel::open(self.addresses[0]).await?, value: self.value.clone() })
+            Ok(Connected { channel: Channel::balanced(&self.endpoints()).await?, value: self.value.clone() })
         };
         generator::run(connect, op, in_flight, keys)
     }
@@ -118,7 +130,7 @@ impl System for Etcd {
         } else if let Client::Lock { contenders } = load.client {
             return contend(async || Leased::open(self.addresses[0]).await, contenders, time);
         } else if let Client::Range { len } | Client::HttpRange { len } = load.client {
-            return crate::ranges::run(Prefixed::open(self.addresses[0]), len, time);
+            return crate::ranges::run(Prefixed::open(self.endpoints()), len, time);
         }
         let (Client::Native { in_flight } | Client::Register { in_flight }) = load.client else {
             bail!("etcd has no Redis port")

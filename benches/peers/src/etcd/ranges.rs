@@ -13,8 +13,8 @@ use crate::ranges::{Sorted, VALUE};
 pub(super) struct Prefixed(Channel);
 
 impl Prefixed {
-    pub(super) async fn open(server: SocketAddrV4) -> Result<Self> {
-        Channel::open(server).await.map(Self)
+    pub(super) async fn open(endpoints: Vec<SocketAddrV4>) -> Result<Self> {
+        Channel::balanced(&endpoints).await.map(Self)
     }
 }
 
