@@ -94,7 +94,7 @@ def prepare(target: Target) -> int:
     register = target.connect(1)
     bundle = target.connect(17)
     for start in range(0, ELEMENTS, 1_000):
-        names = [b"%d" % number for number in range(start, start + 1_000)]
+        names = [b"%06d" % number for number in range(start, start + 1_000)]
         elements = [name.ljust(ELEMENT_LEN, b".") for name in names]
         pairs = [word for pair in zip(names, elements, strict=True) for word in pair]
         require(register, [b"HSET", b"hash", *pairs], [b"RPUSH", b"list", *elements])
@@ -124,7 +124,7 @@ def slow_readers(target: Target) -> int:
 
 def long_replies(target: Target) -> int:
     """24 clients read, search and copy collections of 120 MB"""
-    scattered = [b"%d" % number for number in range(0, ELEMENTS, 15)]
+    scattered = [b"%06d" % number for number in range(0, ELEMENTS, 15)]
     commands = [
         (0, [b"MGET", *LONG_KEYS]),
         (16, [b"MGET", *LONG_KEYS]),
