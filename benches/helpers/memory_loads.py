@@ -31,7 +31,7 @@ UNAVAILABLE = 3
 HOG = b"local all = {} for i = 1, 1e6 do all[i] = string.rep('x', 1e5) .. i end"
 GREEDY = b"local all = {} for i = 1, 200 do all[i] = redis.call('GET', KEYS[1]) .. i end"
 ADD_JOBS = b"""for id = ARGV[1], ARGV[1] + 999 do
-    redis.call('HSET', 'job:' .. id, 'data', ARGV[2]) redis.call('ZADD', KEYS[1], id, id) end"""
+    redis.call('HSET', 'job:' .. id, 'data', ARGV[2]) redis.call('ZADD', KEYS[1], id, id) end return 1"""
 REMOVE_JOBS = b"""local ids = redis.call('ZRANGE', KEYS[1], 0, -1)
     for _, id in ipairs(ids) do redis.call('DEL', 'job:' .. id) end redis.call('DEL', KEYS[1]) return #ids"""
 
@@ -72,6 +72,18 @@ def require(redis: Redis, *commands: list[bytes]) -> list[bytes | None]:
 def refusals(redis: Redis, command: list[bytes]) -> int:
     """Sends a command that a small server may refuse, and reads its whole reply."""
     return is_error(redis.first_item(redis(command)[0]))
+
+
+def insist(redis: Redis, command: list[bytes], expected: bytes) -> int:
+    """Repeats a command while other clients take the memory for replies. Returns how often it was refused."""
+    deadline = time.monotonic() + PATIENCE_S
+    refused = 0
+    while (reply := redis(command)[0]) != expected:
+        if not (reply or b"").startswith(b"-OOM replies") or time.monotonic() > deadline:
+            raise RuntimeError(f"{command[0].decode()} has got {reply!r}")
+        refused += 1
+        time.sleep(0.1)
+    return refused
 
 
 def at_once(clients: int, work: Callable[[int], int]) -> int:
@@ -156,11 +168,9 @@ def scripts(target: Target) -> int:
 def backlog(target: Target) -> int:
     """one script removes 300,000 jobs"""
     redis = target.connect(18)
-    for start in range(0, JOBS, 1_000):
-        require(redis, [b"EVAL", ADD_JOBS, b"1", b"jobs", b"%d" % start, b"x" * 200])
-    if require(redis, [b"EVAL", REMOVE_JOBS, b"1", b"jobs"]) != [b":%d" % JOBS]:
-        raise RuntimeError("the script has not removed all jobs")
-    return 0
+    additions = ([b"EVAL", ADD_JOBS, b"1", b"jobs", b"%d" % start, b"x" * 200] for start in range(0, JOBS, 1_000))
+    refused = sum(insist(redis, addition, b":1") for addition in additions)
+    return refused + insist(redis, [b"EVAL", REMOVE_JOBS, b"1", b"jobs"], b":%d" % JOBS)
 
 
 def waiting_clients(target: Target) -> int:
