@@ -56,10 +56,11 @@ fn a_write_that_is_sent_again_behind_a_slow_script_counts_twice() {
     let plain = "INCR before\r\nINCR n\r\nINCR after";
     let multi = "MULTI\r\nINCR before\r\nINCR n\r\nINCR after\r\nEXEC";
     let mixed = "INCR before\r\nMULTI\r\nINCRBY n 2\r\nDECR n\r\nEXEC\r\nINCR after";
+    let behind_read = format!("EXISTS n\r\n{multi}");
     play(layout(3, "ABC"), async |_, client| {
         let redis = Redis::with_work_time(&client, SCRIPT_TIME).await;
         // In database 1 the other keys do not wait for the script.
-        for (db, pipeline) in [(16, plain), (17, multi), (1, mixed)] {
+        for (db, pipeline) in [(16, plain), (17, multi), (18, &behind_read), (1, mixed)] {
             let _slow = start_script(&redis, db).await;
             assert!(insist(&redis, db, pipeline, 100).await > 5, "database {db}");
             sleep(LONG).await;

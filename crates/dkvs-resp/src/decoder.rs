@@ -40,7 +40,7 @@ const STRANGERS_BULK_LEN_MAX: usize = 16 * 1024;
 const ARGUMENTS_AT_ONCE: usize = 64;
 
 /// Reads requests. Each is a list of arguments, and the first one is the name of the command.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Decoder {
     arguments: Vec<Bytes>,
     /// Arguments of this request that have not arrived.

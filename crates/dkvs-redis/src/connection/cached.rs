@@ -6,10 +6,11 @@
 //! This is only a short cut for commands on one key. Other reads reach the same cache through the client library, or
 //! are transactions if they are in a bundle.
 
+use std::collections::VecDeque;
 use std::future::poll_fn;
 
 use bytes::Bytes;
-use dkvs::Hit;
+use dkvs::{Client, Hit};
 use dkvs_commands::{Class, Command, Reply as StepReply, Slot};
 
 use super::Connection;
@@ -61,12 +62,18 @@ impl Connection {
 
     /// Waits for the barriers of all hits in the pipeline. Each is done or held afterwards.
     pub(super) async fn confirm_hits(&mut self) {
+        if self.resends.has_unanswered_write() {
+            // The client may time out meanwhile. Without a write that does no harm, and is not worth a timer.
+            let front_end = self.session.caller.front_end.clone();
+            let mut commands = std::mem::take(&mut self.under_way);
+            self.attend(await_barriers(&front_end.cluster, &mut commands)).await;
+            self.under_way = commands;
+        } else {
+            await_barriers(&self.session.caller.front_end.cluster, &mut self.under_way).await;
+        }
         let cluster = &self.session.caller.front_end.cluster;
-        let commands = &mut self.under_way;
-        poll_fn(|cx| cluster.poll_barriers(commands.iter_mut().filter_map(|command| command.hit()), cx))
-            .await;
         let mut stale: Vec<&Footprint> = Vec::new();
-        for UnderWay { stage, footprint, .. } in commands {
+        for UnderWay { stage, footprint, .. } in &mut self.under_way {
             let Stage::Cached(read) = stage else { continue };
             let Some(hit) = read.hit.take() else { continue };
             // A later read of the key must not see an older value than one that is repeated.
@@ -115,6 +122,10 @@ impl Connection {
             }
         }
     }
+}
+
+async fn await_barriers(cluster: &Client, commands: &mut VecDeque<UnderWay>) {
+    poll_fn(|cx| cluster.poll_barriers(commands.iter_mut().filter_map(|command| command.hit()), cx)).await;
 }
 
 /// Has `run` take the only step of a command's plan. `None` if the cache cannot serve the command.

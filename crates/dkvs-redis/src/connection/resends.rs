@@ -16,16 +16,21 @@
 
 use bytes::Bytes;
 use dkvs_lua::Script;
+use tokio_util::codec::Decoder as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Connection;
 use super::multi::Queue;
+use crate::commands::lookup::checked;
 use crate::commands::spec::{Execution, Spec};
 use crate::peers::abandoned::{Abandoned, FirstCopy};
 use crate::session::Replies;
 
 /// So many commands of a transaction make its fingerprint, together with their number.
 const HASHED_COMMANDS_MAX: usize = 256;
+
+/// The search for a write behind reads covers about 1 MiB, so that it holds up no other connection.
+const SEARCHED_CHUNKS_MAX: usize = 16;
 
 /// The fingerprints of the writes with which a resend of this connection's requests would begin.
 #[derive(Default)]
@@ -94,7 +99,9 @@ impl Connection {
     /// Decides about the commands of a client that has timed out. Returns whether they are to be withdrawn.
     pub(super) fn note_timeout(&mut self) -> bool {
         if !self.resends.has_unanswered_write() {
-            return false;
+            let Some(fingerprint) = self.first_write_ahead() else { return false };
+            self.resends.first_unanswered = Some(fingerprint);
+            self.recheck_resend();
         }
         let writes = &self.session.front_end().peers.abandoned;
         let fingerprints = || self.resends.fingerprints();
@@ -105,6 +112,32 @@ impl Connection {
         }
         self.resends.abandoned = fingerprints().map(|fingerprint| writes.add(fingerprint)).collect();
         false
+    }
+
+    /// The fingerprint of the first write that has arrived behind a waiting read, and so has not been looked at yet.
+    fn first_write_ahead(&self) -> Option<u64> {
+        let mut requests = self.input.clone();
+        self.backlog.chunks().take(SEARCHED_CHUNKS_MAX).for_each(|chunk| requests.extend_from_slice(chunk));
+        let mut decoder = self.decoder.clone();
+        let db = self.session.caller.db;
+        // The reply to `MULTI` waits for the read too, so a queue is still empty.
+        let mut queue = self.queue.as_ref().map(|_| Queue::new(db));
+        loop {
+            let arguments = decoder.decode(&mut requests).ok()??;
+            let Some(spec) = checked(&arguments).ok().filter(|spec| spec.check(&self.session).is_ok()) else {
+                continue;
+            };
+            if let Some(fingerprint) = fingerprint(db, spec, &arguments, queue.as_ref()) {
+                return Some(fingerprint);
+            }
+            if matches!(spec.run, Execution::Multi) {
+                queue = Some(Queue::new(db));
+            } else if !spec.is_queued {
+                queue = None;
+            } else if let Some(queue) = &mut queue {
+                queue.push(spec, arguments);
+            }
+        }
     }
 }
 
@@ -141,7 +174,6 @@ fn hash_command(seed: u64, spec: &Spec, arguments: &[Bytes]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::lookup::checked;
 
     fn of(db: u8, command: &str) -> Option<u64> {
         let words: Vec<Bytes> = command.split(' ').map(|word| word.to_owned().into()).collect();
