@@ -36,8 +36,11 @@ async fn start_script(redis: &Redis, db: u8) -> Redis {
 /// Sends commands on new connections, at most so often, until they succeed in time. Returns the number of attempts.
 async fn insist(redis: &Redis, db: u8, commands: &str, attempts_max: usize) -> usize {
     for attempt in 1..attempts_max {
-        let mut client = select(redis, db).await;
-        let replies = timeout(TIMEOUT, client.ask(commands)).await;
+        let mut client = redis.another();
+        let mut replies = timeout(TIMEOUT, client.ask(&format!("SELECT {db}"))).await;
+        if replies.is_ok() {
+            replies = timeout(TIMEOUT, client.ask(commands)).await;
+        }
         if replies.is_ok_and(|replies| !replies.is_empty() && !replies.contains('-')) {
             return attempt;
         }
@@ -58,7 +61,8 @@ fn a_write_that_is_sent_again_behind_a_slow_script_counts_twice() {
     let mixed = "INCR before\r\nMULTI\r\nINCRBY n 2\r\nDECR n\r\nEXEC\r\nINCR after";
     let behind_read = format!("EXISTS n\r\n{multi}");
     play(layout(3, "ABC"), async |_, client| {
-        let redis = Redis::with_work_time(&client, SCRIPT_TIME).await;
+        // The script outlasts the time for which `SELECT` is held back.
+        let redis = Redis::with_work_time(&client, 2 * SCRIPT_TIME).await;
         // In database 1 the other keys do not wait for the script.
         for (db, pipeline) in [(16, plain), (17, multi), (18, &behind_read), (1, mixed)] {
             let _slow = start_script(&redis, db).await;
@@ -72,7 +76,7 @@ fn a_write_that_is_sent_again_behind_a_slow_script_counts_twice() {
 }
 
 #[test]
-fn a_script_that_outlasts_the_timeout_of_its_client_counts_once() {
+fn a_script_that_outlasts_the_timeout_of_its_client_counts_once_in_a_while() {
     play(layout(3, "ABC"), async |stage, client| {
         // The distance keeps the workers of one run from ending the next.
         stage.link(CLIENT, "ABC", Link::Far(Duration::from_millis(20)));
@@ -80,9 +84,17 @@ fn a_script_that_outlasts_the_timeout_of_its_client_counts_once() {
         let script = "EVAL \"return redis.call('INCR', 'n')\" 1 n";
         for db in [1, 16] {
             assert_eq!(select(&redis, db).await.ask(script).await, ":1");
-            assert_eq!(insist(&redis, db, script, 40).await, 40);
-            sleep(LONG).await;
-            assert_eq!(count(&redis, db, "n").await, 2, "database {db}");
+            // A client that gives up after some seconds, one that goes on for a minute, and separate calls.
+            for (calls, attempts, runs) in [(1, 20, 1..=1), (1, 110, 3..=5), (6, 2, 6..=6)] {
+                let before = count(&redis, db, "n").await;
+                for _ in 0..calls {
+                    assert_eq!(insist(&redis, db, script, attempts).await, attempts);
+                    sleep(SCRIPT_TIME).await;
+                }
+                sleep(LONG).await;
+                let added = count(&redis, db, "n").await - before;
+                assert!(runs.contains(&added), "{added} after {calls} calls in database {db}");
+            }
         }
     });
 }
@@ -166,5 +178,45 @@ fn clients_that_have_left_make_way_for_new_ones_and_lose_no_write() {
         drop(newcomers);
         sleep(LONG).await;
         assert_eq!(count(&redis, 16, "n").await, 40);
+    });
+}
+
+#[test]
+fn clients_that_pause_before_they_close_get_equal_writes_into_a_bundle() {
+    play(layout(3, "ABC"), async |_, client| {
+        let redis = Redis::with_work_time(&client, SCRIPT_TIME).await;
+        let _slow = start_script(&redis, 16).await;
+        for _ in 0..5 {
+            let mut writer = select(&redis, 16).await;
+            writer.send("INCR n").await;
+            sleep(2 * A_MOMENT).await;
+        }
+        assert_eq!(count(&redis, 16, "n").await, 5);
+    });
+}
+
+#[test]
+fn only_the_whole_of_an_abandoned_pipeline_is_held_back() {
+    play(layout(3, "ABC"), async |_, client| {
+        let redis = Redis::with_work_time(&client, SCRIPT_TIME).await;
+        select(&redis, 1).await.ask(SLOW_SCRIPT).await;
+        sleep(A_MOMENT).await;
+        assert_eq!(insist(&redis, 1, &format!("INCR hits\r\n{SLOW_SCRIPT}"), 2).await, 2);
+        assert_eq!(insist(&redis, 1, "INCR hits", 2).await, 1);
+    });
+}
+
+#[test]
+fn loaders_that_close_while_their_replies_come_lose_nothing() {
+    play(layout(3, "ABC"), async |stage, client| {
+        stage.link(CLIENT, "ABC", Link::Far(Duration::from_millis(20)));
+        let redis = Redis::start(&client).await;
+        count(&redis, 16, "n").await;
+        for _ in 0..3 {
+            let mut loader = select(&redis, 16).await;
+            loader.send(&vec!["INCRBY n 1"; 5_000].join("\r\n")).await;
+            sleep(9 * A_MOMENT).await;
+            assert_eq!(loader.last_replies().await.split(' ').count(), 5_000);
+        }
     });
 }

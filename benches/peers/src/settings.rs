@@ -1,6 +1,7 @@
 //! The settings that each peer may run with. They come from its own documents, and none gives up a sync.
 //!
-//! No one choice is best for all loads, so [`tuning`](crate::tuning) tries them. To give a peer another chance, add a row.
+//! No one choice is best for all loads, so [`tuning`](crate::tuning) tries them. To give a peer another chance, add a
+//! row.
 
 use crate::load::{Client, Load, Mix, Op};
 use crate::name::Name;

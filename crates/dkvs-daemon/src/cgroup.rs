@@ -1,7 +1,8 @@
 //! Finds the memory limit of this process in Linux's control groups.
 //!
 //! A cgroup is limited by itself and by all of its ancestors. `/proc/self/cgroup` names the cgroup, and
-//! `/proc/self/mountinfo` says which part of the hierarchy is mounted where. A container usually sees only its own part:
+//! `/proc/self/mountinfo` says which part of the hierarchy is mounted where. A container usually sees only its own
+//! part:
 //!
 //! ```text
 //!   /ecs                       hidden

@@ -130,7 +130,8 @@ fn choose(machine: Option<u64>, cgroup: CgroupLimit, config: &Config, servers: u
     let of_process = match cgroup {
         CgroupLimit::Bytes(bytes) => Some((bytes, MemorySource::Cgroup)),
         CgroupLimit::Unknown => {
-            // The record cache is a quarter of the memory, so an operator who sets a large one tells that there is more.
+            // The record cache is a quarter of the memory, so an operator who sets a large one tells that there is
+            // more.
             let implied = (config.table_bytes_max.unwrap_or(0) as u64).saturating_mul(4);
             Some((implied.max(MODEST_BYTES).saturating_mul(servers), MemorySource::Assumed))
         }

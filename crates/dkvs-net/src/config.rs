@@ -118,8 +118,9 @@ impl EndpointConfig {
     }
 }
 
-/// The budget for the long requests and answers of clients. It is an eighth of that for servers, because the coordinator
-/// holds copies of each long request while it calls the replicas. But a small one still takes a few long values.
+/// The budget for the long requests and answers of clients. It is an eighth of that for servers, because the
+/// coordinator holds copies of each long request while it calls the replicas. But a small one still takes a few long
+/// values.
 pub(crate) fn client_stream_bytes(stream_bytes_max: usize) -> usize {
     (stream_bytes_max / 8).max(stream_bytes_max.min(CLIENT_STREAM_BYTES_MIN))
 }

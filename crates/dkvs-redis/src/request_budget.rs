@@ -1,8 +1,8 @@
 //! One budget for the long requests and transactions of all connections.
 //!
 //! A request takes its memory before it is read, and keeps it until it has run. One that gets none waits, and its
-//! socket is not read meanwhile. But a request tells its length only argument by argument, so those that have begun could
-//! wait for each other forever. One of them at a time may therefore exceed the budget: it has the *overdraft*.
+//! socket is not read meanwhile. But a request tells its length only argument by argument, so those that have begun
+//! could wait for each other forever. One of them at a time may therefore exceed the budget: it has the *overdraft*.
 
 use std::time::Duration;
 

@@ -41,8 +41,8 @@ impl RedisUrl {
         Self::parse(scheme, address, query).ok_or_else(|| MALFORMED.into())
     }
 
-    /// The length of all before the query or the fragment. People paste passwords unescaped, so a `?` or `#` counts only
-    /// after a valid address. A mistyped one shows by its `@` or `/`, and by the option after it.
+    /// The length of all before the query or the fragment. People paste passwords unescaped, so a `?` or `#` counts
+    /// only after a valid address. A mistyped one shows by its `@` or `/`, and by the option after it.
     fn address_len(scheme: &str, rest: &str) -> usize {
         let is_end = |&at: &usize| {
             let (address, query) = rest.split_at(at);

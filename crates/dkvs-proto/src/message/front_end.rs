@@ -104,14 +104,28 @@ impl LongStepReport {
     }
 }
 
-/// A write whose client has timed out and closed its connection.
+/// News of a write whose client has timed out and closed its connection.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbandonedWrite {
-    /// A hash of its database and words.
+    /// A hash of its database and words, and of those of the writes that came with it.
     pub fingerprint: u64,
-    /// `false` once it has ended.
-    pub is_waiting: bool,
+    /// What has happened.
+    pub event: AbandonedEvent,
+}
+
+/// What happens to an abandoned write.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AbandonedEvent {
+    /// Its client has timed out, on the first copy or on a resend.
+    TimedOut,
+    /// The first copy still waits.
+    Waits,
+    /// The first copy has run.
+    Done,
+    /// The first copy has met an outage.
+    Failed,
 }
 
 /// A message.

@@ -275,7 +275,7 @@ impl Connection {
                 earlier.invites(&footprint) || should_transact && earlier.footprint.has_keys_of(&footprint)
             };
             // A resend must be a transaction, because only that can be withdrawn.
-            if self.resends.is_resend && !spec.is_read() || self.under_way.iter().any(invites) {
+            if self.resends.is_resend() && !spec.is_read() || self.under_way.iter().any(invites) {
                 footprint.join();
             }
         }

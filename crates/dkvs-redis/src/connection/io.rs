@@ -11,7 +11,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use dkvs_metrics::Budget;
 use dkvs_resp::Decoder;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -26,12 +25,9 @@ use crate::session::Session;
 /// Bytes to read at once.
 const READ_LEN: usize = 16 * 1024;
 /// Bytes to read at once during a long request.
-const READ_LEN_LONG: usize = 1024 * 1024;
+pub(super) const READ_LEN_LONG: usize = 1024 * 1024;
 /// Requests up to this length are not charged to the request budget.
 const SHORT_LEN: usize = 64 * 1024;
-
-/// Bytes to read ahead of a waiting command while memory is plentiful. The end of a pipeline shows only behind them.
-const READ_AHEAD_LEN_MAX: usize = 16 << 20;
 
 /// An idle connection keeps at most this much output buffer, because there may be thousands of them.
 const KEPT_LEN: usize = 1024;
@@ -145,7 +141,7 @@ impl Connection {
         }
         let Self { stream, backlog, session, .. } = self;
         let budget = &session.front_end().budget;
-        while backlog.len() < read_ahead_len_max(budget) {
+        while backlog.len() < READ_LEN_LONG && !budget.is_overdrawn() {
             if matches!(poll_fn(|cx| backlog.poll_fill(stream, budget, cx)).await, Ok(0) | Err(_)) {
                 return;
             }
@@ -250,15 +246,5 @@ impl Connection {
         }
         client.enter(Activity::Busy);
         Ok(())
-    }
-}
-
-fn read_ahead_len_max(budget: &Budget) -> usize {
-    if budget.is_overdrawn() {
-        0
-    } else if budget.taken() < budget.limit() / 4 {
-        READ_AHEAD_LEN_MAX
-    } else {
-        READ_LEN_LONG
     }
 }

@@ -41,6 +41,8 @@ mod presence;
 
 mod resends;
 
+mod fingerprint;
+
 mod long_replies;
 
 mod pacing;

@@ -17,7 +17,10 @@ impl Connection {
     pub(super) async fn end_if_down(&mut self, answer: &Answer) -> Result<(), End> {
         let Err(failure) = answer else { return Ok(()) };
         let is_outage = matches!(failure.kind(), FailureKind::Unavailable | FailureKind::Unknown);
-        self.has_met_outage |= is_outage;
+        if is_outage {
+            self.has_met_outage = true;
+            self.resends.note_outage();
+        }
         // After a closed connection libraries send the whole pipeline again, so none of its writes may have succeeded.
         if is_outage && !self.has_written && self.is_in_bundle() && !Box::pin(self.has_later_write()).await {
             return Err(End::Outage);

@@ -114,11 +114,10 @@ impl Connection {
                 self.recheck_resend();
             }
             self.until_closed().await;
-            let has_timed_out = self.presence.has_waited && self.may_time_out();
-            self.presence.state = ClientState::Left;
-            if has_timed_out && self.note_timeout() {
+            if self.presence.has_waited && self.may_time_out() && self.note_timeout() {
                 return self.withdraw().await;
             }
+            self.presence.state = ClientState::Left;
             self.session.front_end().clients.note_left(&self.session.client);
         }
         if self.presence.state != ClientState::Displaced {

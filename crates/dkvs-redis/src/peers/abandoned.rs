@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dkvs_proto::message::front_end::AbandonedWrite;
+use dkvs_proto::message::front_end::{AbandonedEvent, AbandonedWrite};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
@@ -21,8 +21,12 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Without a renewal, another front end's write counts as ended after this time.
 const LEASE: Duration = Duration::from_secs(3);
 
-/// How long a write is remembered after its end or its last resend. That covers the backoff of client libraries.
-const MEMORY: Duration = Duration::from_secs(10);
+/// A resend comes within this time after a timeout. The backoff of client libraries ends at 2 s.
+const BACKOFF_MAX: Duration = Duration::from_millis(2_500);
+
+/// A write that has run is forgotten after this time, even if its client goes on. That may be a program which repeats
+/// one slow script until a backlog is gone, and it must make progress.
+const DONE_KEPT_MAX: Duration = Duration::from_secs(10);
 
 /// Most fingerprints that are remembered, beside those of the writes that wait here.
 const REMEMBERED_MAX: usize = 65_536;
@@ -41,17 +45,27 @@ pub(crate) struct AbandonedWrites {
 
 #[derive(Default)]
 struct Table {
-    /// The writes that wait at this front end, each with its number of connections.
-    waiting: BTreeMap<u64, usize>,
+    /// The writes that wait at this front end.
+    waiting: BTreeMap<u64, Waiting>,
     remembered: BTreeMap<u64, Remembered>,
     /// What the other front ends have not been told yet.
     news: Vec<AbandonedWrite>,
 }
 
+struct Waiting {
+    connections: usize,
+    /// The database of its bundle, if it has one.
+    bundle: Option<u8>,
+    since: Instant,
+}
+
 struct Remembered {
-    /// The end of the lease of a write that waits at another front end.
+    /// The end of the lease of the first copy, if that waits at any front end.
     waits_until: Instant,
-    kept_until: Instant,
+    /// Until then, the same write is taken for a resend.
+    resent_until: Instant,
+    /// When the first copy has run.
+    done_at: Option<Instant>,
 }
 
 /// What has become of an abandoned write.
@@ -65,21 +79,28 @@ pub(crate) enum FirstCopy {
 pub(crate) struct Abandoned {
     writes: Arc<AbandonedWrites>,
     fingerprint: u64,
+    pub(crate) has_failed: bool,
 }
 
 impl AbandonedWrites {
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.has_any.load(Ordering::Relaxed)
+    }
+
     /// `None` if no client has abandoned such a write of late.
     pub(crate) fn first_copy(&self, fingerprint: u64) -> Option<FirstCopy> {
-        if !self.has_any.load(Ordering::Relaxed) {
-            return None;
-        }
         let table = lock(&self.table);
         if table.waiting.contains_key(&fingerprint) {
             return Some(FirstCopy::Waiting);
         }
-        let now = Instant::now();
-        let remembered = table.remembered.get(&fingerprint).filter(|write| now < write.kept_until)?;
-        Some(if now < remembered.waits_until { FirstCopy::Waiting } else { FirstCopy::Ended })
+        table.remembered.get(&fingerprint)?.first_copy(Instant::now())
+    }
+
+    /// The write that has waited longest at this front end for a bundle, and since when.
+    pub(crate) fn oldest_in(&self, bundle: u8) -> Option<(u64, Instant)> {
+        let table = lock(&self.table);
+        let in_bundle = table.waiting.iter().filter(|(_, write)| write.bundle == Some(bundle));
+        in_bundle.map(|(fingerprint, write)| (*fingerprint, write.since)).min_by_key(|(_, since)| *since)
     }
 
     pub(crate) async fn until_ended(&self, fingerprint: u64) {
@@ -94,29 +115,26 @@ impl AbandonedWrites {
     }
 
     /// Notes a write that goes on here without its client.
-    pub(crate) fn add(self: &Arc<Self>, fingerprint: u64) -> Abandoned {
+    pub(crate) fn add(self: &Arc<Self>, fingerprint: u64, bundle: Option<u8>) -> Abandoned {
         let mut table = lock(&self.table);
-        *table.waiting.entry(fingerprint).or_default() += 1;
-        self.has_any.store(true, Ordering::Relaxed);
-        self.queue_news(&mut table, AbandonedWrite { fingerprint, is_waiting: true });
-        Abandoned { writes: self.clone(), fingerprint }
+        let first = Waiting { connections: 0, bundle, since: Instant::now() };
+        table.waiting.entry(fingerprint).or_insert(first).connections += 1;
+        self.announce(&mut table, fingerprint, AbandonedEvent::TimedOut);
+        self.announce(&mut table, fingerprint, AbandonedEvent::Waits);
+        Abandoned { writes: self.clone(), fingerprint, has_failed: false }
     }
 
-    /// Keeps a write in memory, because its client is still sending it again.
-    pub(crate) fn note_resend(&self, fingerprint: u64) {
-        self.remember(&mut lock(&self.table), fingerprint);
+    /// Notes that a client has timed out on a resend, so that another may follow.
+    pub(crate) fn note_timeout(&self, fingerprint: u64) {
+        self.announce(&mut lock(&self.table), fingerprint, AbandonedEvent::TimedOut);
     }
 
     /// Takes the news of another front end.
     pub(super) fn learn(&self, news: &[AbandonedWrite]) {
-        let now = Instant::now();
         let mut table = lock(&self.table);
         for write in news {
-            if let Some(remembered) = self.remember(&mut table, write.fingerprint) {
-                remembered.waits_until = if write.is_waiting { now + LEASE } else { now };
-            }
+            self.remember(&mut table, *write);
         }
-        self.has_ended.notify_waiters();
     }
 
     /// Waits until there is something to tell the other front ends.
@@ -134,46 +152,72 @@ impl AbandonedWrites {
     pub(crate) fn tick(&self) {
         let now = Instant::now();
         let mut table = lock(&self.table);
-        table.remembered.retain(|_, write| now < write.kept_until);
+        table.remembered.retain(|_, write| now < write.waits_until.max(write.resent_until));
         let waiting: Vec<u64> = table.waiting.keys().copied().take(NEWS_MAX / 2).collect();
         for fingerprint in waiting {
-            self.queue_news(&mut table, AbandonedWrite { fingerprint, is_waiting: true });
+            self.announce(&mut table, fingerprint, AbandonedEvent::Waits);
         }
         self.has_any.store(!table.waiting.is_empty() || !table.remembered.is_empty(), Ordering::Relaxed);
     }
 
-    /// `None` if the table is full.
-    fn remember<'a>(&self, table: &'a mut Table, fingerprint: u64) -> Option<&'a mut Remembered> {
-        if table.remembered.len() >= REMEMBERED_MAX && !table.remembered.contains_key(&fingerprint) {
-            return None;
-        }
-        self.has_any.store(true, Ordering::Relaxed);
-        let now = Instant::now();
-        let remembered =
-            table.remembered.entry(fingerprint).or_insert(Remembered { waits_until: now, kept_until: now });
-        remembered.kept_until = now + MEMORY;
-        Some(remembered)
-    }
-
-    fn queue_news(&self, table: &mut Table, write: AbandonedWrite) {
+    fn announce(&self, table: &mut Table, fingerprint: u64, event: AbandonedEvent) {
+        let write = AbandonedWrite { fingerprint, event };
+        self.remember(table, write);
         if table.news.len() < NEWS_MAX {
             table.news.push(write);
             self.has_news.notify_one();
+        }
+    }
+
+    fn remember(&self, table: &mut Table, AbandonedWrite { fingerprint, event }: AbandonedWrite) {
+        self.has_any.store(true, Ordering::Relaxed);
+        if matches!(event, AbandonedEvent::Done | AbandonedEvent::Failed) {
+            self.has_ended.notify_waiters();
+        }
+        if table.remembered.len() < REMEMBERED_MAX || table.remembered.contains_key(&fingerprint) {
+            let now = Instant::now();
+            let unknown = Remembered { waits_until: now, resent_until: now, done_at: None };
+            table.remembered.entry(fingerprint).or_insert(unknown).note(event, now);
+        }
+    }
+}
+
+impl Remembered {
+    fn note(&mut self, event: AbandonedEvent, now: Instant) {
+        match event {
+            AbandonedEvent::TimedOut => self.resent_until = now + BACKOFF_MAX,
+            AbandonedEvent::Waits => {
+                self.waits_until = now + LEASE;
+                self.done_at = None;
+            }
+            AbandonedEvent::Done => {
+                self.waits_until = now;
+                self.done_at = Some(now);
+            }
+            AbandonedEvent::Failed => self.waits_until = now,
+        }
+    }
+
+    fn first_copy(&self, now: Instant) -> Option<FirstCopy> {
+        if now < self.waits_until {
+            Some(FirstCopy::Waiting)
+        } else if now < self.resent_until && self.done_at.is_none_or(|done| now < done + DONE_KEPT_MAX) {
+            Some(FirstCopy::Ended)
+        } else {
+            None
         }
     }
 }
 
 impl Drop for Abandoned {
     fn drop(&mut self) {
-        let Self { writes, fingerprint } = self;
-        let mut table = lock(&writes.table);
-        let connections = table.waiting.entry(*fingerprint).or_insert(1);
-        *connections -= 1;
-        if *connections == 0 {
-            table.waiting.remove(fingerprint);
-            writes.remember(&mut table, *fingerprint);
-            writes.queue_news(&mut table, AbandonedWrite { fingerprint: *fingerprint, is_waiting: false });
-            writes.has_ended.notify_waiters();
+        let mut table = lock(&self.writes.table);
+        let Some(waiting) = table.waiting.get_mut(&self.fingerprint) else { return };
+        waiting.connections -= 1;
+        if waiting.connections == 0 {
+            table.waiting.remove(&self.fingerprint);
+            let event = if self.has_failed { AbandonedEvent::Failed } else { AbandonedEvent::Done };
+            self.writes.announce(&mut table, self.fingerprint, event);
         }
     }
 }
@@ -185,31 +229,43 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn another_front_end_follows_a_write_until_it_is_forgotten() {
+    async fn another_front_end_follows_a_write_to_its_end() {
         let here = Arc::<AbandonedWrites>::default();
         let there = AbandonedWrites::default();
-        let write = here.add(7);
+        let write = here.add(7, None);
         for _ in 0..5 {
             there.learn(&here.next_news().await);
             sleep(RENEWAL_INTERVAL).await;
             here.tick();
             assert_eq!([7, 8].map(|other| there.first_copy(other)), [Some(FirstCopy::Waiting), None]);
         }
+        here.note_timeout(7);
         drop(write);
         there.learn(&here.next_news().await);
         assert_eq!([here.first_copy(7), there.first_copy(7)], [Some(FirstCopy::Ended); 2]);
+        sleep(BACKOFF_MAX).await;
+        assert_eq!([here.first_copy(7), there.first_copy(7)], [None; 2]);
+    }
 
-        sleep(MEMORY / 2).await;
-        there.note_resend(7);
-        sleep(MEMORY / 2).await;
-        assert_eq!([here.first_copy(7), there.first_copy(7)], [None, Some(FirstCopy::Ended)]);
+    #[tokio::test(start_paused = true)]
+    async fn timeouts_keep_a_failed_write_in_memory_but_not_one_that_has_run() {
+        let writes = Arc::<AbandonedWrites>::default();
+        drop(writes.add(7, None));
+        writes.add(8, None).has_failed = true;
+        for _ in 0..DONE_KEPT_MAX.as_secs() {
+            assert_eq!(writes.first_copy(7), Some(FirstCopy::Ended));
+            sleep(Duration::from_secs(1)).await;
+            writes.note_timeout(7);
+            writes.note_timeout(8);
+        }
+        assert_eq!([7, 8].map(|write| writes.first_copy(write)), [None, Some(FirstCopy::Ended)]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_write_of_a_front_end_that_has_died_ends_with_its_lease() {
         let writes = AbandonedWrites::default();
         let began = Instant::now();
-        writes.learn(&[AbandonedWrite { fingerprint: 7, is_waiting: true }]);
+        writes.learn(&[AbandonedWrite { fingerprint: 7, event: AbandonedEvent::Waits }]);
         writes.until_ended(7).await;
         assert_eq!(began.elapsed(), LEASE);
     }

@@ -3,7 +3,9 @@
 use dkvs_proto::message::activity::{ActivityReport, FrontEndActivity, KeySpace, KeyTraffic, SlowCommand};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, MemoryReport, MemorySource};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
-use dkvs_proto::message::front_end::{AbandonedWrite, FrontEndAnswer, FrontEndAsk, LongStepReport};
+use dkvs_proto::message::front_end::{
+    AbandonedEvent, AbandonedWrite, FrontEndAnswer, FrontEndAsk, LongStepReport,
+};
 use dkvs_proto::message::{Answer, Request};
 
 use super::{Golden, answer, request};
@@ -31,7 +33,7 @@ pub(super) fn messages() -> Vec<Golden> {
         front_end: None,
     };
     let step = LongStepReport { id: 1, db: 16, age_ms: 2, script: "s".into(), may_write: true };
-    let abandoned = AbandonedWrite { fingerprint: 3, is_waiting: true };
+    let abandoned = AbandonedWrite { fingerprint: 3, event: AbandonedEvent::Waits };
     let ask = |name, ask| request(name, Request::Client(ClientRequest::FrontEnd(ask)));
     let tell = |name, told| answer(name, Answer::Client(ClientAnswer::FrontEnd(told)));
     let memory = MemoryReport::new(2, MemorySource::Cgroup, Some(3));

@@ -95,9 +95,9 @@ pub(crate) struct Coordinator {
     configured: Quorum,
     pub(crate) value_len_max: usize,
     pub(crate) timeout_max: Duration,
-    /// Budget for the values held by all gets in flight; further gets are refused at once. Without it, a hundred readers
-    /// of the largest value would exhaust memory and all time out. A get is charged by the length of this server's own
-    /// copy, so one of a key that it lacks is free.
+    /// Budget for the values held by all gets in flight; further gets are refused at once. Without it, a hundred
+    /// readers of the largest value would exhaust memory and all time out. A get is charged by the length of this
+    /// server's own copy, so one of a key that it lacks is free.
     pub(crate) read_bytes: Budget,
     /// Budget for the long records that edits are writing.
     pub(crate) edit_bytes: Budget,

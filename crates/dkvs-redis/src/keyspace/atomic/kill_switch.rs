@@ -58,6 +58,11 @@ impl KillSwitch {
     pub(super) fn kill(&self) -> bool {
         let mut state = lock(&self.state);
         if self.script_sha.is_some() && *state == StepState::Running {
+            tracing::warn!(
+                db = self.db,
+                script = self.script_sha,
+                "SCRIPT KILL has ended a script, without an effect"
+            );
             *state = StepState::Killed;
         }
         *state == StepState::Killed

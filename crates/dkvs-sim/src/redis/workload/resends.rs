@@ -76,7 +76,7 @@ impl Worker {
         let stall_end = now() + micros(short * STALL_TIMEOUTS);
         shared.scripts_stalled_until.store(stall_end, Ordering::Relaxed);
         for _ in 0..SILENT_WRITERS {
-            self.send(&[words(&format!("EVALSHA {sha} 1 resent:silent"))]).await?;
+            self.send(&[words(&format!("EVALSHA {sha} 1 resent:silent"))], short).await?;
         }
 
         let pipeline = [words("INCR resent:plain"), words(&format!("EVALSHA {sha} 1 resent:script"))];
@@ -109,19 +109,19 @@ impl Worker {
     }
 
     /// Sends commands on a new connection, to keys that no other client has.
-    async fn send(&mut self, commands: &[Words]) -> Option<Connection> {
+    async fn send(&mut self, commands: &[Words], time_max: Duration) -> Option<Connection> {
         let (mut connection, _) = self.connect().await.ok()?;
         let bundle = self.shared.plan.redis.bundle.as_ref();
         let db = bundle.and_then(|bundle| BUNDLES.clone().find(|db| *db != bundle.db)).unwrap_or(REDIS_DB);
         connection.send(&[words(&format!("SELECT {db}"))], |len| len).await.ok()?;
-        self.patiently(connection.read()).await.ok()?;
+        timeout(time_max, connection.read()).await.ok()?.ok()?;
         connection.send(commands, |len| len).await.ok()?;
         Some(connection)
     }
 
     /// The replies, if all come in time and none is an error.
     async fn ask(&mut self, commands: &[Words], time_max: Duration) -> Option<Vec<Reply>> {
-        let mut connection = self.send(commands).await?;
+        let mut connection = self.send(commands, time_max).await?;
         let reading = async {
             let mut replies = Vec::new();
             for _ in commands {
