@@ -53,7 +53,7 @@ pub(crate) struct Config {
     pub(crate) redis_master_name: String,
     pub(crate) redis_announce: Option<String>,
     pub(crate) redis_flush: Option<bool>,
-    pub(crate) redis_connections_max: usize,
+    pub(crate) redis_connections_max: Option<usize>,
     pub(crate) redis_request_bytes_max: Option<usize>,
     pub(crate) redis_idle_max_ms: u64,
 
@@ -210,7 +210,7 @@ impl Default for Config {
             redis_master_name: redis.master_name,
             redis_announce: None,
             redis_flush: None,
-            redis_connections_max: redis.connections_max,
+            redis_connections_max: None,
             redis_request_bytes_max: None,
             redis_idle_max_ms: redis.idle_max.map_or(0, millis),
             data_dir: None,

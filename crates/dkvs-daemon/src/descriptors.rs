@@ -51,11 +51,11 @@ pub(crate) struct Process {
 
 impl ConnectionLimits {
     /// The limits if there are enough descriptors.
-    pub(crate) fn wanted(config: &Config) -> Self {
+    pub(crate) fn wanted(config: &Config, redis: usize) -> Self {
         Self {
             incoming: config.streams_max,
             outgoing: config.streams_max.max(OUTGOING_MIN),
-            redis: config.redis_connections_max,
+            redis,
             http: dkvs_http::CONNECTIONS_MAX,
         }
     }
@@ -148,7 +148,8 @@ mod tests {
 
     #[test]
     fn watchers_take_no_descriptors_from_other_connections() {
-        let wanted = ConnectionLimits::wanted(&Config::default());
+        let wanted =
+            ConnectionLimits::wanted(&Config::default(), dkvs_redis::Config::default().connections_max);
         let process =
             Process { servers: 3, front_end_threads: 1, has_stores: true, has_redis: true, has_http: true };
         let allowed = process.needs(wanted) - 2_000;
@@ -158,7 +159,8 @@ mod tests {
 
     #[test]
     fn connections_leave_the_reserves_alone_and_use_the_rest() {
-        let wanted = ConnectionLimits::wanted(&Config::default());
+        let wanted =
+            ConnectionLimits::wanted(&Config::default(), dkvs_redis::Config::default().connections_max);
         for servers in [1, 3, 5, 64] {
             for (has_redis, has_http) in [(false, false), (true, false), (true, true)] {
                 let process =

@@ -36,6 +36,7 @@ pub(crate) struct MemoryShares {
     pub(crate) log_bytes_max: u64,
     pub(crate) stream_bytes_max: usize,
     pub(crate) redis_request_bytes_max: usize,
+    pub(crate) redis_connections_max: usize,
     /// The fields from here on have no setting.
     pub(crate) change_bytes_max: usize,
     pub(crate) background_bytes_max: usize,
@@ -110,12 +111,14 @@ impl MemoryShares {
         // Whoever gives the servers small caches does not want a large one in the front end.
         let servers = usize::try_from(memory.servers).unwrap_or(1);
         let page_bytes = (table_bytes_max / 8).saturating_mul(servers).max(32 << 20);
+        let connections = memory.connections().min(dkvs_redis::Config::default().connections_max);
         Self {
             table_bytes_max,
             cache_bytes_max: config.cache_bytes_max.unwrap_or(share(Share::Indexes) as u64),
             log_bytes_max: config.log_bytes_max.unwrap_or(share(Share::Unflushed) as u64 / 3),
             stream_bytes_max: config.stream_bytes_max.unwrap_or(stream_bytes_within(share(Share::Streams))),
             redis_request_bytes_max: config.redis_request_bytes_max.unwrap_or(share(Share::Requests) / 2),
+            redis_connections_max: config.redis_connections_max.unwrap_or(connections),
             change_bytes_max: share(Share::Uncommitted),
             background_bytes_max: share(Share::Copies),
             redis_reply_bytes_max: share(Share::Replies),
@@ -159,6 +162,16 @@ mod tests {
         assert_eq!(of_64_gib(CgroupLimit::Unknown, &large, 1), (8 * GIB, MemorySource::Assumed));
         assert_eq!(choose(Some(GIB / 2), CgroupLimit::Unknown, &usual, 1), (GIB / 2, MemorySource::Machine));
         assert_eq!(choose(None, CgroupLimit::None, &usual, 2), (8 * GIB, MemorySource::Assumed));
+    }
+
+    #[test]
+    fn a_small_server_takes_fewer_connections_unless_that_is_set() {
+        let connections = |redis_connections_max, bytes| {
+            let config = Config { redis_connections_max, ..Config::default() };
+            MemoryShares::new(&config, Memory { bytes, servers: 1, sites: 1 }).redis_connections_max
+        };
+        assert_eq!([GIB / 2, GIB, 4 * GIB].map(|bytes| connections(None, bytes)), [2_048, 4_096, 10_000]);
+        assert_eq!(connections(Some(20_000), GIB), 20_000);
     }
 
     #[test]

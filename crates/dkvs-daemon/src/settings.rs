@@ -75,7 +75,7 @@ impl Settings {
         within("value_len_max", config.value_len_max, 1..=RECORD_LEN_MAX)?;
         within("siblings_max", config.siblings_max, 1..=SIBLINGS_LEN_MAX)?;
         within("siblings_warn", config.siblings_warn, 2..=SIBLINGS_LEN_MAX)?;
-        within("redis_connections_max", config.redis_connections_max, 1..=COUNT_MAX)?;
+        within("redis_connections_max", config.redis_connections_max.unwrap_or(1), 1..=COUNT_MAX)?;
         let shares = MemoryShares::new(&config, memory);
         within("redis_request_bytes_max", shares.redis_request_bytes_max, 1 << 20..=usize::MAX >> 3)?;
         within("redis_idle_max_ms", config.redis_idle_max_ms, 0..=MS_MAX)?;
@@ -131,7 +131,7 @@ impl Settings {
             stop_grace: Duration::from_millis(config.stop_grace_ms),
             endpoint: endpoint.validated()?,
             tls: tls(&config)?,
-            connections: ConnectionLimits::wanted(&config),
+            connections: ConnectionLimits::wanted(&config, shares.redis_connections_max),
             redis_metrics: Arc::default(),
             redis_inbox: dkvs_redis::Inbox::default(),
             redis_announce: config.redis_announce.as_deref().map(announced).transpose()?,

@@ -97,6 +97,13 @@ impl Failure {
         Self::refused(RefusalReason::Limit, text)
     }
 
+    /// The refusal of values or replies that together have more than the longest reply.
+    pub(crate) fn too_many_bytes(what: &str, len_max: usize) -> Self {
+        Self::limit(format_args!(
+            "the {what} have more than {len_max} bytes, a limit that follows the server's memory: ask for less at a time"
+        ))
+    }
+
     /// A command or an option that DKVS lacks.
     pub(crate) fn unsupported(text: impl Display) -> Self {
         Self::refused(RefusalReason::Unsupported, text)

@@ -57,8 +57,7 @@ impl ReplyValues {
         self.len += value_len * count;
         self.short_len += if value_len <= COPY_LEN_MAX { value_len * count } else { 0 };
         if self.len > self.len_max {
-            let text = format_args!("the values have more than {} bytes: ask for fewer keys", self.len_max);
-            return Err(Failure::limit(text));
+            return Err(Failure::too_many_bytes("values", self.len_max));
         }
         if self.len - self.charged >= CHARGE_LEN {
             if self.short_len >= SHORT_VALUES_LEN {

@@ -3,9 +3,14 @@
 //! A request takes its memory before it is read, and keeps it until it has run. One that gets none waits, and its
 //! socket is not read meanwhile. But a request tells its length only argument by argument, so those that have begun
 //! could wait for each other forever. One of them at a time may therefore exceed the budget: it has the *overdraft*.
+//!
+//! The requests of one database begin only within half of the budget. So those that wait behind a long step leave the
+//! rest to the others.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs::register::BUNDLES;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_resp::ProtocolError;
 use tokio::time::timeout;
@@ -26,23 +31,27 @@ const CROWDED: ProtocolError =
 pub(crate) struct RequestBudget {
     bytes: Budget,
     overdraft: Budget,
+    by_database: Arc<[Budget]>,
 }
 
 /// The memory of one connection's request, released on drop.
 pub(crate) struct RequestPermit {
     bytes: Permit,
     overdraft: Option<Permit>,
+    _of_database: Option<Permit>,
 }
 
 impl RequestBudget {
     pub(crate) fn new(limit: usize) -> Self {
-        Self { bytes: Budget::new(limit), overdraft: Budget::new(1) }
+        let by_database = (0..BUNDLES.end).map(|_| Budget::new(limit / 2)).collect();
+        Self { bytes: Budget::new(limit), overdraft: Budget::new(1), by_database }
     }
 
-    /// Waits until `permit` covers `len` bytes.
+    /// Waits until `permit` covers `len` bytes of a request to database `db`.
     pub(crate) async fn cover(
         &self,
         permit: &mut Option<Box<RequestPermit>>,
+        db: u8,
         len: usize,
     ) -> Result<(), ProtocolError> {
         if len > self.bytes.limit() {
@@ -52,8 +61,9 @@ impl RequestBudget {
             if let Some(permit) = permit {
                 self.grow(permit, len).await;
             } else {
-                *permit =
-                    Some(Box::new(RequestPermit { bytes: self.bytes.take(len).await, overdraft: None }));
+                let _of_database = Some(self.by_database[usize::from(db)].take(len).await);
+                let bytes = self.bytes.take(len).await;
+                *permit = Some(Box::new(RequestPermit { bytes, overdraft: None, _of_database }));
             }
         };
         timeout(WAIT_MAX, covering).await.map_err(|_| CROWDED)
@@ -65,7 +75,9 @@ impl RequestBudget {
         if self.bytes.taken() + more > self.bytes.limit() / 2 {
             return false;
         }
-        let empty = || Box::new(RequestPermit { bytes: self.bytes.empty_permit(), overdraft: None });
+        let empty = || {
+            Box::new(RequestPermit { bytes: self.bytes.empty_permit(), overdraft: None, _of_database: None })
+        };
         let permit = permit.get_or_insert_with(empty);
         permit.bytes = self.bytes.charge(permit.bytes.amount() + more);
         true
@@ -96,14 +108,14 @@ mod tests {
     async fn of_the_requests_that_fill_the_budget_one_can_always_complete() {
         let budget = RequestBudget::new(10);
         let [mut first, mut second, mut third] = [None, None, None];
-        budget.cover(&mut first, 5).await.unwrap();
-        budget.cover(&mut second, 5).await.unwrap();
-        let mut new = pin!(budget.cover(&mut third, 1));
+        budget.cover(&mut first, 1, 5).await.unwrap();
+        budget.cover(&mut second, 2, 5).await.unwrap();
+        let mut new = pin!(budget.cover(&mut third, 3, 1));
         assert!(poll!(&mut new).is_pending());
 
-        budget.cover(&mut first, 10).await.unwrap();
+        budget.cover(&mut first, 1, 10).await.unwrap();
         {
-            let mut growing = pin!(budget.cover(&mut second, 10));
+            let mut growing = pin!(budget.cover(&mut second, 2, 10));
             assert!(poll!(&mut growing).is_pending());
             drop(first);
             growing.await.unwrap();
@@ -113,12 +125,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn the_waiting_requests_of_one_database_leave_memory_to_the_others() {
+        let budget = RequestBudget::new(10);
+        let [mut first, mut second, mut other] = [None, None, None];
+        budget.cover(&mut first, 16, 4).await.unwrap();
+        let mut waiting = pin!(budget.cover(&mut second, 16, 4));
+        assert!(poll!(&mut waiting).is_pending());
+        budget.cover(&mut other, 0, 4).await.unwrap();
+        drop(first);
+        waiting.await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_request_is_refused_if_it_can_never_fit_or_others_stall() {
         let budget = RequestBudget::new(10);
-        let refusal = async |len| budget.cover(&mut None, len).await.unwrap_err().to_string();
+        let refusal = async |len| budget.cover(&mut None, 1, len).await.unwrap_err().to_string();
         assert_eq!(refusal(11).await, TOO_LONG.to_string());
         let mut stalled = None;
-        budget.cover(&mut stalled, 10).await.unwrap();
+        budget.cover(&mut stalled, 2, 10).await.unwrap();
         assert_eq!(refusal(1).await, CROWDED.to_string());
     }
 }

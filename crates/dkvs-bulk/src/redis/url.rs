@@ -48,6 +48,7 @@ impl RedisUrl {
             let (address, query) = rest.split_at(at);
             Self::parse(scheme, address, "").is_some()
                 || address.contains(['@', '/']) && begins_with_option(query)
+                || query.starts_with("?password=")
         };
         rest.match_indices(['?', '#']).map(|(at, _)| at).find(is_end).unwrap_or(rest.len())
     }
@@ -195,7 +196,9 @@ mod tests {
         for unclear in ["redis://:p@ss?x=y@h", "redis://:pw@h/0?me@other", "redis://:pw@h/0#me@other"] {
             assert!(RedisUrl::read(unclear).unwrap_err().contains("%40"), "{unclear}");
         }
-        assert!(RedisUrl::read("redis://:pw@h/typo?client_name=me@other").is_err());
+        for mistyped in ["redis://:pw@h/typo?client_name=me@other", "redis://h:637900?password=s3@cret"] {
+            assert!(RedisUrl::read(mistyped).is_err(), "{mistyped}");
+        }
     }
 
     #[test]

@@ -17,10 +17,14 @@ function bytes(count) {
   return step ? `${(count / step[1]).toFixed(count / step[1] < 10 ? 1 : 0)}\u00a0${step[0]}` : `${count}\u00a0B`;
 }
 
-/** For disks and memory, rounded as in `dkvs-client status`. */
+/** For disks, rounded as in `dkvs-client status`. */
 function gibibytes(count) {
   const number = count / 2 ** 30;
   return `${number < 10 ? number.toFixed(1) : whole(Math.floor(number))}\u00a0GiB`;
+}
+
+function memorySize(count) {
+  return count < 2 ** 30 ? `${Math.round(count / 2 ** 20)}\u00a0MiB` : gibibytes(count);
 }
 
 function time(ms) {

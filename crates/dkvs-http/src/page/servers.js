@@ -111,7 +111,7 @@ function traffic(server, report) {
 
 function memoryUse({ memory_limit: limit, memory_used: used, memory_source: source }) {
   if (!limit) return false;
-  return `${used ? `${gibibytes(used)} of ` : ''}${gibibytes(limit)} memory${source === 'assumed' ? ' (assumed)' : ''}`;
+  return `${used ? `${memorySize(used)} of ` : ''}${memorySize(limit)} memory${source === 'assumed' ? ' (assumed)' : ''}`;
 }
 
 function machineAndRelease(report) {

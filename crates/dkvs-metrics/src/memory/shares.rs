@@ -15,6 +15,9 @@ const LONG_STEPS: [u64; 5] = [1, 1, 2, 2, 4];
 /// A server or front end with less memory gets the shares of one with this much.
 const BYTES_MIN: u64 = 64 * MIB;
 
+/// A busy connection may hold 100 kB of short requests, which no share covers. Few are that busy at the same time.
+const BYTES_PER_CONNECTION: u64 = 256 << 10;
+
 /// Something that takes memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
@@ -144,8 +147,16 @@ impl Memory {
     /// How many long steps a front end runs at a time.
     #[must_use]
     pub fn long_steps(self) -> usize {
-        let count = interpolate(LONG_STEPS, self.bytes_of(Holder::LongStep).min(Self::AMPLE.bytes));
-        usize::try_from(count).unwrap_or(1).max(1)
+        let bytes = self.bytes_of(Holder::LongStep).min(Self::AMPLE.bytes);
+        // It is rounded, because the kernel leaves a little less than 4 GiB of such a machine.
+        let halves = interpolate(LONG_STEPS.map(|count| 2 * count), bytes);
+        usize::try_from(halves.div_ceil(2)).unwrap_or(1).max(1)
+    }
+
+    /// How many connections a Redis front end has memory for.
+    #[must_use]
+    pub fn connections(self) -> usize {
+        usize::try_from(self.bytes_of(Holder::FrontEnds) / BYTES_PER_CONNECTION).unwrap_or(usize::MAX)
     }
 
     fn bytes_of(self, holder: Holder) -> u64 {
@@ -217,6 +228,11 @@ mod tests {
         }
         assert_eq!(alone(768).share(Records) as u64, 144 * MIB);
         assert_eq!(alone(64 << 10).share(Records) as u64, (16 << 10) * MIB);
+    }
+
+    #[test]
+    fn a_machine_of_4_gib_runs_two_long_steps() {
+        assert_eq!([512, 1_024, 3_850, 23 << 10].map(|mib| alone(mib).long_steps()), [1, 1, 2, 4]);
     }
 
     #[test]

@@ -77,7 +77,7 @@ pub(crate) fn run_plan(plan: Plan, seed: u64, copy: &mut WorkingCopy<'_>) -> Ans
         let reply = Failure::unless_limit(copy.run(&key, &command.seeded(seed)))?;
         len += reply.carried_len() * count;
         if !replies.is_empty() && len > values_len_max() {
-            return Err(Failure::limit(format_args!("the values have more than {} bytes", values_len_max())));
+            return Err(Failure::too_many_bytes("values", values_len_max()));
         }
         replies.push(reply);
     }

@@ -1,7 +1,8 @@
 //! Hashes by which all front ends recognize the same writes.
 //!
 //! A resend begins with the commands of its first copy, and may have further ones. So each write of a pipeline has a
-//! fingerprint of itself and of all writes before it. A resend shares one of its fingerprints with the first copy's last.
+//! fingerprint of itself and of all writes before it. A resend shares one of its fingerprints with the first copy's
+//! last.
 
 use bytes::{Bytes, BytesMut};
 use dkvs_lua::Script;

@@ -39,6 +39,9 @@ pub(super) const WRITE_LEN: usize = 256 * 1024;
 const SENT_AT_ONCE_LEN: usize = 16 * 1024;
 const LINGER: Duration = Duration::from_millis(250);
 
+/// A client that reads nothing for this long while its backlog is full is stuck in sending, and would be forever.
+const DEADLOCK_MAX: Duration = Duration::from_secs(5);
+
 /// An event on a connection that is blocked on writing.
 enum BlockedWriteEvent {
     /// All replies are sent.
@@ -134,14 +137,15 @@ impl Connection {
         self.stop.clone().run_until_cancelled(self.until_closed()).await;
     }
 
-    /// Returns when the client sends no more. Requests that arrive meanwhile join the backlog.
+    /// Returns when the client sends no more. Requests that arrive meanwhile join the backlog, as far as it may grow.
     pub(super) async fn until_closed(&mut self) {
         if self.presence.has_left() {
             return;
         }
         let Self { stream, backlog, session, .. } = self;
         let budget = &session.front_end().budget;
-        while backlog.len() < READ_LEN_LONG && !budget.is_overdrawn() {
+        // Requests that only wait must leave memory for replies.
+        while backlog.len() < READ_LEN_LONG && budget.taken() < budget.limit() / 2 {
             if matches!(poll_fn(|cx| backlog.poll_fill(stream, budget, cx)).await, Ok(0) | Err(_)) {
                 return;
             }
@@ -156,10 +160,15 @@ impl Connection {
         let queued = self.queue.as_ref().map_or(0, |queue| queue.len);
         let needed = self.decoder.needed() + queued;
         if needed <= SHORT_LEN {
+            self.presence.note_requests(needed + READ_LEN);
             self.request_bytes = None;
             return Ok(READ_LEN);
         }
-        let covering = self.session.front_end().request_bytes.cover(&mut self.request_bytes, needed);
+        let covering = self.session.front_end().request_bytes.cover(
+            &mut self.request_bytes,
+            self.session.caller.db,
+            needed,
+        );
         // Boxed, to keep the task of an idle connection small.
         let covered = Box::pin(self.stop.run_until_cancelled(covering)).await;
         covered.ok_or(End::Stopped)?.map_err(End::Protocol)?;
@@ -201,6 +210,7 @@ impl Connection {
             // One client's backlog may take at most half of the shared budget.
             let wants_more = is_reading && backlog.len() < budget.limit() / 2;
             let is_exhausted = budget.is_overdrawn();
+            let is_backlog_full = is_reading && !wants_more;
             let unsent = output.len();
             let progress = poll_fn(|cx| {
                 if let Poll::Ready(sent) = output.poll_send(stream, cx) {
@@ -226,6 +236,16 @@ impl Connection {
                 biased;
                 progress = progress => progress?,
                 () = budget.until_overdrawn(false), if wants_more && is_exhausted => continue,
+                () = sleep_until(moved_at + DEADLOCK_MAX), if is_backlog_full => {
+                    caller.front_end.config.metrics.evicted();
+                    tracing::warn!(
+                        client = %client.address,
+                        read_ahead_mib = backlog.len() >> 20,
+                        "a Redis client sends a longer pipeline than the server can read ahead, and reads no reply, so \
+                         its connection is closed: send shorter pipelines, or give the server more memory"
+                    );
+                    return Err(ErrorKind::TimedOut.into());
+                }
                 () = evicted => {
                     caller.front_end.config.metrics.evicted();
                     tracing::warn!(

@@ -191,6 +191,7 @@ impl Connection {
         tracing::debug!(client = %self.session.client.address, %error, "closing a connection");
         let is_limit = matches!(error, ProtocolError::TooBig(_)) && !self.session.must_authenticate();
         if is_limit {
+            tracing::warn!(client = %self.session.client.address, %error, "closing a Redis connection at a limit");
             self.session.front_end().note_refusal("(request)", RefusalReason::Limit);
         }
         if self.flush_pipeline().await.is_err() {

@@ -35,6 +35,8 @@ pub(super) struct Presence {
     watched_from: Option<Instant>,
     /// Whether the watch has found the socket open.
     has_waited: bool,
+    /// About the memory of those requests, as far as no budget covers it.
+    requests_len: usize,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -71,6 +73,10 @@ impl Presence {
     pub(super) fn note_answered(&mut self) {
         self.watched_from = None;
         self.has_waited = false;
+    }
+
+    pub(super) fn note_requests(&mut self, len: usize) {
+        self.requests_len = len;
     }
 
     /// Notes that the client is silent between two requests.
@@ -114,7 +120,7 @@ impl Connection {
                 self.recheck_resend();
             }
             self.until_closed().await;
-            if self.presence.has_waited && self.may_time_out() && self.note_timeout() {
+            if self.presence.has_waited && self.may_time_out() && !self.outlives_timeout() {
                 return self.withdraw().await;
             }
             self.presence.state = ClientState::Left;
@@ -139,22 +145,32 @@ impl Connection {
         self.presence.state = ClientState::Displaced;
     }
 
+    /// Whether the commands of a client that has timed out go on.
+    fn outlives_timeout(&mut self) -> bool {
+        let is_resend = self.note_timeout();
+        !is_resend && (self.must_go_on() || self.try_keep_requests())
+    }
+
     /// Whether a connection without a socket has writes left, and gets the memory to go on with them.
     fn keeps_writes(&mut self) -> bool {
         // A batch must not stop halfway.
-        if self.session.caller.is_in_exec {
-            return true;
-        }
-        if !self.resends.has_unanswered_write() && self.input.is_empty() && self.backlog.len() == 0 {
-            return false;
-        }
+        self.session.caller.is_in_exec || self.may_have_writes() && self.try_keep_requests()
+    }
+
+    fn may_have_writes(&self) -> bool {
+        self.resends.has_unanswered_write() || !self.input.is_empty() || self.backlog.len() > 0
+    }
+
+    /// Takes memory for the requests of a client that has gone, unless they have some already.
+    fn try_keep_requests(&mut self) -> bool {
         let front_end = self.session.front_end();
-        let len = CONNECTION_LEN + self.input.capacity() + self.backlog.len();
-        if front_end.request_bytes.try_keep(&mut self.request_bytes, len) {
-            return true;
+        let len = CONNECTION_LEN + self.presence.requests_len + self.backlog.len();
+        let is_kept =
+            self.request_bytes.is_some() || front_end.request_bytes.try_keep(&mut self.request_bytes, len);
+        if !is_kept && self.may_have_writes() {
+            front_end.note_dropped_writes();
         }
-        front_end.note_dropped_writes();
-        false
+        is_kept
     }
 
     /// Ends the connection. Its transactions leave their queues, since nobody waits for them.

@@ -97,7 +97,7 @@ impl Connection {
         }
     }
 
-    /// Decides about the commands of a client that has timed out. Returns whether they are to be withdrawn.
+    /// Decides about the commands of a client that has timed out. Returns whether they are a resend to withdraw.
     pub(super) fn note_timeout(&mut self) -> bool {
         let mut last = self.resends.fingerprints.all().last().copied();
         if last.is_none() {
@@ -106,10 +106,8 @@ impl Connection {
             last = self.arrived_writes(self.queue.is_some()).all().last().copied();
         }
         let writes = &self.session.front_end().peers.abandoned;
-        // A batch must not stop halfway, and so many requests are a bulk load.
-        let must_go_on = self.session.caller.is_in_exec || self.backlog.len() >= READ_LEN_LONG;
         if let Some(repeated) = self.resends.repeated
-            && !must_go_on
+            && !self.must_go_on()
         {
             writes.note_timeout(repeated);
             return true;
@@ -117,6 +115,14 @@ impl Connection {
         let bundle = self.bundle_of(self.session.caller.db);
         self.resends.abandoned = last.map(|last| Box::new(writes.add(last, bundle)));
         false
+    }
+
+    /// Whether the commands run even if their client has timed out. A batch must not stop halfway. A pipeline that is
+    /// very long, or has had replies, may be a bulk load whose client has only closed its sending side.
+    pub(super) fn must_go_on(&self) -> bool {
+        self.session.caller.is_in_exec
+            || self.resends.is_partly_answered
+            || self.backlog.len() >= READ_LEN_LONG
     }
 
     /// All commands of a bundle would wait behind its abandoned write anyway.

@@ -228,10 +228,7 @@ impl Transaction {
             let (done, len) = job.run(key, copy)?;
             replies_len += len;
             if replies_len > values_len_max() {
-                return Err(Failure::limit(format_args!(
-                    "the replies have more than {} bytes",
-                    values_len_max()
-                )));
+                return Err(Failure::too_many_bytes("replies", values_len_max()));
             }
             results.push(done);
         }
