@@ -12,6 +12,9 @@ const SIZES_MIB: [u64; 5] = [512, 1 << 10, 4 << 10, 16 << 10, 23 << 10];
 /// How many long steps run at a time, at each of those sizes.
 const LONG_STEPS: [u64; 5] = [1, 1, 2, 2, 4];
 
+/// Two long steps fit from here on. So a machine of 4 GiB runs two, although the kernel leaves a little less of it.
+const TWO_STEPS_BYTES_MIN: u64 = 3_584 * MIB;
+
 /// A server or front end with less memory gets the shares of one with this much.
 const BYTES_MIN: u64 = 64 * MIB;
 
@@ -148,9 +151,8 @@ impl Memory {
     #[must_use]
     pub fn long_steps(self) -> usize {
         let bytes = self.bytes_of(Holder::LongStep).min(Self::AMPLE.bytes);
-        // It is rounded, because the kernel leaves a little less than 4 GiB of such a machine.
-        let halves = interpolate(LONG_STEPS.map(|count| 2 * count), bytes);
-        usize::try_from(halves.div_ceil(2)).unwrap_or(1).max(1)
+        let count_min = if bytes >= TWO_STEPS_BYTES_MIN { 2 } else { 1 };
+        usize::try_from(interpolate(LONG_STEPS, bytes)).unwrap_or(1).max(count_min)
     }
 
     /// How many connections a Redis front end has memory for.

@@ -133,6 +133,10 @@ impl Connection {
             && !self.presence.has_left()
         {
             let _ = self.attend(timeout_at(since + SELECT_HELD_MAX, writes.until_ended(fingerprint))).await;
+            if self.presence.has_left() {
+                // It may have come to send that write again, and will come back.
+                writes.note_timeout(fingerprint);
+            }
         }
     }
 
