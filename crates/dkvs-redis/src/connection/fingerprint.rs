@@ -39,7 +39,7 @@ impl Fingerprints {
         match queue {
             None if spec.may_write(arguments) => self.0.push(hash_command(seed, spec, arguments)),
             Some(queue) if matches!(spec.run, Execution::Exec) => {
-                self.0.extend(hash_transaction(seed, queue))
+                self.0.extend(hash_transaction(seed, queue));
             }
             None | Some(_) => {}
         }
