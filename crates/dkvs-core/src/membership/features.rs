@@ -76,12 +76,15 @@ pub const LONG_STEPS_PROTOCOL: u16 = 17;
 pub const PAGED_STRINGS_PROTOCOL: u16 = 17;
 
 /// The protocol in which a front end asks the others to end their long scripts.
+#[doc(hidden)]
 pub const SCRIPT_KILL_PROTOCOL: u16 = 18;
 
 /// The protocol in which front ends tell each other of the writes that their clients have abandoned.
+#[doc(hidden)]
 pub const RESENDS_PROTOCOL: u16 = 18;
 
 /// The protocol in which servers report the limit and the use of their memory.
+#[doc(hidden)]
 pub const MEMORY_PROTOCOL: u16 = 18;
 
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
