@@ -154,7 +154,7 @@ pub(crate) enum Failure {
     #[error("cannot use the terminal: {0}")]
     Terminal(String),
     /// A file cannot be written.
-    #[error("cannot write {}: {error}", crate::args::without_password(&path.to_string_lossy()))]
+    #[error("cannot write {}: {error}", crate::passwords::without_password(&path.to_string_lossy()))]
     File { path: PathBuf, error: io::Error },
     /// A backup or an export is malformed, corrupt or cut off.
     #[error("{0}")]

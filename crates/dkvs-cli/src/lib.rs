@@ -51,6 +51,8 @@ mod failure;
 
 mod output;
 
+mod passwords;
+
 use std::io;
 use std::process::ExitCode;
 

@@ -115,6 +115,9 @@ fn the_ring_is_learnt_from_the_first_of_several_servers_that_answers() {
 fn a_wrong_servers_file_is_a_usage_error_that_says_where() {
     let cluster = Cluster::start();
     cluster.run("get k --servers none.txt").is_usage_error("cannot read none.txt: ");
+    cluster
+        .run_args(["get", "k", "--servers", "redis://:my secret@host"])
+        .is_usage_error("cannot read redis://***@host: ");
     cluster.run("get k --servers redis://:secret@host").is_usage_error("cannot read redis://***@host: ");
     cluster.file("bad.txt", b"# ring\n127.0.0.1 1234 1\n127.0.0.1 99999 1\n");
     let bad_port = "bad.txt line 3: PORT is \"99999\"; allowed are whole numbers from 1 to 65535";

@@ -48,6 +48,7 @@ use self::numbers::{any_database, count, timeout};
 use self::register::RegisterOp;
 use self::wait::{LockOp, WatchOp};
 use crate::failure::Failure;
+use crate::passwords::without_password;
 
 /// The client of DKVS, a leaderless, replicated, durable key-value store
 #[derive(Debug, Parser)]
@@ -466,19 +467,6 @@ fn explain_db(mut error: clap::Error) -> clap::Error {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips.map(Into::into).into()));
     }
     error
-}
-
-/// Hides what may be a password, if the argument is a URL.
-pub(crate) fn without_password(argument: &str) -> String {
-    let Some((scheme, rest)) = argument.split_once("://") else { return argument.into() };
-    // A query may have a password, and a password may have a `?`, so no part of such a URL is safe to show.
-    if rest.contains(['?', '#']) {
-        return format!("{scheme}://***");
-    }
-    match rest.rsplit_once('@') {
-        Some((_, location)) => format!("{scheme}://***@{location}"),
-        None => argument.into(),
-    }
 }
 
 #[cfg(test)]

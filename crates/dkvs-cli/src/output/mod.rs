@@ -34,6 +34,7 @@ pub(crate) use self::json::{
 };
 use crate::args::{self, Common};
 use crate::failure::{Exit, Failure};
+use crate::passwords::without_passwords_in;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
@@ -371,7 +372,7 @@ pub(crate) fn help_or_usage(not_run: &clap::Error) -> Exit {
 /// Prints a usage error in clap's style, for checks that clap cannot make.
 fn usage(op: &str, reason: &str) -> Exit {
     // It may quote a URL that was given in place of a file.
-    let reason = Vec::from_iter(reason.split(' ').map(args::without_password)).join(" ");
+    let reason = without_passwords_in(reason);
     let mut command = args::command();
     command.build();
     let error = match command.find_subcommand_mut(op) {
