@@ -156,7 +156,7 @@ async fn long_requests_wait_for_memory_and_work_beyond_it_is_refused() {
 
     let mut client = RawClient::connect(redis).await;
     let refusal = client.ask("MGET 0 3 6 9 12").await;
-    assert!(refusal.starts_with("ERR") && refusal.contains("16777216"), "{:.100}", refusal);
+    assert!(refusal.starts_with("ERR") && refusal.contains("16777216"), "{refusal:.100}");
     let hog = "local all = {} for i = 1, 40 do all[i] = redis.call('GET', KEYS[1]) .. i end";
     client.ask("SELECT 1").await;
     client.send(request(&["EVAL", hog, "1", "1"])).await;
