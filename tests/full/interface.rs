@@ -123,7 +123,10 @@ fn add_metrics(text: &str, names: &mut Names) {
         let subject = format!("metric {}", parts.next().unwrap());
         names.insert((subject.clone(), "()".into()));
         for (label, value) in parts.map(|part| part.split_once('=').unwrap()) {
-            let varies = matches!(label, "server" | "peer" | "le" | "version" | "commit" | "ring" | "secret");
+            let varies = matches!(
+                label,
+                "server" | "peer" | "le" | "version" | "commit" | "ring" | "secret" | "source"
+            );
             let name = if varies {
                 label.into()
             } else {
