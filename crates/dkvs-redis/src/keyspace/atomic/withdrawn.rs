@@ -1,7 +1,7 @@
 //! Takes transactions out of their queue once their connection has ended.
 //!
-//! A connection whose writes must go on outlives its client. So one that has ended was killed, had only reads left, or
-//! carried a resend that must not count. A commit that has begun is never taken back.
+//! A connection whose writes must go on outlives its client. So one that has ended was killed, had only reads left,
+//! found no memory for its writes, or carried a resend. A commit that has begun is never taken back.
 
 use std::collections::{BTreeSet, VecDeque};
 
