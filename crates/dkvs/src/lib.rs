@@ -160,10 +160,10 @@ pub use watch::{Cursor, CursorParseError, Watch};
 #[doc(hidden)]
 pub use {
     admin::activity,
-    front_end::cache::{ReadCacheConfig, entry::Hit},
     front_end::cache_metrics::ReadCacheMetrics,
     listing::{Listing, walk::KeyWalk},
     quorum_keys::merging::Edited,
+    read::cache::{ReadCacheConfig, entry::Hit},
     read::coalesce::{Batch, Coalescer},
 };
 

@@ -22,18 +22,19 @@ use futures::FutureExt;
 use futures::future::{Either, ready};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::client::config::{ClientConfig, TIMEOUT_DEFAULT};
 use crate::error::{Error, OwnerReport, QuorumKind};
-use crate::front_end::cache::{ReadCache, ReadCacheConfig};
-use crate::front_end::progress::ProgressLimits;
 use crate::key_rules::check_key;
 use crate::lock;
 use crate::read::batching::Batching;
+use crate::read::cache::{ReadCache, ReadCacheConfig};
 use crate::read::hedge_budget::HedgeBudget;
 use crate::read::options::WaitingGets;
 use crate::register::shared::Shared;
+use crate::routing::progress::ProgressLimits;
 use crate::routing::snapshot::{Chosen, RingFetch, Snapshot};
 use crate::routing::window::Window;
 use crate::watch::shared::Watching;
@@ -270,6 +271,12 @@ impl ClientCore {
 
     pub(crate) fn local(&self) -> &OnceLock<Vec<ServerName>> {
         &self.inner.local
+    }
+
+    /// The servers of this process that are in the snapshot's ring.
+    pub(crate) fn local_servers(&self, snapshot: &Snapshot) -> SmallVec<[ServerIndex; 8]> {
+        let names = self.local().get().into_iter().flatten();
+        names.filter_map(|name| snapshot.ring.servers().position(name)).collect()
     }
 
     pub(crate) fn puts_locally(&self) -> &AtomicBool {

@@ -4,9 +4,9 @@ use std::sync::{Arc, Mutex, Weak};
 
 use dkvs_metrics::{Metric, Value, to_f64};
 
-use super::cache::ReadCache;
 use crate::client::Client;
 use crate::lock;
+use crate::read::cache::ReadCache;
 
 /// Sums up the caches of some clients. It keeps none of them alive.
 #[derive(Debug, Default)]

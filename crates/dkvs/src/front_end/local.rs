@@ -2,13 +2,10 @@
 
 use std::net::SocketAddr;
 
-use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{Addresses, LocalServer, Socket, resolve};
-use smallvec::SmallVec;
 
 use crate::client::Client;
-use crate::client::core::ClientCore;
-use crate::routing::snapshot::Snapshot;
 
 impl<S: Socket> Client<S> {
     /// Shares the addresses that a server of this process learns. See [`Addresses::shared`]. Call it first.
@@ -52,13 +49,5 @@ impl<S: Socket> Client<S> {
     #[doc(hidden)]
     pub fn expect_local_puts(&self) {
         self.core.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);
-    }
-}
-
-impl ClientCore {
-    /// The servers of this process that are in the snapshot's ring.
-    pub(crate) fn local_servers(&self, snapshot: &Snapshot) -> SmallVec<[ServerIndex; 8]> {
-        let names = self.local().get().into_iter().flatten();
-        names.filter_map(|name| snapshot.ring.servers().position(name)).collect()
     }
 }

@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, long_answer};
-use crate::front_end::progress::OVERLOAD_PAUSE;
 use crate::routing::failover::{Attempt, Attempts, Operation};
+use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::{AttemptFields, Chosen, Snapshot};
 
 /// An operation for a coordinator.

@@ -3,8 +3,11 @@
 //! Reads that run at the same time form batches by themselves ([`coalesce`]). [`direct`] asks the owners of a batch,
 //! and [`hedging`] one more if an owner is late. [`quorum`] has the rules for quorum keys, and `register/read.rs` those
 //! for registers. Ranges and listings ask their owners through [`scan`].
+//!
+//! A client may have a [`cache`], which these reads consult and fill. Only front ends enable one.
 
 pub(crate) mod batching;
+pub(crate) mod cache;
 pub(crate) mod coalesce;
 pub(crate) mod direct;
 pub(crate) mod hedge_budget;

@@ -28,9 +28,9 @@ use super::options::{ReadOptions, ReadOutcome};
 use super::order::{OwnerOrder, Owners, Readers};
 use crate::client::core::{ClientCore, NONSENSE, silent};
 use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, long_answer, no_read_quorum};
-use crate::front_end::cache::ReadCache;
-use crate::front_end::cache::entry::{CacheKey, Cached, Fill};
 use crate::quorum_keys::got::Got;
+use crate::read::cache::ReadCache;
+use crate::read::cache::entry::{CacheKey, Cached, Fill};
 use crate::routing::snapshot::Snapshot;
 
 struct QuorumRules<'a> {

@@ -1,4 +1,4 @@
-//! Reads of registers that the [cache](crate::front_end::cache) may answer.
+//! Reads of registers that the [cache](crate::read::cache) may answer.
 //!
 //! An entry holds the register's state, and the front end runs each command on that. So all commands share one entry.
 //! The command runs before its barriers are answered: if it lacks a page, it goes to the owners at once, and the page
@@ -22,7 +22,7 @@ use super::{Changed, RegisterCore};
 use crate::client::Client;
 use crate::client::core::ClientCore;
 use crate::error::Error;
-use crate::front_end::cache::entry::{CacheKey, Hit, RegisterState};
+use crate::read::cache::entry::{CacheKey, Hit, RegisterState};
 
 /// Reads fetch no pages of a larger collection. The cache would drop most of them before their next use.
 const FETCHED_TREE_LEN_MAX: usize = 32 << 20;

@@ -26,10 +26,10 @@ use super::shared::{Destination, ProposerAnswer, ProposerHint};
 use super::{Decided, RegisterCore, nonsense};
 use crate::client::core::{NONSENSE, silent};
 use crate::error::{Error, ErrorKind, HELD, OVERLOADED, OwnerReport, QuorumKind, in_words};
-use crate::front_end::progress::OVERLOAD_PAUSE;
 use crate::lock;
 use crate::read::order::Owners;
 use crate::routing::failover::{Attempt, Attempts, Operation};
+use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
 /// The pause after all owners have failed, or behind a long step.

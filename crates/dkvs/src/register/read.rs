@@ -31,7 +31,7 @@ use super::shared::{Direct, ProposerHint, WaitingRead};
 use super::{Decided, RegisterCore};
 use crate::client::core::ClientCore;
 use crate::error::{Error, QuorumKind};
-use crate::front_end::cache::entry::{CACHED_LEN_MAX, CacheKey, Cached, Fill};
+use crate::read::cache::entry::{CACHED_LEN_MAX, CacheKey, Cached, Fill};
 use crate::read::coalesce::Batch;
 use crate::read::direct::{Copies, DirectRead, Question, Rules, Step, Told};
 use crate::read::order::Owners;

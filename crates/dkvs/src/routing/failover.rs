@@ -44,7 +44,7 @@ pub(crate) struct Attempts {
     /// When the present attempt began, or the search for its server.
     step_began: Instant,
     pub(crate) deadline: Instant,
-    /// Set if the operation [waits for progress](crate::front_end::progress).
+    /// Set if the operation [waits for progress](crate::routing::progress).
     pub(crate) extension: Option<Extension>,
     /// Whether some attempt may have taken effect.
     pub(crate) maybe_done: bool,

@@ -2,7 +2,7 @@
 //!
 //! An operation passes the congestion [`window`]. It takes a [`snapshot`] of the ring, which [`follow`] keeps current,
 //! and tries the owners ([`failover`]) in the order of their [`distance`]. With datacenters, those of the client's
-//! [`home`] come first.
+//! [`home`] come first. A client may wait for [`progress`] at slow servers.
 
 mod deferred;
 pub(crate) mod distance;
@@ -12,6 +12,7 @@ mod find_home;
 pub(crate) mod follow;
 pub(crate) mod home;
 mod probe;
+pub(crate) mod progress;
 mod protocol;
 mod scoped;
 pub(crate) mod snapshot;

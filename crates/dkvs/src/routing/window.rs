@@ -15,7 +15,7 @@
 //! The queue absorbs any burst. Once an operation has timed out in it, the queue sheds load: it immediately refuses
 //! operations that would wait too long, until one finds a free slot on arrival.
 //!
-//! A client that [waits for progress](crate::front_end::progress) sheds nothing while operations succeed. Its
+//! A client that [waits for progress](crate::routing::progress) sheds nothing while operations succeed. Its
 //! callers bound the queue.
 
 use std::collections::VecDeque;

@@ -24,9 +24,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::core::{NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
-use crate::front_end::progress::OVERLOAD_PAUSE;
 use crate::lock;
 use crate::register::{PageMemory, RegisterCore, rejected};
+use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
 /// Owners keep a replaced tree for two seconds. A reader that is older than this has them keep it longer.

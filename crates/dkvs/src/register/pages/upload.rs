@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep};
 
 use super::reader::PageReader;
 use crate::error::{Error, OVERLOADED, OwnerReport, no_read_quorum};
-use crate::front_end::progress::OVERLOAD_PAUSE;
 use crate::register::{RegisterCore, RegisterError, rejected};
+use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
 /// A tree that is built while it is uploaded. Each batch renews its pin. After a pause of ten seconds the owners may

@@ -1,7 +1,7 @@
 //! A front end's cache of what quorums have told it.
 //!
 //! An owner that has not changed a key would give the same answer again. So the front end asks the owners of an entry
-//! only what they have changed. One such question, a [barrier](super::barrier), serves all reads that have arrived
+//! only what they have changed. One such question, a [`barrier`], serves all reads that have arrived
 //! before it leaves, like the read index of Raft (Ongaro 2014, §6.4).
 //!
 //! ```text
@@ -18,10 +18,13 @@
 //! 4. A fill begins with a placeholder. A change of the key removes that too, and the fill is then dropped.
 //! 5. A hit counts only if no owner's time has reached the expiry of its value.
 //!
-//! This module sends nothing. [`payoff`] decides what is worth caching, and no guarantee depends on that.
+//! [`ReadCache`] sends nothing: [`barrier`] does that for it. [`gets`] and `register/cached.rs` answer reads from it.
+//! [`payoff`] decides what is worth caching, and no guarantee depends on that.
 
+mod barrier;
 pub(crate) mod entry;
-pub(crate) mod feed;
+mod feed;
+mod gets;
 mod payoff;
 mod table;
 

@@ -1,4 +1,4 @@
-//! Sends the read barriers that the [cache](super::cache) wants, and lets hits wait for them.
+//! Sends the read barriers that the [cache](super) wants, and lets hits wait for them.
 //!
 //! A barrier has no hedge and no failover. If it is late, its reads go the ordinary way, which has both. That counts as
 //! a hedge: when all owners are slow, ordinary reads would only add to their load.
@@ -8,48 +8,21 @@ use std::task::{Context, Poll};
 
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallError, CallOptions, Socket};
+use dkvs_net::{CallError, CallOptions};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::barrier::Barrier;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use tokio::time::{Instant, timeout_at};
 
-use super::cache::entry::{Cached, Fill, Hit};
-use super::cache::feed::SentBarrier;
-use super::cache::{ReadCache, ReadCacheConfig};
-use crate::client::Client;
+use super::ReadCache;
+use super::entry::{Cached, Fill, Hit};
+use super::feed::SentBarrier;
 use crate::client::core::ClientCore;
 use crate::error::QuorumKind;
 use crate::lock;
 use crate::read::hedging::{Event, next_event};
 use crate::routing::distance::NEAR;
 use crate::routing::snapshot::Snapshot;
-
-/// For the front ends.
-#[doc(hidden)]
-impl<S: Socket> Client<S> {
-    /// Gives this client and its clones a read cache, unless they have one.
-    pub fn enable_read_cache(&self, config: ReadCacheConfig) {
-        self.core.enable_read_cache(config);
-    }
-
-    /// How many reads it has answered.
-    #[must_use]
-    pub fn read_cache_hits(&self) -> u64 {
-        self.core.with_cache(|cache| cache.hits()).unwrap_or(0)
-    }
-
-    /// Ready once no barrier of these hits is worth waiting for.
-    pub fn poll_barriers<'a>(&self, hits: impl IntoIterator<Item = &'a Hit>, cx: &Context<'_>) -> Poll<()> {
-        self.core.poll_barriers(hits, cx)
-    }
-
-    /// Whether a hit is the result of its read. Ask once, after its barriers.
-    #[must_use]
-    pub fn confirm(&self, hit: &Hit) -> bool {
-        self.core.confirm(hit)
-    }
-}
 
 impl ClientCore {
     /// Works on the cache, and sends the barriers that it wants afterwards. `None` for a client without a cache.

@@ -1,43 +1,19 @@
-//! Gets that the [cache](super::cache) may answer.
+//! Gets that the [cache](super) may answer.
 
 use std::future::poll_fn;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use dkvs_core::quorum::scope::Scope;
-use dkvs_core::register::Value;
-use dkvs_net::Socket;
 use futures::future::join;
 use tokio::time::timeout_at;
 
-use super::cache::ReadCache;
-use super::cache::entry::{CacheKey, Hit};
-use crate::client::Client;
+use super::ReadCache;
+use super::entry::{CacheKey, Hit};
 use crate::client::core::ClientCore;
 use crate::lock;
 use crate::quorum_keys::got::Got;
 use crate::read::options::{ReadOptions, ReadOutcome};
 use crate::routing::snapshot::{Chosen, Snapshot};
-
-impl<S: Socket> Client<S> {
-    /// For a front end: the key's [last write](Got::last_write), provided that the hit is [confirmed](Self::confirm).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn find_last_write(
-        &self,
-        key: &[u8],
-        n: Option<usize>,
-        r: Option<usize>,
-        scope: Option<Scope>,
-    ) -> Option<(Hit, Option<Value>)> {
-        let mut chosen = self.core.chosen(n, r, None);
-        chosen.scope = scope.or(chosen.scope);
-        let hit = self.core.find_get(key, &chosen)?;
-        self.core.check_key(key).ok()?;
-        let last_write = hit.got()?.last_write();
-        Some((hit, last_write))
-    }
-}
 
 impl ClientCore {
     /// `None` if the key needs an ordinary read.
@@ -97,7 +73,7 @@ impl ClientCore {
         Box::pin(self.read_keys(snapshot, &keys, true, options, done)).await;
     }
 
-    fn find_get(&self, key: &[u8], chosen: &Chosen) -> Option<Hit> {
+    pub(crate) fn find_get(&self, key: &[u8], chosen: &Chosen) -> Option<Hit> {
         self.with_cache(|cache| cache.find(CacheKey::QuorumKey(key, chosen)))?
     }
 }

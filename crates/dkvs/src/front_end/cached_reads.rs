@@ -1,0 +1,59 @@
+//! Reads from the [read cache](crate::read::cache) in separate steps, so that a pipeline's hits share one wait.
+//!
+//! A front end finds a [`Hit`] for each read, polls the barriers of all of them, and then confirms each.
+
+use std::task::{Context, Poll};
+
+use dkvs_core::quorum::scope::Scope;
+use dkvs_core::register::Value;
+use dkvs_net::Socket;
+
+use crate::client::Client;
+use crate::read::cache::ReadCacheConfig;
+use crate::read::cache::entry::Hit;
+
+/// For the front ends.
+#[doc(hidden)]
+impl<S: Socket> Client<S> {
+    /// Gives this client and its clones a read cache, unless they have one.
+    pub fn enable_read_cache(&self, config: ReadCacheConfig) {
+        self.core.enable_read_cache(config);
+    }
+
+    /// How many reads it has answered.
+    #[must_use]
+    pub fn read_cache_hits(&self) -> u64 {
+        self.core.with_cache(|cache| cache.hits()).unwrap_or(0)
+    }
+
+    /// Ready once no barrier of these hits is worth waiting for.
+    pub fn poll_barriers<'a>(&self, hits: impl IntoIterator<Item = &'a Hit>, cx: &Context<'_>) -> Poll<()> {
+        self.core.poll_barriers(hits, cx)
+    }
+
+    /// Whether a hit is the result of its read. Ask once, after its barriers.
+    #[must_use]
+    pub fn confirm(&self, hit: &Hit) -> bool {
+        self.core.confirm(hit)
+    }
+}
+
+impl<S: Socket> Client<S> {
+    /// For a front end: the key's [last write](Got::last_write), provided that the hit is [confirmed](Self::confirm).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn find_last_write(
+        &self,
+        key: &[u8],
+        n: Option<usize>,
+        r: Option<usize>,
+        scope: Option<Scope>,
+    ) -> Option<(Hit, Option<Value>)> {
+        let mut chosen = self.core.chosen(n, r, None);
+        chosen.scope = scope.or(chosen.scope);
+        let hit = self.core.find_get(key, &chosen)?;
+        self.core.check_key(key).ok()?;
+        let last_write = hit.got()?.last_write();
+        Some((hit, last_write))
+    }
+}
