@@ -135,11 +135,4 @@ impl<S: Socket> Client<S> {
     pub fn value_len_max(&self) -> usize {
         self.core.config().value_len_max
     }
-
-    /// Lets each operation on a key take up to `operation_max` at servers that are slow, but not silent. It applies to
-    /// all clones. Only the first call has an effect.
-    #[doc(hidden)]
-    pub fn wait_for_progress(&self, operation_max: Duration) {
-        self.core.wait_for_progress(operation_max);
-    }
 }

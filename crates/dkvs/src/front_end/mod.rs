@@ -1,10 +1,16 @@
 //! What only the Redis and HTTP front ends call. A user of the library can skip this folder, and nothing else in the
 //! crate depends on it.
 //!
-//! A front end runs in a server's process, and reaches that server without the network ([`local`]). It answers
-//! [`cached_reads`], and the Redis front end also calls its [`peers`].
+//! A front end runs in a server's process. It [sets up](setup) its client, which reaches that server without the
+//! network ([`local`]). It runs [`commands`] on registers, and answers [`cached_reads`]. The Redis front end also
+//! [renames](rename) registers, [`counts`] keys, and calls its [`peers`].
 
 pub(crate) mod cache_metrics;
 mod cached_reads;
+mod cached_registers;
+mod commands;
+mod counts;
 mod local;
 mod peers;
+mod rename;
+mod setup;

@@ -54,7 +54,7 @@ impl FromStr for OperationId {
 }
 
 /// A change that waits for its outcome. Later changes acknowledge it once this is dropped.
-pub(super) struct PendingChange {
+pub(crate) struct PendingChange {
     numbers: Arc<Mutex<Numbers>>,
     /// Its entry in [`Numbers::waiting`].
     entry: (u64, u64),
@@ -102,7 +102,7 @@ impl ClientCore {
     }
 
     /// The stamp of a change of the register `name` that begins now.
-    pub(super) fn stamp(&self, name: &[u8], id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
+    pub(crate) fn stamp(&self, name: &[u8], id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
         let Some(OperationId { op, sent_ms }) = id else { return self.next_stamp(name, self.id(), 0) };
         let is_first = op.client == self.id() && lock(&self.registers().numbers).unused.remove(&op.sequence);
         (Stamp { op, acknowledged: 0, sent_ms, is_repeated: !is_first }, None)

@@ -25,30 +25,26 @@ mod lock;
 mod update;
 mod watch;
 
-// The way of a command. A read asks the owners, and a change goes to the proposer in a `message`.
+// The way of a command. A read asks the cache or the owners, and a change goes to the proposer in a `message`.
+mod cached;
 mod early;
 mod id;
 mod message;
 mod propose;
-mod read;
+pub(crate) mod read;
+mod renamed;
 pub(crate) mod shared;
 mod usual_time;
 
 // Transactions, which run in the client on a copy of the value, and the pages of large collections.
 mod forecast;
 mod long_step;
-mod pages;
+mod page_memory;
+pub(crate) mod pages;
 mod snapshot;
 mod transaction;
 
-// What only front ends and tools need.
-mod cached;
-mod counts;
-mod page_memory;
-mod rename;
-
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -89,7 +85,7 @@ pub use self::pages::{
     Opened, bundle_upload::BundleUpload, download::Download, reader::PageReader, upload::Upload,
 };
 #[doc(hidden)]
-pub use self::rename::Renamed;
+pub use self::renamed::Renamed;
 use self::shared::ProposerHint;
 #[doc(hidden)]
 pub use self::{snapshot::RegisterSnapshot, transaction::Transaction};
@@ -101,19 +97,19 @@ use crate::key_rules::check_key;
 
 /// A linearizable key. [`Client::register`] makes one, without a request.
 pub struct Register<S: Socket = Port> {
-    core: RegisterCore,
-    socket: PhantomData<fn() -> S>,
+    pub(crate) core: RegisterCore,
+    pub(crate) socket: PhantomData<fn() -> S>,
 }
 
 /// A [`Register`] on any socket.
 #[derive(Clone)]
 pub(crate) struct RegisterCore {
-    client: ClientCore,
+    pub(crate) client: ClientCore,
     /// The database, then the key.
-    name: Bytes,
-    timeout: Duration,
+    pub(crate) name: Bytes,
+    pub(crate) timeout: Duration,
     /// Whether a change waits for another client's long step, until its timeout.
-    waits_if_held: bool,
+    pub(crate) waits_if_held: bool,
 }
 
 /// The value of a register.
@@ -175,8 +171,8 @@ impl RegisterError {
 }
 
 /// The encoded result of a command that was decided.
-struct Decided {
-    version: u64,
+pub(crate) struct Decided {
+    pub(crate) version: u64,
     reply: Bytes,
     /// The owner that has run the command.
     source: ProposerHint,
@@ -184,11 +180,11 @@ struct Decided {
 
 impl Decided {
     /// Whether the condition of a change did not hold. There is no reply then.
-    fn is_conflict(&self) -> bool {
+    pub(crate) fn is_conflict(&self) -> bool {
         self.reply.is_empty()
     }
 
-    fn reply(&self) -> Result<Reply, Error> {
+    pub(crate) fn reply(&self) -> Result<Reply, Error> {
         Reply::decode(&self.reply).ok_or_else(nonsense)
     }
 }
@@ -200,33 +196,6 @@ impl<S: Socket> Client<S> {
         // No key may reach the register that holds a bundle. Operations refuse the empty one there.
         let key = if BUNDLES.contains(&db) { Bytes::new() } else { key.into_bytes() };
         Register { core: self.core.register(db, key), socket: PhantomData }
-    }
-
-    /// The register that holds all keys of database `db`, from 16 to 31: its [bundle](dkvs_core::register::bundle).
-    #[doc(hidden)]
-    #[must_use]
-    pub fn bundle(&self, db: u8) -> Register<S> {
-        let key = Bytes::copy_from_slice(&bundle_key(db));
-        Register { core: self.core.register(db, key), socket: PhantomData }
-    }
-
-    /// Replaces the system's clock, as by that of a front end's own server. Only the first call counts.
-    #[doc(hidden)]
-    pub fn set_wall_clock(&self, clock: Arc<dyn Fn() -> WallMs + Send + Sync>) {
-        self.core.registers().wall_clock.get_or_init(|| clock);
-    }
-
-    /// Gives the client a cache of pages, and limits for its large readers. Only the first call counts.
-    #[doc(hidden)]
-    pub fn set_page_memory(&self, memory: PageMemory) {
-        self.core.registers().page_memory.get_or_init(|| memory);
-    }
-
-    /// What [`set_page_memory`](Self::set_page_memory) has given it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn page_memory(&self) -> Option<PageMemory> {
-        self.core.registers().page_memory.get().cloned()
     }
 }
 
@@ -255,15 +224,6 @@ impl<S: Socket> Register<S> {
         self
     }
 
-    /// Lets changes fail at once while a long step holds the register. Their caller can then wait without the memory
-    /// and the place in the window that other keys need.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn unless_held(mut self) -> Self {
-        self.core.waits_if_held = false;
-        self
-    }
-
     /// Reads the value.
     ///
     /// # Errors
@@ -279,15 +239,6 @@ impl<S: Socket> Register<S> {
     /// Without a majority of the owners.
     pub async fn version(&self) -> Result<u64, Error> {
         self.core.version().await
-    }
-
-    /// Runs any command, as a Redis client would. The command's own errors are replies.
-    ///
-    /// # Errors
-    /// [`Error::Unknown`] if a change may still take effect. After other errors nothing was done.
-    #[doc(hidden)]
-    pub async fn run(&self, command: &Command) -> Result<Changed<Reply>, Error> {
-        self.core.run(command).await
     }
 }
 
@@ -320,7 +271,7 @@ impl RegisterCore {
         })
     }
 
-    fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         if is_bundle(&self.name) {
             return Ok(());
         }
@@ -367,7 +318,7 @@ fn found(version: Option<u64>) -> String {
 }
 
 /// For a reply of another type than its command has.
-fn unexpected(reply: &Reply) -> Error {
+pub(crate) fn unexpected(reply: &Reply) -> Error {
     if let Reply::Error(error) = reply { rejected(*error) } else { nonsense() }
 }
 
@@ -375,6 +326,6 @@ pub(crate) fn rejected(error: CommandError) -> Error {
     Error::Usage(error.to_string().trim_start_matches("ERR ").into())
 }
 
-fn nonsense() -> Error {
+pub(crate) fn nonsense() -> Error {
     Error::Connect { server: "the register's owners".into(), reason: NONSENSE.into() }
 }

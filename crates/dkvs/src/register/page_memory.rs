@@ -15,14 +15,14 @@ const BACKGROUND_FETCHES_MAX: usize = 4;
 /// Its clones share it, so the clients of all threads have one.
 #[derive(Clone, Debug)]
 pub struct PageMemory {
-    pub(super) cache: PageCache,
+    pub(crate) cache: PageCache,
     pub(super) limits: PageLimits,
     /// Only one reader at a time may keep pages up to the limit of a transaction.
     pub(super) large_permit: Arc<Semaphore>,
     /// What the other readers share.
     pub(super) shared_budget: Budget,
     /// Fetches of the pages and roots that reads from the cache have lacked.
-    pub(super) background_fetches: Budget,
+    pub(crate) background_fetches: Budget,
     /// For each bundle, the last root that a transaction has read or written.
     pub(super) bundle_roots: Arc<Mutex<BTreeMap<u8, PageId>>>,
 }

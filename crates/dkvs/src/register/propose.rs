@@ -55,8 +55,8 @@ const DOES_NOT_PROPOSE: &str = "it leaves the command to another owner, because 
 
 /// A command that a proposer has carried out.
 #[derive(Clone)]
-pub(super) struct Executed {
-    pub(super) outcome: Outcome,
+pub(crate) struct Executed {
+    pub(crate) outcome: Outcome,
     proposer: Destination,
     passed_over: Vec<ServerIndex>,
 }
@@ -82,20 +82,20 @@ struct Route {
 }
 
 impl Executed {
-    pub(super) fn decided(self) -> Result<Decided, Error> {
+    pub(crate) fn decided(self) -> Result<Decided, Error> {
         let source = self.hint();
         let Outcome::Done { version, reply } = self.outcome else { return Err(nonsense()) };
         Ok(Decided { version, reply, source })
     }
 
-    pub(super) fn hint(&self) -> ProposerHint {
+    pub(crate) fn hint(&self) -> ProposerHint {
         ProposerHint::Proposer(self.proposer.snapshot.ring.id(), self.proposer.owner)
     }
 }
 
 impl RegisterCore {
     /// Has the proposer carry out an action that began at `start`.
-    pub(super) async fn submit(
+    pub(crate) async fn submit(
         &self,
         action: Action,
         start: Instant,
@@ -113,7 +113,7 @@ impl RegisterCore {
     }
 
     /// Ends a reservation. If that fails, it ends by itself.
-    pub(super) async fn release(&self, reserved: &Executed, op: OpId, start: Instant) {
+    pub(crate) async fn release(&self, reserved: &Executed, op: OpId, start: Instant) {
         let release = vec![Order { name: self.name.clone(), action: Action::Release(op) }];
         let end = self
             .client

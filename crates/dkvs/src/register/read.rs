@@ -42,7 +42,7 @@ static FETCH_STORED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchStored.enc
 static FETCH_CLOCKED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchClocked.encode());
 
 /// A read with this command fills the cache.
-pub(super) static FETCH_STATE: LazyLock<Bytes> =
+pub(crate) static FETCH_STATE: LazyLock<Bytes> =
     LazyLock::new(|| Command::FetchState(CACHED_LEN_MAX).encode());
 
 struct RegisterRules<'a> {
@@ -73,12 +73,12 @@ struct RegisterRead<'a> {
 
 impl RegisterCore {
     /// Runs a command that changes nothing.
-    pub(super) fn read(&self, command: &Command) -> impl Future<Output = Result<Decided, Error>> {
+    pub(crate) fn read(&self, command: &Command) -> impl Future<Output = Result<Decided, Error>> {
         self.read_since(Instant::now(), self.client.encode_command(command))
     }
 
     /// The timeout counts from `began`.
-    pub(super) async fn read_since(&self, began: Instant, command: Bytes) -> Result<Decided, Error> {
+    pub(crate) async fn read_since(&self, began: Instant, command: Bytes) -> Result<Decided, Error> {
         let client = &self.client;
         self.check()?;
         let mut permit = client.window(QuorumKind::Read).enter(began, self.timeout).await?;

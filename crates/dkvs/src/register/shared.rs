@@ -28,8 +28,8 @@ pub(crate) struct Shared {
     /// The owner that others reach and this client does not, and until when it is passed over.
     pub(super) unreachable: Mutex<Option<(ServerName, Instant)>>,
     pub(super) numbers: Arc<Mutex<Numbers>>,
-    pub(super) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
-    pub(super) page_memory: OnceLock<PageMemory>,
+    pub(crate) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
+    pub(crate) page_memory: OnceLock<PageMemory>,
 }
 
 /// The end of a direct read, with the owner that has run the command. After an error the proposer has to read.
@@ -66,7 +66,7 @@ pub(super) struct WaitingChange {
 
 /// Where a command goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ProposerHint {
+pub(crate) enum ProposerHint {
     /// To this owner, which has told the value and the time a moment ago.
     Proposer(RingId, ServerIndex),
     /// Not to this one, which has just failed.

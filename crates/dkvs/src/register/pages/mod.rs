@@ -14,8 +14,8 @@ pub(super) mod bundle_upload;
 pub(super) mod download;
 pub(super) mod key_sizes;
 pub(super) mod largest;
-pub(super) mod reader;
-pub(super) mod upload;
+pub(crate) mod reader;
+pub(crate) mod upload;
 
 use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};

@@ -64,7 +64,7 @@ pub struct PageReader {
 }
 
 impl PageReader {
-    pub(in crate::register) fn new(register: RegisterCore, value: Option<&Value>) -> Self {
+    pub(crate) fn new(register: RegisterCore, value: Option<&Value>) -> Self {
         Self {
             register,
             root: Descriptor::root_of(value),

@@ -38,7 +38,7 @@ pub struct Upload {
 }
 
 /// The owners that have stored all pages so far.
-pub(in crate::register) struct Receivers {
+pub(crate) struct Receivers {
     register: RegisterCore,
     snapshot: Arc<Snapshot>,
     owners: Vec<ServerIndex>,
@@ -50,7 +50,7 @@ pub(in crate::register) struct Receivers {
 }
 
 /// Where the pages of an upload come from.
-pub(in crate::register) enum UploadSource<'a> {
+pub(crate) enum UploadSource<'a> {
     Memory(PageMap),
     /// The owners of another register.
     Owners(&'a mut PageReader),
@@ -93,7 +93,7 @@ impl Upload {
 }
 
 impl Receivers {
-    pub(in crate::register) async fn of(register: &RegisterCore) -> Result<Self, Error> {
+    pub(crate) async fn of(register: &RegisterCore) -> Result<Self, Error> {
         // Requests for pages name no ring, so this read brings the client's ring up to date.
         register.version().await?;
         let snapshot = register.client.snapshot();
@@ -108,7 +108,7 @@ impl Receivers {
         })
     }
 
-    pub(in crate::register) async fn write_tree(
+    pub(crate) async fn write_tree(
         &mut self,
         root: PageId,
         mut source: UploadSource<'_>,

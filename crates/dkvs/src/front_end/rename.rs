@@ -26,10 +26,10 @@ use dkvs_proto::page::{Descriptor, PageId};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::pages::reader::PageReader;
-use super::pages::upload::{Receivers, UploadSource};
-use super::{Decided, Register, RegisterCore, nonsense, unexpected};
 use crate::error::{Error, QuorumKind};
+use crate::register::pages::reader::PageReader;
+use crate::register::pages::upload::{Receivers, UploadSource};
+use crate::register::{Decided, Register, RegisterCore, Renamed, nonsense, unexpected};
 
 /// The copy has caught up with the writers once a pass takes at most this long.
 const CAUGHT_UP: Duration = Duration::from_millis(20);
@@ -40,23 +40,6 @@ const HOLD_MIN: Duration = Duration::from_millis(100);
 const HOLD_MAX: Duration = Duration::from_secs(2);
 const PASSES_IN_HOLD: u32 = 8;
 const ATTEMPTS_MAX: usize = 4;
-
-/// How a rename has ended.
-#[derive(Debug)]
-pub enum Renamed {
-    /// The target has the value, and the source was deleted.
-    Moved,
-    /// The source has no value.
-    NoValue,
-    /// The target has a value, which was not to be replaced.
-    TargetTaken,
-    /// Nothing was done: the source changes faster than it can be copied.
-    Outpaced,
-    /// The target has a copy, and the source was not deleted because it has changed since.
-    OnlyCopied,
-    /// The target has a copy, and then this has happened.
-    Interrupted(Error),
-}
 
 struct Rename<'a> {
     source: &'a RegisterCore,

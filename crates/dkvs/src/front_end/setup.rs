@@ -1,0 +1,38 @@
+//! What a front end gives its client before the first operation.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_net::Socket;
+
+use crate::client::Client;
+use crate::register::PageMemory;
+
+impl<S: Socket> Client<S> {
+    /// Replaces the system's clock, as by that of a front end's own server. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_wall_clock(&self, clock: Arc<dyn Fn() -> WallMs + Send + Sync>) {
+        self.core.registers().wall_clock.get_or_init(|| clock);
+    }
+
+    /// Gives the client a cache of pages, and limits for its large readers. Only the first call counts.
+    #[doc(hidden)]
+    pub fn set_page_memory(&self, memory: PageMemory) {
+        self.core.registers().page_memory.get_or_init(|| memory);
+    }
+
+    /// What [`set_page_memory`](Self::set_page_memory) has given it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn page_memory(&self) -> Option<PageMemory> {
+        self.core.registers().page_memory.get().cloned()
+    }
+
+    /// Lets each operation on a key take up to `operation_max` at servers that are slow, but not silent. It applies to
+    /// all clones. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn wait_for_progress(&self, operation_max: Duration) {
+        self.core.wait_for_progress(operation_max);
+    }
+}
