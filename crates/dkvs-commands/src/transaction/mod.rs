@@ -55,7 +55,7 @@
 //! # Who does what
 //!
 //! This crate only runs commands. The client library reads, fetches, reserves and commits
-//! (`dkvs/src/register/transaction.rs`). The Redis front end runs all transactions that wait for a register as one
+//! (`dkvs/src/register/transaction/`). The Redis front end runs all transactions that wait for a register as one
 //! batch, each from a [savepoint](WorkingCopy::savepoint), so that they share a commit
 //! (`dkvs-redis/src/keyspace/atomic/`).
 //!

@@ -37,11 +37,8 @@ pub(crate) mod shared;
 mod usual_time;
 
 // Transactions, which run in the client on a copy of the value, and the pages of large collections.
-mod forecast;
-mod long_step;
 mod page_memory;
 pub(crate) mod pages;
-mod snapshot;
 mod transaction;
 
 use std::marker::PhantomData;
@@ -70,8 +67,6 @@ pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
 
 pub use self::admin::{RedisRefusal, RegisterStatus};
 pub use self::change::{Change, Changed};
-#[doc(hidden)]
-pub use self::forecast::Forecast;
 pub use self::id::OperationId;
 pub use self::lease::LockGuard;
 pub use self::lock::Lock;
@@ -88,7 +83,7 @@ pub use self::pages::{
 pub use self::renamed::Renamed;
 use self::shared::ProposerHint;
 #[doc(hidden)]
-pub use self::{snapshot::RegisterSnapshot, transaction::Transaction};
+pub use self::transaction::{Transaction, forecast::Forecast, snapshot::RegisterSnapshot};
 use crate::client::Client;
 use crate::client::core::{ClientCore, NONSENSE};
 use crate::error::Error;

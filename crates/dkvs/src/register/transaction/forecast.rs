@@ -1,4 +1,4 @@
-//! Where a register's next [transaction](super::transaction) gets its copy of the value.
+//! Where a register's next [transaction](super) gets its copy of the value.
 
 use dkvs_core::register::Value;
 

@@ -1,4 +1,4 @@
-//! The copy of a register that a [transaction](super::transaction) gets.
+//! The copy of a register that a [transaction](super) gets.
 
 use dkvs_commands::transaction::{RunPages, WorkingCopy};
 use dkvs_commands::tree::PageLimits;
@@ -7,8 +7,8 @@ use dkvs_core::register::state::Reading;
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::Descriptor;
 
-use super::unexpected;
 use crate::error::Error;
+use crate::register::unexpected;
 
 /// What a transaction runs on: a register as of one version.
 #[derive(Clone, Debug)]

@@ -1,4 +1,4 @@
-//! What a [transaction](super::transaction) needs from the owners while it runs for seconds or minutes.
+//! What a [transaction](super) needs from the owners while it runs for seconds or minutes.
 //!
 //! It renews its reservation, so that other writers wait. It fetches and uploads pages as its run asks, and renews their
 //! pins. None of this is needed for safety. If the reservation lapses, the commit meets a conflict. If a pin does, the
@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_commands::transaction::RunPages;
 use dkvs_commands::tree::PageRequest;
 use dkvs_core::causal::record::OpId;
 use dkvs_proto::message::register::{Action, Effect, Outcome};
@@ -14,11 +15,13 @@ use dkvs_proto::page::{Page, PageId};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::RegisterCore;
-use super::pages::reader::PageReader;
-use super::pages::upload::Receivers;
-use super::propose::Executed;
+use super::Transaction;
+use super::forecast::SnapshotSource;
 use crate::error::Error;
+use crate::register::pages::reader::PageReader;
+use crate::register::pages::upload::Receivers;
+use crate::register::propose::Executed;
+use crate::register::{RegisterCore, nonsense};
 
 /// The longest that a proposer allows. So long the register stays reserved after this client has died.
 pub(super) const LONG_HOLD_MS: u16 = 2_000;
@@ -37,6 +40,44 @@ pub(super) struct LongStep {
     pinned_at: Instant,
     /// The task that renews the reservation. It ends when this is dropped, or once another writer has got through.
     renewals: Option<oneshot::Sender<()>>,
+}
+
+impl Transaction {
+    /// The pages on which a long run begins.
+    ///
+    /// # Errors
+    /// Unless this is a long step that has read.
+    pub fn long_pages(&mut self) -> Result<RunPages, Error> {
+        Ok(self.long_step()?.1.run_pages())
+    }
+
+    /// Fetches or uploads pages for a long run.
+    ///
+    /// # Errors
+    /// Without the owners. Nothing was done.
+    pub async fn serve(&mut self, request: PageRequest) -> Result<Vec<Page>, Error> {
+        let (long_step, reader) = self.long_step()?;
+        long_step.serve(request, reader).await
+    }
+
+    /// Keeps the pages of a long run. Returns `false` if the register has changed, so that it needs a new snapshot.
+    ///
+    /// # Errors
+    /// Without the owners. Nothing was done.
+    pub async fn keep_alive(&mut self) -> Result<bool, Error> {
+        self.start = Instant::now();
+        let (long_step, reader) = self.long_step()?;
+        if long_step.is_outdated() {
+            self.forecast.source = SnapshotSource::Reservation;
+            return Ok(false);
+        }
+        long_step.renew_pins(reader).await.map(|()| true)
+    }
+
+    fn long_step(&mut self) -> Result<(&mut LongStep, &mut PageReader), Error> {
+        let run = self.run.as_mut().ok_or_else(nonsense)?;
+        run.long_step.as_deref_mut().zip(run.reader.as_deref_mut()).ok_or_else(nonsense)
+    }
 }
 
 impl LongStep {

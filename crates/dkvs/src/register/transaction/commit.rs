@@ -1,0 +1,198 @@
+//! Ends a run of a [transaction](super): commits its changes, or releases its reservation if it has none.
+
+use bytes::Bytes;
+use dkvs_commands::transaction::Changes;
+use dkvs_commands::{Command, CommandError, Reply, Slot};
+use dkvs_core::membership::features::EFFECTS_PROTOCOL;
+use dkvs_core::register::Value;
+use dkvs_core::register::state::{Condition, Stamp};
+use dkvs_proto::message::register::{Action, Effect};
+use futures::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::forecast::{Forecast, SnapshotSource};
+use super::snapshot::stays_whole;
+use super::{HOLD_MS, Reservation, Transaction, TransactionRun};
+use crate::error::{Error, OwnerReport};
+use crate::register::id::PendingChange;
+use crate::register::propose::FORGOTTEN;
+use crate::register::rejected;
+use crate::register::shared::ProposerHint;
+
+/// The timeout is for the cluster, so the time of this many runs does not count.
+const UNTIMED_RUNS: usize = 3;
+
+/// The request that stores the result of a run.
+pub(super) struct Commit {
+    action: Action,
+    /// Whether the proposer may well lack pages that it names: those of a guess, or of an upload.
+    may_lack_pages: bool,
+    /// While it is held, the register keeps the commit in its list of changes.
+    _waiting: Option<PendingChange>,
+}
+
+impl Transaction {
+    /// Ends a run, and stores its slot if that is changed. Returns the register's version if the run counts, and `None`
+    /// if it has to be repeated.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if the run may still take effect. After other errors nothing was done.
+    pub fn end(&mut self, slot: Slot, changes: Changes) -> BoxFuture<'_, Result<Option<u64>, Error>> {
+        Box::pin(async move {
+            let mut run =
+                self.run.take().ok_or_else(|| Error::Usage("a transaction reads before it ends".into()))?;
+            let worked = run.began.elapsed();
+            self.runs += 1;
+            if self.is_long {
+                self.start = Instant::now();
+            } else if self.runs <= UNTIMED_RUNS {
+                self.start += worked;
+            }
+            if !slot.is_changed {
+                return Ok(self.end_unchanged(run).await);
+            }
+            let effect = changes.effect;
+            let mut command = changes.into_commit(&slot);
+            let Some(version) = self.commit(&mut run, &mut command, effect).await? else {
+                self.reader = run.reader;
+                let worked_ms = worked.as_millis().try_into().unwrap_or(u16::MAX);
+                let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
+                self.hold_ms = held_ms.max(worked_ms).saturating_mul(2);
+                self.is_contended |= run.timekeeper.is_some();
+                self.forecast.source = SnapshotSource::Reservation;
+                return Ok(None);
+            };
+            if let Some(reader) = &run.reader {
+                reader.note_bundle(slot.value.as_ref());
+            }
+            let can_guess = if let Command::Graft(page_commit) = &command {
+                if let Some(memory) = self.register.client.registers().page_memory.get() {
+                    page_commit.update_cache(&memory.cache);
+                }
+                // Otherwise the next run will probably lack pages too, and then needs a read anyway.
+                !run.reader.as_ref().is_some_and(|reader| reader.has_fetched())
+            } else {
+                slot.value.as_ref().is_none_or(stays_whole)
+            };
+            let source = if self.forecast.written == Some(run.version) && can_guess {
+                // Copy the value, because a slice would pin the buffer that it came in.
+                SnapshotSource::Guess(
+                    slot.value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
+                )
+            } else if self.is_contended {
+                SnapshotSource::Reservation
+            } else {
+                SnapshotSource::Read
+            };
+            self.forecast = Forecast { written: Some(version), source };
+            Ok(Some(version))
+        })
+    }
+
+    /// Sends an undecided commit again, with a new timeout. It counts once. The result is as for [`end`](Self::end).
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if the outcome is still unknown.
+    pub fn repeat(&mut self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
+        Box::pin(async move {
+            let mut commit =
+                self.undecided.take().ok_or_else(|| Error::Usage("no commit is undecided".into()))?;
+            commit.action.mark_repeated();
+            // It takes no place in the window, which a long outage of some keys would otherwise fill.
+            self.permit = None;
+            self.start = Instant::now();
+            self.forecast = Forecast::default();
+            self.send_commit(commit, false, None).await
+        })
+    }
+
+    async fn end_unchanged(&mut self, run: TransactionRun) -> Option<u64> {
+        // Nothing has checked a guess.
+        run.timekeeper?;
+        self.release(&run).await;
+        self.forecast = Forecast::default();
+        Some(run.version)
+    }
+
+    async fn release(&self, run: &TransactionRun) {
+        if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {
+            self.register.release(reserved, stamp.op, self.start).await;
+        }
+    }
+
+    /// Returns the new version, or `None` after a conflict.
+    async fn commit(
+        &mut self,
+        run: &mut TransactionRun,
+        command: &mut Command,
+        effect: Option<Effect>,
+    ) -> Result<Option<u64>, Error> {
+        if matches!(command, Command::Graft(page_commit) if page_commit.is_too_large()) {
+            self.release(run).await;
+            return Err(rejected(CommandError::ChangeTooLarge));
+        }
+        let has_company = self.enter_window().await?;
+        let client = &self.register.client;
+        let (stamp, _waiting) = match &mut run.reservation {
+            Some(Reservation { stamp, waiting, .. }) => {
+                (Stamp { sent_ms: client.wall_ms(), ..*stamp }, waiting.take())
+            }
+            None => client.commit_stamp(&self.register.name),
+        };
+        let command = self.encode_commit(run, command);
+        // Each attempt says whether it goes to the timekeeper.
+        let action = if let Some(effect) = effect
+            && client.snapshot().ring.features().speaks(EFFECTS_PROTOCOL)
+        {
+            Action::CommitFor { command, version: run.version, stamp, has_your_time: false, effect }
+        } else if self.has_register_clocks() {
+            Action::Commit { command, version: run.version, stamp, has_your_time: false }
+        } else {
+            Action::Change { command, condition: Condition::Unchanged(run.version), stamp }
+        };
+        let is_batched = has_company && run.reservation.is_none();
+        let commit = Commit { action, may_lack_pages: run.timekeeper.is_none() || self.is_long, _waiting };
+        self.send_commit(commit, is_batched, run.timekeeper).await
+    }
+
+    /// A huge page commit is copied several times on its way, so its run frees what it can. After a conflict it keeps
+    /// the fetched pages, since a further run has to fit a reservation.
+    fn encode_commit(&self, run: &mut TransactionRun, command: &mut Command) -> Bytes {
+        let encoded = command.encode();
+        if let Command::Graft(page_commit) = command
+            && page_commit.free_if_huge()
+            && !self.is_contended
+            && let Some(reader) = &mut run.reader
+        {
+            reader.forget();
+        }
+        encoded
+    }
+
+    async fn send_commit(
+        &mut self,
+        commit: Commit,
+        is_batched: bool,
+        hint: Option<ProposerHint>,
+    ) -> Result<Option<u64>, Error> {
+        let may_lack_pages = commit.may_lack_pages;
+        let executed = self.submit(commit.action.clone(), is_batched, hint).await;
+        if let Err(Error::Unknown(report)) = &executed
+            && !report.owners.iter().any(|(_, owner)| *owner == OwnerReport::Failed(FORGOTTEN.into()))
+        {
+            self.undecided = Some(commit);
+        }
+        let stored = executed?.decided()?;
+        if stored.reply.is_empty() {
+            return Ok(None);
+        }
+        if let Reply::Error(error) = stored.reply()? {
+            if may_lack_pages && error == CommandError::Malformed {
+                // The proposer has flattened the tree that this client wrote, or the upload has not outlasted an outage.
+                return Ok(None);
+            }
+            return Err(rejected(error));
+        }
+        Ok(Some(stored.version))
+    }
+}

@@ -1,0 +1,212 @@
+//! Transactions on one register: any code, run in the client on a copy of the value.
+//!
+//! ```text
+//!   read ──> run the code ─┬─ unchanged ──> done: it was a read
+//!     ^                    └─ changed ────> commit, if the register still has that version ──> done
+//!     └───────────────────────────────────────── otherwise ──┘
+//! ```
+//! The result stays in the client until the commit is decided, so results of any length count once. The copy, a
+//! [`RegisterSnapshot`], comes from one of three sources:
+//!
+//! | source | costs | when |
+//! |---|---|---|
+//! | a direct read | a read | as a rule |
+//! | a reservation, which holds other commands back | a proposal | after a conflict, so that no transaction starves |
+//! | a guess: what this client wrote last | nothing | while no other client changes the register |
+//!
+//! The copy of a large collection is its descriptor. A run that lacks pages is repeated once they are fetched, and its
+//! commit carries its new pages. The fetched pages stay after a conflict, so the next run is quick.
+//!
+//! A transaction that is too large for that runs once, as a [long step](long_step).
+//!
+//! # Invariants
+//! - A snapshot has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
+//!   client's own time.
+//! - A run that changes nothing counts as of that moment, and so never on a guess.
+//! - A run that changes the value counts as of its commit, which proves that the snapshot was still current.
+//! - The proposer ends an expiry without grace only if it told the time from which that counts.
+
+mod commit;
+pub(super) mod forecast;
+mod long_step;
+mod read;
+pub(super) mod snapshot;
+
+use dkvs_commands::transaction::{Miss, RunPages};
+use dkvs_core::membership::features::REGISTER_CLOCKS_PROTOCOL;
+use dkvs_core::register::state::Stamp;
+use dkvs_net::Socket;
+use dkvs_proto::message::register::Action;
+use tokio::time::Instant;
+
+use self::commit::Commit;
+use self::forecast::{Forecast, SnapshotSource};
+use self::long_step::LongStep;
+use super::id::PendingChange;
+use super::pages::reader::PageReader;
+use super::propose::Executed;
+use super::shared::ProposerHint;
+use super::{Register, RegisterCore, nonsense};
+use crate::error::{Error, QuorumKind};
+use crate::routing::window::WindowPermit;
+
+/// How long the first reservation lasts. After a conflict it is twice that, or twice the time of the run.
+const HOLD_MS: u16 = 100;
+
+/// A transaction under way. Call [`read`](Self::read), [`run`](Self::run) and [`end`](Self::end), until that has a
+/// version.
+pub struct Transaction {
+    register: RegisterCore,
+    /// For the next run. Once the transaction is done, it is for the register's next one.
+    forecast: Forecast,
+    is_contended: bool,
+    is_long: bool,
+    start: Instant,
+    hold_ms: u16,
+    runs: usize,
+    /// From the first reservation or commit on.
+    permit: Option<WindowPermit>,
+    run: Option<TransactionRun>,
+    /// That of the run before, if that did not count.
+    reader: Option<Box<PageReader>>,
+    /// The commit whose outcome is unknown, while it can still be learned.
+    undecided: Option<Commit>,
+}
+
+/// A run between `read` and `end`.
+struct TransactionRun {
+    version: u64,
+    began: Instant,
+    /// The owner that has told the value and the time. `None` for a guess.
+    timekeeper: Option<ProposerHint>,
+    reservation: Option<Reservation>,
+    /// `None` in a cluster without pages.
+    reader: Option<Box<PageReader>>,
+    long_step: Option<Box<LongStep>>,
+}
+
+struct Reservation {
+    reserved: Executed,
+    /// The commit has the same id, and so skips the proposer's queue.
+    stamp: Stamp,
+    waiting: Option<PendingChange>,
+}
+
+impl<S: Socket> Register<S> {
+    /// Begins a transaction. Its timeout runs from now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn transaction(&self, forecast: Forecast) -> Transaction {
+        self.core.transaction(forecast)
+    }
+}
+
+impl RegisterCore {
+    pub(super) fn transaction(&self, forecast: Forecast) -> Transaction {
+        Transaction {
+            register: self.clone(),
+            is_contended: matches!(forecast.source, SnapshotSource::Reservation),
+            is_long: false,
+            forecast,
+            start: Instant::now(),
+            hold_ms: HOLD_MS,
+            runs: 0,
+            permit: None,
+            run: None,
+            reader: None,
+            undecided: None,
+        }
+    }
+}
+
+impl Transaction {
+    /// Whether the outcome of the last run is unknown, and [`repeat`](Self::repeat) may yet learn it.
+    #[must_use]
+    pub fn is_undecided(&self) -> bool {
+        self.undecided.is_some()
+    }
+
+    /// What the register's next transaction should begin with, once this one is done.
+    #[must_use]
+    pub fn into_forecast(self) -> Forecast {
+        self.forecast
+    }
+
+    /// Runs `code` on the present snapshot until it misses no page. Returns `None` if it needs a new snapshot for that.
+    ///
+    /// # Errors
+    /// If no owner gives the pages. Nothing was done.
+    pub async fn run<T, F: Future<Output = Result<T, Miss>>>(
+        &mut self,
+        mut code: impl FnMut(Option<RunPages>) -> F,
+    ) -> Result<Option<T>, Error> {
+        let run = self.run.as_mut().ok_or_else(nonsense)?;
+        let (Some(reader), Some(_)) = (&mut run.reader, run.timekeeper) else {
+            // The tree of a guess may be long gone, so nothing is fetched for it.
+            let pages = run.reader.as_ref().map(|reader| reader.run_pages());
+            return Ok(code(pages).await.ok());
+        };
+        match reader.run(|pages| code(Some(pages))).await {
+            // The owners may have swept the snapshot away while this client was held up.
+            Err(Error::Unavailable(_)) if self.runs == 0 => {
+                self.runs += 1;
+                self.start = Instant::now();
+                Ok(None)
+            }
+            ran => ran.map(Some),
+        }
+    }
+
+    /// Lets the runs fail once they have fetched so many bytes of pages.
+    pub fn set_fetched_len_max(&mut self, len_max: Option<usize>) {
+        if let Some(reader) = self.run.as_mut().and_then(|run| run.reader.as_mut()) {
+            reader.set_len_max(len_max);
+        }
+    }
+
+    /// Makes it a long step, which needs protocol 17. One that may write reserves the register from its start.
+    ///
+    /// In place of [`run`](Self::run), the caller starts one run on [`long_pages`](Self::long_pages). Until that ends, it
+    /// [serves](Self::serve) its requests, and calls [`keep_alive`](Self::keep_alive) a few times a second.
+    pub fn make_long(&mut self, may_write: bool) {
+        self.is_long = true;
+        self.forecast.source = if may_write { SnapshotSource::Reservation } else { SnapshotSource::Read };
+    }
+
+    async fn submit(
+        &mut self,
+        action: Action,
+        is_batched: bool,
+        hint: Option<ProposerHint>,
+    ) -> Result<Executed, Error> {
+        let executed = self.register.submit(action, self.start, is_batched, hint).await;
+        executed.inspect_err(|error| self.permit.iter_mut().for_each(|permit| permit.failed(error)))
+    }
+
+    /// Returns whether other writes were under way.
+    async fn enter_window(&mut self) -> Result<bool, Error> {
+        let RegisterCore { client, timeout, .. } = &self.register;
+        let permit = match self.permit.take() {
+            Some(permit) => permit,
+            None => client.window(QuorumKind::Write).enter(self.start, *timeout).await?,
+        };
+        self.start = self.start.max(permit.start);
+        Ok(!self.permit.insert(permit).is_only())
+    }
+
+    fn has_register_clocks(&self) -> bool {
+        self.register.client.snapshot().ring.features().speaks(REGISTER_CLOCKS_PROTOCOL)
+    }
+}
+
+impl TransactionRun {
+    fn new(version: u64, timekeeper: Option<ProposerHint>) -> Self {
+        Self { version, began: Instant::now(), timekeeper, reservation: None, reader: None, long_step: None }
+    }
+}
+
+impl std::fmt::Debug for Transaction {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Transaction on {:?}", self.register)
+    }
+}
