@@ -23,10 +23,10 @@ use dkvs_proto::message::register::{Action, Effect, Order, Outcome, Propose, bat
 use dkvs_proto::page::Descriptor;
 use dkvs_replica::registers::Pin;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::Registers;
-use super::reservation::{Hold, Reservation};
+use super::reservation::{Hold, Released, Reservation, Wait};
 use crate::shared::deadline::Deadline;
 
 /// Most commands that wait for one register.
@@ -339,6 +339,49 @@ impl Registers {
             }
         }
         self.queues.borrow_mut().remove(&name);
+    }
+
+    /// Holds back the register's further commands.
+    pub(super) fn reserve(&self, name: &[u8], hold: Hold, outcome: Outcome) -> Released {
+        let (reservation, released) = Reservation::new(hold, outcome);
+        if let Some(queue) = self.queues.borrow().get(name) {
+            queue.borrow_mut().holder = Some(reservation);
+        }
+        released
+    }
+
+    /// Waits until the register's reservation is released, or its time is up.
+    async fn await_release(self: &Rc<Self>, name: &Bytes, queue: &RefCell<Queue>, mut released: Released) {
+        let next_wait = || queue.borrow().holder.as_ref()?.next_wait(Instant::now());
+        while let Some(wait) = next_wait() {
+            let (Wait::ThenEnd(until) | Wait::ThenServe(until)) = wait;
+            let is_released = timeout_at(until, &mut released).await.is_ok();
+            if is_released || matches!(wait, Wait::ThenEnd(_)) {
+                return;
+            }
+            // Boxed, so that this rare path does not enlarge every register's task.
+            Box::pin(self.serve_beside_long_step(name, queue)).await;
+        }
+    }
+
+    /// Decides the reads that wait, and sends the changes back to their clients.
+    async fn serve_beside_long_step(self: &Rc<Self>, name: &Bytes, queue: &RefCell<Queue>) {
+        let mut reads = Vec::new();
+        let waiting = std::mem::take(&mut queue.borrow_mut().waiting);
+        self.metrics.waiting.set(0);
+        for command in waiting {
+            match command.job {
+                Job::Read(_) | Job::Repropose => reads.push(command),
+                Job::Change(_) | Job::Reserve(..) | Job::Release(_) => {
+                    self.end(command, Outcome::Elsewhere(self.owners.peers.me));
+                }
+            }
+        }
+        while !reads.is_empty() {
+            let mut commands = reads.drain(..COMMANDS_MAX.min(reads.len())).collect();
+            self.join_reproposal(name, &mut commands);
+            self.decide(name, commands).await;
+        }
     }
 
     /// The commands of the next proposal. A reservation comes last.

@@ -5,19 +5,12 @@
 //! would make its client try another proposer, which knows no reservation. So changes are sent back, and their clients
 //! ask again. Reads go on, since the register does not change meanwhile.
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dkvs_core::causal::record::OpId;
-use dkvs_core::register::state::COMMANDS_MAX;
 use dkvs_proto::message::register::Outcome;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
-
-use super::Registers;
-use super::queue::{Job, Queue};
+use tokio::time::Instant;
 
 /// The longest reservation, or the longest time between two renewals.
 const HOLD_MAX: Duration = Duration::from_secs(2);
@@ -45,6 +38,14 @@ pub(super) struct Reservation {
 /// Completes when a transaction has ended its reservation.
 pub(super) type Released = oneshot::Receiver<()>;
 
+/// Until when the register's task waits for a release, and what it does if none comes.
+pub(super) enum Wait {
+    /// The reservation ends.
+    ThenEnd(Instant),
+    /// The task answers the commands that have arrived, and waits again.
+    ThenServe(Instant),
+}
+
 impl Hold {
     pub(super) fn short(op: OpId, hold_ms: u16) -> Self {
         Self { op, time: Duration::from_millis(hold_ms.into()).min(HOLD_MAX), is_long: false }
@@ -56,64 +57,29 @@ impl Hold {
 }
 
 impl Reservation {
+    /// Begins a reservation. `outcome` is the answer that its transaction gets.
+    pub(super) fn new(hold: Hold, outcome: Outcome) -> (Self, Released) {
+        let (_end, released) = oneshot::channel();
+        (Self { hold, until: Instant::now() + hold.time, outcome, _end }, released)
+    }
+
+    /// How the register's task waits next. `None` once the time is up.
+    pub(super) fn next_wait(&self, now: Instant) -> Option<Wait> {
+        if now >= self.until {
+            return None;
+        }
+        Some(if self.hold.is_long {
+            Wait::ThenServe((now + WAIT_MAX).min(self.until))
+        } else {
+            Wait::ThenEnd(self.until)
+        })
+    }
+
     /// Answers its transaction again. That renews the reservation of a long step.
     pub(super) fn repeat(&mut self) -> Outcome {
         if self.hold.is_long {
             self.until = Instant::now() + self.hold.time;
         }
         self.outcome.clone()
-    }
-}
-
-impl Registers {
-    pub(super) fn reserve(&self, name: &[u8], hold: Hold, outcome: Outcome) -> Released {
-        let (_end, released) = oneshot::channel();
-        if let Some(queue) = self.queues.borrow().get(name) {
-            let until = Instant::now() + hold.time;
-            queue.borrow_mut().holder = Some(Reservation { hold, until, outcome, _end });
-        }
-        released
-    }
-
-    /// Waits until the register's reservation is released, or its time is up.
-    pub(super) async fn await_release(
-        self: &Rc<Self>,
-        name: &Bytes,
-        queue: &RefCell<Queue>,
-        mut released: Released,
-    ) {
-        let next_look = || {
-            let now = Instant::now();
-            let queue = queue.borrow();
-            let Reservation { hold, until, .. } =
-                queue.holder.as_ref().filter(|holder| now < holder.until)?;
-            Some((if hold.is_long { (now + WAIT_MAX).min(*until) } else { *until }, hold.is_long))
-        };
-        while let Some((look, is_long)) = next_look()
-            && timeout_at(look, &mut released).await.is_err()
-            && is_long
-        {
-            // Boxed, so that this rare path does not enlarge every register's task.
-            Box::pin(self.serve_beside_long_step(name, queue)).await;
-        }
-    }
-
-    async fn serve_beside_long_step(self: &Rc<Self>, name: &Bytes, queue: &RefCell<Queue>) {
-        let mut reads = Vec::new();
-        let waiting = std::mem::take(&mut queue.borrow_mut().waiting);
-        self.metrics.waiting.set(0);
-        for command in waiting {
-            match command.job {
-                Job::Read(_) | Job::Repropose => reads.push(command),
-                Job::Change(_) | Job::Reserve(..) | Job::Release(_) => {
-                    self.end(command, Outcome::Elsewhere(self.owners.peers.me));
-                }
-            }
-        }
-        while !reads.is_empty() {
-            let mut commands = reads.drain(..COMMANDS_MAX.min(reads.len())).collect();
-            self.join_reproposal(name, &mut commands);
-            self.decide(name, commands).await;
-        }
     }
 }
