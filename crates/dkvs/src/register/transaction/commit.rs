@@ -1,5 +1,7 @@
 //! Ends a run of a [transaction](super): commits its changes, or releases its reservation if it has none.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use dkvs_commands::transaction::Changes;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
@@ -19,15 +21,12 @@ use crate::register::propose::FORGOTTEN;
 use crate::register::rejected;
 use crate::register::shared::ProposerHint;
 
-/// The timeout is for the cluster, so the time of this many runs does not count.
-const UNTIMED_RUNS: usize = 3;
-
 /// The request that stores the result of a run.
 pub(super) struct Commit {
     action: Action,
     /// Whether the proposer may well lack pages that it names: those of a guess, or of an upload.
     may_lack_pages: bool,
-    /// While it is held, the register keeps the commit in its list of changes.
+    /// The register keeps the commit in its list of changes for as long as this exists.
     _waiting: Option<PendingChange>,
 }
 
@@ -41,50 +40,19 @@ impl Transaction {
         Box::pin(async move {
             let mut run =
                 self.run.take().ok_or_else(|| Error::Usage("a transaction reads before it ends".into()))?;
-            let worked = run.began.elapsed();
+            let run_time = run.began.elapsed();
             self.runs += 1;
-            if self.is_long {
-                self.start = Instant::now();
-            } else if self.runs <= UNTIMED_RUNS {
-                self.start += worked;
-            }
+            self.start = (self.rules.timeout_start)(self.start, run_time, self.runs);
             if !slot.is_changed {
                 return Ok(self.end_unchanged(run).await);
             }
             let effect = changes.effect;
             let mut command = changes.into_commit(&slot);
             let Some(version) = self.commit(&mut run, &mut command, effect).await? else {
-                self.reader = run.reader;
-                let worked_ms = worked.as_millis().try_into().unwrap_or(u16::MAX);
-                let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
-                self.hold_ms = held_ms.max(worked_ms).saturating_mul(2);
-                self.is_contended |= run.timekeeper.is_some();
-                self.forecast.source = SnapshotSource::Reservation;
+                self.note_conflict(run, run_time);
                 return Ok(None);
             };
-            if let Some(reader) = &run.reader {
-                reader.note_bundle(slot.value.as_ref());
-            }
-            let can_guess = if let Command::Graft(page_commit) = &command {
-                if let Some(memory) = self.register.client.registers().page_memory.get() {
-                    page_commit.update_cache(&memory.cache);
-                }
-                // Otherwise the next run will probably lack pages too, and then needs a read anyway.
-                !run.reader.as_ref().is_some_and(|reader| reader.has_fetched())
-            } else {
-                slot.value.as_ref().is_none_or(stays_whole)
-            };
-            let source = if self.forecast.written == Some(run.version) && can_guess {
-                // Copy the value, because a slice would pin the buffer that it came in.
-                SnapshotSource::Guess(
-                    slot.value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
-                )
-            } else if self.is_contended {
-                SnapshotSource::Reservation
-            } else {
-                SnapshotSource::Read
-            };
-            self.forecast = Forecast { written: Some(version), source };
+            self.note_commit(&run, slot.value, &command, version);
             Ok(Some(version))
         })
     }
@@ -106,6 +74,44 @@ impl Transaction {
         })
     }
 
+    /// Prepares the next run: it reserves the register, for longer than this one has.
+    fn note_conflict(&mut self, run: TransactionRun, run_time: Duration) {
+        self.previous_reader = run.reader;
+        let run_ms = run_time.as_millis().try_into().unwrap_or(u16::MAX);
+        let held_ms = if run.reservation.is_some() { self.hold_ms } else { HOLD_MS / 2 };
+        self.hold_ms = held_ms.max(run_ms).saturating_mul(2);
+        self.is_contended |= run.timekeeper.is_some();
+        self.forecast.source = SnapshotSource::Reservation;
+    }
+
+    /// Caches the pages that `command` has stored, and leaves a forecast for the register's next transaction.
+    fn note_commit(&mut self, run: &TransactionRun, value: Option<Value>, command: &Command, version: u64) {
+        if let Some(reader) = &run.reader {
+            reader.note_bundle(value.as_ref());
+        }
+        let can_guess = if let Command::Graft(page_commit) = command {
+            if let Some(memory) = self.register.client.registers().page_memory.get() {
+                page_commit.update_cache(&memory.cache);
+            }
+            // If this run has fetched pages, the next one will probably lack some too, and then needs a read anyway.
+            !run.reader.as_ref().is_some_and(|reader| reader.has_fetched())
+        } else {
+            value.as_ref().is_none_or(stays_whole)
+        };
+        let source = if self.forecast.written == Some(run.version) && can_guess {
+            // Copy the value, because a slice would pin the buffer that it came in.
+            SnapshotSource::Guess(
+                value.map(|value| Value { bytes: Bytes::copy_from_slice(&value.bytes), ..value }),
+            )
+        } else if self.is_contended {
+            SnapshotSource::Reservation
+        } else {
+            SnapshotSource::Read
+        };
+        self.forecast = Forecast { written: Some(version), source };
+    }
+
+    /// Returns the version that the run has read, or `None` if it ran on a guess.
     async fn end_unchanged(&mut self, run: TransactionRun) -> Option<u64> {
         // Nothing has checked a guess.
         run.timekeeper?;
@@ -151,7 +157,8 @@ impl Transaction {
             Action::Change { command, condition: Condition::Unchanged(run.version), stamp }
         };
         let is_batched = has_company && run.reservation.is_none();
-        let commit = Commit { action, may_lack_pages: run.timekeeper.is_none() || self.is_long, _waiting };
+        let may_lack_pages = run.timekeeper.is_none() || self.rules.uploads_pages;
+        let commit = Commit { action, may_lack_pages, _waiting };
         self.send_commit(commit, is_batched, run.timekeeper).await
     }
 
@@ -188,7 +195,7 @@ impl Transaction {
         }
         if let Reply::Error(error) = stored.reply()? {
             if may_lack_pages && error == CommandError::Malformed {
-                // The proposer has flattened the tree that this client wrote, or the upload has not outlasted an outage.
+                // The proposer has flattened the guessed tree, or the upload has not outlasted an outage.
                 return Ok(None);
             }
             return Err(rejected(error));

@@ -20,7 +20,7 @@ pub(super) enum SnapshotSource {
 }
 
 impl Forecast {
-    /// For a transaction that other writers keep from its commit.
+    /// Begins with a reservation, for a transaction that other writers keep from its commit.
     pub const CONTENDED: Self = Self { written: None, source: SnapshotSource::Reservation };
 
     /// Whether it has nothing to tell.
@@ -35,7 +35,7 @@ impl Forecast {
         if let SnapshotSource::Guess(Some(value)) = &self.source { value.bytes.len() } else { 0 }
     }
 
-    /// For a transaction that will need the time.
+    /// Drops the guess, for a transaction that will need a server's time.
     #[must_use]
     pub fn without_guess(self) -> Self {
         if matches!(self.source, SnapshotSource::Guess(_)) {

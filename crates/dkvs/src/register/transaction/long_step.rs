@@ -1,8 +1,8 @@
 //! What a [transaction](super) needs from the owners while it runs for seconds or minutes.
 //!
-//! It renews its reservation, so that other writers wait. It fetches and uploads pages as its run asks, and renews their
-//! pins. None of this is needed for safety. If the reservation lapses, the commit meets a conflict. If a pin does, the
-//! owners refuse the pages above those that they have swept.
+//! It renews its reservation, so that other writers wait. It fetches and uploads pages as its run asks, and renews
+//! their pins. None of this is needed for safety. If the reservation lapses, the commit meets a conflict. If a pin
+//! does, the owners refuse the pages above those that they have swept.
 
 use std::time::Duration;
 
@@ -15,27 +15,27 @@ use dkvs_proto::page::{Page, PageId};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::Transaction;
 use super::forecast::SnapshotSource;
+use super::{Reservation, Transaction, TransactionRun};
 use crate::error::Error;
 use crate::register::pages::reader::PageReader;
 use crate::register::pages::upload::Receivers;
 use crate::register::propose::Executed;
 use crate::register::{RegisterCore, nonsense};
 
-/// The longest that a proposer allows. So long the register stays reserved after this client has died.
-pub(super) const LONG_HOLD_MS: u16 = 2_000;
+/// If this client dies, other writers wait this long. A proposer allows no more.
+const LONG_HOLD_MS: u16 = 2_000;
 
-/// Several renewals in a row may fail.
+/// The pause between renewals is so short that several in a row may fail.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
 
-/// Owners keep a pin for ten seconds.
+/// The pause between renewals of pins. Owners keep a pin for ten seconds.
 const PIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// The state of one long run.
 pub(super) struct LongStep {
     register: RegisterCore,
-    /// From the first upload on. The id names the pin, and no page.
+    /// The owners that take the uploads, and the id of their pin, which is no page's. The first upload sets them.
     upload: Option<(Receivers, PageId)>,
     pinned_at: Instant,
     /// The task that renews the reservation. It ends when this is dropped, or once another writer has got through.
@@ -81,12 +81,18 @@ impl Transaction {
 }
 
 impl LongStep {
-    pub(super) fn new(register: RegisterCore) -> Self {
-        Self { register, upload: None, pinned_at: Instant::now(), renewals: None }
+    /// Begins to renew the run's reservation, if it has one.
+    pub(super) fn start(register: &RegisterCore, run: &TransactionRun) -> Self {
+        let mut step =
+            Self { register: register.clone(), upload: None, pinned_at: Instant::now(), renewals: None };
+        if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {
+            step.renew(stamp.op, run.version, reserved.clone());
+        }
+        step
     }
 
     /// Keeps the register reserved, as long as it has this version.
-    pub(super) fn renew(&mut self, op: OpId, version: u64, mut reserved: Executed) {
+    fn renew(&mut self, op: OpId, version: u64, mut reserved: Executed) {
         let register = self.register.clone();
         let (renewals, mut ended) = oneshot::channel();
         self.renewals = Some(renewals);
@@ -95,7 +101,7 @@ impl LongStep {
             while matches!(reserved.outcome, Outcome::Reserved { version: held, .. } if held == version)
                 && timeout(RENEWAL_PAUSE, &mut ended).await.is_err()
             {
-                let action = Action::ReserveLong { op, hold_ms: LONG_HOLD_MS };
+                let action = long_reservation(op);
                 // After a failover, this reserves the register at the next proposer.
                 match register.submit(action, Instant::now(), false, Some(reserved.hint())).await {
                     Ok(renewed) => reserved = renewed,
@@ -107,15 +113,11 @@ impl LongStep {
     }
 
     /// Whether the register has changed, so that the run is in vain.
-    pub(super) fn is_outdated(&self) -> bool {
+    fn is_outdated(&self) -> bool {
         self.renewals.as_ref().is_some_and(oneshot::Sender::is_closed)
     }
 
-    pub(super) async fn serve(
-        &mut self,
-        request: PageRequest,
-        reader: &mut PageReader,
-    ) -> Result<Vec<Page>, Error> {
+    async fn serve(&mut self, request: PageRequest, reader: &mut PageReader) -> Result<Vec<Page>, Error> {
         let (root, pages, effect) = match request {
             PageRequest::Fetch(ids) => return reader.ask(&ids, Bytes::new()).await,
             PageRequest::Upload(pages, effect) => (None, pages, effect),
@@ -134,7 +136,7 @@ impl LongStep {
     }
 
     /// Keeps the snapshot and the uploaded pages from the sweep, if that is due.
-    pub(super) async fn renew_pins(&mut self, reader: &mut PageReader) -> Result<(), Error> {
+    async fn renew_pins(&mut self, reader: &mut PageReader) -> Result<(), Error> {
         if self.pinned_at.elapsed() < PIN_PAUSE {
             return Ok(());
         }
@@ -144,4 +146,9 @@ impl LongStep {
         receivers.effect = Effect::Removal;
         receivers.write(*pin, Vec::new()).await
     }
+}
+
+/// The request that takes or renews the reservation of a long step.
+pub(super) fn long_reservation(op: OpId) -> Action {
+    Action::ReserveLong { op, hold_ms: LONG_HOLD_MS }
 }

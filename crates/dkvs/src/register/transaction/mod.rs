@@ -19,6 +19,8 @@
 //!
 //! A transaction that is too large for that runs once, as a [long step](long_step).
 //!
+//! [`read`] takes the snapshot, and [`commit`] ends the run. Both follow the [`step_rules`] of a short or a long step.
+//!
 //! # Invariants
 //! - A snapshot has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
 //!   client's own time.
@@ -31,6 +33,7 @@ pub(super) mod forecast;
 mod long_step;
 mod read;
 pub(super) mod snapshot;
+mod step_rules;
 
 use dkvs_commands::transaction::{Miss, RunPages};
 use dkvs_core::membership::features::REGISTER_CLOCKS_PROTOCOL;
@@ -42,6 +45,7 @@ use tokio::time::Instant;
 use self::commit::Commit;
 use self::forecast::{Forecast, SnapshotSource};
 use self::long_step::LongStep;
+use self::step_rules::{LONG, SHORT, StepRules};
 use super::id::PendingChange;
 use super::pages::reader::PageReader;
 use super::propose::Executed;
@@ -50,45 +54,52 @@ use super::{Register, RegisterCore, nonsense};
 use crate::error::{Error, QuorumKind};
 use crate::routing::window::WindowPermit;
 
-/// How long the first reservation lasts. After a conflict it is twice that, or twice the time of the run.
+/// How long the first reservation lasts. Each conflict doubles it, to at least twice the time of the run.
 const HOLD_MS: u16 = 100;
 
-/// A transaction under way. Call [`read`](Self::read), [`run`](Self::run) and [`end`](Self::end), until that has a
-/// version.
+/// A transaction under way. Call [`read`](Self::read), [`run`](Self::run) and [`end`](Self::end) in turn, until `end`
+/// returns a version.
 pub struct Transaction {
     register: RegisterCore,
-    /// For the next run. Once the transaction is done, it is for the register's next one.
+    rules: &'static StepRules,
+    /// Where the next run gets its snapshot. After the last run, it advises the register's next transaction.
     forecast: Forecast,
+    /// Whether other clients are known to write the register too.
     is_contended: bool,
-    is_long: bool,
+    /// The timeout counts from this moment.
     start: Instant,
+    /// How long the next reservation lasts.
     hold_ms: u16,
+    /// How many runs have ended or were given up.
     runs: usize,
-    /// From the first reservation or commit on.
+    /// The place in the window of writes, which the first reservation or commit takes.
     permit: Option<WindowPermit>,
     run: Option<TransactionRun>,
-    /// That of the run before, if that did not count.
-    reader: Option<Box<PageReader>>,
+    /// The reader of a run that met a conflict, kept for the pages that it has fetched.
+    previous_reader: Option<Box<PageReader>>,
     /// The commit whose outcome is unknown, while it can still be learned.
     undecided: Option<Commit>,
 }
 
 /// A run between `read` and `end`.
 struct TransactionRun {
+    /// The version of the snapshot.
     version: u64,
     began: Instant,
-    /// The owner that has told the value and the time. `None` for a guess.
+    /// The owner that has told the value and the time. A guess has none.
     timekeeper: Option<ProposerHint>,
     reservation: Option<Reservation>,
-    /// `None` in a cluster without pages.
+    /// Fetches the snapshot's pages. A cluster without pages needs none.
     reader: Option<Box<PageReader>>,
     long_step: Option<Box<LongStep>>,
 }
 
+/// A reservation that the proposer has granted.
 struct Reservation {
     reserved: Executed,
     /// The commit has the same id, and so skips the proposer's queue.
     stamp: Stamp,
+    /// The commit takes this over, because it has the same stamp.
     waiting: Option<PendingChange>,
 }
 
@@ -105,15 +116,15 @@ impl RegisterCore {
     pub(super) fn transaction(&self, forecast: Forecast) -> Transaction {
         Transaction {
             register: self.clone(),
+            rules: &SHORT,
             is_contended: matches!(forecast.source, SnapshotSource::Reservation),
-            is_long: false,
             forecast,
             start: Instant::now(),
             hold_ms: HOLD_MS,
             runs: 0,
             permit: None,
             run: None,
-            reader: None,
+            previous_reader: None,
             undecided: None,
         }
     }
@@ -132,7 +143,7 @@ impl Transaction {
         self.forecast
     }
 
-    /// Runs `code` on the present snapshot until it misses no page. Returns `None` if it needs a new snapshot for that.
+    /// Runs `code` on the present snapshot until it misses no page. Returns `None` if the caller has to read again.
     ///
     /// # Errors
     /// If no owner gives the pages. Nothing was done.
@@ -164,12 +175,13 @@ impl Transaction {
         }
     }
 
-    /// Makes it a long step, which needs protocol 17. One that may write reserves the register from its start.
+    /// Makes the transaction a long step, which needs protocol 17. If it may write, it reserves the register at once.
     ///
-    /// In place of [`run`](Self::run), the caller starts one run on [`long_pages`](Self::long_pages). Until that ends, it
-    /// [serves](Self::serve) its requests, and calls [`keep_alive`](Self::keep_alive) a few times a second.
+    /// In place of [`run`](Self::run), the caller starts one run on [`long_pages`](Self::long_pages). Until that run
+    /// ends, the caller [serves](Self::serve) its requests, and calls [`keep_alive`](Self::keep_alive) a few times a
+    /// second.
     pub fn make_long(&mut self, may_write: bool) {
-        self.is_long = true;
+        self.rules = &LONG;
         self.forecast.source = if may_write { SnapshotSource::Reservation } else { SnapshotSource::Read };
     }
 
@@ -183,7 +195,7 @@ impl Transaction {
         executed.inspect_err(|error| self.permit.iter_mut().for_each(|permit| permit.failed(error)))
     }
 
-    /// Returns whether other writes were under way.
+    /// Takes a place in the window of writes, unless it has one. Returns whether other writes were under way.
     async fn enter_window(&mut self) -> Result<bool, Error> {
         let RegisterCore { client, timeout, .. } = &self.register;
         let permit = match self.permit.take() {

@@ -4,16 +4,22 @@ use dkvs_commands::{Command, Reply, Slot};
 use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
-use dkvs_proto::message::register::{Action, Outcome};
+use dkvs_proto::message::register::Outcome;
 use futures::future::BoxFuture;
 
 use super::forecast::SnapshotSource;
-use super::long_step::{LONG_HOLD_MS, LongStep};
 use super::snapshot::{RegisterSnapshot, with_clock};
 use super::{Reservation, Transaction, TransactionRun};
 use crate::error::Error;
 use crate::register::pages::reader::PageReader;
 use crate::register::{RegisterCore, nonsense};
+
+/// What a source of snapshots gives: the value, its time, and the run that begins on them.
+struct Taken {
+    value: Option<Value>,
+    clock: Reading,
+    run: TransactionRun,
+}
 
 impl Transaction {
     /// Takes a snapshot. A large collection comes as its descriptor.
@@ -25,57 +31,46 @@ impl Transaction {
             self.register.check()?;
             // This ends the renewals of a long run that was given up.
             self.run = None;
-            let RegisterCore { client, timeout, .. } = &self.register;
+            let RegisterCore { client, name, timeout, .. } = &self.register;
+            let is_bundle = is_bundle(name);
             let deadline = client.allow_for_start(self.start + *timeout);
-            if is_bundle(&self.register.name) {
+            if is_bundle {
                 client.with_bundles(deadline).await?;
             } else {
                 client.with_registers(deadline).await?;
             }
             let has_pages = client.has_pages();
-            let (value, clock, mut run) =
-                match (std::mem::take(&mut self.forecast.source), self.forecast.written) {
-                    (SnapshotSource::Guess(value), Some(version)) => (
-                        value,
-                        Reading::anonymous(self.register.client.wall_ms()),
-                        TransactionRun::new(version, None),
-                    ),
-                    (SnapshotSource::Read, _) if self.has_register_clocks() => {
-                        self.read_directly(has_pages).await?
-                    }
-                    (SnapshotSource::Read | SnapshotSource::Reservation | SnapshotSource::Guess(_), _) => {
-                        self.reserve(has_pages).await?
-                    }
-                };
-            let slot = Slot::new(value, clock.now);
-            let snapshot = RegisterSnapshot {
-                slot,
-                clock,
-                version: run.version,
-                is_guess: run.timekeeper.is_none(),
-                is_bundle: is_bundle(&self.register.name),
+            let source = std::mem::take(&mut self.forecast.source);
+            let Taken { value, clock, mut run } = match (source, self.forecast.written) {
+                (SnapshotSource::Guess(value), Some(version)) => self.guess(value, version),
+                (SnapshotSource::Read, _) if self.has_register_clocks() => {
+                    self.read_directly(has_pages).await?
+                }
+                (SnapshotSource::Read | SnapshotSource::Reservation | SnapshotSource::Guess(_), _) => {
+                    self.reserve(has_pages).await?
+                }
             };
+            let slot = Slot::new(value, clock.now);
             if has_pages {
                 let new = || Box::new(PageReader::new(self.register.clone(), None));
-                let reader = run.reader.insert(self.reader.take().unwrap_or_else(new));
-                reader.move_to(snapshot.slot.value.as_ref());
-                reader.catch_up(snapshot.slot.value.as_ref()).await;
+                let reader = run.reader.insert(self.previous_reader.take().unwrap_or_else(new));
+                reader.move_to(slot.value.as_ref());
+                reader.catch_up(slot.value.as_ref()).await;
             }
-            if self.is_long {
-                let long_step = run.long_step.insert(Box::new(LongStep::new(self.register.clone())));
-                if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {
-                    long_step.renew(stamp.op, run.version, reserved.clone());
-                }
-            }
+            run.long_step = (self.rules.start_renewals)(&self.register, &run);
+            let is_guess = run.timekeeper.is_none();
+            let snapshot = RegisterSnapshot { slot, clock, version: run.version, is_guess, is_bundle };
             self.run = Some(run);
             Ok(snapshot)
         })
     }
 
-    async fn read_directly(
-        &self,
-        has_pages: bool,
-    ) -> Result<(Option<Value>, Reading, TransactionRun), Error> {
+    fn guess(&self, value: Option<Value>, version: u64) -> Taken {
+        let clock = Reading::anonymous(self.register.client.wall_ms());
+        Taken { value, clock, run: TransactionRun::new(version, None) }
+    }
+
+    async fn read_directly(&self, has_pages: bool) -> Result<Taken, Error> {
         let command = match has_pages {
             true if is_bundle(&self.register.name) => Command::FetchClocked,
             true => Command::FetchStored,
@@ -83,31 +78,20 @@ impl Transaction {
         };
         let decided = self.register.read(&command).await?;
         let (value, clock) = with_clock(decided.reply()?)?;
-        Ok((value, clock, TransactionRun::new(decided.version, Some(decided.source))))
+        Ok(Taken { value, clock, run: TransactionRun::new(decided.version, Some(decided.source)) })
     }
 
-    async fn reserve(&mut self, has_pages: bool) -> Result<(Option<Value>, Reading, TransactionRun), Error> {
+    async fn reserve(&mut self, has_pages: bool) -> Result<Taken, Error> {
         self.enter_window().await?;
         let (stamp, waiting) = self.register.client.commit_stamp(&self.register.name);
-        let op = stamp.op;
-        let hold_ms = self.hold_ms;
-        let action = if self.is_long {
-            Action::ReserveLong { op, hold_ms: LONG_HOLD_MS }
-        } else if has_pages {
-            Action::ReserveStored { op, hold_ms }
-        } else {
-            Action::Reserve { op, hold_ms }
-        };
+        let action = (self.rules.reservation)(stamp.op, self.hold_ms, has_pages);
         let reserved = self.submit(action, false, None).await?;
         let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
         let reply = Reply::decode(reply).ok_or_else(nonsense)?;
         let reply = if let Reply::Whole(value) = reply { Reply::Timed(value, *now) } else { reply };
         let (value, clock) = with_clock(reply)?;
-        let run = TransactionRun::new(*version, Some(reserved.hint()));
-        Ok((
-            value,
-            clock,
-            TransactionRun { reservation: Some(Reservation { reserved, stamp, waiting }), ..run },
-        ))
+        let mut run = TransactionRun::new(*version, Some(reserved.hint()));
+        run.reservation = Some(Reservation { reserved, stamp, waiting });
+        Ok(Taken { value, clock, run })
     }
 }

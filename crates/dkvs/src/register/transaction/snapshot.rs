@@ -19,7 +19,7 @@ pub struct RegisterSnapshot {
     pub version: u64,
     /// Whether it is a guess. The caller must then throw away a run that has used the slot's time.
     pub is_guess: bool,
-    /// For a bundle, whose keys expire in its transactions: more about the slot's time.
+    /// The reading that the slot's time comes from. A bundle needs it, because its keys expire in its transactions.
     pub clock: Reading,
     /// Whether the register is a bundle.
     pub is_bundle: bool,
