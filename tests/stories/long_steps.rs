@@ -178,7 +178,8 @@ fn a_long_step_copies_and_thins_out_a_collection_that_its_memory_does_not_hold()
     play(layout(3, "ABC"), async |_, client| {
         let mut redis = connect(&client, 16, Duration::ZERO).await;
         let script = "for i = 1, 600 do redis.call('ZADD', 'a', i, ('m'):rep(40) .. i) end \
-            redis.call('COPY', 'a', 'b') redis.call('RENAME', 'a', 'c') return redis.call('ZREMRANGEBYSCORE', 'b', 1, 200)";
+            redis.call('COPY', 'a', 'b') redis.call('RENAME', 'a', 'c') \
+            return redis.call('ZREMRANGEBYSCORE', 'b', 1, 200)";
         assert_eq!(redis.ask(&format!("EVAL \"{script}\" 0")).await, ":200");
         // The sweep has now deleted all pages that the result does not name.
         sleep(LONG).await;

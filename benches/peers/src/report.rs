@@ -108,7 +108,8 @@ impl Report {
         };
         let chart = RatioChart {
             title: "Throughput of DKVS, divided by that of each peer",
-            subtitle: "Right of the black line, DKVS is faster. Each system has three servers, and each peer its best settings.",
+            subtitle: "Right of the black line, DKVS is faster. Each system has three servers, and each peer \
+                its best settings.",
             peers: self.peers().map(Name::as_str).collect(),
             rows: self.rows.iter().map(ratios_of).collect(),
         };

@@ -1,11 +1,11 @@
 //! Finds the busiest keys of the last seconds, in bounded memory.
 //!
-//! Samples of the requests feed a Space-Saving summary (Metwally, Agrawal and El Abbadi, 2005). It has a fixed number of
-//! counters, and a new key takes over the lowest one. A key with more than one counter's share of the traffic stays.
+//! Samples of the requests feed a Space-Saving summary (Metwally, Agrawal and El Abbadi, 2005). It has a fixed number
+//! of counters, and a new key takes over the lowest one. A key with more than one counter's share of the traffic stays.
 //!
 //! Each period has its own summary, and a report covers the current period and the one before. A period begins by
-//! counting every request, and samples ever fewer of them. So light traffic is counted exactly, and in heavy traffic most
-//! requests cost one multiplication. Only a sample takes the lock and reads the clock.
+//! counting every request, and samples ever fewer of them. So light traffic is counted exactly, and in heavy traffic
+//! most requests cost one multiplication. Only a sample takes the lock and reads the clock.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -148,8 +148,8 @@ async fn registers_bundles_and_locks_open_with_any_bytes_as_text() {
     let page = &mut site.page();
     for db in ["1", "16"] {
         site.run(&format!(
-            "SELECT {db}; SET aODD ODD; HSET bODD ODD ODD; RPUSH cODD ODD last; SADD dODD ODD; ZADD eODD 2 ODD 1.5 low; \
-             XADD fODD 1-1 ODD ODD; XGROUP CREATE fODD ODD 0"
+            "SELECT {db}; SET aODD ODD; HSET bODD ODD ODD; RPUSH cODD ODD last; SADD dODD ODD; \
+             ZADD eODD 2 ODD 1.5 low; XADD fODD 1-1 ODD ODD; XGROUP CREATE fODD ODD 0"
         ))
         .await;
         check_key(page, db, "aODD", "string", &["ODD"]);

@@ -15,7 +15,10 @@ fn numbered(count: usize, separator: &str, word: impl Fn(usize) -> String) -> St
 /// Chooses the reverse order, and waits for its first row.
 fn reverse(page: &mut Page, first: &str) {
     page.wait_for("document.getElementById('order').checkVisibility()");
-    page.value("{ const order = document.getElementById('order'); order.value = 'reverse'; order.dispatchEvent(new Event('change')) }");
+    page.value(
+        "{ const order = document.getElementById('order'); order.value = 'reverse'; \
+         order.dispatchEvent(new Event('change')) }",
+    );
     page.wait_for(&format!("document.querySelector({FIRST_CELLS:?})?.textContent === {first:?}"));
 }
 

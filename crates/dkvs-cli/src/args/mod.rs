@@ -217,8 +217,8 @@ pub(crate) enum InspectOp {
     ///
     /// FULL is the share of their limit, 1 GiB. Servers keep an index, so this scans nothing.
     ///
-    /// With --db, it reads all keys of that bundle, and lists the largest keys and prefixes. BYTES is the space that they
-    /// take there, SHARE their part of the bundle, and VALUE the size of a key's value alone.
+    /// With --db, it reads all keys of that bundle, and lists the largest keys and prefixes. BYTES is the space that
+    /// they take there, SHARE their part of the bundle, and VALUE the size of a key's value alone.
     Largest {
         /// List the keys and prefixes that fill this bundle, 16 to 31
         #[arg(long, value_name = "DB", value_parser = any_database, allow_negative_numbers = true)]

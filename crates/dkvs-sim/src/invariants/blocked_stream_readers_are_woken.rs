@@ -1,5 +1,5 @@
-//! `XREAD` and `XREADGROUP` do not time out beside an entry that has been there for them for some time after the faults.
-//! That holds even if they began to wait during the faults.
+//! `XREAD` and `XREADGROUP` do not time out beside an entry that has been there for them for some time after the
+//! faults. That holds even if they began to wait during the faults.
 //!
 //! Excused: scarce limits, and a register without a majority of sound voters.
 

@@ -1,7 +1,7 @@
 //! An acknowledged step in a bundle counts once, one with an unknown outcome at most once, and a refused one never.
 //!
-//! The receipts of each era must be a linearizable journal. Moves between lists have no receipts, but their replies name
-//! the element: it is in a list exactly if it has arrived there once more than it has left.
+//! The receipts of each era must be a linearizable journal. Moves between lists have no receipts, but their replies
+//! name the element: it is in a list exactly if it has arrived there once more than it has left.
 //!
 //! Not checked: which set a member is in.
 

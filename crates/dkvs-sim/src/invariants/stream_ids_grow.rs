@@ -1,5 +1,5 @@
-//! An `XADD` makes at most one entry, and a refused one makes none. The entry's id is its own, and is above all ids that
-//! clients had seen when the call began. No wrong clock excuses that.
+//! An `XADD` makes at most one entry, and a refused one makes none. The entry's id is its own, and is above all ids
+//! that clients had seen when the call began. No wrong clock excuses that.
 //!
 //! Not checked: how close an id is to the time.
 

@@ -1,5 +1,5 @@
-//! A group's pending list is the union of its consumers' lists. Each of its entries exists, was delivered, and belongs to
-//! the one consumer that took it last.
+//! A group's pending list is the union of its consumers' lists. Each of its entries exists, was delivered, and belongs
+//! to the one consumer that took it last.
 //!
 //! Excused: a delivery or a claim with an unknown outcome may take an entry at any later time.
 //!

@@ -219,8 +219,8 @@ impl RedisPlan {
         }
     }
 
-    /// Stretches a wait for replies. A long step may also have to wait for those of all other clients. So may a step in a
-    /// full bundle, where each refusal takes a purge and two runs.
+    /// Stretches a wait for replies. A long step may also have to wait for those of all other clients. So may a step in
+    /// a full bundle, where each refusal takes a purge and two runs.
     pub(crate) fn patience(&self, usual: Duration) -> Duration {
         let is_slow = self.step_limits.is_some() || self.fills;
         let slowdown = if is_slow { LONG_STEP_SLOWDOWN.pow(2) } else { 1 };

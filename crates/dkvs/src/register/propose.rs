@@ -51,7 +51,8 @@ const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 pub(super) const FORGOTTEN: &str = "too many changes have followed to tell whether it was done";
 
 /// Why an owner has refused to propose. It sends the same refusal for both causes, and under load the first is usual.
-const DOES_NOT_PROPOSE: &str = "it leaves the command to another owner, because it is catching up or has no vote; see 'dkvs-client status'";
+const DOES_NOT_PROPOSE: &str = "it leaves the command to another owner, because it is catching up or has no vote; \
+    see 'dkvs-client status'";
 
 /// A command that a proposer has carried out.
 #[derive(Clone)]

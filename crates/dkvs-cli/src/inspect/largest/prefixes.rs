@@ -2,7 +2,8 @@
 //!
 //! A name has a prefix for each of its separators: `bull:mail:17` has `bull:` and `bull:mail:`. Ids make most prefixes
 //! rare, so a full table drops its lighter half, as in lossy counting (Manku and Motwani, 2002). A prefix that comes
-//! back is ranked as if it had had the most that was ever dropped. So a heavy one stays, and its sum lacks at most that.
+//! back is ranked as if it had had the most that was ever dropped. So a heavy one stays, and its sum lacks at most
+//! that.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
