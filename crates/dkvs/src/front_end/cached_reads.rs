@@ -12,7 +12,6 @@ use crate::client::Client;
 use crate::read::cache::ReadCacheConfig;
 use crate::read::cache::entry::Hit;
 
-/// For the front ends.
 #[doc(hidden)]
 impl<S: Socket> Client<S> {
     /// Gives this client and its clones a read cache, unless they have one.
@@ -20,7 +19,7 @@ impl<S: Socket> Client<S> {
         self.core.enable_read_cache(config);
     }
 
-    /// How many reads it has answered.
+    /// How many reads the cache has answered.
     #[must_use]
     pub fn read_cache_hits(&self) -> u64 {
         self.core.with_cache(|cache| cache.hits()).unwrap_or(0)
@@ -36,11 +35,8 @@ impl<S: Socket> Client<S> {
     pub fn confirm(&self, hit: &Hit) -> bool {
         self.core.confirm(hit)
     }
-}
 
-impl<S: Socket> Client<S> {
-    /// For a front end: the key's [last write](Got::last_write), provided that the hit is [confirmed](Self::confirm).
-    #[doc(hidden)]
+    /// Finds the key's [last write](crate::Got::last_write). It counts once the hit is [confirmed](Self::confirm).
     #[must_use]
     pub fn find_last_write(
         &self,

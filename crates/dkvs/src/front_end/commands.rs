@@ -10,6 +10,7 @@ use dkvs_net::Socket;
 use crate::client::Client;
 use crate::error::Error;
 use crate::register::{Changed, Register};
+use crate::watch::Watch;
 
 impl<S: Socket> Client<S> {
     /// The register that holds all keys of database `db`, from 16 to 31: its [bundle](dkvs_core::register::bundle).
@@ -38,5 +39,11 @@ impl<S: Socket> Register<S> {
     #[doc(hidden)]
     pub async fn run(&self, command: &Command) -> Result<Changed<Reply>, Error> {
         self.core.run(command).await
+    }
+
+    /// The reply of a command that changes nothing: now, and for each later version.
+    #[doc(hidden)]
+    pub fn watch_reply(&self, command: &Command) -> Watch<Reply> {
+        self.core.watch_reply(command)
     }
 }

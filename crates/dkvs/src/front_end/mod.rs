@@ -3,13 +3,14 @@
 //!
 //! A front end runs in a server's process. It [sets up](setup) its client, which reaches that server without the
 //! network ([`local`]). It runs [`commands`] on registers, and answers [`cached_reads`]. The Redis front end also
-//! [renames](rename) registers, [`counts`] keys, and calls its [`peers`].
+//! copies [`large_values`], [renames](rename) registers, [`counts`] keys, and calls its [`peers`].
 
 pub(crate) mod cache_metrics;
 mod cached_reads;
 mod cached_registers;
 mod commands;
 mod counts;
+mod large_values;
 mod local;
 mod peers;
 mod rename;

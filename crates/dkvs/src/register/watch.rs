@@ -40,12 +40,6 @@ impl<S: Socket> Register<S> {
     pub fn watch_after(&self, version: u64) -> Watch<Option<Versioned>> {
         self.core.watch_values(Some(version))
     }
-
-    /// The reply of a command that changes nothing: now, and for each later version.
-    #[doc(hidden)]
-    pub fn watch_reply(&self, command: &Command) -> Watch<Reply> {
-        self.core.watch_reply(command)
-    }
 }
 
 impl RegisterCore {
@@ -53,7 +47,7 @@ impl RegisterCore {
         self.watch_as(&Command::Fetch, false, after, Versioned::of)
     }
 
-    fn watch_reply(&self, command: &Command) -> Watch<Reply> {
+    pub(crate) fn watch_reply(&self, command: &Command) -> Watch<Reply> {
         self.watch_as(command, false, None, |_, reply| Ok(reply))
     }
 

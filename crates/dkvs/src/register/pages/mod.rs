@@ -20,7 +20,6 @@ pub(crate) mod upload;
 use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
 use dkvs_net::Socket;
@@ -90,15 +89,6 @@ impl<S: Socket> Register<S> {
         self.core.open().await
     }
 
-    /// Like [`open`](Self::open) without a request, for a value that a read or a watch has told. Its version and its
-    /// time are 0.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn open_known(&self, value: Option<Value>) -> Opened {
-        let reader = PageReader::new(self.core.clone(), value.as_ref());
-        Opened { slot: Slot::new(value, 0), version: 0, reader, read_at: 0 }
-    }
-
     /// Begins to give a new tree to the owners.
     ///
     /// # Errors
@@ -115,17 +105,6 @@ impl<S: Socket> Register<S> {
     #[doc(hidden)]
     pub async fn begin_bundle_upload(&self) -> Result<bundle_upload::BundleUpload, Error> {
         Box::pin(bundle_upload::BundleUpload::begin(&self.core)).await
-    }
-
-    /// Copies the pages of another register's value to this one's owners, if it has any. A command may then store that
-    /// value here, within ten seconds.
-    ///
-    /// # Errors
-    /// Without a majority of the owners. No value was changed.
-    #[doc(hidden)]
-    pub async fn copy_pages(&self, source: &mut Opened) -> Result<(), Error> {
-        let Some(root) = Descriptor::root_of(source.slot.value.as_ref()) else { return Ok(()) };
-        self.core.upload(root, upload::UploadSource::Owners(&mut source.reader)).await
     }
 }
 

@@ -196,7 +196,7 @@ impl RegisterCore {
         Ok(self.upload(root, UploadSource::Memory(pages)).await?)
     }
 
-    pub(super) fn upload<'a>(
+    pub(crate) fn upload<'a>(
         &'a self,
         root: PageId,
         source: UploadSource<'a>,

@@ -1,0 +1,32 @@
+//! Reads and copies values that may have [pages](crate::register::pages), for blocked commands and `COPY`.
+
+use dkvs_commands::Slot;
+use dkvs_core::register::Value;
+use dkvs_net::Socket;
+use dkvs_proto::page::Descriptor;
+
+use crate::error::Error;
+use crate::register::pages::upload::UploadSource;
+use crate::register::{Opened, PageReader, Register};
+
+impl<S: Socket> Register<S> {
+    /// Like [`open`](Self::open) without a request, for a value that a read or a watch has told. Its version and its
+    /// time are 0.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn open_known(&self, value: Option<Value>) -> Opened {
+        let reader = PageReader::new(self.core.clone(), value.as_ref());
+        Opened { slot: Slot::new(value, 0), version: 0, reader, read_at: 0 }
+    }
+
+    /// Copies the pages of another register's value to this one's owners, if it has any. A command may then store that
+    /// value here, within ten seconds.
+    ///
+    /// # Errors
+    /// Without a majority of the owners. No value was changed.
+    #[doc(hidden)]
+    pub async fn copy_pages(&self, source: &mut Opened) -> Result<(), Error> {
+        let Some(root) = Descriptor::root_of(source.slot.value.as_ref()) else { return Ok(()) };
+        self.core.upload(root, UploadSource::Owners(&mut source.reader)).await
+    }
+}
