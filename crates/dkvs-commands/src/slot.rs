@@ -4,10 +4,6 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
 
-use crate::error::CommandError;
-use crate::stored_string::StoredString;
-use crate::tree::Pager;
-
 /// A register's value while commands run on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot {
@@ -37,11 +33,6 @@ impl Slot {
         if self.value != value {
             self.replace(value);
         }
-    }
-
-    /// All bytes of the value, if it is a string.
-    pub(crate) fn string(&self, pager: Option<&Pager<'_>>) -> Result<Option<Bytes>, CommandError> {
-        StoredString::of(self.value.as_ref(), pager)?.map(|string| string.whole()).transpose()
     }
 
     /// Writes a string that keeps the present expiry.

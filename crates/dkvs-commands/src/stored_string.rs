@@ -43,6 +43,13 @@ pub(crate) struct StringDraft<'a> {
     written: BTreeMap<usize, Vec<u8>>,
 }
 
+impl Slot {
+    /// All bytes of the value, if it is a string.
+    pub(crate) fn string(&self, pager: Option<&Pager<'_>>) -> Result<Option<Bytes>, CommandError> {
+        StoredString::of(self.value.as_ref(), pager)?.map(|string| string.whole()).transpose()
+    }
+}
+
 impl<'a> StoredString<'a> {
     /// `None` without a value.
     pub(crate) fn of(
