@@ -5,7 +5,9 @@ use std::borrow::Cow;
 
 use dkvs_proto::page::{Child, DIRECTORY_LEVEL, ENTRY_OVERHEAD, Page, PageIds};
 
-use super::pager::{PageLimits, PageMap, Pager};
+use super::limits::PageLimits;
+use super::pager::Pager;
+use super::source::PageMap;
 use super::splice::pack;
 
 /// A tree whose entries arrive in their order. The children of the pages in a batch are all in earlier batches.

@@ -10,7 +10,7 @@ use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
 use rustc_hash::FxBuildHasher;
 
-use super::pager::PageSource;
+use super::source::PageSource;
 
 /// The memory of a cached page beside its bytes.
 const ENTRY_LEN: u64 = 128;

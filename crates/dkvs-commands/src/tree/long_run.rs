@@ -18,8 +18,8 @@ use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Page, PageId, total_len};
 
 use super::cache::PageCache;
-use super::pager::{PageMap, PageSource};
 use super::read::FILL_MAX;
+use super::source::{PageMap, PageSource};
 use crate::error::LONG_STEP_LEN_MAX;
 
 /// A second miss below one of so many parents shows a pass over their children.

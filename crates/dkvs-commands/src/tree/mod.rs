@@ -15,6 +15,10 @@
 //! the `Pager` notes its id, and it reads as empty. The work goes on, to find further missing pages, but its result
 //! does not count. The caller fetches the pages and runs it again.
 
+mod source;
+
+mod limits;
+
 mod pager;
 
 mod read;
@@ -31,12 +35,12 @@ mod long_run;
 
 pub use self::builder::TreeBuilder;
 pub use self::cache::PageCache;
+pub use self::limits::PageLimits;
+pub(crate) use self::limits::{CHANGE_LEN_MAX, READ_LEN_MAX, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX};
 #[doc(hidden)]
 pub use self::long_run::{AskOwners, LongRun, PageRequest, StepLimits};
-pub(crate) use self::pager::{
-    CHANGE_LEN_MAX, Pager, READ_LEN_MAX, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX, fits_proposal, proposal_len_max,
-};
-pub use self::pager::{PageLimits, PageMap, PageSource};
+pub(crate) use self::pager::{Pager, fits_proposal, proposal_len_max};
 pub(crate) use self::pass::Route;
 pub(crate) use self::read::{FILL_MAX, Tree};
+pub use self::source::{PageMap, PageSource};
 pub(crate) use self::splice::{Splice, append, build, build_from, copy};

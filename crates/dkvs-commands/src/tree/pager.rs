@@ -4,77 +4,21 @@
 //! it is undone at its end. So the code of a command is the same for a flat value and for a tree.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, Value};
+use dkvs_core::register::{Kind, Value};
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds, reachable};
 
+use super::limits::{CHANGE_LEN_MAX, PageLimits, READ_LEN_MAX, SHRINKING_LEN_MAX};
 use super::long_run::LongRun;
+use super::source::{PageMap, PageSource};
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::reply::Reply;
 use crate::slot::Slot;
 
-/// Most bytes of new pages in one proposal.
-pub(crate) const CHANGE_LEN_MAX: usize = 16 << 20;
-
-/// The same if a sorted set or a bundle shrinks, since a range of scores is scattered over all pages of the names. Such
-/// a proposal still leaves a part of the budget for votes that are under way to one owner.
-pub(crate) const SHRINKING_LEN_MAX: usize = 48 << 20;
-
-/// Most bytes that a transaction commits, as a flat collection or as commands.
-pub(crate) const UNPAGED_LEN_MAX: usize = 4 << 20;
-
-/// Most bytes of pages that one command reads.
-pub(crate) const READ_LEN_MAX: usize = 256 << 20;
-
 /// A new page counts as at least this long, so that the pages of a proposal fit a list in a message.
 const PAGE_LEN_MIN: usize = 256;
-
-/// Where a run finds stored pages.
-pub trait PageSource {
-    /// `None` if the page is not at hand.
-    fn page(&self, id: PageId) -> Option<Page>;
-
-    /// Counts other work than reading stored pages, as so many bytes of them. `false` means that the run is over
-    /// budget: an event loop has spent enough on it, and its caller repeats it on another thread.
-    fn try_spend(&self, _len: usize) -> bool {
-        true
-    }
-}
-
-/// Pages in memory.
-pub type PageMap = BTreeMap<PageId, Page>;
-
-impl PageSource for PageMap {
-    fn page(&self, id: PageId) -> Option<Page> {
-        self.get(&id).cloned()
-    }
-}
-
-/// The sizes of trees. Tests lower them, so that a few elements make a deep tree.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PageLimits {
-    /// A longer collection gets pages. Below a quarter of this it becomes flat again.
-    pub flat_len_max: usize,
-    /// Most entries in a page; at least 2.
-    pub entries_max: usize,
-    /// No collection grows beyond this many bytes.
-    pub collection_len_max: usize,
-    /// Whether each change makes a sweep due, however little garbage it leaves.
-    pub sweeps_always: bool,
-}
-
-impl Default for PageLimits {
-    fn default() -> Self {
-        Self {
-            flat_len_max: 4 << 10,
-            entries_max: 256,
-            collection_len_max: COLLECTION_LEN_MAX,
-            sweeps_always: false,
-        }
-    }
-}
 
 /// Why the result of a command does not count.
 #[derive(Clone, Copy)]

@@ -5,7 +5,7 @@
 
 use std::ops::{ControlFlow, Range};
 
-use super::pager::READ_LEN_MAX;
+use super::limits::READ_LEN_MAX;
 use super::read::{Branch, Node, Tree, overlap};
 use crate::error::CommandError;
 

@@ -8,7 +8,8 @@ use std::ops::Range;
 
 use dkvs_proto::page::{Child, ENTRY_OVERHEAD, Page, PageId, is_leaf_level};
 
-use super::pager::{Pager, SHRINKING_LEN_MAX};
+use super::limits::SHRINKING_LEN_MAX;
+use super::pager::Pager;
 use super::read::{Branch, FILL_MAX, Node, Tree, covers, overlap};
 use crate::error::CommandError;
 
