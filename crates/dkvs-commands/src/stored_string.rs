@@ -174,7 +174,7 @@ impl<'a> StringDraft<'a> {
         let count = tree.root.count;
         let removed = self.written.range(..count).map(|(position, _)| *position..position + 1).collect();
         let added = self.written.into_iter().map(|(position, chunk)| (position.min(count), chunk)).collect();
-        let root = Splice { removed, added }.apply(&tree, 2 * STRING_LEN_MAX)?;
+        let root = Splice { removed, added }.apply(&tree, tree.pager.run_limits.string_change_len_max)?;
         let root = root.ok_or(CommandError::Malformed)?;
         let bytes = Descriptor { root, flat_len: root.len, ..descriptor }.encode();
         Ok(Value { kind: Kind::PAGED_STRING, bytes, expires })

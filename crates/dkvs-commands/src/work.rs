@@ -4,7 +4,7 @@
 //! that those do not show: arguments, counts, patterns, sorting and flat values. It pays first, and stops if refused.
 
 use crate::error::CommandError;
-use crate::tree::Pager;
+use crate::tree::{Pager, RunLimits};
 
 /// The work of looking up, drawing or sorting one element.
 const ELEMENT_WORK: usize = 128;
@@ -13,7 +13,11 @@ const ELEMENT_WORK: usize = 128;
 #[derive(Clone, Copy)]
 pub(crate) struct WorkBudget<'a>(pub(crate) Option<&'a Pager<'a>>);
 
-impl WorkBudget<'_> {
+impl<'a> WorkBudget<'a> {
+    pub(crate) fn run_limits(self) -> &'a RunLimits {
+        self.0.map_or(&RunLimits::SHORT, |pager| &pager.run_limits)
+    }
+
     /// Pays for going through so many bytes.
     pub(crate) fn spend_bytes(self, len: usize) -> Result<(), CommandError> {
         let Some(pager) = self.0 else { return Ok(()) };

@@ -29,10 +29,17 @@ pub trait Host {
         false
     }
 
-    /// In a long step, the flag with which another thread ends the script.
+    /// The flag with which another thread ends the script, if one can.
     #[doc(hidden)]
     fn cancellation(&self) -> Option<Arc<AtomicBool>> {
         None
+    }
+
+    /// Whether each command on data gives the script its instructions anew, and [more data](Self::data_len) raises its
+    /// limits.
+    #[doc(hidden)]
+    fn renews_limits(&self) -> bool {
+        false
     }
 
     /// A measure of the script's arguments and of the replies to its commands on data, in bytes. Each such command adds
@@ -73,14 +80,12 @@ impl HostLink {
         host: &mut dyn Host,
         run: impl FnOnce() -> mlua::Result<T>,
     ) -> mlua::Result<T> {
-        let cancellation = host.cancellation();
-        let is_long = cancellation.is_some();
-        meter.cancel_with(cancellation);
+        meter.cancel_with(host.cancellation());
         let renew = |data_len| {
             meter.renew(data_len);
             lua.set_memory_limit(meter.memory_bytes_max())
         };
-        if is_long {
+        if host.renews_limits() {
             renew(host.data_len())?;
         }
         lua.scope(|scope| {
@@ -94,7 +99,7 @@ impl HostLink {
                 }));
                 if host.has_page_miss() {
                     meter.limit_after_page_miss();
-                } else if is_long && host.data_len() > data_len {
+                } else if host.renews_limits() && host.data_len() > data_len {
                     renew(host.data_len())?;
                 }
                 Ok(())

@@ -29,6 +29,7 @@ mod listener;
 mod machine;
 mod metrics;
 mod peers;
+mod procedure_limits;
 mod pubsub;
 mod reply_budget;
 mod request_budget;

@@ -26,6 +26,7 @@ use crate::keyspace::atomic::Procedure;
 use crate::listener::{Accepted, serve_all};
 use crate::machine;
 pub use crate::machine::Machine;
+use crate::procedure_limits;
 use crate::pubsub::Subscriptions;
 use crate::scripts::Invocation;
 
@@ -74,6 +75,7 @@ pub fn run_script(
         subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new())),
     };
     let mut copy = WorkingCopy::of_register(slot.clone(), None);
+    copy.procedure_limits = procedure_limits::short();
     let returned = invocation.run(key, &mut copy);
     (*slot, _) = copy.finish().expect("a copy without pages misses none").map_err(Failure::from)?;
     Ok(returned?.answer.unwrap_or_else(Into::into))

@@ -14,10 +14,8 @@ use crate::error::CommandError;
 use crate::items::{ITEMS_LEN_MAX, Item, Items};
 use crate::reply::{Reply, Shape};
 use crate::slot::Slot;
+use crate::tree::SOURCES_LEN_MAX;
 use crate::words::{integer, is};
-
-/// Bounds the work, which grows with the bytes of all sources. A key counts each time that it is named.
-pub(crate) const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
 
 /// `SUNION`, `ZINTERCARD` and their kin, without their keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

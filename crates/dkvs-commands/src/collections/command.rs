@@ -126,6 +126,11 @@ impl CollectionCommand {
 
     /// Whether it has so many elements that no message takes it. Only a long step can run it then.
     pub(crate) fn has_long_arguments(&self) -> bool {
+        self.has_elements_beyond(VALUE_LEN_MAX)
+    }
+
+    /// Whether it takes any number of elements, and these have more than `len_max` bytes.
+    fn has_elements_beyond(&self, len_max: usize) -> bool {
         let takes_many = matches!(
             &*self.operation,
             Operation::Hash(HashCommand::GetMany(_) | HashCommand::Set { .. } | HashCommand::Delete(_))
@@ -136,7 +141,7 @@ impl CollectionCommand {
                 )
                 | Operation::Stream(StreamCommand::Delete(_) | StreamCommand::Acknowledge(..))
         );
-        takes_many && self.carried_len() > VALUE_LEN_MAX
+        takes_many && self.carried_len() > len_max
     }
 
     pub(crate) fn class(&self) -> Class {
@@ -167,10 +172,10 @@ impl CollectionCommand {
 
     pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
         let seed = self.seed;
-        if self.has_long_arguments() && pager.is_none_or(|pager| pager.long_run.is_none()) {
+        let budget = WorkBudget(pager);
+        if self.has_elements_beyond(budget.run_limits().arguments_len_max) {
             return Err(CommandError::ChangeTooLarge);
         }
-        let budget = WorkBudget(pager);
         budget.spend_bytes(self.carried_len())?;
         if let Some(value) = &slot.value
             && self.passes_flat_value()

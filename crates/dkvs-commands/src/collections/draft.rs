@@ -14,7 +14,7 @@ use crate::error::CommandError;
 use crate::items::Items;
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::tree::{Pager, UNPAGED_LEN_MAX};
+use crate::tree::Pager;
 use crate::work::WorkBudget;
 
 pub(crate) struct Draft<'a> {
@@ -107,7 +107,7 @@ impl Draft<'_> {
         if self.table.kind() != Kind::STREAM && edit.added.iter().any(is_too_long) {
             return Err(CommandError::ArgumentsTooLong);
         }
-        let flat_len_max = self.budget.0.map(|pager| pager.unless_long(UNPAGED_LEN_MAX));
+        let flat_len_max = self.budget.0.map(|pager| pager.run_limits.unpaged_len_max);
         let written = match self.table {
             Table::Paged(set) if set.kind == Kind::SORTED_SET && edit.added.is_empty() => {
                 remove_ranks(set, edit.removed)

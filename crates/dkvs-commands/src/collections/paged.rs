@@ -27,7 +27,7 @@ use super::flat::{Element, Flat, Number, partition_point, set_order};
 use super::shown::Shown;
 use crate::error::CommandError;
 use crate::reply::Reply;
-use crate::tree::{CHANGE_LEN_MAX, Pager, READ_LEN_MAX, Route, Splice, Tree, build};
+use crate::tree::{Pager, Route, Splice, Tree, build};
 use crate::work::WorkBudget;
 
 pub(super) const KEY_LEN: usize = size_of::<u64>();
@@ -146,7 +146,7 @@ impl<'a> Paged<'a> {
 
     /// Fails if one command may not read all elements.
     pub(super) fn check_whole_pass(&self) -> Result<(), CommandError> {
-        if self.tree.is_longer(&(0..self.len()), self.pager.unless_long(READ_LEN_MAX)) {
+        if self.tree.is_longer(&(0..self.len()), self.pager.run_limits.pass_len_max) {
             Err(CommandError::ReadTooLarge)
         } else {
             Ok(())
@@ -246,7 +246,8 @@ impl<'a> Paged<'a> {
             let hashed = self.place_by_hash(added, &mut insertions);
             splice.added.extend(hashed.into_iter().map(|placed| (placed.position, placed.entry)));
         }
-        Ok(splice.apply(&self.tree, CHANGE_LEN_MAX)?.map(|root| self.describe(root, insertions)))
+        let root = splice.apply(&self.tree, self.pager.run_limits.change_len_max)?;
+        Ok(root.map(|root| self.describe(root, insertions)))
     }
 
     pub(super) fn describe(&self, root: Child, insertions: u64) -> Bytes {

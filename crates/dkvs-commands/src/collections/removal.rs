@@ -20,14 +20,11 @@ use super::flat::Element;
 use super::paged::{KEY_LEN, Paged, hash, hashed_entry};
 use super::shown::Shown;
 use crate::error::CommandError;
-use crate::tree::{CHANGE_LEN_MAX, FILL_MAX, READ_LEN_MAX, Route, SHRINKING_LEN_MAX, Splice, Tree, append};
+use crate::tree::{CHANGE_LEN_MAX, FILL_MAX, Route, Splice, Tree, append};
 use crate::work::WorkBudget;
 
-/// Most bytes of entries that are rebuilt. With their pages and parents, they stay within [`SHRINKING_LEN_MAX`].
+/// Most bytes of entries that are rebuilt. With their pages and parents, they fit a proposal that shrinks a set.
 const REBUILT_LEN_MAX: usize = 40 << 20;
-
-/// More lookups than these would pass the limits for reading or writing pages.
-const LOOKUPS_MAX: usize = READ_LEN_MAX / FILL_MAX;
 
 /// The bytes that a member takes in a leaf by name, beyond those of its entry by score.
 const BY_NAME_OVERHEAD: usize = KEY_LEN + ENTRY_OVERHEAD;
@@ -52,14 +49,15 @@ pub(super) fn remove_ranks(
     } else {
         let by_name = find_by_name(set, &removed)?;
         removed.extend(by_name);
-        Splice { removed, added: Vec::new() }.apply(&set.tree, SHRINKING_LEN_MAX)?
+        Splice { removed, added: Vec::new() }.apply(&set.tree, set.pager.run_limits.shrinking_len_max)?
     };
     Ok(root.map(|root| set.describe(root, set.descriptor.insertions)))
 }
 
 /// The positions of the second entries, by which names are found, for the members with these ascending ranks.
 fn find_by_name(set: &Paged<'_>, ranks: &[Range<usize>]) -> Result<Vec<Range<usize>>, CommandError> {
-    if count(ranks) > set.pager.unless_long(LOOKUPS_MAX) {
+    // Each lookup may read a leaf, so more than these would pass the limits for reading or writing pages.
+    if count(ranks) > set.pager.run_limits.pass_len_max / FILL_MAX {
         return Err(CommandError::ChangeTooLarge);
     }
     let mut members = Vec::new();
@@ -109,7 +107,9 @@ fn rebuild(
     })?;
     removed.push(set.hashed());
     let cut = Splice { removed, added: Vec::new() };
-    let Some(by_score) = cut.apply(&set.tree, SHRINKING_LEN_MAX)? else { return Ok(None) };
+    let Some(by_score) = cut.apply(&set.tree, set.pager.run_limits.shrinking_len_max)? else {
+        return Ok(None);
+    };
 
     order.sort_unstable_by(|a, b| {
         a.0.cmp(&b.0).then_with(|| members.get(a.1).name.cmp(members.get(b.1).name))

@@ -73,6 +73,8 @@ mod page_commit;
 
 mod run_pages;
 
+mod run_source;
+
 mod miss;
 
 mod bundle_prefetch;
@@ -100,6 +102,8 @@ pub use self::page_commit::PageCommit;
 pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};
 pub use self::tree_transaction::{Changes, TreeTransaction};
+#[doc(hidden)]
+pub use self::working_copy::ProcedureLimits;
 pub use self::working_copy::WorkingCopy;
 pub use crate::collections::bundle::describe_bundle;
 pub use crate::collections::bundle::entry::KeyRecord;

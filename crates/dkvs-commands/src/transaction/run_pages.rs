@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use dkvs_proto::page::{Page, PageId, PageIds, total_len};
 
-use crate::tree::{LongRun, PageCache, PageLimits, PageMap, PageSource};
+use super::run_source::{Delivery, RunSource};
+use crate::error::CommandError;
+use crate::tree::{LongRun, PageCache, PageLimits, PageMap, PageSource, Pager, RunLimits};
 
 /// So many runs with a page miss are normal for commands that do not depend on each other.
 const MISSED_RUNS_USUAL: u32 = 2;
@@ -47,12 +49,12 @@ pub struct RunPages {
     pub(super) limits: PageLimits,
     pub(super) has_paged_strings: bool,
     /// The pages that the run has read. Its page commit needs them again, whatever the cache evicts.
-    pub(super) read: RefCell<PageMap>,
+    read: RefCell<PageMap>,
     /// The rest of the budget, in bytes of pages. `None` once the run is over budget.
     work_left: Cell<Option<usize>>,
-    /// The most commands of one transaction, if it can go on as a long step.
-    pub(super) commands_max: Option<usize>,
-    pub(super) long_run: Option<LongRun>,
+    pub(super) run_limits: RunLimits,
+    /// The source that takes the place of the fetched pages in a long run.
+    long_run: Option<LongRun>,
 }
 
 impl RunPages {
@@ -72,7 +74,7 @@ impl RunPages {
             has_paged_strings: false,
             read: RefCell::default(),
             work_left: Cell::new(Some(usize::MAX)),
-            commands_max: None,
+            run_limits: RunLimits::SHORT,
             long_run: None,
         }
     }
@@ -93,20 +95,29 @@ impl RunPages {
     #[doc(hidden)]
     #[must_use]
     pub fn with_commands_max(self, count: usize) -> Self {
-        Self { commands_max: Some(count / (self.fetched.missed_runs as usize + 1)), ..self }
+        let commands_max = count / (self.fetched.missed_runs as usize + 1);
+        Self { run_limits: RunLimits { commands_max, ..self.run_limits }, ..self }
     }
 
-    /// Makes it a long run.
+    /// Gives the run the limits and the source of a long one.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_long_run(self, long_run: LongRun) -> Self {
-        Self { long_run: Some(long_run), ..self }
+    pub fn with_long_run(self, mut long_run: LongRun) -> Self {
+        long_run.shared.clone_from(&self.cache);
+        Self { run_limits: long_run.run_limits(), long_run: Some(long_run), ..self }
     }
 
     /// Whether the run has needed more work than that. Its result then means nothing.
     #[must_use]
     pub fn is_over_budget(&self) -> bool {
         self.work_left.get().is_none()
+    }
+
+    pub(super) fn source(&self) -> &dyn RunSource {
+        match &self.long_run {
+            Some(long_run) => long_run,
+            None => self,
+        }
     }
 
     /// How many bytes around a missing leaf are worth fetching with it.
@@ -130,9 +141,6 @@ impl RunPages {
     }
 
     fn find(&self, id: PageId) -> Option<Page> {
-        if self.long_run.is_some() {
-            return self.cache.as_ref()?.page(id);
-        }
         let mut read = self.read.borrow_mut();
         if let Some(page) = read.page(id) {
             return Some(page);
@@ -152,5 +160,11 @@ impl PageSource for RunPages {
     fn try_spend(&self, len: usize) -> bool {
         self.work_left.update(|left| left?.checked_sub(len));
         !self.is_over_budget()
+    }
+}
+
+impl RunSource for RunPages {
+    fn deliver(&self, _: PageId, _: &Pager<'_>) -> Result<Delivery, CommandError> {
+        Ok(Delivery::InCommit { read: self.read.take() })
     }
 }

@@ -55,7 +55,8 @@ impl<'a> Runner<'a> {
     #[doc(hidden)]
     #[must_use]
     pub fn with_read_len_max(mut self, len_max: usize) -> Self {
-        self.pager.read_len_max = self.pager.read_len_max.min(len_max);
+        let limits = &mut self.pager.run_limits;
+        limits.read_len_max = limits.read_len_max.min(len_max);
         self
     }
 

@@ -14,13 +14,14 @@ use super::miss::{Miss, PREFETCH_COMMANDS_MAX, Prefetch, read_ahead};
 use super::page_commit::PageCommit;
 use super::replay::ReplayLog;
 use super::run_pages::RunPages;
+use super::run_source::{Delivery, RunSource};
 use super::runner::paginate_if_long;
 use crate::command::Command;
-use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
+use crate::error::CommandError;
 use crate::reply::Reply;
 use crate::slot::Slot;
 use crate::stored_string::flat_string_len_max;
-use crate::tree::{CHANGE_LEN_MAX, LongRun, PageLimits, PageMap, Pager};
+use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager, RunLimits};
 
 /// A run drops the new pages that later commands have replaced, once they may have this many bytes.
 const SCRATCH_LEN_MAX: usize = 1 << 20;
@@ -125,8 +126,8 @@ impl<'a> TreeTransaction<'a> {
     /// Like [`new`](Self::new), but with a cache and page commits.
     pub(super) fn on(pages: Option<&'a RunPages>) -> Self {
         let pager = pages.map(|pages| {
-            let mut pager = Pager::new(pages, pages.limits, pages.ids.unwrap_or_default());
-            pager.long_run = pages.long_run.as_ref();
+            let mut pager = Pager::new(pages.source(), pages.limits, pages.ids.unwrap_or_default());
+            pager.run_limits = pages.run_limits;
             pager
         });
         Self { pager, pages, ..Self::default() }
@@ -142,13 +143,12 @@ impl<'a> TreeTransaction<'a> {
         self
     }
 
-    pub(super) fn long_run(&self) -> Option<&'a LongRun> {
-        self.pages?.long_run.as_ref()
+    pub(super) fn source(&self) -> Option<&'a dyn RunSource> {
+        self.pages.map(RunPages::source)
     }
 
-    /// See [`RunPages::with_commands_max`].
-    pub(super) fn commands_max(&self) -> Option<usize> {
-        self.pages?.commands_max
+    pub(super) fn limits(&self) -> &'a RunLimits {
+        self.pages.map_or(&RunLimits::SHORT, |pages| &pages.run_limits)
     }
 
     /// Does other work than a command, within the same limits. `None` if it misses a page of the tree below `root`.
@@ -159,7 +159,7 @@ impl<'a> TreeTransaction<'a> {
     ) -> Result<Option<A>, CommandError> {
         let missed_before = self.missed();
         let pager = self.pager.as_ref().ok_or(CommandError::Malformed)?;
-        pager.begin_command(LONG_REPLY_LEN_MAX);
+        pager.begin_command(pager.run_limits.reply_len_max);
         let result = work(pager);
         let result = pager.check().and(result);
         self.note_misses(missed_before, || root);
@@ -212,7 +212,7 @@ impl<'a> TreeTransaction<'a> {
         self.pager.into_iter().flat_map(|pager| pager.missing.take()).collect()
     }
 
-    /// Fails if a long run is over before it has uploaded its result.
+    /// Fails if the source cannot [deliver](RunSource::deliver) the new pages.
     pub(super) fn into_changes(
         self,
         snapshot: Option<&Value>,
@@ -222,18 +222,13 @@ impl<'a> TreeTransaction<'a> {
             return Ok(Changes { replay: self.replay, ..Changes::default() });
         };
         let Some(root) = Descriptor::root_of(Some(&value)) else { return Ok(Changes::default()) };
-        let page_commit = match &pages.long_run {
-            None => PageCommit::of(snapshot, value, pager.made.take(), &pages.read.borrow()),
-            Some(long_run) => {
-                pager.keep_only([root].into_iter());
-                let is_small = pager.made_len.get() <= long_run.limits.change_len_max();
-                let Some(parents) = long_run.take_parents().filter(|_| is_small) else {
-                    return upload(root, &pager, long_run);
-                };
-                PageCommit::of(snapshot, value, pager.made.take(), &parents)
+        Ok(match pages.source().deliver(root, &pager)? {
+            Delivery::InCommit { read } => {
+                let page_commit = PageCommit::of(snapshot, value, pager.made.take(), &read);
+                Changes { page_commit: page_commit.map(Box::new), ..Changes::default() }
             }
-        };
-        Ok(Changes { page_commit: page_commit.map(Box::new), ..Changes::default() })
+            Delivery::Uploaded => Changes { is_uploaded: true, ..Changes::default() },
+        })
     }
 
     /// Runs a command, and prepares the commit of its change. After an error the slot is as it was.
@@ -242,7 +237,7 @@ impl<'a> TreeTransaction<'a> {
         let Some(pager) = &self.pager else { return command.run_with(slot, None) };
         let was_paged = Descriptor::root_of(slot.value.as_ref()).is_some();
         let was_changed = std::mem::take(&mut slot.is_changed);
-        let reply = pager.guard(slot, LONG_REPLY_LEN_MAX, |slot| {
+        let reply = pager.guard(slot, pager.run_limits.reply_len_max, |slot| {
             let reply = command.run_with(slot, Some(pager));
             if slot.is_changed && !pager.has_fault() {
                 let prepared = match &mut slot.value {
@@ -289,19 +284,6 @@ impl<'a> TreeTransaction<'a> {
     fn missed(&self) -> usize {
         self.pager.as_ref().map_or(0, |pager| pager.missing.borrow().len())
     }
-}
-
-/// Gives the owners the rest of the tree below `root`.
-fn upload(root: PageId, pager: &Pager<'_>, long_run: &LongRun) -> Result<Changes, CommandError> {
-    let root = pager.read(root).ok_or(CommandError::TooMuchWork)?;
-    let mut pages = pager.made.take();
-    pages.remove(&root.id());
-    long_run.upload(pages);
-    long_run.upload_root(root);
-    if long_run.is_over() {
-        return Err(CommandError::TooMuchWork);
-    }
-    Ok(Changes { is_uploaded: true, ..Changes::default() })
 }
 
 impl Changes {

@@ -1,6 +1,12 @@
 //! The sizes of trees, and the limits of a run.
+//!
+//! A short and a [long](super::long_run) run execute the same code. They differ in their [`RunLimits`], and in their
+//! [source of pages](super::PageSource).
 
-use dkvs_core::register::COLLECTION_LEN_MAX;
+use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, STRING_LEN_MAX, VALUE_LEN_MAX, Value};
+use dkvs_proto::page::Descriptor;
+
+use crate::error::LONG_REPLY_LEN_MAX;
 
 /// Most bytes of new pages in one proposal.
 pub(crate) const CHANGE_LEN_MAX: usize = 16 << 20;
@@ -14,6 +20,9 @@ pub(crate) const UNPAGED_LEN_MAX: usize = 4 << 20;
 
 /// Most bytes of pages that one command reads.
 pub(crate) const READ_LEN_MAX: usize = 256 << 20;
+
+/// Most bytes of all sources of a combination, which bounds its work. A key counts each time that it is named.
+pub(crate) const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
 
 /// The sizes of trees. Tests lower them, so that a few elements make a deep tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,5 +45,69 @@ impl Default for PageLimits {
             collection_len_max: COLLECTION_LEN_MAX,
             sweeps_always: false,
         }
+    }
+}
+
+/// How much one run may do. Each length is in bytes, and `usize::MAX` means no limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RunLimits {
+    /// The commands of one transaction.
+    pub(crate) commands_max: usize,
+    /// The arguments of a command that takes many elements.
+    pub(crate) arguments_len_max: usize,
+    /// The stored pages that one command reads.
+    pub(crate) read_len_max: usize,
+    /// A pass over more entries is refused before it reads them.
+    pub(crate) pass_len_max: usize,
+
+    /// The new pages or records of one change.
+    pub(crate) change_len_max: usize,
+    /// The new pages of a change that shrinks a sorted set or a bundle.
+    pub(crate) shrinking_len_max: usize,
+    /// The new pages of a change to a string.
+    pub(crate) string_change_len_max: usize,
+    /// A collection that a command has written, before it gets pages.
+    pub(crate) unpaged_len_max: usize,
+
+    /// The reply of one command.
+    pub(crate) reply_len_max: usize,
+    /// The values that a command on several keys reads whole.
+    pub(crate) sources_len_max: usize,
+    /// The value that a command on several keys stores.
+    pub(crate) result_len_max: usize,
+    /// The keys that one `SORT` looks up. Each counts with its memory in the run.
+    pub(crate) looked_up_len_max: usize,
+
+    /// A bundle writes its touched keys to its directory once they are more than this.
+    pub(crate) touched_keys_max: usize,
+    /// It also does so once their new entries are longer than this.
+    pub(crate) touched_len_max: usize,
+}
+
+impl RunLimits {
+    /// The limits of a run that keeps all its pages in memory, and commits them in one proposal.
+    pub(crate) const SHORT: Self = Self {
+        commands_max: usize::MAX,
+        arguments_len_max: VALUE_LEN_MAX,
+        read_len_max: READ_LEN_MAX,
+        pass_len_max: READ_LEN_MAX,
+        change_len_max: CHANGE_LEN_MAX,
+        shrinking_len_max: SHRINKING_LEN_MAX,
+        string_change_len_max: 2 * STRING_LEN_MAX,
+        unpaged_len_max: UNPAGED_LEN_MAX,
+        reply_len_max: LONG_REPLY_LEN_MAX,
+        sources_len_max: SOURCES_LEN_MAX,
+        result_len_max: CHANGE_LEN_MAX,
+        looked_up_len_max: 64 << 20,
+        touched_keys_max: usize::MAX,
+        touched_len_max: usize::MAX,
+    };
+
+    /// The most bytes of new pages that may lead from one value to another.
+    pub(crate) fn proposal_len_max(&self, before: Option<&Value>, after: Option<&Value>) -> usize {
+        let may_have_scores =
+            after.is_some_and(|after| matches!(after.kind, Kind::SORTED_SET | Kind::BUNDLE));
+        let has_shrunk = after.map(Descriptor::flat_len_of) < before.map(Descriptor::flat_len_of);
+        if may_have_scores && has_shrunk { self.shrinking_len_max } else { self.change_len_max }
     }
 }

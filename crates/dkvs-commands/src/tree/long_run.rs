@@ -18,8 +18,9 @@ use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Page, PageId, total_len};
 
 use super::cache::PageCache;
+use super::limits::RunLimits;
 use super::read::FILL_MAX;
-use super::source::{PageMap, PageSource};
+use super::source::{PageLookup, PageMap, PageSource};
 use crate::error::LONG_STEP_LEN_MAX;
 
 /// A second miss below one of so many parents shows a pass over their children.
@@ -56,11 +57,13 @@ pub type AskOwners = Box<dyn Fn(PageRequest) -> Option<Vec<Page>> + Send>;
 pub struct LongRun {
     pub(crate) limits: StepLimits,
     /// The most bytes that a command holds in one piece: its sources, its result or its reply.
-    pub(crate) value_len_max: usize,
+    value_len_max: usize,
     ask_owners: AskOwners,
-    is_cancelled: Arc<AtomicBool>,
+    pub(crate) is_cancelled: Arc<AtomicBool>,
     has_failed: Cell<bool>,
     kept: PageCache,
+    /// The pages of the front end's other runs.
+    pub(crate) shared: Option<PageCache>,
     /// The bytes that `kept` has been given.
     given_len: Cell<usize>,
     recent_parents: RefCell<VecDeque<PageId>>,
@@ -116,6 +119,7 @@ impl LongRun {
             is_cancelled,
             has_failed: Cell::new(false),
             kept: PageCache::new(limits.kept_len_max),
+            shared: None,
             given_len: Cell::new(0),
             recent_parents: RefCell::default(),
             parents: RefCell::new(Some(PageMap::new())),
@@ -132,20 +136,29 @@ impl LongRun {
         Self { value_len_max: self.value_len_max.min(len_max), ..self }
     }
 
-    pub(crate) fn cancellation(&self) -> &Arc<AtomicBool> {
-        &self.is_cancelled
+    /// It forgets and uploads pages, so only what a command holds in one piece has a limit.
+    pub(crate) fn run_limits(&self) -> RunLimits {
+        RunLimits {
+            commands_max: usize::MAX,
+            arguments_len_max: usize::MAX,
+            read_len_max: usize::MAX,
+            pass_len_max: usize::MAX,
+            change_len_max: usize::MAX,
+            shrinking_len_max: usize::MAX,
+            string_change_len_max: usize::MAX,
+            unpaged_len_max: usize::MAX,
+            reply_len_max: self.value_len_max,
+            sources_len_max: self.value_len_max,
+            result_len_max: self.value_len_max,
+            looked_up_len_max: self.value_len_max,
+            touched_keys_max: self.limits.touched_keys_max,
+            touched_len_max: self.limits.change_len_max(),
+        }
     }
 
     /// Whether it was cancelled, or the owners have failed it.
     pub(crate) fn is_over(&self) -> bool {
         self.has_failed.get() || self.is_cancelled.load(Ordering::Relaxed)
-    }
-
-    /// `shared` has the pages of the front end's other runs. `None` if the run is over.
-    pub(crate) fn page(&self, id: PageId, parent: Option<&Page>, shared: &dyn PageSource) -> Option<Page> {
-        let page = self.kept.page(id).or_else(|| shared.page(id)).or_else(|| self.fetch(id, parent))?;
-        self.note_if_parent(&page);
-        Some(page)
     }
 
     /// Gives new pages to the owners, children first.
@@ -226,6 +239,35 @@ impl LongRun {
         let answer = if self.is_over() { None } else { (self.ask_owners)(request) };
         self.has_failed.set(answer.is_none());
         answer
+    }
+}
+
+impl PageSource for LongRun {
+    fn page(&self, id: PageId) -> Option<Page> {
+        self.kept.page(id).or_else(|| self.shared.as_ref()?.page(id))
+    }
+
+    fn try_spend(&self, _: usize) -> bool {
+        !self.is_over()
+    }
+
+    /// Fetches a page that is not at hand, so none is ever missing.
+    fn look_up(&self, id: PageId, parent: Option<&Page>) -> PageLookup {
+        match self.page(id).or_else(|| self.fetch(id, parent)) {
+            Some(page) if !self.is_over() => {
+                self.note_if_parent(&page);
+                PageLookup::Found(page)
+            }
+            Some(_) | None => PageLookup::Ended,
+        }
+    }
+
+    fn take_new_pages(&self, pages: &mut PageMap, len: usize) -> bool {
+        let are_many = len > self.limits.new_len_max;
+        if are_many {
+            self.upload(std::mem::take(pages));
+        }
+        are_many
     }
 }
 

@@ -11,9 +11,9 @@
 //! one descent finds an entry by its position, or by its key where keys are in order. What entries mean is up to the
 //! collections above.
 //!
-//! Only a `LongRun` waits for a disk or a network. For any other, a page that the [`PageSource`] does not have at hand is a *page miss*:
-//! the `Pager` notes its id, and it reads as empty. The work goes on, to find further missing pages, but its result
-//! does not count. The caller fetches the pages and runs it again.
+//! A page that the [`PageSource`] does not have at hand is a *page miss*: the `Pager` notes its id, and it reads as
+//! empty. The work goes on, to find further missing pages, but its result does not count. The caller fetches the pages
+//! and runs it again. Only one source, the `LongRun`, waits for its pages instead.
 
 mod source;
 
@@ -36,11 +36,15 @@ mod long_run;
 pub use self::builder::TreeBuilder;
 pub use self::cache::PageCache;
 pub use self::limits::PageLimits;
-pub(crate) use self::limits::{CHANGE_LEN_MAX, READ_LEN_MAX, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX};
+pub(crate) use self::limits::{
+    CHANGE_LEN_MAX, READ_LEN_MAX, RunLimits, SHRINKING_LEN_MAX, SOURCES_LEN_MAX, UNPAGED_LEN_MAX,
+};
 #[doc(hidden)]
 pub use self::long_run::{AskOwners, LongRun, PageRequest, StepLimits};
-pub(crate) use self::pager::{Pager, fits_proposal, proposal_len_max};
+pub(crate) use self::pager::{Pager, fits_proposal};
 pub(crate) use self::pass::Route;
 pub(crate) use self::read::{FILL_MAX, Tree};
+#[doc(hidden)]
+pub use self::source::PageLookup;
 pub use self::source::{PageMap, PageSource};
 pub(crate) use self::splice::{Splice, append, build, build_from, copy};

@@ -10,9 +10,8 @@ use dkvs_core::register::{Kind, Value};
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds, reachable};
 
-use super::limits::{CHANGE_LEN_MAX, PageLimits, READ_LEN_MAX, SHRINKING_LEN_MAX};
-use super::long_run::LongRun;
-use super::source::{PageMap, PageSource};
+use super::limits::{CHANGE_LEN_MAX, PageLimits, RunLimits};
+use super::source::{PageLookup, PageMap, PageSource};
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::reply::Reply;
 use crate::slot::Slot;
@@ -31,9 +30,8 @@ enum Fault {
 
 pub(crate) struct Pager<'a> {
     source: &'a dyn PageSource,
-    /// With this, it misses no page, and the limits on the pages of a command do not apply.
-    pub(crate) long_run: Option<&'a LongRun>,
     pub(crate) limits: PageLimits,
+    pub(crate) run_limits: RunLimits,
     /// A longer string gets pages. `None` while some server does not know such strings.
     pub(crate) flat_string_len_max: Option<usize>,
     pub(crate) ids: Cell<PageIds>,
@@ -47,8 +45,6 @@ pub(crate) struct Pager<'a> {
     fault: Cell<Option<Fault>>,
     /// Whether the command has met a limit. Unlike one that only lacks pages, it then has no reason to go on.
     is_stopped: Cell<bool>,
-    /// The most bytes of stored pages that a command reads.
-    pub(crate) read_len_max: usize,
     /// The bytes of stored pages that the command may still read.
     pub(crate) read_len_left: Cell<usize>,
     reply_len_max: Cell<usize>,
@@ -58,8 +54,8 @@ impl<'a> Pager<'a> {
     pub(crate) fn new(source: &'a dyn PageSource, limits: PageLimits, ids: PageIds) -> Self {
         Self {
             source,
-            long_run: None,
             limits,
+            run_limits: RunLimits::SHORT,
             flat_string_len_max: None,
             ids: Cell::new(ids),
             made: RefCell::default(),
@@ -68,7 +64,6 @@ impl<'a> Pager<'a> {
             first_missed_leaf: Cell::new(None),
             fault: Cell::new(None),
             is_stopped: Cell::new(false),
-            read_len_max: READ_LEN_MAX,
             read_len_left: Cell::new(usize::MAX),
             reply_len_max: Cell::new(LONG_REPLY_LEN_MAX),
         }
@@ -97,13 +92,8 @@ impl<'a> Pager<'a> {
     pub(crate) fn begin_command(&self, reply_len_max: usize) {
         self.fault.set(None);
         self.is_stopped.set(false);
-        self.read_len_left.set(self.unless_long(self.read_len_max));
-        self.reply_len_max.set(self.long_run.map_or(reply_len_max, |run| run.value_len_max));
-    }
-
-    /// A limit that only a short run has.
-    pub(crate) fn unless_long(&self, limit: usize) -> usize {
-        if self.long_run.is_some() { usize::MAX } else { limit }
+        self.read_len_left.set(self.run_limits.read_len_max);
+        self.reply_len_max.set(reply_len_max);
     }
 
     pub(crate) fn reply_len_max(&self) -> usize {
@@ -146,7 +136,7 @@ impl<'a> Pager<'a> {
 
     /// See [`PageSource::try_spend`].
     pub(crate) fn spend(&self, len: usize) {
-        if !self.source.try_spend(len) || self.long_run.is_some_and(LongRun::is_over) {
+        if !self.source.try_spend(len) {
             self.stop(CommandError::TooMuchWork);
         }
     }
@@ -155,28 +145,28 @@ impl<'a> Pager<'a> {
         self.read_below(None, id)
     }
 
-    /// The parent tells a long run what else it may soon need.
+    /// See [`PageSource::look_up`].
     pub(super) fn read_below(&self, parent: Option<&Page>, id: PageId) -> Option<Page> {
         if let Some(page) = self.made.borrow().get(&id) {
             self.spend(page.bytes().len());
             return Some(page.clone());
         }
-        if let Some(long_run) = self.long_run {
-            let page = long_run.page(id, parent, self.source);
-            self.spend(0);
-            return page;
-        }
         if self.read_len_left.get() == 0 {
             self.stop(CommandError::ReadTooLarge);
             return None;
         }
-        let Some(page) = self.source.page(id) else {
-            self.missing.borrow_mut().insert(id);
-            self.note(Fault::PageMiss);
-            return None;
-        };
-        self.read_len_left.update(|left| left.saturating_sub(page.bytes().len()));
-        Some(page)
+        match self.source.look_up(id, parent) {
+            PageLookup::Found(page) => {
+                self.read_len_left.update(|left| left.saturating_sub(page.bytes().len()));
+                return Some(page);
+            }
+            PageLookup::Missing => {
+                self.missing.borrow_mut().insert(id);
+                self.note(Fault::PageMiss);
+            }
+            PageLookup::Ended => self.stop(CommandError::TooMuchWork),
+        }
+        None
     }
 
     pub(crate) fn next_id(&self, level: u8) -> PageId {
@@ -191,11 +181,8 @@ impl<'a> Pager<'a> {
         self.spend(weight(&page));
         let child = page.as_child();
         self.add(page);
-        if let Some(long_run) = self.long_run
-            && self.made_len.get() > long_run.limits.new_len_max
-        {
+        if self.source.take_new_pages(&mut self.made.borrow_mut(), self.made_len.get()) {
             self.made_len.set(0);
-            long_run.upload(self.made.take());
         }
         child
     }
@@ -249,14 +236,8 @@ pub(crate) fn fits_proposal<'p>(
     before: Option<&Value>,
     after: Option<&Value>,
 ) -> bool {
-    pages.len() <= LIST_LEN_MAX && pages.map(weight).sum::<usize>() <= proposal_len_max(before, after)
-}
-
-/// The most bytes of new pages that may lead from one value to another.
-pub(crate) fn proposal_len_max(before: Option<&Value>, after: Option<&Value>) -> usize {
-    let may_have_scores = after.is_some_and(|after| matches!(after.kind, Kind::SORTED_SET | Kind::BUNDLE));
-    let has_shrunk = after.map(Descriptor::flat_len_of) < before.map(Descriptor::flat_len_of);
-    if may_have_scores && has_shrunk { SHRINKING_LEN_MAX } else { CHANGE_LEN_MAX }
+    pages.len() <= LIST_LEN_MAX
+        && pages.map(weight).sum::<usize>() <= RunLimits::SHORT.proposal_len_max(before, after)
 }
 
 fn collection_len(slot: &Slot) -> usize {

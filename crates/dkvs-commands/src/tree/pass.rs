@@ -5,7 +5,6 @@
 
 use std::ops::{ControlFlow, Range};
 
-use super::limits::READ_LEN_MAX;
 use super::read::{Branch, Node, Tree, overlap};
 use crate::error::CommandError;
 
@@ -51,8 +50,9 @@ impl Tree<'_> {
         if let Some(top) = self.top() {
             // Callers visit all listed positions or fail, so the inner pages tell whether the pass is too long. Without
             // this check, a front end would fill its memory with leaves before it met the limit.
-            if matches!(route, Route::Listed(_)) && self.root.len > self.pager.unless_long(READ_LEN_MAX) {
-                if self.leaves_len(top, 0, route) > READ_LEN_MAX {
+            let len_max = self.pager.run_limits.pass_len_max;
+            if matches!(route, Route::Listed(_)) && self.root.len > len_max {
+                if self.leaves_len(top, 0, route) > len_max {
                     return Err(CommandError::ReadTooLarge);
                 }
                 // Until all inner pages are at hand, no leaf is worth fetching.

@@ -14,6 +14,30 @@ pub trait PageSource {
     fn try_spend(&self, _len: usize) -> bool {
         true
     }
+
+    /// Finds a page for a descent. Its parent tells a source that fetches what else the run may soon need.
+    #[doc(hidden)]
+    fn look_up(&self, id: PageId, _parent: Option<&Page>) -> PageLookup {
+        self.page(id).map_or(PageLookup::Missing, PageLookup::Found)
+    }
+
+    /// Offers the run's new pages, which have `len` bytes. Returns whether the source has taken them all. They are
+    /// stored pages from then on.
+    #[doc(hidden)]
+    fn take_new_pages(&self, _pages: &mut PageMap, _len: usize) -> bool {
+        false
+    }
+}
+
+/// What a [`PageSource`] answers when a run asks it for a page.
+#[doc(hidden)]
+#[derive(Debug)]
+pub enum PageLookup {
+    Found(Page),
+    /// The page is not at hand. The run's caller may fetch it, and repeat the run.
+    Missing,
+    /// The source gives no more pages, so the run must stop.
+    Ended,
 }
 
 /// Pages in memory.

@@ -36,14 +36,14 @@ struct Rewrite<'a> {
 }
 
 impl Splice {
-    /// The new root, which is the old one if no entry differs. `None` if no entry is left. A short run gives up once it
-    /// has made `len_max` bytes of pages.
+    /// The new root, which is the old one if no entry differs. `None` if no entry is left. It gives up once it has
+    /// made `len_max` bytes of pages.
     pub(crate) fn apply(mut self, tree: &Tree<'_>, len_max: usize) -> Result<Option<Child>, CommandError> {
         tree.pager.check()?;
         self.removed.retain(|removed| !removed.is_empty());
         self.removed.sort_unstable_by_key(|removed| removed.start);
         self.added.sort_by_key(|(position, _)| *position);
-        let made_len_max = tree.pager.unless_long(tree.pager.made_len.get() + len_max);
+        let made_len_max = tree.pager.made_len.get().saturating_add(len_max);
         let mut rewrite = Rewrite { tree, removed: &self.removed, added: &self.added, made_len_max };
         let entries = tree.top().and_then(|top| rewrite.node(top, 0));
         tree.pager.check()?;

@@ -9,7 +9,6 @@ use dkvs_auth::Role;
 use dkvs_commands::StreamRead;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_lua::DATA_LEN_PER_ALLOWANCE;
-use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
@@ -22,8 +21,7 @@ use crate::commands::spec::{Answer, CallContext, Execution, Spec};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::atomic::Returned;
 use crate::keyspace::databases;
-use crate::machine::workers::script_bytes_max;
-use crate::pubsub::{MESSAGE_LEN_MAX, message_len};
+use crate::pubsub::message_len;
 
 /// What a reply or an argument counts as, beside its values.
 const REPLY_LEN: usize = 16;
@@ -86,7 +84,7 @@ impl<'a, 'p> Host<'a, 'p> {
             // grow with the work on data. After a page miss, made-up replies may have kept the script in a loop.
             Err(text) => {
                 let has_data = self.calls > 0 || self.data_len >= DATA_LEN_PER_ALLOWANCE;
-                let may_fit_long_step = has_data && self.copy.may_become_long() && !self.copy.has_missed();
+                let may_fit_long_step = has_data && !self.copy.has_missed();
                 let kind = limit_kind(may_fit_long_step);
                 return Err(self.refusal.take().unwrap_or_else(|| Failure::new(kind, text)));
             }
@@ -203,12 +201,10 @@ impl<'a, 'p> Host<'a, 'p> {
     /// The message leaves later, so only the subscribers of this front end can be counted.
     fn publish(&mut self, message: Published) -> Answer {
         self.messages_len += message_len(&message);
-        // A long step may publish as much as may wait for another server.
-        let long_len_max = memory::share(Share::Messages).max(MESSAGE_LEN_MAX);
-        let len_max = if self.copy.is_long() { long_len_max } else { MESSAGE_LEN_MAX };
+        let len_max = self.copy.procedure_limits.messages_len_max;
         if self.messages_len > len_max {
             let text = format!("ERR the script had no effect: its messages have more than {len_max} bytes");
-            return Err(Failure::new(limit_kind(self.copy.may_become_long()), text));
+            return Err(Failure::new(FailureKind::Oversized, text));
         }
         let receivers = self.invocation.subscriptions.deliveries(&message.topic);
         self.messages.push(message);
@@ -260,12 +256,16 @@ impl dkvs_lua::Host for Host<'_, '_> {
         self.copy.cancellation()
     }
 
+    fn renews_limits(&self) -> bool {
+        self.copy.procedure_limits.renews_script_limits
+    }
+
     fn data_len(&self) -> usize {
         self.data_len
     }
 
     fn memory_bytes_max(&self) -> usize {
-        if self.copy.is_long() { memory::share(Share::StepScript) } else { script_bytes_max() }
+        self.copy.procedure_limits.script_memory_max
     }
 
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {

@@ -29,6 +29,7 @@ use crate::failure::Failure;
 use crate::keyspace::atomic::{Procedure, Returned};
 use crate::lock;
 use crate::machine::time;
+use crate::procedure_limits;
 use crate::pubsub::Subscriptions;
 
 /// One `EVAL`, with what it needs of its caller.
@@ -68,6 +69,7 @@ impl Invocation {
     /// Runs the script until it touches a key. Only for workers.
     pub(crate) fn run_keyless(&self) -> Result<Keyless, Failure> {
         let mut copy = WorkingCopy::of_register(Slot::new(None, time::now().unsigned_abs()), None);
+        copy.procedure_limits = procedure_limits::short();
         let mut host = Host::new(self, None, &mut copy);
         let returned = self.run_in(&mut host);
         host.touched.map_or(returned.map(Keyless::Returned), |key| Ok(Keyless::Touched(key)))

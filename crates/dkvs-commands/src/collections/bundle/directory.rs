@@ -13,7 +13,7 @@ use dkvs_proto::page::{Child, DIRECTORY_LEVEL, key_of};
 use super::entry::{KeyRecord, Timeline, order};
 use crate::collections::partition_point;
 use crate::error::CommandError;
-use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager, Splice, Tree, build_from};
+use crate::tree::{PageLimits, Pager, Splice, Tree, build_from};
 
 /// Expired keys are removed in *portions*, because that reads them. One has as many keys as a page may have entries, or
 /// this many bytes.
@@ -146,7 +146,7 @@ pub(crate) fn write(
     // The names have come in their order, and this sort keeps that among equal tree keys.
     splice.added.sort_by_key(|(_, entry)| key_of(entry));
     match &directory {
-        Some(directory) => splice.apply(&directory.tree, CHANGE_LEN_MAX),
+        Some(directory) => splice.apply(&directory.tree, pager.run_limits.change_len_max),
         None => Ok(build_from(DIRECTORY_LEVEL, splice.added.into_iter().map(|(_, entry)| entry), pager)),
     }
 }

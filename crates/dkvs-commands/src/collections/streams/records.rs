@@ -15,7 +15,7 @@ use crate::collections::edit::{TableEdit, one};
 use crate::collections::flat::Element;
 use crate::collections::table::Table;
 use crate::error::CommandError;
-use crate::tree::{CHANGE_LEN_MAX, Pager};
+use crate::tree::Pager;
 use crate::work::WorkBudget;
 
 /// A delivery lengthens a stream. So this part of its limit is kept for the consumers that empty it.
@@ -107,8 +107,7 @@ impl<'a> Records<'a> {
     fn change(&mut self, address: Address, record: Option<Vec<u8>>) -> Result<(), CommandError> {
         self.budget.spend_elements(1)?;
         self.changed_len += record.as_ref().unwrap_or(&address).len();
-        if self.changed_len > self.budget.0.map_or(CHANGE_LEN_MAX, |pager| pager.unless_long(CHANGE_LEN_MAX))
-        {
+        if self.changed_len > self.budget.run_limits().change_len_max {
             return Err(CommandError::ChangeTooLarge);
         }
         self.changed.insert(address, record);

@@ -19,12 +19,11 @@ use crate::collections::ranges::Selection;
 use crate::collections::sets::SetCommand;
 use crate::collections::several_keys::KeysCommand;
 use crate::collections::sorted_sets::SortedSetCommand;
-use crate::error::{CommandError, LONG_REPLY_LEN_MAX, ParseError};
+use crate::error::{CommandError, ParseError};
 use crate::items::{Item, Items};
 use crate::reply::Reply;
 use crate::slot::Slot;
 use crate::transaction::WorkingCopy;
-use crate::tree::CHANGE_LEN_MAX;
 
 impl WorkingCopy<'_> {
     /// Runs a command that [`SeveralKeys`](crate::SeveralKeys) knows. `LMPOP` and `ZMPOP` also return their key.
@@ -41,8 +40,7 @@ impl WorkingCopy<'_> {
             KeysCommand::Read(keys, mut combination) => {
                 let values = self.sources(&mut combination, keys)?;
                 return Ok((
-                    combination
-                        .reply(values.iter().map(Option::as_ref), self.flat_len_max(LONG_REPLY_LEN_MAX)),
+                    combination.reply(values.iter().map(Option::as_ref), self.limits().reply_len_max),
                     None,
                 ));
             }
@@ -58,7 +56,7 @@ impl WorkingCopy<'_> {
             Operation::Store(mut combination, _) => {
                 let values = self.sources(&mut combination, others)?;
                 let combined =
-                    combination.value(values.iter().map(Option::as_ref), self.flat_len_max(CHANGE_LEN_MAX));
+                    combination.value(values.iter().map(Option::as_ref), self.limits().result_len_max);
                 let (value, count) = combined.map_err(beyond_change)?;
                 self.store(key, value)?;
                 Reply::length(count)
@@ -130,7 +128,7 @@ impl WorkingCopy<'_> {
         range: &Selection,
     ) -> Result<Reply, CommandError> {
         let kind = Kind::SORTED_SET;
-        let len_max = self.flat_len_max(CHANGE_LEN_MAX);
+        let len_max = self.limits().result_len_max;
         let mut bytes = None;
         let count = self.inspect(source, |value, pager| {
             Draft::with(&mut Slot::new(Some(value), 0), Some(pager), &[kind], |draft| {

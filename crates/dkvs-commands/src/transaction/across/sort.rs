@@ -4,19 +4,16 @@ use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
 
 use super::beyond_change;
-use crate::collections::combine::SOURCES_LEN_MAX;
 use crate::collections::flat::{Element, Flat};
 use crate::collections::sort::{OtherKeys, Sort, score};
 use crate::collections::table::Table;
 use crate::command::Command;
-use crate::error::{CommandError, LONG_REPLY_LEN_MAX, ParseError};
+use crate::error::{CommandError, ParseError};
 use crate::items::{BULK_OVERHEAD, Item, Items};
 use crate::reply::{Reply, Shape};
 use crate::transaction::WorkingCopy;
-use crate::tree::CHANGE_LEN_MAX;
 
-/// Most bytes of keys that one command looks up in a short step. Each counts with its memory in the run.
-const LOOKED_UP_LEN_MAX: usize = 64 << 20;
+/// The memory of a key that the command has looked up, beside its bytes.
 const TOUCHED_KEY_LEN: usize = 128;
 
 /// A `SORT` or `SORT_RO` that names other keys.
@@ -56,7 +53,7 @@ impl<'a> SortAcross<'a> {
     /// # Errors
     /// Those of Redis, and at a limit.
     pub fn run(mut self, bundle: &mut WorkingCopy<'_>) -> Result<Reply, ParseError> {
-        let value = bundle.flat_value(self.key, bundle.flat_len_max(SOURCES_LEN_MAX))?;
+        let value = bundle.flat_value(self.key, bundle.limits().sources_len_max)?;
         let table = Table::of(value.as_ref(), &[Kind::LIST, Kind::SET, Kind::SORTED_SET])?.checked()?;
         let sorted = self.sorted(bundle, table)?;
         let own = Bytes::from_static(b"#");
@@ -69,14 +66,11 @@ impl<'a> SortAcross<'a> {
         }
         let Some(target) = self.others.store else {
             let items = results.iter().map(|result| result.as_deref().map_or(Item::Nil, Item::Bulk));
-            return Ok(Reply::Items(
-                Shape::Array,
-                Items::pack_within(items, bundle.flat_len_max(LONG_REPLY_LEN_MAX))?,
-            ));
+            return Ok(Reply::Items(Shape::Array, Items::pack_within(items, bundle.limits().reply_len_max)?));
         };
         let elements = results.iter().map(|result| Element::named(result.as_deref().unwrap_or_default()));
         let bytes =
-            Flat::encode(Kind::LIST, elements, bundle.flat_len_max(CHANGE_LEN_MAX)).map_err(beyond_change)?;
+            Flat::encode(Kind::LIST, elements, bundle.limits().result_len_max).map_err(beyond_change)?;
         bundle.store(target, bytes.map(|bytes| Value { kind: Kind::LIST, bytes, expires: None }))?;
         Ok(Reply::length(results.len()))
     }
@@ -123,7 +117,7 @@ impl<'a> SortAcross<'a> {
         element: &[u8],
     ) -> Result<Option<Bytes>, ParseError> {
         self.looked_up_len += TOUCHED_KEY_LEN + pattern.len() + element.len();
-        if self.looked_up_len > bundle.flat_len_max(LOOKED_UP_LEN_MAX) {
+        if self.looked_up_len > bundle.limits().looked_up_len_max {
             return Err(CommandError::ReadTooLarge.into());
         }
         let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {

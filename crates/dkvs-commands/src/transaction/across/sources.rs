@@ -8,7 +8,7 @@ use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::Descriptor;
 
 use crate::collections::Paged;
-use crate::collections::combine::{Combination, SOURCES_LEN_MAX};
+use crate::collections::combine::Combination;
 use crate::collections::flat::{Element, Flat, set_order};
 use crate::collections::table::Table;
 use crate::error::CommandError;
@@ -37,7 +37,7 @@ impl WorkingCopy<'_> {
                 .full_counts
                 .push(self.inspect(key, |value, pager| count_members(&value, pager))?.unwrap_or(0));
         }
-        let len_max = self.flat_len_max(SOURCES_LEN_MAX);
+        let len_max = self.limits().sources_len_max;
         let pivot = combination.pivot(&lens);
         let pivot_value = pivot.map_or(Ok(None), |index| self.flat_value(&keys[index], len_max))?;
         let members = Table::of(pivot_value.as_ref(), combination.kinds())?.checked()?;

@@ -8,7 +8,7 @@ use super::WorkingCopy;
 use crate::collections::bundle::entry::KeyRecord;
 use crate::error::CommandError;
 use crate::transaction::runner::paginate_if_long;
-use crate::tree::{CHANGE_LEN_MAX, Pager, copy};
+use crate::tree::{Pager, copy};
 
 /// The watch of an absent key lasts at least this long. Its placeholder gets twice the time, so that few watches write.
 const ABSENT_WATCH_MS: u64 = 60_000;
@@ -100,7 +100,7 @@ impl WorkingCopy<'_> {
 
 fn with_new_pages(value: Value, pager: &Pager<'_>) -> Result<Value, CommandError> {
     let Some(descriptor) = Descriptor::of(&value) else { return Ok(value) };
-    if descriptor.root.len > pager.unless_long(CHANGE_LEN_MAX) {
+    if descriptor.root.len > pager.run_limits.change_len_max {
         return Err(CommandError::ChangeTooLarge);
     }
     let root = copy(descriptor.root.id, None, pager).ok_or(CommandError::Malformed)?;

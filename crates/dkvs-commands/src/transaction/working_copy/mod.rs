@@ -24,7 +24,7 @@ mod capacity;
 
 mod effect;
 
-mod long_step;
+mod limits;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -35,9 +35,11 @@ use dkvs_proto::page::{Child, Descriptor};
 
 use self::capacity::Growth;
 use self::expiry::PurgeDebt;
+pub use self::limits::ProcedureLimits;
 use super::bundle_prefetch::BundlePrefetch;
 use super::miss::Miss;
 use super::run_pages::RunPages;
+use super::run_source::RunSource;
 use super::tree_transaction::{Changes, TreeTransaction};
 use crate::collections::bundle::describe_bundle;
 use crate::collections::bundle::directory::{TouchedKey, TouchedKeys};
@@ -46,7 +48,7 @@ use crate::command::Command;
 use crate::error::{CommandError, StreamError};
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager, SHRINKING_LEN_MAX, proposal_len_max};
+use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager};
 
 /// The name in the map of the one key of a register that is no bundle.
 static ONLY_KEY: Bytes = Bytes::new();
@@ -55,6 +57,8 @@ static ONLY_KEY: Bytes = Bytes::new();
 pub struct WorkingCopy<'a> {
     /// Whether all servers know streams. Otherwise commands for them are refused.
     pub has_streams: bool,
+    #[doc(hidden)]
+    pub procedure_limits: ProcedureLimits,
     is_bundle: bool,
     /// The register's value before the run.
     snapshot: Option<Value>,
@@ -128,6 +132,7 @@ impl<'a> WorkingCopy<'a> {
         let limits = pages.map_or_else(PageLimits::default, |pages| pages.limits);
         Self {
             has_streams: true,
+            procedure_limits: ProcedureLimits::NONE,
             is_bundle,
             snapshot,
             clock,
@@ -226,8 +231,8 @@ impl<'a> WorkingCopy<'a> {
     /// # Errors
     /// If it has missed a page.
     pub fn finish(mut self) -> Result<Result<(Slot, Changes), CommandError>, Miss> {
-        if let Some(long_run) = self.tree.long_run() {
-            long_run.effect.set(self.effect().unwrap_or(Effect::Removal));
+        if let Some(upload_effect) = self.tree.source().and_then(RunSource::upload_effect) {
+            upload_effect.set(self.effect().unwrap_or(Effect::Removal));
         }
         let written = self.write_directory();
         if self.has_missed() {
@@ -301,7 +306,7 @@ impl<'a> WorkingCopy<'a> {
             |record: &Option<KeyRecord>| record.iter().filter(|it| !it.is_placeholder()).count() as u64;
         let replaced_len = if key.written_in.is_some() { len(&key.record) } else { 0 };
         let written_len = self.totals.written_len + len(&record) - replaced_len;
-        if written_len > CHANGE_LEN_MAX && self.tree.long_run().is_none() {
+        if written_len > self.tree.limits().change_len_max {
             return Err(CommandError::ChangeTooLarge);
         }
         if key.written_in != Some(self.transaction_number) && self.undo.contents.is_none() {
@@ -321,7 +326,7 @@ impl<'a> WorkingCopy<'a> {
         self.totals.written_len = 0;
     }
 
-    /// Keeps the new pages that a key has now, or had at the savepoint. A short run fails if those fit no commit.
+    /// Keeps the new pages that a key has now, or had at the savepoint. Fails if those are too many.
     fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
         if !self.tree.has_many_new_pages(self.contents.touched.len()) {
             return Ok(());
@@ -334,12 +339,12 @@ impl<'a> WorkingCopy<'a> {
             self.tree.keep_only(collections.chain(contents.filter_map(|contents| Some(contents.root?.id))));
         let len_max = match self.undo.keys.first() {
             Some((name, saved)) if !self.is_bundle => {
-                proposal_len_max(saved.value(), self.contents.touched[name].value())
+                self.limits().proposal_len_max(saved.value(), self.contents.touched[name].value())
             }
             // Only its new directory will tell whether a bundle shrinks.
-            Some(_) | None => SHRINKING_LEN_MAX,
+            Some(_) | None => self.limits().shrinking_len_max,
         };
-        if kept_len > len_max && !self.is_long() { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
+        if kept_len > len_max { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
     }
 
     /// An owner prefetches for a register by running the commands that have missed. For a bundle it needs their keys

@@ -8,17 +8,12 @@ use dkvs_resp::Reply;
 
 use super::copy::CopyRequest;
 use super::flush::check_flush;
-use super::listing::{KEYS_MAX, ScanRequest, too_many_keys};
+use super::listing::{ScanRequest, too_many_keys};
 use super::values::{pairs, with_key};
 use crate::commands::plan::answer;
 use crate::commands::spec::{Answer, CallContext};
-use crate::failure::Failure;
-
-/// Most keys that `KEYS` or `SCAN` returns in a short step.
-const SHORT_STEP_KEYS_MAX: usize = 100_000;
-
-/// Most bytes that `BITOP` combines in a short step.
-const BITOP_LEN_MAX: usize = 64 << 20;
+use crate::failure::{Failure, FailureKind};
+use crate::procedure_limits::SHORT_STEP_KEYS_MAX;
 
 /// `BLPOP` and its kin in a script or a transaction, where they do not block.
 pub(crate) fn pop_at_once(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
@@ -108,7 +103,7 @@ pub(crate) fn bitop(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContex
         let source = if let Reply::Bulk(bytes) = found { bytes } else { Bytes::new() };
         let beyond_earlier_sources = if index == 0 { start } else { 0 };
         result.resize(result.len().max(source.len()), beyond_earlier_sources);
-        if result.len() * keys.len() > BITOP_LEN_MAX && !bundle.is_long() {
+        if result.len() * keys.len() > bundle.procedure_limits.bitop_len_max {
             return Err(CommandError::ReadTooLarge.into());
         }
         for (byte, other) in result.iter_mut().zip(source.into_iter().chain(std::iter::repeat(0))) {
@@ -142,7 +137,7 @@ pub(crate) fn keys(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext
             Vec::new()
         }));
     }
-    let count_max = if bundle.is_long() { KEYS_MAX } else { SHORT_STEP_KEYS_MAX };
+    let count_max = bundle.procedure_limits.listed_keys_max;
     let mut found = Vec::new();
     bundle.scan(0, usize::MAX, |key, _| {
         if glob::matches(pattern, key) {
@@ -152,10 +147,8 @@ pub(crate) fn keys(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext
     })?;
     if found.len() <= count_max {
         Ok(Reply::Array(found))
-    } else if bundle.may_become_long() {
-        Err(CommandError::ReadTooLarge.into())
     } else {
-        Err(too_many_keys(count_max))
+        Err(Failure::new(FailureKind::Oversized, too_many_keys(count_max).text().to_owned()))
     }
 }
 

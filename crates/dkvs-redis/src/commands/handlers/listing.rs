@@ -17,6 +17,7 @@ use crate::commands::tasks::{each, start};
 use crate::failure::Failure;
 use crate::keyspace::databases::Keyspace;
 use crate::machine;
+use crate::procedure_limits::KEYS_MAX;
 use crate::reply_budget::ReplyValues;
 use crate::requests::KeyPages;
 use crate::session::Caller;
@@ -30,9 +31,6 @@ const PAGES_MAX: usize = 64;
 
 /// Records in a page when all keys are wanted.
 const PAGE: usize = 4_096;
-
-/// The most keys in the reply to `KEYS`.
-pub(super) const KEYS_MAX: usize = 2_000_000;
 
 /// The memory that a key takes in that reply, beside its name.
 const KEY_OVERHEAD: usize = size_of::<Reply>();

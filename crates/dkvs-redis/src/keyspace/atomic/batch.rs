@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::RegisterSnapshot;
-use dkvs_commands::transaction::{Changes, Miss, RunPages, WorkingCopy};
+use dkvs_commands::transaction::{Changes, Miss, ProcedureLimits, RunPages, WorkingCopy};
 use dkvs_commands::{CommandError, Slot};
 use dkvs_proto::message::register::Effect;
 use tokio::time::Instant;
@@ -48,6 +48,9 @@ pub(super) struct Batch {
     pub(super) is_alone: bool,
     /// Whether all servers know streams.
     pub(super) has_streams: bool,
+    /// Whether its first transaction runs again as a long step if it is oversized.
+    pub(super) may_become_long: bool,
+    pub(super) procedure_limits: ProcedureLimits,
 }
 
 /// The result of a [`Batch`].
@@ -77,6 +80,7 @@ impl Batch {
     ) -> Result<Result<Ran, CommandError>, Miss> {
         let mut copy = self.snapshot.working_copy(pages);
         copy.has_streams = self.has_streams;
+        copy.procedure_limits = self.procedure_limits;
         let has_due_keys = !self.is_alone && self.purge(&mut copy);
         let mut has_used_time = has_due_keys;
         let start = Instant::now();
@@ -101,7 +105,7 @@ impl Batch {
             let mut needs_purge = false;
             if let Err(failure) = &outcome {
                 // A long step fetches what it needs, so the pages that this run has missed do not matter.
-                if index == 0 && failure.kind() == FailureKind::Oversized && copy.may_become_long() {
+                if index == 0 && failure.kind() == FailureKind::Oversized && self.may_become_long {
                     return Ok(Ok(self.failed(failure.clone())));
                 }
                 copy.roll_back();
@@ -200,6 +204,7 @@ mod tests {
 
     use super::*;
     use crate::keyspace::atomic::{Done, Watched};
+    use crate::procedure_limits;
     use crate::reply_budget::values_len_max;
 
     const INCR: Command = Command::Add { by: 1, ttl_ms: None };
@@ -229,6 +234,8 @@ mod tests {
             older_len,
             is_alone: false,
             has_streams: true,
+            may_become_long: false,
+            procedure_limits: procedure_limits::short(),
         };
         batch.run(None, Instant::now()).unwrap().unwrap()
     }

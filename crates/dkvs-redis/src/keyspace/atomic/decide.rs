@@ -32,6 +32,7 @@ use super::withdrawn::drop_withdrawn;
 use super::{FETCH_SHORT, RETRY_PAUSE, Registers};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::backpressure::LongPermit;
+use crate::procedure_limits;
 use crate::requests::RegisterName;
 use crate::{lock, reply_budget};
 
@@ -232,6 +233,7 @@ impl Registers {
         before_read: usize,
     ) -> Batch {
         let is_alone = queue[0].size != StepSize::Shared;
+        let is_long = queue[0].size == StepSize::Long;
         let others = queue.iter().take(if is_alone { 1 } else { JOBS_MAX }).skip(1);
         let others = others.take_while(|queued| queued.size == StepSize::Shared && !queued.is_withdrawn());
         let shared = queue.front().into_iter().chain(others);
@@ -243,6 +245,8 @@ impl Registers {
             snapshot,
             is_alone,
             has_streams: self.has_streams(),
+            may_become_long: !is_long && self.has_long_steps(),
+            procedure_limits: if is_long { procedure_limits::long() } else { procedure_limits::short() },
         };
         self.transacted_len.saw(batch.value_len());
         batch

@@ -1,0 +1,76 @@
+//! Keeps a transaction within the limits of its run, and holds those of its procedures.
+//!
+//! A limit that is met is only reported. The front end decides whether the transaction then runs again as a long step.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use super::WorkingCopy;
+use crate::error::CommandError;
+use crate::transaction::run_source::RunSource;
+use crate::tree::RunLimits;
+
+/// The limits of the front end's own work on a working copy, such as a script. The front end sets and applies them.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct ProcedureLimits {
+    /// The keys in the reply to `KEYS`.
+    pub listed_keys_max: usize,
+    /// The bytes that `BITOP` combines.
+    pub bitop_len_max: usize,
+    /// The bytes of all messages that a script publishes.
+    pub messages_len_max: usize,
+    /// The memory of a script, in bytes.
+    pub script_memory_max: usize,
+    /// Whether a script's work on data earns it further instructions and memory.
+    pub renews_script_limits: bool,
+}
+
+impl ProcedureLimits {
+    pub(super) const NONE: Self = Self {
+        listed_keys_max: usize::MAX,
+        bitop_len_max: usize::MAX,
+        messages_len_max: usize::MAX,
+        script_memory_max: usize::MAX,
+        renews_script_limits: false,
+    };
+}
+
+impl<'a> WorkingCopy<'a> {
+    /// The flag with which another thread ends the run, if one can.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cancellation(&self) -> Option<Arc<AtomicBool>> {
+        self.tree.source()?.cancellation().cloned()
+    }
+
+    pub(in crate::transaction) fn limits(&self) -> &'a RunLimits {
+        self.tree.limits()
+    }
+
+    /// Comes before each command. Afterwards no key may be touched any more, so the command must look up its own.
+    pub(super) fn begin_command(&mut self) -> Result<(), CommandError> {
+        let limits = self.limits();
+        let source = self.tree.source();
+        self.command_count += 1;
+        if self.command_count > limits.commands_max {
+            return Err(CommandError::ChangeTooLarge);
+        }
+        if source.is_some_and(RunSource::has_ended) {
+            return Err(CommandError::TooMuchWork);
+        }
+        if self.growth.has_set
+            && let Some(upload_effect) = source.and_then(RunSource::upload_effect)
+        {
+            upload_effect.set(self.growth.effect());
+        }
+        self.drop_replaced_pages()?;
+        let has_many_keys = self.contents.touched.len() > limits.touched_keys_max
+            || self.totals.written_len > limits.touched_len_max;
+        if self.is_bundle && has_many_keys {
+            self.write_directory()?;
+            self.contents.touched.clear();
+        }
+        Ok(())
+    }
+}

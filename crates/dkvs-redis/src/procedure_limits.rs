@@ -1,0 +1,34 @@
+//! The limits of scripts and of commands on a whole bundle, in a short step and in a long one.
+
+use dkvs_commands::transaction::ProcedureLimits;
+use dkvs_metrics::memory::{self, Share};
+
+use crate::machine::workers::script_bytes_max;
+use crate::pubsub::MESSAGE_LEN_MAX;
+
+/// The most keys in the reply to `KEYS`.
+pub(crate) const KEYS_MAX: usize = 2_000_000;
+
+/// The most keys that `KEYS` or `SCAN` returns in a short step.
+pub(crate) const SHORT_STEP_KEYS_MAX: usize = 100_000;
+
+pub(crate) fn short() -> ProcedureLimits {
+    ProcedureLimits {
+        listed_keys_max: SHORT_STEP_KEYS_MAX,
+        bitop_len_max: 64 << 20,
+        messages_len_max: MESSAGE_LEN_MAX,
+        script_memory_max: script_bytes_max(),
+        renews_script_limits: false,
+    }
+}
+
+pub(crate) fn long() -> ProcedureLimits {
+    ProcedureLimits {
+        listed_keys_max: KEYS_MAX,
+        bitop_len_max: usize::MAX,
+        // A long step may publish as much as may wait for another server.
+        messages_len_max: memory::share(Share::Messages).max(MESSAGE_LEN_MAX),
+        script_memory_max: memory::share(Share::StepScript),
+        renews_script_limits: true,
+    }
+}
