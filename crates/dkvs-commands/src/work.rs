@@ -23,7 +23,10 @@ impl<'a> WorkBudget<'a> {
         let Some(pager) = self.0 else { return Ok(()) };
         pager.spend(len);
         // A command that only lacks pages goes on, to find the others that it lacks.
-        if pager.is_stopped() { pager.check() } else { Ok(()) }
+        if pager.is_stopped() {
+            pager.check()?;
+        }
+        Ok(())
     }
 
     /// Pays for copying so many bytes in one piece, which is much faster.

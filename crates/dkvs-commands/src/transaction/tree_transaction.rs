@@ -21,7 +21,7 @@ use crate::error::CommandError;
 use crate::reply::Reply;
 use crate::slot::Slot;
 use crate::stored_string::flat_string_len_max;
-use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, Pager, RunLimits};
+use crate::tree::{CHANGE_LEN_MAX, Fault, PageLimits, PageMap, Pager, RunLimits};
 
 /// A run drops the new pages that later commands have replaced, once they may have this many bytes.
 const SCRATCH_LEN_MAX: usize = 1 << 20;
@@ -161,9 +161,15 @@ impl<'a> TreeTransaction<'a> {
         let pager = self.pager.as_ref().ok_or(CommandError::Malformed)?;
         pager.begin_command(pager.run_limits.reply_len_max);
         let result = work(pager);
-        let result = pager.check().and(result);
+        let checked = pager.check();
         self.note_misses(missed_before, || root);
-        if self.has_last_missed { Ok(None) } else { result.map(Some) }
+        match checked {
+            Ok(()) => result.map(Some),
+            Err(Fault::PageMiss) => Ok(None),
+            // The work has built on the made-up replies that follow an earlier miss.
+            Err(Fault::Error(_)) if self.has_missed() => Ok(None),
+            Err(Fault::Error(error)) => Err(error),
+        }
     }
 
     pub(super) fn has_missed(&self) -> bool {

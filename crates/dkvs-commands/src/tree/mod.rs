@@ -41,7 +41,7 @@ pub(crate) use self::limits::{
 };
 #[doc(hidden)]
 pub use self::long_run::{AskOwners, LongRun, PageRequest, StepLimits};
-pub(crate) use self::pager::{Pager, fits_proposal};
+pub(crate) use self::pager::{Fault, Pager, fits_proposal};
 pub(crate) use self::pass::Route;
 pub(crate) use self::read::{FILL_MAX, Tree};
 #[doc(hidden)]

@@ -21,11 +21,22 @@ const PAGE_LEN_MIN: usize = 256;
 
 /// Why the result of a command does not count.
 #[derive(Clone, Copy)]
-enum Fault {
+pub(crate) enum Fault {
     /// A page was not at hand. The command can run again once that is fetched.
     PageMiss,
     /// It has met a limit, or a page that makes no sense.
     Error(CommandError),
+}
+
+/// Lets a command leave with `?`, and reply, after a fault. The pager keeps the fault itself, so a caller that can fetch
+/// pages ignores this error after a miss. For any other caller, a tree that lacks a page is malformed.
+impl From<Fault> for CommandError {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::PageMiss => Self::Malformed,
+            Fault::Error(error) => error,
+        }
+    }
 }
 
 pub(crate) struct Pager<'a> {
@@ -84,9 +95,9 @@ impl<'a> Pager<'a> {
             let is_bundle = slot.value.as_ref().is_some_and(|value| value.kind == Kind::BUNDLE);
             self.fail(if is_bundle { CommandError::BundleFull } else { CommandError::CollectionFull });
         }
-        let Err(error) = self.check() else { return reply };
+        let Err(fault) = self.check() else { return reply };
         *slot = before;
-        Reply::Error(error)
+        Reply::Error(fault.into())
     }
 
     pub(crate) fn begin_command(&self, reply_len_max: usize) {
@@ -105,14 +116,9 @@ impl<'a> Pager<'a> {
         self.fault.get().is_some()
     }
 
-    /// Ends the present command after a fault. A caller that can fetch pages looks for missing ones before it believes
-    /// the error. For any other, a tree that lacks a page is malformed.
-    pub(crate) fn check(&self) -> Result<(), CommandError> {
-        match self.fault.get() {
-            None => Ok(()),
-            Some(Fault::PageMiss) => Err(CommandError::Malformed),
-            Some(Fault::Error(error)) => Err(error),
-        }
+    /// Fails with the present command's first fault, if it has had one.
+    pub(crate) fn check(&self) -> Result<(), Fault> {
+        self.fault.get().map_or(Ok(()), Err)
     }
 
     /// Fails the present command. The first reason counts.

@@ -61,7 +61,7 @@ impl Tree<'_> {
             // The visitor knows whether it has ended the pass.
             let _ = self.pass_node(top, 0, route, visit);
         }
-        self.pager.check()
+        Ok(self.pager.check()?)
     }
 
     /// The bytes in the leaves that a route touches. It reads only inner pages.

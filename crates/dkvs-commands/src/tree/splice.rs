@@ -49,7 +49,8 @@ impl Splice {
         tree.pager.check()?;
         let Some(entries) = entries else { return Ok(Some(tree.root)) };
         let root = root(tree.root.id.level(), entries, tree.pager);
-        tree.pager.check().map(|()| root)
+        tree.pager.check()?;
+        Ok(root)
     }
 }
 

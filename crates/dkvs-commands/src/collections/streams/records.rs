@@ -146,7 +146,7 @@ impl<'a> Records<'a> {
     }
 
     fn check(&self) -> Result<(), CommandError> {
-        self.budget.0.map_or(Ok(()), Pager::check)
+        Ok(self.budget.0.map_or(Ok(()), Pager::check)?)
     }
 }
 

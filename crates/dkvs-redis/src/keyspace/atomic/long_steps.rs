@@ -18,7 +18,6 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use dkvs::register::Transaction;
-use dkvs_commands::CommandError;
 use dkvs_commands::tree::{LongRun, StepLimits};
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::front_end::LongStepReport;
@@ -139,8 +138,7 @@ impl LongStep<'_> {
         let mut worker = LongWorker::start(move |ask| {
             let run = LongRun::new(limits, ask, is_cancelled);
             let pages = pages.with_long_run(run.with_value_len_max(memory::share(Share::StepValue)));
-            // A long run misses no page.
-            batch.run(Some(&pages), began).unwrap_or(Err(CommandError::Malformed))
+            batch.run(Some(&pages), began).expect("a long run fetches what it lacks, so it misses no page")
         })?;
         loop {
             match timeout(TICK, worker.next()).await {
