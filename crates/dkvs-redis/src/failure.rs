@@ -36,6 +36,8 @@ pub(crate) enum FailureKind {
     Refused(RefusalReason),
     /// A limit of a short step, which a long one may not have.
     Oversized,
+    /// A run has given up for lack of pages. Its batch runs again with them, so no client sees this.
+    PageMiss,
     /// A long step holds its register, and it may succeed afterwards.
     Held,
     /// A bundle has no space. That is counted as a limit, but libraries know the reply from a full Redis.
@@ -54,6 +56,7 @@ impl Failure {
     pub(crate) const SYNTAX: Self = Self::fixed("ERR syntax error");
     pub(crate) const NO_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
     pub(crate) const STOPPING: Self = Self::fixed("ERR the server is stopping");
+    pub(crate) const PAGE_MISS: Self = Self::of(FailureKind::PageMiss, "ERR the run lacked some pages");
     pub(crate) const ACROSS_DATABASES: Self = Self::of(
         FailureKind::Refused(RefusalReason::Unsupported),
         "ERR a step across databases is not supported: DKVS needs all its keys in the same one",
@@ -175,11 +178,11 @@ impl Failure {
     /// How the metrics of operations count it.
     pub(crate) fn outcome(&self) -> Outcome {
         use FailureKind::{
-            BundleFull, Conflict, Held, Invalid, NoSpace, Oversized, Refused, Unavailable, Unknown,
+            BundleFull, Conflict, Held, Invalid, NoSpace, Oversized, PageMiss, Refused, Unavailable, Unknown,
         };
         match self.kind {
             Invalid | Refused(_) | Oversized => Outcome::Refused,
-            BundleFull | NoSpace | Conflict | Held | Unavailable => Outcome::Unavailable,
+            BundleFull | NoSpace | Conflict | Held | PageMiss | Unavailable => Outcome::Unavailable,
             Unknown => Outcome::Unknown,
         }
     }
@@ -187,12 +190,12 @@ impl Failure {
     /// Why the command has failed, if Redis would have done it.
     pub(crate) fn refusal(&self) -> Option<RefusalReason> {
         use FailureKind::{
-            BundleFull, Conflict, Held, Invalid, NoSpace, Oversized, Refused, Unavailable, Unknown,
+            BundleFull, Conflict, Held, Invalid, NoSpace, Oversized, PageMiss, Refused, Unavailable, Unknown,
         };
         match self.kind {
             Refused(reason) => Some(reason),
             BundleFull | Oversized => Some(RefusalReason::Limit),
-            Invalid | NoSpace | Conflict | Held | Unavailable | Unknown => None,
+            Invalid | NoSpace | Conflict | Held | PageMiss | Unavailable | Unknown => None,
         }
     }
 

@@ -1,4 +1,12 @@
 //! `redis.call`: runs a script's commands on the working copy, with the caller's role.
+//!
+//! A call ends in one of three ways:
+//!
+//! | result | the script |
+//! |---|---|
+//! | `Ok(Ok(reply))` | goes on |
+//! | `Ok(Err(failure))` | may catch the error. Its earlier writes stay, as in Redis |
+//! | `Err(abort)` | ends at once, without any effect. The [`Abort`] tells what follows |
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -6,17 +14,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_auth::Role;
-use dkvs_commands::StreamRead;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_lua::DATA_LEN_PER_ALLOWANCE;
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
+use super::admission::not_in_scripts;
+use super::reach::{Abort, Reach};
 use super::{Invocation, ScriptCalls};
 use crate::commands::call::{call, run_plan};
 use crate::commands::handlers::{pubsub, server};
-use crate::commands::lookup::checked;
 use crate::commands::spec::{Answer, CallContext, Execution, Spec};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::atomic::Returned;
@@ -26,180 +34,152 @@ use crate::pubsub::message_len;
 /// What a reply or an argument counts as, beside its values.
 const REPLY_LEN: usize = 16;
 
-/// Redis runs these commands in scripts, and the `HELP` of any command. Here they need more than a working copy.
-const ONLY_IN_SCRIPTS_OF_REDIS: [&str; 5] = ["cluster", "command", "info", "pubsub", "slowlog"];
-
+/// Serves one run of a script.
 pub(super) struct Host<'a, 'p> {
     invocation: &'a Invocation,
-    /// The key of `copy`. `None` in a run that looks for it.
-    key: Option<&'a Bytes>,
+    reach: Reach<'a>,
     copy: &'a mut WorkingCopy<'p>,
-    /// How many commands the script has run.
-    calls: u64,
-    /// The bytes of their replies, and of its arguments.
+
+    /// How many commands on keys the script has run.
+    key_commands: u64,
+    /// The bytes of their replies, and of the script's arguments.
     data_len: usize,
     may_have_written: bool,
-    /// The key that such a run has found.
-    pub(super) touched: Option<Bytes>,
+    /// The messages to publish after the commit.
     messages: Vec<Published>,
     messages_len: usize,
-    /// Why the script must end without any effect.
-    refusal: Option<Failure>,
+    counted: Box<ScriptCalls>,
+
     /// The kind of the last command's failure, which the script may pass on as its own.
     last_failure: Option<FailureKind>,
-    counted: Box<ScriptCalls>,
+    /// Why this host has ended the script. The sandbox cannot carry that, so it waits here.
+    abort: Option<Abort>,
 }
 
 impl<'a, 'p> Host<'a, 'p> {
-    pub(super) fn new(
-        invocation: &'a Invocation,
-        key: Option<&'a Bytes>,
-        copy: &'a mut WorkingCopy<'p>,
-    ) -> Self {
+    pub(super) fn new(invocation: &'a Invocation, reach: Reach<'a>, copy: &'a mut WorkingCopy<'p>) -> Self {
         let arguments = invocation.keys.iter().chain(&invocation.arguments);
         Self {
             invocation,
-            key,
+            reach,
             copy,
-            calls: 0,
+            key_commands: 0,
             data_len: arguments.map(|argument| REPLY_LEN + argument.len()).sum(),
             may_have_written: false,
-            touched: None,
             messages: Vec::new(),
             messages_len: 0,
-            refusal: None,
-            last_failure: None,
             counted: Box::default(),
+            last_failure: None,
+            abort: None,
         }
     }
 
-    /// The script's result, given that of the sandbox.
-    pub(super) fn conclude(&mut self, ran: Result<Reply, String>) -> Result<Returned, Failure> {
+    /// Makes the run's result of the one that the sandbox has returned.
+    pub(super) fn conclude(mut self, ran: Result<Reply, String>) -> Result<Returned, Abort> {
+        if let Some(abort) = self.abort {
+            return Err(abort);
+        }
         let answer = match ran {
+            Err(text) => return Err(Abort::Refused(self.sandbox_limit(text))),
             Ok(Reply::Error(text)) => {
                 Err(Failure::new(self.last_failure.unwrap_or(FailureKind::Invalid), text.into_owned()))
             }
             Ok(reply) => Ok(reply),
-            // Unless this host has ended the script, the sandbox has, at one of its own limits. In a long step those
-            // grow with the work on data. After a page miss, made-up replies may have kept the script in a loop.
-            Err(text) => {
-                let has_data = self.calls > 0 || self.data_len >= DATA_LEN_PER_ALLOWANCE;
-                let may_fit_long_step = has_data && !self.copy.has_missed();
-                let kind = limit_kind(may_fit_long_step);
-                return Err(self.refusal.take().unwrap_or_else(|| Failure::new(kind, text)));
-            }
         };
+        // A refusal that the script passes on is counted with its reply.
         if answer.as_ref().is_err_and(|failure| failure.refusal().is_some()) {
             self.counted.caught_refusal = None;
         }
         Ok(Returned {
             answer,
-            messages: std::mem::take(&mut self.messages),
+            messages: self.messages,
             may_have_written: self.may_have_written,
-            calls: Some(std::mem::take(&mut self.counted)),
+            calls: Some(self.counted),
         })
     }
 
-    fn run(&mut self, words: &[Bytes]) -> Answer {
-        let spec = self.check(words)?;
-        let answer = self.execute(spec, words);
-        self.counted.add(spec, words, &answer);
-        answer
+    /// The failure of a script that the sandbox has ended at one of its own limits.
+    fn sandbox_limit(&self, text: String) -> Failure {
+        // A long step raises those limits only for work on data. And after a page miss, made-up replies may have kept
+        // the script in a loop.
+        let has_data = self.key_commands > 0 || self.data_len >= DATA_LEN_PER_ALLOWANCE;
+        let is_oversized = has_data && !self.copy.has_missed();
+        let kind =
+            if is_oversized { FailureKind::Oversized } else { FailureKind::Refused(RefusalReason::Limit) };
+        Failure::new(kind, text)
     }
 
-    fn execute(&mut self, spec: &Spec, words: &[Bytes]) -> Answer {
-        if spec.planner().is_some() || spec.uses_database() && self.copy.is_bundle() {
-            let answer = self.run_on_keys(spec, words);
-            self.data_len += REPLY_LEN + answer.as_ref().map_or(0, Reply::payload_len);
-            if self.copy.is_over_budget_after_miss() {
-                return Err(self
-                    .refusal
-                    .insert(Failure::other("the script runs again with more pages"))
-                    .clone());
+    /// Runs one command of the script, and counts it.
+    fn run(&mut self, words: &[Bytes]) -> Result<Answer, Abort> {
+        let answer = match self.invocation.admit(words) {
+            Ok(spec) => {
+                let answer = self.dispatch(spec, words)?;
+                self.counted.add(spec, words, &answer);
+                answer
             }
-            return answer;
+            Err(failure) => Err(failure),
+        };
+        match answer {
+            Err(failure) if failure.is_limit() => Err(Abort::Refused(failure)),
+            answer => Ok(answer),
         }
-        match (spec.name, words) {
+    }
+
+    fn dispatch(&mut self, spec: &Spec, words: &[Bytes]) -> Result<Answer, Abort> {
+        let is_in_bundle = matches!(self.reach, Reach::Bundle);
+        if spec.planner().is_some() || is_in_bundle && spec.uses_database() {
+            self.run_on_keys(spec, words)
+        } else {
+            self.run_without_keys(spec, words)
+        }
+    }
+
+    fn run_on_keys(&mut self, spec: &Spec, words: &[Bytes]) -> Result<Answer, Abort> {
+        self.key_commands += 1;
+        self.may_have_written |= spec.may_write(words);
+        let context = self.call_context();
+        let answer = match (self.reach, spec.planner()) {
+            (Reach::Bundle, _) | (_, None) => call(spec, words, context, self.copy),
+            (Reach::Key(_) | Reach::OneOf(_), Some(planner)) => match planner(words) {
+                Ok(plan) => {
+                    plan.steps.iter().try_for_each(|step| self.reach.touch(&step.key))?;
+                    run_plan(plan, context.seed, self.copy)
+                }
+                Err(failure) => Err(failure),
+            },
+        };
+        self.data_len += REPLY_LEN + answer.as_ref().map_or(0, Reply::payload_len);
+        if self.copy.is_over_budget_after_miss() { Err(Abort::NeedsPages) } else { Ok(answer) }
+    }
+
+    fn call_context(&self) -> CallContext {
+        let Invocation { db, seed, role, is_read_only, may_flush, .. } = *self.invocation;
+        let may_write = !is_read_only && role.is_none_or(|role| role >= Role::Write);
+        CallContext { db, seed: seed.wrapping_add(self.key_commands), may_write, may_flush }
+    }
+
+    fn run_without_keys(&mut self, spec: &Spec, words: &[Bytes]) -> Result<Answer, Abort> {
+        Ok(match (spec.name, words) {
             ("time", _) => Ok(server::time_reply(Duration::from_millis(self.copy.use_time()))),
             // Nothing is written before the script ends.
             ("wait", _) => Ok(Reply::Integer(0)),
             ("ping", [_]) => Ok(Reply::Status("PONG".into())),
             ("ping" | "echo", [_, text]) => Ok(Reply::Bulk(text.clone())),
             ("ping", _) => Err(Failure::arity("ping")),
-            ("publish" | "spublish", _) => self.publish(pubsub::message(words)?),
-            ("select", [_, db]) if databases::parse(db)? == self.invocation.db => Ok(Reply::OK),
-            _ if matches!(spec.run, Execution::Keys(..)) && !spec.flags.names.contains(&"noscript")
-                || spec.name == "select" =>
-            {
-                if self.copy.is_bundle() {
-                    return Err(self.refusal.insert(Failure::ACROSS_DATABASES).clone());
-                }
-                beyond_its_key(format_args!("{} reaches beyond that key", spec.name.to_uppercase()))
-            }
-            _ if runs_in_scripts_of_redis(spec) => Err(Failure::unsupported(format_args!(
-                "DKVS does not run {} in a script: send it as a command of its own",
-                spec.name.to_uppercase().replace('|', " ")
-            ))),
-            _ => Err(Failure::fixed("ERR This Redis command is not allowed from script")),
-        }
-    }
-
-    fn run_on_keys(&mut self, spec: &Spec, words: &[Bytes]) -> Answer {
-        self.calls += 1;
-        self.may_have_written |= spec.may_write(words);
-        let Invocation { db, seed, role, is_read_only, may_flush, .. } = *self.invocation;
-        let seed = seed.wrapping_add(self.calls);
-        if let Some(planner) = spec.planner()
-            && !self.copy.is_bundle()
-        {
-            let plan = planner(words)?;
-            plan.steps.iter().try_for_each(|step| self.touch(&step.key))?;
-            return run_plan(plan, seed, self.copy);
-        }
-        let may_write = !is_read_only && role.is_none_or(|role| role >= Role::Write);
-        call(spec, words, CallContext { db, seed, may_write, may_flush }, self.copy)
-    }
-
-    fn check(&self, words: &[Bytes]) -> Result<&'static Spec, Failure> {
-        let spec = checked(words).map_err(|(spec, _)| match spec {
-            Some(_) => Failure::fixed("ERR Wrong number of args calling Redis command from script"),
-            None => Failure::unsupported("Unknown Redis command called from script"),
-        })?;
-
-        if !self.may_run(spec) {
-            let text = "ACL failure in script: this user has no permissions to run the";
-            Err(Failure::other(format_args!("{text} '{}' command", spec.name)))
-        } else if spec.flags.role == Role::Write && self.invocation.is_read_only {
-            Err(Failure::fixed("ERR Write commands are not allowed from read-only scripts."))
-        } else if spec.reads_streams && StreamRead::parse(&words[0], &words[1..])?.block_ms.is_some() {
-            let name = String::from_utf8_lossy(&words[0]);
-            Err(Failure::other(format_args!("{name} command is not allowed with BLOCK option from scripts")))
-        } else {
-            Ok(spec)
-        }
-    }
-
-    fn may_run(&self, spec: &Spec) -> bool {
-        self.invocation.role.is_none_or(|role| role >= spec.flags.role)
-    }
-
-    fn touch(&mut self, key: &Bytes) -> Result<(), Failure> {
-        let shown = |key: &Bytes| String::from_utf8_lossy(&key[..key.len().min(128)]).into_owned();
-        match self.key {
-            Some(own) if own == key => Ok(()),
-            Some(own) => {
-                beyond_its_key(format_args!("this one has touched '{}' and '{}'", shown(own), shown(key)))
-            }
-            None if self.invocation.keys.contains(key) => {
-                self.touched = Some(key.clone());
-                beyond_its_key("it runs again on that key")
-            }
-            None => beyond_its_key(format_args!("'{}' is not among its KEYS", shown(key))),
-        }
+            ("publish" | "spublish", _) => self.publish(words),
+            ("select", [_, db]) => match databases::parse(db) {
+                Ok(db) if db == self.invocation.db => Ok(Reply::OK),
+                Ok(_) => return Err(self.reach.refuse(spec)),
+                Err(failure) => Err(failure),
+            },
+            _ if needs_other_registers(spec) => return Err(self.reach.refuse(spec)),
+            _ => Err(not_in_scripts(spec)),
+        })
     }
 
     /// The message leaves later, so only the subscribers of this front end can be counted.
-    fn publish(&mut self, message: Published) -> Answer {
+    fn publish(&mut self, words: &[Bytes]) -> Answer {
+        let message = pubsub::message(words)?;
         self.messages_len += message_len(&message);
         let len_max = self.copy.procedure_limits.messages_len_max;
         if self.messages_len > len_max {
@@ -212,36 +192,33 @@ impl<'a, 'p> Host<'a, 'p> {
     }
 }
 
-fn runs_in_scripts_of_redis(spec: &Spec) -> bool {
-    let (command, subcommand) = spec.name.split_once('|').unwrap_or((spec.name, ""));
-    ONLY_IN_SCRIPTS_OF_REDIS.contains(&command) || subcommand == "help"
-}
-
-fn limit_kind(may_fit_long_step: bool) -> FailureKind {
-    if may_fit_long_step { FailureKind::Oversized } else { FailureKind::Refused(RefusalReason::Limit) }
-}
-
-/// Refuses a script outside a bundle that needs more than one key.
-fn beyond_its_key<A>(reason: impl std::fmt::Display) -> Result<A, Failure> {
-    Err(Failure::several_keys(format_args!(
-        "a script may touch only one key here, which it declares, and {reason}. It had no effect"
-    )))
+/// Whether Redis lets a script run this command on keys, although it does not fit the working copy.
+fn needs_other_registers(spec: &Spec) -> bool {
+    matches!(spec.run, Execution::Keys(..)) && !spec.flags.names.contains(&"noscript")
 }
 
 impl dkvs_lua::Host for Host<'_, '_> {
     fn call(&mut self, words: &[Bytes]) -> Result<Reply, String> {
-        let answer = self.run(words);
-        self.last_failure = answer.as_ref().err().map(Failure::kind);
-        if let Err(failure) = &answer {
-            self.counted.caught_refusal = failure.refusal().or(self.counted.caught_refusal);
-            if failure.is_limit() {
-                self.refusal = Some(failure.clone());
+        match self.run(words) {
+            Ok(Ok(reply)) => {
+                self.last_failure = None;
+                Ok(reply)
+            }
+            Ok(Err(failure)) => {
+                self.last_failure = Some(failure.kind());
+                self.counted.caught_refusal = failure.refusal().or(self.counted.caught_refusal);
+                Ok(failure.into())
+            }
+            Err(abort) => {
+                self.abort = Some(abort);
+                // Any error ends the script. `conclude` goes by the abort, so nobody reads a text.
+                Err(String::new())
             }
         }
-        match &self.refusal {
-            Some(refusal) => Err(refusal.text().to_owned()),
-            None => Ok(answer.unwrap_or_else(Reply::from)),
-        }
+    }
+
+    fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {
+        self.invocation.is_allowed(words)
     }
 
     fn random(&self) -> u64 {
@@ -266,9 +243,5 @@ impl dkvs_lua::Host for Host<'_, '_> {
 
     fn memory_bytes_max(&self) -> usize {
         self.copy.procedure_limits.script_memory_max
-    }
-
-    fn is_allowed(&self, words: &[Bytes]) -> Option<bool> {
-        checked(words).map_or_else(|(spec, _)| spec, Some).map(|spec| self.may_run(spec))
     }
 }

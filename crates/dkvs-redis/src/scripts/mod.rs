@@ -8,7 +8,12 @@
 //! without any. If it then touches one, that run is thrown away, and the key is known.
 
 pub(crate) mod eval;
+
 mod host;
+
+mod admission;
+
+mod reach;
 
 mod calls;
 
@@ -25,6 +30,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::calls::ScriptCalls;
 use self::host::Host;
+use self::reach::{Abort, Reach};
 use crate::failure::Failure;
 use crate::keyspace::atomic::{Procedure, Returned};
 use crate::lock;
@@ -70,14 +76,18 @@ impl Invocation {
     pub(crate) fn run_keyless(&self) -> Result<Keyless, Failure> {
         let mut copy = WorkingCopy::of_register(Slot::new(None, time::now().unsigned_abs()), None);
         copy.procedure_limits = procedure_limits::short();
-        let mut host = Host::new(self, None, &mut copy);
-        let returned = self.run_in(&mut host);
-        host.touched.map_or(returned.map(Keyless::Returned), |key| Ok(Keyless::Touched(key)))
+        match self.run_within(Reach::OneOf(&self.keys), &mut copy) {
+            Ok(returned) => Ok(Keyless::Returned(returned)),
+            Err(Abort::Refused(failure)) => Err(failure),
+            Err(Abort::NeedsKey(key)) => Ok(Keyless::Touched(key)),
+            Err(Abort::NeedsPages) => unreachable!("a copy without pages misses none"),
+        }
     }
 
-    fn run_in(&self, host: &mut Host<'_, '_>) -> Result<Returned, Failure> {
+    fn run_within(&self, reach: Reach<'_>, copy: &mut WorkingCopy<'_>) -> Result<Returned, Abort> {
+        let mut host = Host::new(self, reach, copy);
         let run = |sandbox: &mut Sandbox| {
-            sandbox.run(&self.script, &self.keys, &self.arguments, self.version, host)
+            sandbox.run(&self.script, &self.keys, &self.arguments, self.version, &mut host)
         };
         let begun = Instant::now();
         let ran = Sandbox::of_this_thread(run);
@@ -104,6 +114,11 @@ impl Procedure for Invocation {
     }
 
     fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure> {
-        self.run_in(&mut Host::new(self, Some(key), copy))
+        let reach = if copy.is_bundle() { Reach::Bundle } else { Reach::Key(key) };
+        self.run_within(reach, copy).map_err(|abort| match abort {
+            Abort::Refused(failure) => failure,
+            Abort::NeedsPages => Failure::PAGE_MISS,
+            Abort::NeedsKey(_) => unreachable!("only a run without a key looks for one"),
+        })
     }
 }
