@@ -1,4 +1,4 @@
-//! Makes a command or a script into a job for the [transactions](crate::keyspace::atomic) of one register.
+//! Makes a command into a job for the [transactions](crate::keyspace::atomic) of one register.
 //!
 //! A pipeline and `EXEC` both ask here. A bundle is one register, so all its commands have a job.
 
@@ -16,7 +16,6 @@ use crate::front_end::FrontEnd;
 use crate::keyspace::atomic::{Done, Job, Returned};
 use crate::keyspace::databases::Keyspace;
 use crate::requests::RegisterName;
-use crate::scripts::Invocation;
 use crate::session::{Caller, Session};
 
 /// A job, with the register that it runs on.
@@ -60,16 +59,6 @@ impl RegisterJob {
                 Ok(Some(Self { register, job: Job::Command { key, command, count }, finish: Some(finish) }))
             }
         }
-    }
-
-    /// `None` if the script's register is not known before it runs. In a bundle it need not declare any key.
-    pub(crate) fn of_script(keyspace: Keyspace, invocation: &Arc<Invocation>) -> Option<Self> {
-        let register = match keyspace {
-            Keyspace::Bundle(db) => RegisterName::of_bundle(db),
-            Keyspace::Registers(db) => RegisterName { db, key: invocation.only_key()?.clone() },
-            Keyspace::Quorum => return None,
-        };
-        Some(Self { register, job: Job::Procedure(invocation.clone()), finish: None })
     }
 
     /// Queues it as a transaction of its own, behind the earlier ones of its register. A script's messages leave when
