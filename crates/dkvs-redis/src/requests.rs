@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{BUNDLES, Register};
 use dkvs::{Client, Context, Error, Get, Hlc, KeyPage, MergingKey, Put, Quorum, Scope, TTL_MAX, WallMs};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -115,39 +114,6 @@ impl Change {
 
     pub(crate) fn delete(key: Bytes) -> Self {
         Self { key, value: None, expires: None, context: None, written: None }
-    }
-}
-
-/// The database and key of a register, or of a key in a bundle.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct RegisterName {
-    pub(crate) db: u8,
-    pub(crate) key: Bytes,
-}
-
-impl RegisterName {
-    pub(crate) fn is_bundled(&self) -> bool {
-        BUNDLES.contains(&self.db)
-    }
-
-    /// The name that stands for all keys of a bundle.
-    pub(crate) fn of_bundle(db: u8) -> Self {
-        Self { db, key: Bytes::new() }
-    }
-
-    /// A name that is the same for all keys of one register.
-    pub(crate) fn home(self) -> Self {
-        if self.is_bundled() { Self::of_bundle(self.db) } else { self }
-    }
-
-    /// The register that holds the key. A `timeout` of `None` is the client's usual one.
-    pub(crate) fn register(&self, cluster: &Client, timeout: Option<Duration>) -> Register {
-        let register = if self.is_bundled() {
-            cluster.bundle(self.db)
-        } else {
-            cluster.register(self.db, self.key.clone())
-        };
-        register.timeout(timeout.unwrap_or_else(|| cluster.timeout()))
     }
 }
 

@@ -15,11 +15,10 @@ use crate::commands::spec::{Handler, Running, Spec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::atomic::Charged;
-use crate::keyspace::databases::Keyspace;
 use crate::keyspace::quorum::Fetched;
+use crate::keyspace::{Keyspace, RegisterName};
 use crate::machine::time;
 use crate::reply_budget::ReplyValues;
-use crate::requests::RegisterName;
 use crate::session::{Caller, Session};
 
 /// Starts a command, whether or not the result is polled. If it `should_transact`, a command on one register joins the

@@ -14,8 +14,7 @@ use super::spec::{Answer, Running, Spec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::atomic::{Done, Job, Returned};
-use crate::keyspace::databases::Keyspace;
-use crate::requests::RegisterName;
+use crate::keyspace::{Keyspace, RegisterName};
 use crate::session::{Caller, Session};
 
 /// A job, with the register that it runs on.

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 
 use crate::commands::plan::Plan;
 use crate::failure::Failure;
-use crate::keyspace::databases::Keyspace;
+use crate::keyspace::Keyspace;
 use crate::peers::drain::WhileDraining;
 use crate::session::{Caller, Session};
 

@@ -24,10 +24,9 @@ use crate::commands::plan::{answer, finished};
 use crate::commands::spec::{Answer, Spec};
 use crate::failure::Failure;
 use crate::keyspace::blocked::{KEYS_MAX, Wanted};
-use crate::keyspace::databases::Keyspace;
 use crate::keyspace::pops::Popped;
 use crate::keyspace::stream_reads;
-use crate::requests::RegisterName;
+use crate::keyspace::{Keyspace, RegisterName};
 
 /// A command that may wait, in its database.
 struct Blocking {

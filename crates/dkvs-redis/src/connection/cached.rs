@@ -18,8 +18,8 @@ use super::footprint::Footprint;
 use super::under_way::{CachedRead, Held, Stage, UnderWay};
 use crate::commands::plan::Plan;
 use crate::commands::spec::{Answer, Spec};
+use crate::keyspace::Keyspace;
 use crate::keyspace::atomic::Charged;
-use crate::keyspace::databases::Keyspace;
 use crate::reply_budget::charge;
 use crate::requests::QuorumChoice;
 

@@ -21,9 +21,8 @@ use crate::commands::{merging, missing};
 use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
 use crate::failure::Failure;
-use crate::keyspace::databases::Keyspace;
+use crate::keyspace::{Keyspace, RegisterName};
 use crate::peers::drain::WhileDraining;
-use crate::requests::RegisterName;
 use crate::scripts::eval::{parse_eval, start_keyless};
 use crate::session::Replies;
 

@@ -74,7 +74,7 @@ use crate::connection::multi::Queue;
 use crate::connection::transport::Transport;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::databases::Keyspace;
+use crate::keyspace::Keyspace;
 use crate::request_budget::RequestPermit;
 use crate::session::{Session, Watch};
 

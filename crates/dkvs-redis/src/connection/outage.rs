@@ -10,7 +10,7 @@ use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::spec::Answer;
 use crate::failure::FailureKind;
-use crate::keyspace::databases::Keyspace;
+use crate::keyspace::Keyspace;
 
 impl Connection {
     /// Notes an outage, and ends the connection if that should take the place of the next reply.

@@ -24,7 +24,8 @@ use super::fingerprint::Fingerprints;
 use super::io::READ_LEN_LONG;
 use super::multi::Queue;
 use crate::commands::spec::Spec;
-use crate::keyspace::databases::{self, Keyspace};
+use crate::keyspace::Keyspace;
+use crate::keyspace::databases;
 use crate::peers::abandoned::{Abandoned, FirstCopy};
 use crate::session::Replies;
 

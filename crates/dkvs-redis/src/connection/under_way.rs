@@ -14,8 +14,8 @@ use super::footprint::Footprint;
 use crate::commands::execute::begin;
 use crate::commands::spec::{Answer, Handler, Running, Spec};
 use crate::failure::Failure;
+use crate::keyspace::Keyspace;
 use crate::keyspace::atomic::Procedure;
-use crate::keyspace::databases::Keyspace;
 use crate::scripts::Invocation;
 use crate::session::Session;
 

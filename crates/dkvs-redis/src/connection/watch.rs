@@ -7,8 +7,7 @@ use super::Connection;
 use crate::commands::spec::Answer;
 use crate::failure::Failure;
 use crate::keyspace::atomic::{Done, FETCH_VERSION, Job, Revisions, Watched};
-use crate::keyspace::databases::Keyspace;
-use crate::requests::RegisterName;
+use crate::keyspace::{Keyspace, RegisterName};
 use crate::session::Watch;
 
 /// The memory for a connection's watched keys, and about what one takes apart from its name.

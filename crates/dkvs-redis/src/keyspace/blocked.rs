@@ -18,9 +18,9 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use crate::failure::Failure;
+use crate::keyspace::RegisterName;
 use crate::keyspace::atomic::Registers;
 use crate::lock;
-use crate::requests::RegisterName;
 
 /// Most keys that one command waits for, since each has a watch.
 pub(crate) const KEYS_MAX: usize = 1_024;

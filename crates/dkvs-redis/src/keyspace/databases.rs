@@ -12,6 +12,7 @@ use dkvs_commands::integer;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::Keyspace;
 use crate::failure::{Failure, FailureKind};
 use crate::peers::inbox::Inbox;
 use crate::requests::refresh;
@@ -27,28 +28,6 @@ const MEETING_MAX: Duration = Duration::from_secs(5);
 
 /// How long after its start a front end expects the view to change to its setting.
 const VOTE_MAX: Duration = Duration::from_secs(2);
-
-/// The keys of a database.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Keyspace {
-    Quorum,
-    /// Each key is a register, in the namespace with this number.
-    Registers(u8),
-    /// All keys are in one register, the bundle with this number.
-    Bundle(u8),
-}
-
-impl Keyspace {
-    /// The keys of any database but 0.
-    pub(crate) fn numbered(db: u8) -> Self {
-        if BUNDLES.contains(&db) { Self::Bundle(db) } else { Self::Registers(db) }
-    }
-
-    /// The database, if it is a bundle.
-    pub(crate) fn bundle(self) -> Option<u8> {
-        if let Self::Bundle(db) = self { Some(db) } else { None }
-    }
-}
 
 /// Follows the mode of database 0.
 pub(crate) struct Databases {

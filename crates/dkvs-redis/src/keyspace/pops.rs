@@ -10,8 +10,8 @@ use dkvs_metrics::Permit;
 use tokio::runtime::Handle;
 
 use crate::failure::Failure;
+use crate::keyspace::RegisterName;
 use crate::keyspace::atomic::{Charged, Done, Job, Registers};
-use crate::requests::RegisterName;
 
 /// The result of a pop. Dropping it puts its elements back.
 pub(crate) struct Popped {

@@ -11,9 +11,9 @@ use dkvs_commands::{Command, ParseError, Reply, StreamRead};
 use dkvs_net::join::join_all;
 
 use crate::failure::Failure;
+use crate::keyspace::RegisterName;
 use crate::keyspace::atomic::{Done, Job, Registers};
 use crate::reply_budget::values_len_max;
-use crate::requests::RegisterName;
 
 /// Few, because the reply of each may be long.
 const REGISTERS_AT_ONCE: usize = 16;

@@ -12,9 +12,8 @@ use crate::commands::spec::{Running, Spec};
 use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::keyspace::atomic::Job;
-use crate::keyspace::databases::Keyspace;
+use crate::keyspace::{Keyspace, RegisterName};
 use crate::machine;
-use crate::requests::RegisterName;
 use crate::session::{Caller, Session};
 
 /// Reads `EVAL`, `EVALSHA` or one of their `_RO` forms, for database `db`.

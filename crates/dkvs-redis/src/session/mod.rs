@@ -11,9 +11,9 @@ pub(crate) use self::caller::Caller;
 pub(crate) use self::recent_writes::RecentWrites;
 use crate::clients::Client;
 use crate::front_end::FrontEnd;
+use crate::keyspace::RegisterName;
 use crate::keyspace::atomic::Watched;
 use crate::pubsub::Subscriber;
-use crate::requests::RegisterName;
 
 pub(crate) struct Session {
     pub(crate) client: Arc<Client>,

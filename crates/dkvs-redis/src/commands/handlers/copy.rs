@@ -9,8 +9,8 @@ use crate::commands::plan::answer;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::{Failure, FailureKind};
-use crate::keyspace::databases::{self, Keyspace};
-use crate::requests::RegisterName;
+use crate::keyspace::databases;
+use crate::keyspace::{Keyspace, RegisterName};
 use crate::session::Caller;
 
 /// `COPY source destination [DB number] [REPLACE]`

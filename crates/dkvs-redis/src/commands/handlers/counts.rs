@@ -21,7 +21,7 @@ use super::listing::pages;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
-use crate::keyspace::databases::Keyspace;
+use crate::keyspace::Keyspace;
 use crate::requests::KeyPages;
 use crate::session::Caller;
 

@@ -22,8 +22,8 @@ use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, each, start};
 use crate::failure::Failure;
 use crate::keyspace::atomic::Job;
-use crate::keyspace::databases::Keyspace;
-use crate::requests::{Change, RegisterName, refresh};
+use crate::keyspace::{Keyspace, RegisterName};
+use crate::requests::{Change, refresh};
 use crate::session::Caller;
 
 /// How long a delete is retried after its first failure.

@@ -15,7 +15,7 @@ use crate::commands::execute::run_step;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{each, start};
 use crate::failure::Failure;
-use crate::keyspace::databases::Keyspace;
+use crate::keyspace::Keyspace;
 use crate::machine;
 use crate::procedure_limits::KEYS_MAX;
 use crate::reply_budget::ReplyValues;

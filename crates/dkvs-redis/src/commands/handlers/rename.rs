@@ -10,8 +10,8 @@ use dkvs_resp::Reply;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::{Failure, FailureKind};
+use crate::keyspace::RegisterName;
 use crate::reply_budget;
-use crate::requests::RegisterName;
 use crate::session::Caller;
 
 const NO_KEY: Failure = Failure::fixed("ERR no such key");

@@ -13,7 +13,7 @@ use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
 use crate::failure::{Failure, FailureKind};
 use crate::front_end::FrontEnd;
-use crate::keyspace::databases::Keyspace;
+use crate::keyspace::Keyspace;
 use crate::session::Caller;
 
 const TOO_LATE: Failure =

@@ -31,9 +31,9 @@ use super::long_steps::LongStep;
 use super::withdrawn::drop_withdrawn;
 use super::{FETCH_SHORT, RETRY_PAUSE, Registers};
 use crate::failure::{Failure, FailureKind};
+use crate::keyspace::RegisterName;
 use crate::keyspace::backpressure::LongPermit;
 use crate::procedure_limits;
-use crate::requests::RegisterName;
 use crate::{lock, reply_budget};
 
 /// Between the reads of a key that has just expired, while a full disk refuses its deletion.

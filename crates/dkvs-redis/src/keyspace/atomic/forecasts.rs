@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use bytes::Bytes;
 use dkvs::register::Forecast;
 
-use crate::requests::RegisterName;
+use crate::keyspace::RegisterName;
 
 const GENERATION_BYTES_MAX: usize = 8 << 20;
 

@@ -6,8 +6,8 @@ use dkvs_commands::{Command, Reply};
 
 use super::{Charged, Registers};
 use crate::failure::Failure;
+use crate::keyspace::RegisterName;
 use crate::reply_budget;
-use crate::requests::RegisterName;
 
 /// Most long reads at a time.
 pub(super) const LONG_READS_MAX: usize = 2;

@@ -51,9 +51,9 @@ use self::transactions::Arrivals;
 use self::wake_up::Followed;
 use self::work_queue::WorkQueue;
 use crate::failure::{Failure, FailureKind};
+use crate::keyspace::RegisterName;
 use crate::keyspace::backpressure::{Backpressure, SHORT_LEN};
 use crate::machine::workers::Workers;
-use crate::requests::RegisterName;
 use crate::{machine, reply_budget};
 
 /// Reads a value if it is short, and otherwise its length.

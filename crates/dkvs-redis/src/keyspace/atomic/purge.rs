@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use super::jobs::{Done, Job, Outcome, QueuedTransaction, Results, StepSize, Transaction};
 use super::{Charged, Registers};
 use crate::failure::{Failure, FailureKind};
-use crate::requests::RegisterName;
+use crate::keyspace::RegisterName;
 
 /// The portions of one purge. More would save syncs, but keep clients waiting longer.
 const PORTIONS_MAX: usize = 4;

@@ -18,7 +18,7 @@ use super::jobs::{Done, Job, Outcome, QueuedTransaction, Results, StepSize, Tran
 use super::purge::Reprieve;
 use super::{Charged, RETRY_PAUSE, Registers};
 use crate::failure::Failure;
-use crate::requests::RegisterName;
+use crate::keyspace::RegisterName;
 use crate::{lock, reply_budget};
 
 /// The keys that have a task, each with the transactions that the task has not seen yet.

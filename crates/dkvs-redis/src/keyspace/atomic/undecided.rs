@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::jobs::{Outcome, QueuedTransaction, Stake};
 use super::{RETRY_PAUSE, Registers};
 use crate::failure::{Failure, FailureKind};
-use crate::requests::RegisterName;
+use crate::keyspace::RegisterName;
 
 /// In a bundle, an unknown outcome closes the connection, after which many libraries send the write again. Waiting this
 /// long keeps it from counting twice in a short outage.

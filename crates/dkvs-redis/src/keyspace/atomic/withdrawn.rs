@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::Registers;
 use super::jobs::QueuedTransaction;
 use super::long_steps::TICK;
-use crate::requests::RegisterName;
+use crate::keyspace::RegisterName;
 
 pub(super) fn drop_withdrawn(queue: &mut VecDeque<QueuedTransaction>) {
     let mut ended_pipelines = BTreeSet::new();

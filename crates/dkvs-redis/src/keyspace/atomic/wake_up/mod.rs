@@ -36,8 +36,8 @@ use self::awaited::{Awaited, CountId, Counted};
 use self::states::States;
 use super::Registers;
 use crate::failure::Failure;
+use crate::keyspace::RegisterName;
 use crate::lock;
-use crate::requests::RegisterName;
 
 /// Before a read for blocked clients is tried again.
 const READ_PAUSE: Duration = Duration::from_millis(100);
