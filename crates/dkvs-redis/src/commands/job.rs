@@ -38,17 +38,16 @@ impl RegisterJob {
             let job = Job::Procedure(Arc::new(Call::new(session, db, spec, words)));
             Ok(Some(Self { register, job, finish: None }))
         };
-        let (register, Plan { steps, finish }) = match (keyspace, spec.planner()) {
-            (Keyspace::Bundle(db), Some(planner)) if spec.in_bundle.is_none() => {
-                (RegisterName::of_bundle(db), planner(words)?)
-            }
-            (Keyspace::Bundle(db), _) => return procedure(RegisterName::of_bundle(db)),
-            (Keyspace::Registers(db), Some(planner)) => {
-                let plan = planner(words)?;
-                let Some(key) = plan.only_key() else { return Ok(None) };
-                (RegisterName { db, key: key.clone() }, plan)
-            }
-            (Keyspace::Registers(_), None) | (Keyspace::Quorum, _) => return Ok(None),
+        // In a bundle, a command without a plan or with a handler of its own runs as a procedure.
+        if let Some(bundle) = keyspace.shared_register()
+            && (spec.planner().is_none() || spec.in_bundle.is_some())
+        {
+            return procedure(bundle);
+        }
+        let Some(planner) = spec.planner().filter(|_| keyspace != Keyspace::Quorum) else { return Ok(None) };
+        let Plan { steps, finish } = planner(words)?;
+        let Some(register) = keyspace.register_of(steps.iter().map(|step| &step.key)) else {
+            return Ok(None);
         };
         match steps.into_inner() {
             Ok([Step { command, .. }]) if command.is_too_long() => Err(Failure::value_too_long()),

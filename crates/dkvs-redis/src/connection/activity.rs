@@ -77,19 +77,19 @@ impl Connection {
         front_end.config.metrics.answered(operation, outcome, time);
         front_end.command_stats.count_lookups(KeyLookups::of(spec, arguments, answer));
         // Servers see only the commits of a bundle, so its commands count at this front end's own server.
-        if self.is_bundle_selected()
+        if self.selected_keyspace().is_some_and(|keyspace| !keyspace.owners_run_commands())
             && let Some(requests) = front_end.config.inbox.server_requests()
         {
             requests.count_untimed(operation, outcome, 1);
         }
     }
 
-    fn is_bundle_selected(&self) -> bool {
-        let keyspace = match self.session.caller.db {
+    /// `None` for database 0, until this connection has learned its mode.
+    fn selected_keyspace(&self) -> Option<Keyspace> {
+        match self.session.caller.db {
             0 => self.db0.as_ref().and_then(|db0| db0.as_ref().ok().copied()),
             db => Some(Keyspace::numbered(db)),
-        };
-        matches!(keyspace, Some(Keyspace::Bundle(_)))
+        }
     }
 
     /// Adds a command to the slow log if it took long enough.

@@ -31,8 +31,7 @@ use crate::keyspace::{Keyspace, RegisterName};
 /// A command that may wait, in its database.
 struct Blocking {
     command: BlockingCommand,
-    db: u8,
-    is_bundle: bool,
+    keyspace: Keyspace,
 }
 
 enum BlockingCommand {
@@ -89,37 +88,35 @@ impl Connection {
     async fn parse_blocking(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<Blocking, Failure> {
         let command = BlockingCommand::parse(spec, arguments)?;
         match self.keyspace(self.session.caller.db).await? {
-            Keyspace::Bundle(db) => Ok(Blocking { command, db, is_bundle: true }),
-            Keyspace::Registers(_) | Keyspace::Quorum if command.is_move() => {
+            keyspace if command.is_move() && keyspace.shared_register().is_none() => {
                 Err(Failure::needs_bundle(spec.name))
             }
-            Keyspace::Registers(db) => Ok(Blocking { command, db, is_bundle: false }),
             Keyspace::Quorum => Err(self.session.front_end().refuse(&spec.name.to_uppercase())),
+            keyspace => Ok(Blocking { command, keyspace }),
         }
     }
 
     /// `woken_by` is the key whose queue has woken the client, and `None` for the first try.
     async fn try_once(&mut self, blocking: &mut Blocking, woken_by: Option<Bytes>) -> Result<Tried, End> {
-        let Blocking { db, is_bundle, .. } = *blocking;
+        let keyspace = blocking.keyspace;
         let front_end = self.session.caller.front_end.clone();
         match &mut blocking.command {
             BlockingCommand::Pop(pop) => {
                 // As in Redis, a value of another type is an error at first, but nothing to wake up for.
                 let ends = if woken_by.is_none() { Popped::is_final } else { Popped::has_elements };
-                let claimed =
-                    |key: &Bytes| front_end.blocked.claimed(RegisterName { db, key: key.clone() }, pop);
+                let name = |key: &Bytes| RegisterName { db: keyspace.db(), key: key.clone() };
+                let claimed = |key: &Bytes| front_end.blocked.claimed(name(key), pop);
                 let claims = match woken_by {
                     // A newcomer leaves an element for each client that waits already.
                     None => pop.keys.iter().map(|key| (key.clone(), claimed(key))).collect(),
                     Some(key) => vec![(key, 0)],
                 };
-                let popping = Popped::take_first(&front_end.registers, db, is_bundle, pop, claims);
+                let popping = Popped::take_first(&front_end.registers, keyspace, pop, claims);
                 let popped = self.unless_closed(popping).await?;
                 Ok(popped.map(|popped| popped.filter(ends).map(Box::new).map(Found::Elements)))
             }
             BlockingCommand::Read(read) => {
-                let replies =
-                    self.attend(stream_reads::try_read(&front_end.registers, db, is_bundle, read)).await;
+                let replies = self.attend(stream_reads::try_read(&front_end.registers, keyspace, read)).await;
                 Ok(replies.map(|replies| replies.map(Found::Entries)))
             }
         }
@@ -145,7 +142,8 @@ impl Connection {
     ) -> Result<Tried, End> {
         let front_end = self.session.caller.front_end.clone();
         let _blocked = front_end.config.metrics.blocked.charge(1);
-        let join = |wanted| front_end.blocked.join(&front_end.registers, wanted, blocking.db, ticket);
+        let join =
+            |wanted| front_end.blocked.join(&front_end.registers, wanted, blocking.keyspace.db(), ticket);
         let waiter = match blocking.command.wanted().and_then(join) {
             Ok(waiter) => waiter,
             Err(failure) => return Ok(Err(failure)),

@@ -10,7 +10,7 @@ use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::spec::Answer;
 use crate::failure::FailureKind;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Outage};
 
 impl Connection {
     /// Notes an outage, and ends the connection if that should take the place of the next reply.
@@ -22,17 +22,24 @@ impl Connection {
             self.resends.note_outage();
         }
         // After a closed connection libraries send the whole pipeline again, so none of its writes may have succeeded.
-        if is_outage && !self.has_written && self.is_in_bundle() && !Box::pin(self.has_later_write()).await {
+        if is_outage
+            && !self.has_written
+            && self.outage() == Outage::ClosesConnection
+            && !Box::pin(self.has_later_write()).await
+        {
             return Err(End::Outage);
         }
         Ok(())
     }
 
-    /// A cluster that is too old for bundles has none, and its error says so.
-    fn is_in_bundle(&self) -> bool {
+    /// What an outage does in the selected database.
+    fn outage(&self) -> Outage {
         let front_end = self.session.front_end();
-        matches!(front_end.databases.keyspace(self.session.caller.db), Some(Keyspace::Bundle(_)))
-            && front_end.cluster.ring().features().speaks(BUNDLES_PROTOCOL)
+        // A cluster that is too old for bundles has none, and the client needs the error that says so.
+        if !front_end.cluster.ring().features().speaks(BUNDLES_PROTOCOL) {
+            return Outage::FailsCommand;
+        }
+        front_end.databases.keyspace(self.session.caller.db).map_or(Outage::FailsCommand, Keyspace::outage)
     }
 
     /// Waits for the later writes of the pipeline. Returns whether one has succeeded.

@@ -199,7 +199,7 @@ impl Connection {
         }
         match only_register(name, &parts) {
             // A single command on a register is atomic by itself, and saves a round trip.
-            Some(name) if watched.is_some() || parts.len() > 1 || name.is_bundled() => {
+            Some(name) if watched.is_some() || parts.len() > 1 || !name.keyspace().owners_run_commands() => {
                 self.transact(name, parts.into(), watched, true).await
             }
             None if matches!(watched, Some(Watched::Revisions(_))) => {

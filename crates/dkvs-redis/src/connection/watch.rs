@@ -14,52 +14,61 @@ use crate::session::Watch;
 const WATCHED_LEN_MAX: usize = 1 << 20;
 const REVISION_LEN: usize = 64;
 
+type WatchedRegister = (RegisterName, Watched);
+
 impl Connection {
     /// `WATCH key [key …]`
     pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Answer {
         let is_one_key = keys.iter().all(|key| *key == keys[0]);
-        let db = match self.keyspace(self.session.caller.db).await {
+        let keyspace = match self.keyspace(self.session.caller.db).await {
             Ok(Keyspace::Quorum) if is_one_key => return Err(self.session.front_end().refuse("WATCH")),
             Ok(Keyspace::Quorum) => return Err(several_keys()),
-            Ok(Keyspace::Registers(db) | Keyspace::Bundle(db)) => Ok(db),
-            Err(failure) => Err(failure),
+            keyspace => keyspace,
         };
         // A client may send `EXEC` before it reads an error here, so that must not run unguarded.
         let before = self.session.watch.replace(Box::new(Watch::Failed { is_told: false }));
-        // Copy the key, because a slice would pin the whole request buffer.
-        let name = RegisterName { db: db?, key: Bytes::copy_from_slice(&keys[0]) }.home();
-        let before = match before.map(|watch| *watch) {
-            None | Some(Watch::Failed { is_told: true }) => None,
-            Some(Watch::Register(earlier, watched)) if earlier == name => Some(watched),
-            Some(Watch::Register(earlier, _)) if earlier.is_bundled() || name.is_bundled() => {
-                return Err(Failure::ACROSS_DATABASES);
-            }
-            Some(Watch::Register(..)) => return Err(several_keys()),
-            Some(Watch::Failed { is_told: false }) => {
-                return Err(Failure::fixed("ERR an earlier WATCH has failed: send UNWATCH first"));
-            }
-        };
-        let watched = match before {
-            Some(Watched::Revisions(revisions)) => self.add_revisions(&name, keys, revisions).await?,
-            None if name.is_bundled() => self.add_revisions(&name, keys, Revisions::new()).await?,
-            _ if !is_one_key => return Err(several_keys()),
-            Some(version @ Watched::Version(_)) => version,
-            None => {
-                let register = name.register(&self.session.front_end().cluster, None);
-                Watched::Version(register.run(&FETCH_VERSION).await?.version)
-            }
+        let keyspace = keyspace?;
+        let earlier = watched_so_far(before.map(|watch| *watch))?;
+        let (name, watched) = match keyspace.shared_register() {
+            Some(bundle) => self.watch_in_bundle(bundle, keys, earlier).await?,
+            None => self.watch_register(keyspace, keys, earlier).await?,
         };
         self.session.watch = Some(Box::new(Watch::Register(name, watched)));
         Ok(Reply::OK)
     }
 
-    /// A key that is watched already keeps its earlier revision.
-    async fn add_revisions(
+    /// Notes the version of the only key.
+    async fn watch_register(
         &mut self,
-        bundle: &RegisterName,
+        keyspace: Keyspace,
         keys: &[Bytes],
-        mut revisions: Revisions,
-    ) -> Result<Watched, Failure> {
+        earlier: Option<WatchedRegister>,
+    ) -> Result<WatchedRegister, Failure> {
+        match (earlier, keyspace.register_of(keys)) {
+            (Some((_, Watched::Revisions(_))), _) => Err(Failure::ACROSS_DATABASES),
+            (Some((earlier, version)), Some(name)) if earlier == name => Ok((earlier, version)),
+            (Some(_), _) | (None, None) => Err(several_keys()),
+            (None, Some(RegisterName { db, key })) => {
+                // Copy the key, because a slice would pin the whole request buffer.
+                let name = RegisterName { db, key: Bytes::copy_from_slice(&key) };
+                let register = name.register(&self.session.front_end().cluster, None);
+                Ok((name, Watched::Version(register.run(&FETCH_VERSION).await?.version)))
+            }
+        }
+    }
+
+    /// Notes the revisions of the keys. A key that is watched already keeps its earlier revision.
+    async fn watch_in_bundle(
+        &mut self,
+        bundle: RegisterName,
+        keys: &[Bytes],
+        earlier: Option<WatchedRegister>,
+    ) -> Result<WatchedRegister, Failure> {
+        let mut revisions = match earlier {
+            None => Revisions::new(),
+            Some((earlier, Watched::Revisions(revisions))) if earlier == bundle => revisions,
+            Some(_) => return Err(Failure::ACROSS_DATABASES),
+        };
         let new = keys.iter().filter(|key| !revisions.contains_key(*key));
         if revisions.keys().chain(new.clone()).map(|key| REVISION_LEN + key.len()).sum::<usize>()
             > WATCHED_LEN_MAX
@@ -74,7 +83,18 @@ impl Connection {
         if let (Done::Revisions(added), _) = self.attend(watching).await? {
             revisions.extend(added);
         }
-        Ok(Watched::Revisions(revisions))
+        Ok((bundle, Watched::Revisions(revisions)))
+    }
+}
+
+/// What the connection's earlier `WATCH` commands have noted. Fails if one has failed unnoticed.
+fn watched_so_far(watch: Option<Watch>) -> Result<Option<WatchedRegister>, Failure> {
+    match watch {
+        None | Some(Watch::Failed { is_told: true }) => Ok(None),
+        Some(Watch::Register(name, watched)) => Ok(Some((name, watched))),
+        Some(Watch::Failed { is_told: false }) => {
+            Err(Failure::fixed("ERR an earlier WATCH has failed: send UNWATCH first"))
+        }
     }
 }
 

@@ -1,4 +1,12 @@
-//! The keys of the cluster.
+//! The keys of the cluster, and where a database stores them.
+//!
+//! The databases differ in a few questions, and [`Keyspace`] answers them:
+//!
+//! | | quorum keys | registers | a bundle |
+//! |---|---|---|---|
+//! | Which register holds these keys? | none | the key's own, if it is one key | the bundle |
+//! | Who runs a single command? | the owners | the owners | the front end, in a transaction |
+//! | What does an outage do? | fails the command | fails the command | closes the connection |
 
 pub(crate) mod atomic;
 pub(crate) mod backpressure;
@@ -24,16 +32,13 @@ pub(crate) enum Keyspace {
     Bundle(u8),
 }
 
-impl Keyspace {
-    /// The keys of any database but 0.
-    pub(crate) fn numbered(db: u8) -> Self {
-        if BUNDLES.contains(&db) { Self::Bundle(db) } else { Self::Registers(db) }
-    }
-
-    /// The database, if it is a bundle.
-    pub(crate) fn bundle(self) -> Option<u8> {
-        if let Self::Bundle(db) = self { Some(db) } else { None }
-    }
+/// What a client meets while the owners of its keys are away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Outage {
+    /// The command gets an error. The connection stays useful, because other keys have other owners.
+    FailsCommand,
+    /// All keys are away, so the database behaves like a Redis that is down.
+    ClosesConnection,
 }
 
 /// The database and key of a register, or of a key in a bundle.
@@ -43,27 +48,83 @@ pub(crate) struct RegisterName {
     pub(crate) key: Bytes,
 }
 
-impl RegisterName {
-    pub(crate) fn is_bundled(&self) -> bool {
-        BUNDLES.contains(&self.db)
+impl Keyspace {
+    /// The keys of any database but 0.
+    pub(crate) fn numbered(db: u8) -> Self {
+        if BUNDLES.contains(&db) { Self::Bundle(db) } else { Self::Registers(db) }
     }
 
+    /// The number under which the cluster stores the keys. Database 0 may stand for a bundle with another one.
+    pub(crate) fn db(self) -> u8 {
+        match self {
+            Self::Quorum => 0,
+            Self::Registers(db) | Self::Bundle(db) => db,
+        }
+    }
+
+    /// The register that all keys share. `None` if each key is stored by itself.
+    pub(crate) fn shared_register(self) -> Option<RegisterName> {
+        match self {
+            Self::Bundle(db) => Some(RegisterName::of_bundle(db)),
+            Self::Registers(_) | Self::Quorum => None,
+        }
+    }
+
+    /// The one register that holds all these keys, if there is one.
+    pub(crate) fn register_of<'k>(self, keys: impl IntoIterator<Item = &'k Bytes>) -> Option<RegisterName> {
+        let Self::Registers(db) = self else { return self.shared_register() };
+        let mut keys = keys.into_iter();
+        let first = keys.next()?;
+        keys.all(|key| key == first).then(|| RegisterName { db, key: first.clone() })
+    }
+
+    /// Whether the owners of a key can run a command on it. The owners of a bundle see only commits.
+    pub(crate) fn owners_run_commands(self) -> bool {
+        match self {
+            Self::Quorum | Self::Registers(_) => true,
+            Self::Bundle(_) => false,
+        }
+    }
+
+    pub(crate) fn outage(self) -> Outage {
+        match self {
+            Self::Quorum | Self::Registers(_) => Outage::FailsCommand,
+            Self::Bundle(_) => Outage::ClosesConnection,
+        }
+    }
+}
+
+impl Outage {
+    /// How long a write with an unknown outcome waits to learn it. Many libraries send a write again after a closed
+    /// connection, so the wait keeps it from counting twice in a short outage.
+    pub(crate) fn write_wait_max(self) -> Duration {
+        match self {
+            Self::FailsCommand => Duration::ZERO,
+            Self::ClosesConnection => Duration::from_secs(5),
+        }
+    }
+}
+
+impl RegisterName {
     /// The name that stands for all keys of a bundle.
     pub(crate) fn of_bundle(db: u8) -> Self {
         Self { db, key: Bytes::new() }
     }
 
+    pub(crate) fn keyspace(&self) -> Keyspace {
+        Keyspace::numbered(self.db)
+    }
+
     /// A name that is the same for all keys of one register.
     pub(crate) fn home(self) -> Self {
-        if self.is_bundled() { Self::of_bundle(self.db) } else { self }
+        self.keyspace().shared_register().unwrap_or(self)
     }
 
     /// The register that holds the key. A `timeout` of `None` is the client's usual one.
     pub(crate) fn register(&self, cluster: &Client, timeout: Option<Duration>) -> Register {
-        let register = if self.is_bundled() {
-            cluster.bundle(self.db)
-        } else {
-            cluster.register(self.db, self.key.clone())
+        let register = match self.keyspace() {
+            Keyspace::Bundle(db) => cluster.bundle(db),
+            Keyspace::Registers(_) | Keyspace::Quorum => cluster.register(self.db, self.key.clone()),
         };
         register.timeout(timeout.unwrap_or_else(|| cluster.timeout()))
     }

@@ -10,8 +10,8 @@ use dkvs_metrics::Permit;
 use tokio::runtime::Handle;
 
 use crate::failure::Failure;
-use crate::keyspace::RegisterName;
 use crate::keyspace::atomic::{Charged, Done, Job, Registers};
+use crate::keyspace::{Keyspace, RegisterName};
 
 /// The result of a pop. Dropping it puts its elements back.
 pub(crate) struct Popped {
@@ -28,14 +28,13 @@ impl Popped {
     /// step. Registers are tried one after the other.
     pub(crate) async fn take_first(
         registers: &Arc<Registers>,
-        db: u8,
-        is_bundle: bool,
+        keyspace: Keyspace,
         pop: &BlockingPop,
         claims: Vec<(Bytes, usize)>,
     ) -> Result<Option<Self>, Failure> {
-        if is_bundle {
-            let running =
-                registers.run_job(RegisterName::of_bundle(db), Job::Pop(Box::new(pop.clone()), claims));
+        let db = keyspace.db();
+        if let Some(register) = keyspace.shared_register() {
+            let running = registers.run_job(register, Job::Pop(Box::new(pop.clone()), claims));
             let popping = async {
                 let (Done::Popped(key, reply), charge) = running.await? else {
                     unreachable!("the job is a pop")

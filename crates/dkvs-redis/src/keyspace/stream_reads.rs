@@ -11,8 +11,8 @@ use dkvs_commands::{Command, ParseError, Reply, StreamRead};
 use dkvs_net::join::join_all;
 
 use crate::failure::Failure;
-use crate::keyspace::RegisterName;
 use crate::keyspace::atomic::{Done, Job, Registers};
+use crate::keyspace::{Keyspace, RegisterName};
 use crate::reply_budget::values_len_max;
 
 /// Few, because the reply of each may be long.
@@ -38,14 +38,12 @@ type Replies = Result<Vec<Reply>, Failure>;
 /// `None` if the streams have nothing for the client. Each `$` then stands for the last id that this try has seen.
 pub(crate) async fn try_read(
     registers: &Arc<Registers>,
-    db: u8,
-    is_bundle: bool,
+    keyspace: Keyspace,
     read: &mut StreamRead,
 ) -> Result<Option<Vec<Reply>>, Failure> {
-    let replies = if is_bundle {
-        read_bundle(registers, db, read).await?
-    } else {
-        read_registers(registers, db, read).await?
+    let replies = match keyspace.shared_register() {
+        Some(bundle) => read_bundle(registers, &bundle, read).await?,
+        None => read_registers(registers, keyspace.db(), read).await?,
     };
     if has_error(&replies) || replies.iter().any(|reply| read.shows(reply)) {
         return Ok(Some(replies));
@@ -88,7 +86,7 @@ pub(crate) fn read_copy(
     run(StreamRead::step)
 }
 
-async fn read_bundle(registers: &Arc<Registers>, db: u8, read: &StreamRead) -> Replies {
+async fn read_bundle(registers: &Arc<Registers>, bundle: &RegisterName, read: &StreamRead) -> Replies {
     let run = |first| async move {
         let step = |read: Cow<'_, StreamRead>| {
             let job = Job::ReadStreams {
@@ -96,7 +94,7 @@ async fn read_bundle(registers: &Arc<Registers>, db: u8, read: &StreamRead) -> R
                 first,
                 changed_len_max: STEP_CHANGED_LEN_MAX,
             };
-            registers.run_job(RegisterName::of_bundle(db), job)
+            registers.run_job(bundle.clone(), job)
         };
         match within_limits(read, step).await {
             Ok((Done::Streams(replies), _)) => replies.into_iter().map(Ok).collect(),

@@ -56,11 +56,7 @@ pub(crate) async fn parse_eval(
 impl RegisterJob {
     /// `None` if the script's register is not known before it runs. In a bundle it need not declare any key.
     pub(crate) fn of_script(keyspace: Keyspace, invocation: &Arc<Invocation>) -> Option<Self> {
-        let register = match keyspace {
-            Keyspace::Bundle(db) => RegisterName::of_bundle(db),
-            Keyspace::Registers(db) => RegisterName { db, key: invocation.only_key()?.clone() },
-            Keyspace::Quorum => return None,
-        };
+        let register = keyspace.register_of(invocation.only_key())?;
         Some(Self { register, job: Job::Procedure(invocation.clone()), finish: None })
     }
 }

@@ -37,10 +37,7 @@ async fn find_and_kill(caller: &Caller) -> Answer {
         return Err(not_busy(steps.first().map(|(_, step)| step), unasked));
     }
     steps.retain(|(_, step)| step.is_script() && (caller.may_write() || !step.may_write));
-    let db = match front_end.databases.keyspace(caller.db) {
-        Some(Keyspace::Bundle(db)) => db,
-        Some(Keyspace::Registers(_) | Keyspace::Quorum) | None => caller.db,
-    };
+    let db = front_end.databases.keyspace(caller.db).map_or(caller.db, Keyspace::db);
     keep_likeliest(&mut steps, db);
     let answers = join_all(steps.iter().map(|found| kill_one(front_end, found))).await;
     answers.into_iter().reduce(Result::or).unwrap_or(Err(NOT_ALLOWED))

@@ -134,7 +134,8 @@ impl Registers {
     ) -> Result<Charged<Reply>, Failure> {
         // Older owners cannot decode such a command. A transaction waits for a new cluster, and refuses it otherwise.
         let is_too_new = command.is_for_streams() && !self.has_streams();
-        if !name.is_bundled() && !is_too_new && (command.class() != Class::Long || command.is_too_long()) {
+        let is_direct = command.class() != Class::Long || command.is_too_long();
+        if name.keyspace().owners_run_commands() && is_direct && !is_too_new {
             let ran = self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
             if !self.needs_transaction(&ran) {
                 return ran;

@@ -16,10 +16,6 @@ use super::{RETRY_PAUSE, Registers};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::RegisterName;
 
-/// In a bundle, an unknown outcome closes the connection, after which many libraries send the write again. Waiting this
-/// long keeps it from counting twice in a short outage.
-const BUNDLED_WRITE_WAIT_MAX: Duration = Duration::from_secs(5);
-
 const BEHIND_UNDECIDED: Failure = Failure::of(
     FailureKind::Unavailable,
     "TRYAGAIN an earlier command on this key or bundle still waits for its owners",
@@ -33,7 +29,7 @@ struct Undecided<'a> {
     report: &'a QuorumReport,
     /// Whether sending it again may still tell.
     can_be_learned: bool,
-    is_bundled: bool,
+    write_wait_max: Duration,
     /// The time since its first attempt has failed.
     age: Duration,
 }
@@ -54,7 +50,7 @@ impl Registers {
             let undecided = Undecided {
                 report,
                 can_be_learned: transaction.is_undecided(),
-                is_bundled: name.is_bundled(),
+                write_wait_max: name.keyspace().outage().write_wait_max(),
                 age: since.elapsed(),
             };
             self.take_arrivals(name, queue);
@@ -103,7 +99,7 @@ impl Undecided<'_> {
         self.can_be_learned
             && match stake {
                 Stake::Nothing => false,
-                Stake::Write => self.is_bundled && self.age < BUNDLED_WRITE_WAIT_MAX,
+                Stake::Write => self.age < self.write_wait_max,
                 Stake::Data => true,
             }
     }

@@ -64,9 +64,9 @@ struct CountReceiver {
 /// The task of one register.
 struct Follower {
     register: Register,
-    is_bundle: bool,
     counts: Arc<Counts>,
-    comparer: BundleComparer,
+    /// `None` if the register has only one key, which each change concerns.
+    comparer: Option<BundleComparer>,
 }
 
 impl Registers {
@@ -77,7 +77,7 @@ impl Registers {
         command: Command,
     ) -> BoxStream<'static, Result<Reply, Failure>> {
         let register = name.register(&self.cluster, None);
-        if !name.is_bundled() && !command.is_for_streams() {
+        if name.keyspace().owners_run_commands() && !command.is_for_streams() {
             return register.watch_reply(&command).err_into().boxed();
         }
         let receiver = self.followed.add(register, name, command);
@@ -96,12 +96,8 @@ impl Followed {
         let mut followed = lock(&self.0);
         let (counts, _) = followed.entry(home.clone()).or_insert_with(|| {
             let counts = Arc::<Counts>::default();
-            let follower = Follower {
-                register,
-                is_bundle: name.is_bundled(),
-                counts: counts.clone(),
-                comparer: BundleComparer::default(),
-            };
+            let comparer = name.keyspace().shared_register().map(|_| BundleComparer::default());
+            let follower = Follower { register, counts: counts.clone(), comparer };
             (counts, tokio::spawn(follower.run()).abort_handle())
         });
         let (sender, counted) = watch::channel(None);
@@ -165,13 +161,11 @@ impl Follower {
 
     /// The orders of the awaited keys that differ. `None` if any may.
     async fn changed_keys(&mut self, before: Option<&Value>, after: Option<&Value>) -> Option<BTreeSet<u64>> {
-        if !self.is_bundle {
-            return None;
-        }
+        let comparer = self.comparer.as_mut()?;
         let mut opened = self.register.open_known(after.cloned());
         let compare = |pages: RunPages| {
             let awaited = lock(&self.counts.awaited);
-            ready(self.comparer.changed_keys(before, after, |orders| awaited.has_key_in(orders), &pages))
+            ready(comparer.changed_keys(before, after, |orders| awaited.has_key_in(orders), &pages))
         };
         // After an outage, the owners may have swept the earlier state.
         opened.reader.run(compare).await.ok()?
