@@ -140,7 +140,7 @@ async fn run(
     background.spawn(async move {
         following.databases.follow(&following.config.inbox, || drop(following.peers.follow_ring())).await;
     });
-    background.spawn(front_end.registers.clone().patrol());
+    background.spawn(front_end.registers.clone().purge_in_background());
     background.spawn(front_end.peers.clone().announce_abandoned());
     let threads = Threads::new(front_end.clone(), others);
     let mut probes = interval(PROBE_INTERVAL);

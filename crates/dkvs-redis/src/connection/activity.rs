@@ -144,7 +144,7 @@ impl Connection {
             command,
             name: spec.name,
             first_key: keys_of(spec, arguments).next().map(|key| words::shortened(key)),
-            bundle: front_end.databases.keyspace(db).and_then(Keyspace::bundle),
+            bundle: front_end.databases.keyspace(db).and_then(Keyspace::shared_register).map(|it| it.db),
             end: Instant::now(),
             blame: Blame::Unknown,
         }))

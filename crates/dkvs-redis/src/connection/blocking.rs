@@ -87,13 +87,14 @@ impl Connection {
 
     async fn parse_blocking(&mut self, spec: &Spec, arguments: &[Bytes]) -> Result<Blocking, Failure> {
         let command = BlockingCommand::parse(spec, arguments)?;
-        match self.keyspace(self.session.caller.db).await? {
-            keyspace if command.is_move() && keyspace.shared_register().is_none() => {
-                Err(Failure::needs_bundle(spec.name))
-            }
-            Keyspace::Quorum => Err(self.session.front_end().refuse(&spec.name.to_uppercase())),
-            keyspace => Ok(Blocking { command, keyspace }),
+        let keyspace = self.keyspace(self.session.caller.db).await?;
+        if command.is_move() && keyspace.shared_register().is_none() {
+            return Err(Failure::needs_bundle(spec.name));
         }
+        if keyspace == Keyspace::Quorum {
+            return Err(self.session.front_end().refuse(&spec.name.to_uppercase()));
+        }
+        Ok(Blocking { command, keyspace })
     }
 
     /// `woken_by` is the key whose queue has woken the client, and `None` for the first try.

@@ -24,7 +24,6 @@ use super::fingerprint::Fingerprints;
 use super::io::READ_LEN_LONG;
 use super::multi::Queue;
 use crate::commands::spec::Spec;
-use crate::keyspace::Keyspace;
 use crate::keyspace::databases;
 use crate::peers::abandoned::{Abandoned, FirstCopy};
 use crate::session::Replies;
@@ -177,6 +176,6 @@ impl Connection {
     }
 
     fn bundle_of(&self, db: u8) -> Option<u8> {
-        self.session.front_end().databases.keyspace(db).and_then(Keyspace::bundle)
+        Some(self.session.front_end().databases.keyspace(db)?.shared_register()?.db)
     }
 }

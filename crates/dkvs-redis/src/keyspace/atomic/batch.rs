@@ -44,8 +44,8 @@ pub(super) struct Batch {
     pub(super) transactions: Vec<Arc<Transaction>>,
     /// How many of them are older than the snapshot. The others are latecomers.
     pub(super) older_len: usize,
-    /// Whether it is a purge, or repeats a failed transaction. That must get only its own error.
-    pub(super) is_alone: bool,
+    /// Whether it also deletes one portion of a bundle's expired keys.
+    pub(super) purges: bool,
     /// Whether all servers know streams.
     pub(super) has_streams: bool,
     /// Whether its first transaction runs again as a long step if it is oversized.
@@ -81,7 +81,7 @@ impl Batch {
         let mut copy = self.snapshot.working_copy(pages);
         copy.has_streams = self.has_streams;
         copy.procedure_limits = self.procedure_limits;
-        let has_due_keys = !self.is_alone && self.purge(&mut copy);
+        let has_due_keys = self.purges && self.purge(&mut copy);
         let mut has_used_time = has_due_keys;
         let start = Instant::now();
         let mut outcomes = Vec::new();
@@ -232,7 +232,7 @@ mod tests {
             snapshot,
             transactions,
             older_len,
-            is_alone: false,
+            purges: false,
             has_streams: true,
             may_become_long: false,
             procedure_limits: procedure_limits::short(),

@@ -17,6 +17,9 @@ use crate::keyspace::stream_reads::read_copy;
 use crate::reply_budget::values_len_max;
 use crate::scripts::ScriptCalls;
 
+/// The most portions of one [`Job::Purge`]. More would save syncs, but keep clients waiting longer.
+pub(super) const PURGE_PORTIONS_MAX: usize = 4;
+
 /// Jobs that run in one step.
 pub(super) struct Transaction {
     pub(super) jobs: Vec<Job>,
@@ -34,7 +37,7 @@ pub(super) struct QueuedTransaction {
     pub(super) size: StepSize,
 }
 
-/// How a transaction runs. It begins as the first, and moves down when that has failed.
+/// How a transaction runs. It begins as `Shared`, and the [table](super::next) may move it down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StepSize {
     /// In a batch with others.

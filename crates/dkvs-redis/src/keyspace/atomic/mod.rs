@@ -9,15 +9,19 @@
 
 mod transactions;
 
-mod decide;
+mod queue;
+
+mod step;
+
+mod next;
+
+mod runner;
 
 mod batch;
 
 mod jobs;
 
 mod undecided;
-
-mod withdrawn;
 
 mod long_steps;
 
@@ -47,7 +51,7 @@ use tokio::sync::Semaphore;
 use self::forecasts::Forecasts;
 pub(crate) use self::jobs::{Done, Job, Procedure, Returned, Revisions, Watched};
 pub(crate) use self::long_steps::LongSteps;
-use self::transactions::Arrivals;
+use self::queue::Arrivals;
 use self::wake_up::Followed;
 use self::work_queue::WorkQueue;
 use crate::failure::{Failure, FailureKind};

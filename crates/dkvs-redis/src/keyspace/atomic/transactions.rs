@@ -1,29 +1,34 @@
 //! Transactions: scripts, `MULTI`, changes whose reply may be long, and all commands in a bundle.
 //!
-//! A register has one queue here, and one [transaction of the client library](dkvs::register::Transaction) under way.
+//! A register has one [queue](super::queue) here, and one [transaction of the client library](dkvs::register::Transaction) under way.
 //! Those in the queue run in order on its working copy, as a [batch](super::batch), and share its commit. So many
 //! connections on a hot key neither conflict nor each wait for a sync.
 //!
-//! [`dkvs_commands::transaction`] follows one script through all steps.
+//! ```text
+//!   queue ──> step ──> attempt: read, run, commit ──> next ──┬──> reply
+//!     ^         ^───────────────── read again ───────────────┤
+//!     └──────── separate, become long, purge or wait ────────┘
+//! ```
+//! [`dkvs_commands::transaction`] follows one script through a page miss, a conflict and its commit.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::time::Duration;
 
+use dkvs::register::Forecast;
 use dkvs_commands::{Command, Reply};
-use dkvs_core::key_queue::KeyQueue;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::jobs::{Done, Job, Outcome, QueuedTransaction, Results, StepSize, Transaction, Watched};
-use super::purge::Reprieve;
+use super::next::{Next, WaitFor};
+use super::queue::{PurgeBudget, Queue};
 use super::{Charged, RETRY_PAUSE, Registers};
 use crate::failure::Failure;
 use crate::keyspace::RegisterName;
 use crate::{lock, reply_budget};
 
-/// The keys that have a task, each with the transactions that the task has not seen yet.
-#[derive(Default)]
-pub(super) struct Arrivals(Mutex<KeyQueue<RegisterName, QueuedTransaction>>);
+/// The pause between the reads of a key that has just expired, while a full disk refuses its deletion.
+const EXPIRY_PAUSE: Duration = Duration::from_millis(100);
 
 impl Registers {
     /// Runs `jobs` in one step, if nothing `watched` has changed. They are queued at once, so the
@@ -104,41 +109,61 @@ impl Registers {
     }
 
     pub(super) fn push(self: &Arc<Self>, name: RegisterName, queued: QueuedTransaction) {
-        let was_idle = lock(&self.arrivals.0).push(name.clone(), queued);
+        let was_idle = self.arrivals.push(name.clone(), queued);
         if was_idle {
             tokio::spawn(self.clone().serve(name));
         }
     }
 
-    /// Answers a key's transactions until none is left.
+    /// Answers a register's transactions until none is left.
     async fn serve(self: Arc<Self>, name: RegisterName) {
-        let mut queue = VecDeque::new();
-        let mut reprieve = Reprieve::default();
+        let mut queue = Queue::new(name, &self.arrivals);
         loop {
-            self.take_arrivals(&name, &mut queue);
-            let mut portions_owed = 0;
-            let outcomes = self.decide(&name, &mut queue, &mut portions_owed).await;
-            if !self.purge_before_refusal(&name, &mut queue, &outcomes, &mut reprieve).await {
-                self.answer(&mut queue, outcomes);
-                self.purge_ahead(&name, &mut queue, portions_owed).await;
-            }
-            if queue.is_empty() && lock(&self.arrivals.0).try_release(&name) {
+            queue.take_arrivals();
+            self.advance(&mut queue).await;
+            if queue.try_release() {
                 return;
             }
         }
     }
 
+    /// Runs one [step](super::step), and does what the [table](super::next) has decided after it.
+    pub(super) async fn advance(&self, queue: &mut Queue<'_>) {
+        queue.drop_withdrawn();
+        if queue.waiting.is_empty() {
+            return;
+        }
+        match self.run_step(queue).await {
+            Next::Reply { outcomes, portions_owed } => {
+                self.answer(queue, outcomes);
+                self.purge_ahead(queue, portions_owed).await;
+            }
+            // The next step begins with a read.
+            Next::Reread | Next::Restart => {}
+            Next::Separate { count } => queue.set_size(count, StepSize::Alone),
+            Next::BecomeLong => queue.set_size(1, StepSize::Long),
+            Next::Purge { portions } => {
+                let has_more = self.purge_ahead(queue, portions).await;
+                queue.purge_budget = PurgeBudget::after(portions, has_more);
+            }
+            Next::Wait(WaitFor::LongStep) => {
+                // The next step asks with a reservation, which is shorter than a commit.
+                lock(&self.forecasts).put(&queue.name, Forecast::CONTENDED);
+                sleep(RETRY_PAUSE).await;
+            }
+            Next::Wait(WaitFor::Expiry) => sleep(EXPIRY_PAUSE).await,
+        }
+    }
+
     /// Removes the first transactions from `queue`, and gives them these outcomes.
-    pub(super) fn answer(&self, queue: &mut VecDeque<QueuedTransaction>, outcomes: Vec<Outcome>) {
-        for (QueuedTransaction { caller, .. }, outcome) in queue.drain(..outcomes.len()).zip(outcomes) {
+    fn answer(&self, queue: &mut Queue<'_>, outcomes: Vec<Outcome>) {
+        for (QueuedTransaction { caller, .. }, outcome) in queue.waiting.drain(..outcomes.len()).zip(outcomes)
+        {
             let charged = outcome
                 .map(|applied| (applied.results, reply_budget::charge(&self.budget, applied.replies_len)));
             // A connection may have ended meanwhile.
             drop(caller.send(charged));
+            queue.purge_budget = PurgeBudget::FRESH;
         }
-    }
-
-    pub(super) fn take_arrivals(&self, name: &RegisterName, queue: &mut VecDeque<QueuedTransaction>) {
-        queue.extend(lock(&self.arrivals.0).take(name, |_| true));
     }
 }

@@ -11,18 +11,18 @@ use dkvs::register::Transaction;
 use dkvs::{Error, QuorumReport};
 use tokio::time::{Instant, sleep};
 
+use super::RETRY_PAUSE;
 use super::jobs::{Outcome, QueuedTransaction, Stake};
-use super::{RETRY_PAUSE, Registers};
+use super::queue::Queue;
 use crate::failure::{Failure, FailureKind};
-use crate::keyspace::RegisterName;
 
 const BEHIND_UNDECIDED: Failure = Failure::of(
     FailureKind::Unavailable,
     "TRYAGAIN an earlier command on this key or bundle still waits for its owners",
 );
 
-/// The new version after a commit, or `None` after a conflict.
-type Ended = Result<Option<u64>, Error>;
+/// The answer to a commit: the new version, or `None` after a conflict.
+pub(super) type Sent = Result<Option<u64>, Error>;
 
 /// A commit that may take effect now, later or never.
 struct Undecided<'a> {
@@ -34,35 +34,31 @@ struct Undecided<'a> {
     age: Duration,
 }
 
-impl Registers {
-    /// Sends a commit again while its outcome is unknown. `None` once nobody waits for it. `outcomes` are those of the
-    /// commit's transactions, which are a prefix of `queue`.
-    pub(super) async fn await_outcome(
-        &self,
-        name: &RegisterName,
-        transaction: &mut Transaction,
-        mut ended: Ended,
-        queue: &mut VecDeque<QueuedTransaction>,
-        outcomes: &mut Vec<Outcome>,
-    ) -> Option<Ended> {
-        let since = Instant::now();
-        while let Err(Error::Unknown(report)) = &ended {
-            let undecided = Undecided {
-                report,
-                can_be_learned: transaction.is_undecided(),
-                write_wait_max: name.keyspace().outage().write_wait_max(),
-                age: since.elapsed(),
-            };
-            self.take_arrivals(name, queue);
-            undecided.fail_those_not_waiting(queue, outcomes);
-            if outcomes.is_empty() {
-                return None;
-            }
-            sleep(RETRY_PAUSE).await;
-            ended = transaction.repeat().await;
+/// Sends a commit again while its outcome is unknown. `None` once nobody waits for it. `outcomes` are those of the
+/// commit's transactions, which are the first of `queue`.
+pub(super) async fn await_outcome(
+    transaction: &mut Transaction,
+    mut sent: Sent,
+    queue: &mut Queue<'_>,
+    outcomes: &mut Vec<Outcome>,
+) -> Option<Sent> {
+    let since = Instant::now();
+    while let Err(Error::Unknown(report)) = &sent {
+        let undecided = Undecided {
+            report,
+            can_be_learned: transaction.is_undecided(),
+            write_wait_max: queue.name.keyspace().outage().write_wait_max(),
+            age: since.elapsed(),
+        };
+        queue.take_arrivals();
+        undecided.fail_those_not_waiting(&mut queue.waiting, outcomes);
+        if outcomes.is_empty() {
+            return None;
         }
-        Some(ended)
+        sleep(RETRY_PAUSE).await;
+        sent = transaction.repeat().await;
     }
+    Some(sent)
 }
 
 impl Undecided<'_> {

@@ -143,6 +143,12 @@ impl Transaction {
         self.forecast
     }
 
+    /// Like [`into_forecast`](Self::into_forecast), for a caller that cannot give the transaction up.
+    #[doc(hidden)]
+    pub fn take_forecast(&mut self) -> Forecast {
+        std::mem::take(&mut self.forecast)
+    }
+
     /// Runs `code` on the present snapshot until it misses no page. Returns `None` if the caller has to read again.
     ///
     /// # Errors

@@ -1,0 +1,288 @@
+//! Decides what follows an attempt. This is pure code: [`step`](super::step) makes the attempts, and
+//! [`transactions`](super::transactions) acts on the decision.
+//!
+//! An *attempt* reads a snapshot of the register, runs a batch of transactions on it, and commits the result. Repeating
+//! one cannot give a transaction its effect twice, because a run changes only a working copy, and no reply leaves
+//! before the commit is decided.
+//!
+//! | the attempt ended | and | next |
+//! |---|---|---|
+//! | committed | | reply |
+//! | outdated | it may be repeated | read again |
+//! | | it was too slow, with several transactions | separate them |
+//! | | it was too slow, with one | become long, or else reply `TRYAGAIN` |
+//! | refused | its one transaction is too large for a short step | become long |
+//! | | it had several transactions, or a purge beside its one | separate them |
+//! | | otherwise | reply with the error |
+//! | unavailable | | reply with the error |
+//! | unable to delete expired keys | every server takes them for expired | reply |
+//! | | some may not yet | wait, in a batch of its own |
+//! | abandoned | | restart |
+//!
+//! Two errors are not final, whichever row has led to their reply:
+//!
+//! | the reply would be | and | next |
+//! |---|---|---|
+//! | a long step holds the register | the server is not stopping | wait |
+//! | the bundle is full | it may still have expired keys | purge |
+
+use super::jobs::Outcome;
+use crate::failure::{Failure, FailureKind};
+
+const OUTPACED: Failure = Failure::of(
+    FailureKind::Conflict,
+    "TRYAGAIN nothing was done: the step takes over 2 s, and other servers change its database meanwhile. Split it",
+);
+
+/// The circumstances of an attempt.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    /// Whether it ran as a short step, in a cluster that has long ones.
+    pub(super) can_become_long: bool,
+    /// Whether its batch also purged expired keys, so that a refusal may be for their sake.
+    pub(super) has_purged: bool,
+    /// Whether its step has used up its slow attempts, so that other writers would outpace a further one too.
+    pub(super) is_outpaced: bool,
+    /// How many portions to purge before a full bundle refuses its transaction. `None` if that would not help.
+    pub(super) purge_portions: Option<usize>,
+    /// Whether the server is stopping, so that nobody should wait.
+    pub(super) is_stopping: bool,
+}
+
+/// How an attempt has ended. `count` and `outcomes` refer to the first transactions of the queue.
+#[derive(Clone, Debug)]
+pub(super) enum Ended {
+    /// Its commit is decided, or it has changed nothing.
+    Committed {
+        outcomes: Vec<Outcome>,
+        /// How many portions of expired keys to purge afterwards, to keep pace with what it has written.
+        portions_owed: usize,
+    },
+    /// Another writer has changed the register since the snapshot, or the snapshot was a guess that lacked pages.
+    Outdated { count: usize },
+    /// A run or a commit has failed at a limit, a lost page or a full disk. One transaction may be the cause.
+    Refused { count: usize, failure: Failure },
+    /// The owners or the memory are not available, so each transaction would meet the same failure alone.
+    Unavailable { count: usize, failure: Failure },
+    /// It has only read, and a full disk has refused to delete the expired keys that it has met.
+    ExpiredKeysStay {
+        outcomes: Vec<Outcome>,
+        /// Whether another server may still take one of them for live.
+        is_expiry_fresh: bool,
+    },
+    /// Nobody waits for its result any more.
+    Abandoned,
+}
+
+/// What the register's task does next.
+#[derive(Debug, PartialEq)]
+pub(super) enum Next {
+    /// Give the first transactions these outcomes, and then purge so many portions.
+    Reply { outcomes: Vec<Outcome>, portions_owed: usize },
+    /// Make another attempt in the same step, which now reserves the register.
+    Reread,
+    /// Run each of the first transactions in a batch of its own, so that it gets only its own error.
+    Separate { count: usize },
+    /// Run the first transaction as a [long step](super::long_steps).
+    BecomeLong,
+    /// Purge so many portions of expired keys, and then run the first transaction again.
+    Purge { portions: usize },
+    /// Pause, and then run the first transaction again.
+    Wait(WaitFor),
+    /// Begin a new step with the transactions that are left.
+    Restart,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) enum WaitFor {
+    /// The end of another front end's long step.
+    LongStep,
+    /// The time when all servers take the keys for expired.
+    Expiry,
+}
+
+pub(super) fn next(attempt: &Attempt, ended: Ended) -> Next {
+    match ended {
+        Ended::Committed { outcomes, portions_owed } => attempt.reply(outcomes, portions_owed),
+
+        Ended::Outdated { .. } if !attempt.is_outpaced => Next::Reread,
+        Ended::Outdated { count: 1 } if attempt.can_become_long => Next::BecomeLong,
+        Ended::Outdated { count: 1 } => attempt.fail(1, OUTPACED),
+        Ended::Outdated { count } => Next::Separate { count },
+
+        Ended::Refused { count: 1, failure } if attempt.can_become_long && is_oversized(&failure) => {
+            Next::BecomeLong
+        }
+        Ended::Refused { count: 1, failure } if !attempt.has_purged => attempt.fail(1, failure),
+        Ended::Refused { count, .. } => Next::Separate { count },
+
+        Ended::Unavailable { count, failure } => attempt.fail(count, failure),
+
+        Ended::ExpiredKeysStay { outcomes, is_expiry_fresh: false } => attempt.reply(outcomes, 0),
+        Ended::ExpiredKeysStay { .. } if !attempt.has_purged => Next::Wait(WaitFor::Expiry),
+        Ended::ExpiredKeysStay { outcomes, .. } => Next::Separate { count: outcomes.len() },
+
+        Ended::Abandoned => Next::Restart,
+    }
+}
+
+/// Whether a long step may succeed where a short one has met this failure.
+pub(super) fn is_oversized(failure: &Failure) -> bool {
+    failure.kind() == FailureKind::Oversized
+}
+
+impl Next {
+    /// Fails the first `count` transactions.
+    pub(super) fn failure(count: usize, failure: Failure) -> Self {
+        Self::Reply { outcomes: vec![Err(failure); count], portions_owed: 0 }
+    }
+}
+
+impl Attempt {
+    fn fail(&self, count: usize, failure: Failure) -> Next {
+        self.reply(vec![Err(failure); count], 0)
+    }
+
+    /// Replies, unless the first outcome is an error that waiting or purging may cure.
+    fn reply(&self, outcomes: Vec<Outcome>, portions_owed: usize) -> Next {
+        let first_error = outcomes.first().and_then(|outcome| outcome.as_ref().err()).map(Failure::kind);
+        if first_error == Some(FailureKind::Held) && !self.is_stopping {
+            return Next::Wait(WaitFor::LongStep);
+        }
+        // If others have outcomes too, they have taken effect, and it cannot run before them any more.
+        if first_error == Some(FailureKind::BundleFull)
+            && outcomes.len() == 1
+            && let Some(portions) = self.purge_portions
+        {
+            return Next::Purge { portions };
+        }
+        Next::Reply { outcomes, portions_owed }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::atomic::jobs::Applied;
+
+    /// The first attempt of a batch on a register.
+    const SHORT: Attempt = Attempt {
+        can_become_long: true,
+        has_purged: false,
+        is_outpaced: false,
+        purge_portions: Some(4),
+        is_stopping: false,
+    };
+    const LONG: Attempt = Attempt { can_become_long: false, ..SHORT };
+    const WITH_PURGE: Attempt = Attempt { has_purged: true, ..SHORT };
+
+    const DONE: Outcome = Ok(Applied { results: None, replies_len: 0, effect: None });
+    const OVERSIZED: Failure = Failure::of(FailureKind::Oversized, "ERR too large");
+    const DISK_FULL: Failure = Failure::of(FailureKind::NoSpace, "OOM the disk is full");
+    const BUNDLE_FULL: Failure = Failure::of(FailureKind::BundleFull, "OOM the bundle is full");
+    const HELD: Failure = Failure::of(FailureKind::Held, "TRYAGAIN a long step runs");
+    const AWAY: Failure = Failure::of(FailureKind::Unavailable, "CLUSTERDOWN the owners are away");
+
+    fn outpaced(attempt: Attempt) -> Attempt {
+        Attempt { is_outpaced: true, ..attempt }
+    }
+
+    fn committed(outcomes: &[Outcome]) -> Ended {
+        Ended::Committed { outcomes: outcomes.to_vec(), portions_owed: 0 }
+    }
+
+    fn refused(count: usize, failure: Failure) -> Ended {
+        Ended::Refused { count, failure }
+    }
+
+    fn expired_keys_stay(is_expiry_fresh: bool) -> Ended {
+        Ended::ExpiredKeysStay { outcomes: vec![DONE], is_expiry_fresh }
+    }
+
+    fn reply(outcomes: &[Outcome]) -> Next {
+        Next::Reply { outcomes: outcomes.to_vec(), portions_owed: 0 }
+    }
+
+    #[test]
+    fn a_commit_replies_and_leaves_its_debt_of_purges() {
+        let outcomes = vec![DONE, Err(Failure::SYNTAX)];
+        let ended = Ended::Committed { outcomes: outcomes.clone(), portions_owed: 3 };
+        assert_eq!(next(&outpaced(SHORT), ended), Next::Reply { outcomes, portions_owed: 3 });
+    }
+
+    #[test]
+    fn a_conflict_reads_again() {
+        assert_eq!(next(&SHORT, Ended::Outdated { count: 1 }), Next::Reread);
+        assert_eq!(next(&SHORT, Ended::Outdated { count: 3 }), Next::Reread);
+        assert_eq!(next(&LONG, Ended::Outdated { count: 1 }), Next::Reread);
+    }
+
+    #[test]
+    fn an_outpaced_batch_is_separated_so_that_only_its_slow_transaction_becomes_long() {
+        assert_eq!(next(&outpaced(SHORT), Ended::Outdated { count: 3 }), Next::Separate { count: 3 });
+    }
+
+    #[test]
+    fn an_outpaced_transaction_becomes_long_or_else_fails() {
+        assert_eq!(next(&outpaced(WITH_PURGE), Ended::Outdated { count: 1 }), Next::BecomeLong);
+        assert_eq!(next(&outpaced(LONG), Ended::Outdated { count: 1 }), reply(&[Err(OUTPACED)]));
+    }
+
+    #[test]
+    fn an_oversized_transaction_becomes_long() {
+        assert_eq!(next(&SHORT, refused(1, OVERSIZED)), Next::BecomeLong);
+        assert_eq!(next(&WITH_PURGE, refused(1, OVERSIZED)), Next::BecomeLong);
+    }
+
+    #[test]
+    fn a_refusal_that_may_be_for_the_sake_of_another_separates_the_batch() {
+        assert_eq!(next(&SHORT, refused(2, OVERSIZED)), Next::Separate { count: 2 });
+        assert_eq!(next(&WITH_PURGE, refused(1, DISK_FULL)), Next::Separate { count: 1 });
+    }
+
+    #[test]
+    fn a_transaction_that_is_refused_alone_gets_its_error() {
+        assert_eq!(next(&SHORT, refused(1, DISK_FULL)), reply(&[Err(DISK_FULL)]));
+        assert_eq!(next(&LONG, refused(1, OVERSIZED)), reply(&[Err(OVERSIZED)]));
+    }
+
+    #[test]
+    fn an_outage_fails_the_whole_batch() {
+        let ended = Ended::Unavailable { count: 2, failure: AWAY };
+        assert_eq!(next(&WITH_PURGE, ended), reply(&[Err(AWAY), Err(AWAY)]));
+    }
+
+    #[test]
+    fn a_full_disk_lets_a_read_reply_once_its_keys_have_expired_everywhere() {
+        assert_eq!(next(&WITH_PURGE, expired_keys_stay(false)), reply(&[DONE]));
+    }
+
+    #[test]
+    fn until_then_the_read_waits_in_a_batch_of_its_own() {
+        assert_eq!(next(&WITH_PURGE, expired_keys_stay(true)), Next::Separate { count: 1 });
+        assert_eq!(next(&SHORT, expired_keys_stay(true)), Next::Wait(WaitFor::Expiry));
+    }
+
+    #[test]
+    fn an_abandoned_attempt_gives_no_reply() {
+        assert_eq!(next(&SHORT, Ended::Abandoned), Next::Restart);
+    }
+
+    #[test]
+    fn transactions_wait_for_a_long_step_unless_their_server_is_stopping() {
+        let held = Ended::Unavailable { count: 2, failure: HELD };
+        assert_eq!(next(&SHORT, held.clone()), Next::Wait(WaitFor::LongStep));
+        assert_eq!(next(&Attempt { is_stopping: true, ..SHORT }, held), reply(&[Err(HELD), Err(HELD)]));
+    }
+
+    #[test]
+    fn a_full_bundle_is_purged_before_it_refuses_a_transaction() {
+        let full = [Err(BUNDLE_FULL)];
+        assert_eq!(next(&SHORT, committed(&full)), Next::Purge { portions: 4 });
+        assert_eq!(next(&LONG, refused(1, BUNDLE_FULL)), Next::Purge { portions: 4 });
+        assert_eq!(next(&Attempt { purge_portions: None, ..SHORT }, committed(&full)), reply(&full));
+
+        let with_another = [Err(BUNDLE_FULL), DONE];
+        assert_eq!(next(&SHORT, committed(&with_another)), reply(&with_another));
+    }
+}

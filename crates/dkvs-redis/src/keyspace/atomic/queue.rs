@@ -1,0 +1,107 @@
+//! The transactions that wait for one register.
+//!
+//! Connections add theirs to the [`Arrivals`], which all threads share. The register's task moves them to its own
+//! [`Queue`], and answers them from its front.
+//!
+//! A transaction is *withdrawn* once its connection has ended. A connection whose writes must go on outlives its
+//! client. So one that has ended was killed, had only reads left, found no memory for its writes, or carried a resend.
+//! A commit that has begun is never taken back.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Mutex;
+
+use dkvs_core::key_queue::KeyQueue;
+use tokio::time::sleep;
+
+use super::jobs::{PURGE_PORTIONS_MAX, QueuedTransaction, StepSize};
+use super::long_steps::TICK;
+use crate::keyspace::RegisterName;
+use crate::lock;
+
+/// The registers that have a task, each with the transactions that the task has not seen yet.
+#[derive(Default)]
+pub(super) struct Arrivals(Mutex<KeyQueue<RegisterName, QueuedTransaction>>);
+
+/// The transactions that a register's task has seen and not answered, in their order.
+pub(super) struct Queue<'a> {
+    pub(super) name: RegisterName,
+    pub(super) waiting: VecDeque<QueuedTransaction>,
+    pub(super) purge_budget: PurgeBudget,
+    arrivals: &'a Arrivals,
+}
+
+/// How many portions of expired keys to [purge](super::purge) before a full bundle refuses the first transaction.
+/// `None` once a purge has left nothing, so that the refusal stands.
+pub(super) struct PurgeBudget(Option<usize>);
+
+impl Arrivals {
+    /// Returns whether the register has no task yet. The caller must then start one.
+    pub(super) fn push(&self, name: RegisterName, queued: QueuedTransaction) -> bool {
+        lock(&self.0).push(name, queued)
+    }
+}
+
+impl<'a> Queue<'a> {
+    pub(super) fn new(name: RegisterName, arrivals: &'a Arrivals) -> Self {
+        Self { name, waiting: VecDeque::new(), purge_budget: PurgeBudget::FRESH, arrivals }
+    }
+
+    pub(super) fn take_arrivals(&mut self) {
+        self.waiting.extend(lock(&self.arrivals.0).take(&self.name, |_| true));
+    }
+
+    /// Gives up the register if nothing waits for it, so that the next arrival starts a new task.
+    pub(super) fn try_release(&self) -> bool {
+        self.waiting.is_empty() && lock(&self.arrivals.0).try_release(&self.name)
+    }
+
+    /// Sets how the first `count` transactions run from now on.
+    pub(super) fn set_size(&mut self, count: usize, size: StepSize) {
+        for queued in self.waiting.iter_mut().take(count) {
+            queued.size = size;
+        }
+    }
+
+    /// The budget of the first transaction. A purge has none, so that it starts no further one.
+    pub(super) fn purge_portions(&self) -> Option<usize> {
+        let is_purge = self.waiting.front().is_some_and(|first| first.transaction.is_purge());
+        self.purge_budget.0.filter(|_| !is_purge)
+    }
+
+    pub(super) fn drop_withdrawn(&mut self) {
+        drop_withdrawn(&mut self.waiting);
+    }
+
+    /// Returns once the first transaction is withdrawn. Meanwhile it keeps withdrawn ones from piling up behind that.
+    pub(super) async fn until_first_withdrawn(&mut self) {
+        while !self.waiting[0].is_withdrawn() {
+            sleep(TICK).await;
+            self.take_arrivals();
+            let mut behind = self.waiting.split_off(1);
+            drop_withdrawn(&mut behind);
+            self.waiting.append(&mut behind);
+        }
+    }
+}
+
+impl PurgeBudget {
+    pub(super) const FRESH: Self = Self(Some(PURGE_PORTIONS_MAX));
+
+    /// The budget doubles with each purge, so that the transaction runs only a few times.
+    pub(super) fn after(portions: usize, has_more: bool) -> Self {
+        Self(has_more.then(|| portions.saturating_mul(2)))
+    }
+}
+
+fn drop_withdrawn(waiting: &mut VecDeque<QueuedTransaction>) {
+    let mut ended_pipelines = BTreeSet::new();
+    waiting.retain(|queued| {
+        // Another thread may be halfway through ending a connection, whose later commands must not run alone.
+        let has_ended =
+            queued.is_withdrawn() || queued.pipeline.is_some_and(|id| ended_pipelines.contains(&id));
+        if has_ended {
+            ended_pipelines.extend(queued.pipeline);
+        }
+        !has_ended
+    });
+}

@@ -1,0 +1,143 @@
+//! All that differs between a short and a [long step](super::long_steps): where a run gets its pages, its limits, and
+//! how often it is repeated.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs::register::Transaction;
+use dkvs_commands::CommandError;
+use dkvs_commands::transaction::{Miss, ProcedureLimits, RunPages};
+use tokio::time::Instant;
+
+use super::Registers;
+use super::batch::{Batch, Ran};
+use super::long_steps::LongStep;
+use super::queue::Queue;
+use crate::failure::Failure;
+use crate::keyspace::backpressure::LongPermit;
+use crate::procedure_limits;
+
+/// A transaction that needs more bytes of pages becomes a long step, which need not keep them all.
+const SHORT_FETCHED_LEN_MAX: usize = 64 << 20;
+
+/// Runs a batch on a snapshot.
+pub(super) enum Runner<'a> {
+    /// It repeats the run after each page miss. Its permit is for the memory of long values.
+    Short { _permit: Option<LongPermit> },
+    /// It runs once, on a thread of its own that waits for its pages.
+    Long(LongStep<'a>),
+}
+
+/// When a step stops repeating attempts that other writers outpace.
+#[derive(Clone, Copy)]
+pub(super) struct RetryRules {
+    pub(super) is_slow: fn(RunTimes) -> bool,
+    pub(super) slow_attempts_max: usize,
+    pub(super) can_become_long: bool,
+}
+
+/// How long an attempt has run its batch.
+#[derive(Clone, Copy)]
+pub(super) struct RunTimes {
+    /// The time of all its runs, and of the fetches between them.
+    pub(super) total: Duration,
+    /// The time of the run that had all its pages.
+    pub(super) last: Duration,
+}
+
+impl RetryRules {
+    /// A short reservation would hardly cover a slower attempt, so beside another writer it might never commit.
+    const SHORT: Self = Self {
+        is_slow: |times| times.total > Duration::from_secs(1),
+        slow_attempts_max: 1,
+        can_become_long: true,
+    };
+
+    /// A long step starts again only if it loses its reservation or its pages, as in a failover.
+    const LONG: Self = Self { is_slow: |_| true, slow_attempts_max: 5, can_become_long: false };
+
+    /// In a cluster that is too old for long steps, only the timeout ends the attempts at one key.
+    const OLD: Self = Self { is_slow: |_| false, slow_attempts_max: 1, can_become_long: false };
+
+    /// In a bundle of such a cluster, all other keys would wait behind a run that no reservation covers.
+    const OLD_BUNDLE: Self =
+        Self { is_slow: |times| times.last > Duration::from_secs(2), slow_attempts_max: 2, ..Self::OLD };
+}
+
+impl Runner<'_> {
+    /// The rules may change with the first read, before which a new cluster's protocol is unknown.
+    pub(super) fn retry_rules(&self, registers: &Registers, queue: &Queue<'_>) -> RetryRules {
+        match self {
+            Self::Long(_) => RetryRules::LONG,
+            Self::Short { .. } if registers.has_long_steps() => RetryRules::SHORT,
+            Self::Short { .. } => match queue.name.keyspace().shared_register() {
+                Some(_) => RetryRules::OLD_BUNDLE,
+                None => RetryRules::OLD,
+            },
+        }
+    }
+
+    pub(super) fn procedure_limits(&self) -> ProcedureLimits {
+        match self {
+            Self::Short { .. } => procedure_limits::short(),
+            Self::Long(_) => procedure_limits::long(),
+        }
+    }
+
+    /// Runs a batch on the present snapshot of `transaction`. `None` if it needs a newer snapshot, or is withdrawn.
+    pub(super) async fn run(
+        &self,
+        registers: &Registers,
+        transaction: &mut Transaction,
+        batch: &Arc<Batch>,
+        queue: &mut Queue<'_>,
+    ) -> Result<Option<Ran>, Failure> {
+        match self {
+            Self::Short { .. } => registers.run_short(transaction, batch).await,
+            Self::Long(long_step) => tokio::select! {
+                biased;
+                // Boxed, so that this rare path does not enlarge every register's task.
+                ran = Box::pin(long_step.run(transaction, batch.clone())) => ran,
+                () = queue.until_first_withdrawn() => Ok(None),
+            },
+        }
+    }
+}
+
+impl Registers {
+    async fn run_short(
+        &self,
+        transaction: &mut Transaction,
+        batch: &Arc<Batch>,
+    ) -> Result<Option<Ran>, Failure> {
+        let may_become_long = batch.may_become_long;
+        let is_single = batch.transactions.len() == 1;
+        transaction.set_fetched_len_max(Some(SHORT_FETCHED_LEN_MAX).filter(|_| may_become_long && is_single));
+        let commands_max = self.long_steps.limits.short_commands_max;
+        let limited =
+            |pages: RunPages| if may_become_long { pages.with_commands_max(commands_max) } else { pages };
+        let ran = transaction.run(|pages| self.run_batch(batch.clone(), pages.map(limited))).await?;
+        Ok(ran.transpose()?)
+    }
+
+    /// Runs a batch once, on a worker if that may take long.
+    async fn run_batch(
+        &self,
+        batch: Arc<Batch>,
+        mut pages: Option<RunPages>,
+    ) -> Result<Result<Ran, CommandError>, Miss> {
+        let began = Instant::now();
+        if let Some(work_left) = batch.inline_work_left() {
+            // Only the run itself can tell how many pages it touches.
+            pages = pages.map(|pages| pages.with_work_max(work_left));
+            let ran = batch.run(pages.as_ref(), began);
+            if !pages.as_ref().is_some_and(RunPages::is_over_budget) {
+                return ran;
+            }
+            pages = pages.map(|pages| pages.with_work_max(usize::MAX));
+        }
+        let shared = batch.clone();
+        let ran = self.work_queue.run(move || shared.run(pages.as_ref(), began)).await;
+        ran.unwrap_or_else(|failure| Ok(Ok(batch.failed(failure))))
+    }
+}
