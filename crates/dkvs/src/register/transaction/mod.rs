@@ -6,7 +6,7 @@
 //!     └───────────────────────────────────────── otherwise ──┘
 //! ```
 //! The result stays in the client until the commit is decided, so results of any length count once. The copy, a
-//! [`RegisterSnapshot`], comes from one of three sources:
+//! [`RegisterSnapshot`](snapshot::RegisterSnapshot), comes from one of three sources:
 //!
 //! | source | costs | when |
 //! |---|---|---|
