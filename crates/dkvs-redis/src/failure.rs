@@ -40,7 +40,7 @@ pub(crate) enum FailureKind {
     PageMiss,
     /// A long step holds its register, and it may succeed afterwards.
     Held,
-    /// A bundle has no space. That is counted as a limit, but libraries know the reply from a full Redis.
+    /// A bundle has no space. The metrics count that among the limits, but its reply is the `OOM` of a full Redis.
     BundleFull,
     /// A disk is full, or a budget of memory that all clients share.
     NoSpace,

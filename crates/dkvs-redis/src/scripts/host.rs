@@ -100,8 +100,8 @@ impl<'a, 'p> Host<'a, 'p> {
 
     /// The failure of a script that the sandbox has ended at one of its own limits.
     fn sandbox_limit(&self, text: String) -> Failure {
-        // A long step raises those limits only for work on data. And after a page miss, made-up replies may have kept
-        // the script in a loop.
+        // The script counts as oversized only if a long step could help. That has higher limits only for work on data.
+        // And after a page miss, made-up replies may have kept the script in a loop.
         let has_data = self.key_commands > 0 || self.data_len >= DATA_LEN_PER_ALLOWANCE;
         let is_oversized = has_data && !self.copy.has_missed();
         let kind =

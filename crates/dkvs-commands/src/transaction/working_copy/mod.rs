@@ -201,7 +201,8 @@ impl<'a> WorkingCopy<'a> {
         self.totals.is_changed
     }
 
-    /// Whether further transactions should wait for the next commit.
+    /// Whether its commit is full, so that further transactions should wait for the next one. For a full bundle, see
+    /// [`check_capacity`](Self::check_capacity).
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.tree.is_full() || self.totals.written_len > CHANGE_LEN_MAX / 4

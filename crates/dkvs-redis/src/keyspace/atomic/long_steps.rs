@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use dkvs::register::Transaction;
+use dkvs::register::Transaction as RegisterTransaction;
 use dkvs_commands::tree::{LongRun, StepLimits};
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::front_end::LongStepReport;
@@ -126,7 +126,7 @@ impl LongStep<'_> {
     /// run may be committed, so no kill succeeds until the next one.
     pub(super) async fn run(
         &self,
-        transaction: &mut Transaction,
+        transaction: &mut RegisterTransaction,
         batch: Arc<Batch>,
     ) -> Result<Option<Ran>, Failure> {
         self.check()?;

@@ -5,7 +5,11 @@
 //! [`Backpressure`] as those of quorum keys. A read learns from its first request whether its value is long, so short
 //! values never queue behind long ones.
 //!
-//! In a bundle, each command that the read cache does not answer is a transaction of the register that holds all its keys.
+//! A *bundle* is a database whose keys all share one register. There, each command that the read cache does not answer
+//! is a transaction.
+//!
+//! This file has the direct way. To follow a script or any other transaction, read [`transactions`], [`step`] and
+//! [`next`] in that order.
 
 mod transactions;
 

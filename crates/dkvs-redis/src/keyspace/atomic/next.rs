@@ -7,7 +7,7 @@
 //!
 //! | the attempt ended | and | next |
 //! |---|---|---|
-//! | committed | | reply |
+//! | decided | | reply |
 //! | outdated | it may be repeated | read again |
 //! | | it was too slow, with several transactions | separate them |
 //! | | it was too slow, with one | become long, or else reply `TRYAGAIN` |
@@ -39,8 +39,8 @@ const OUTPACED: Failure = Failure::of(
 pub(super) struct Attempt {
     /// Whether it ran as a short step, in a cluster that has long ones.
     pub(super) can_become_long: bool,
-    /// Whether its batch also purged expired keys, so that a refusal may be for their sake.
-    pub(super) has_purged: bool,
+    /// Whether its batch may also delete expired keys, so that a refusal may be for their sake.
+    pub(super) may_purge: bool,
     /// Whether its step has used up its slow attempts, so that other writers would outpace a further one too.
     pub(super) is_outpaced: bool,
     /// How many portions to purge before a full bundle refuses its transaction. `None` if that would not help.
@@ -52,8 +52,8 @@ pub(super) struct Attempt {
 /// How an attempt has ended. `count` and `outcomes` refer to the first transactions of the queue.
 #[derive(Clone, Debug)]
 pub(super) enum Ended {
-    /// Its commit is decided, or it has changed nothing.
-    Committed {
+    /// Its outcomes hold: it has committed, or it has changed nothing. A transaction that was undone has its error.
+    Decided {
         outcomes: Vec<Outcome>,
         /// How many portions of expired keys to purge afterwards, to keep pace with what it has written.
         portions_owed: usize,
@@ -103,7 +103,7 @@ pub(super) enum WaitFor {
 
 pub(super) fn next(attempt: &Attempt, ended: Ended) -> Next {
     match ended {
-        Ended::Committed { outcomes, portions_owed } => attempt.reply(outcomes, portions_owed),
+        Ended::Decided { outcomes, portions_owed } => attempt.reply(outcomes, portions_owed),
 
         Ended::Outdated { .. } if !attempt.is_outpaced => Next::Reread,
         Ended::Outdated { count: 1 } if attempt.can_become_long => Next::BecomeLong,
@@ -113,13 +113,13 @@ pub(super) fn next(attempt: &Attempt, ended: Ended) -> Next {
         Ended::Refused { count: 1, failure } if attempt.can_become_long && is_oversized(&failure) => {
             Next::BecomeLong
         }
-        Ended::Refused { count: 1, failure } if !attempt.has_purged => attempt.fail(1, failure),
+        Ended::Refused { count: 1, failure } if !attempt.may_purge => attempt.fail(1, failure),
         Ended::Refused { count, .. } => Next::Separate { count },
 
         Ended::Unavailable { count, failure } => attempt.fail(count, failure),
 
         Ended::ExpiredKeysStay { outcomes, is_expiry_fresh: false } => attempt.reply(outcomes, 0),
-        Ended::ExpiredKeysStay { .. } if !attempt.has_purged => Next::Wait(WaitFor::Expiry),
+        Ended::ExpiredKeysStay { .. } if !attempt.may_purge => Next::Wait(WaitFor::Expiry),
         Ended::ExpiredKeysStay { outcomes, .. } => Next::Separate { count: outcomes.len() },
 
         Ended::Abandoned => Next::Restart,
@@ -168,13 +168,13 @@ mod tests {
     /// The first attempt of a batch on a register.
     const SHORT: Attempt = Attempt {
         can_become_long: true,
-        has_purged: false,
+        may_purge: false,
         is_outpaced: false,
         purge_portions: Some(4),
         is_stopping: false,
     };
     const LONG: Attempt = Attempt { can_become_long: false, ..SHORT };
-    const WITH_PURGE: Attempt = Attempt { has_purged: true, ..SHORT };
+    const WITH_PURGE: Attempt = Attempt { may_purge: true, ..SHORT };
 
     const DONE: Outcome = Ok(Applied { results: None, replies_len: 0, effect: None });
     const OVERSIZED: Failure = Failure::of(FailureKind::Oversized, "ERR too large");
@@ -187,8 +187,8 @@ mod tests {
         Attempt { is_outpaced: true, ..attempt }
     }
 
-    fn committed(outcomes: &[Outcome]) -> Ended {
-        Ended::Committed { outcomes: outcomes.to_vec(), portions_owed: 0 }
+    fn decided(outcomes: &[Outcome]) -> Ended {
+        Ended::Decided { outcomes: outcomes.to_vec(), portions_owed: 0 }
     }
 
     fn refused(count: usize, failure: Failure) -> Ended {
@@ -206,7 +206,7 @@ mod tests {
     #[test]
     fn a_commit_replies_and_leaves_its_debt_of_purges() {
         let outcomes = vec![DONE, Err(Failure::SYNTAX)];
-        let ended = Ended::Committed { outcomes: outcomes.clone(), portions_owed: 3 };
+        let ended = Ended::Decided { outcomes: outcomes.clone(), portions_owed: 3 };
         assert_eq!(next(&outpaced(SHORT), ended), Next::Reply { outcomes, portions_owed: 3 });
     }
 
@@ -278,11 +278,11 @@ mod tests {
     #[test]
     fn a_full_bundle_is_purged_before_it_refuses_a_transaction() {
         let full = [Err(BUNDLE_FULL)];
-        assert_eq!(next(&SHORT, committed(&full)), Next::Purge { portions: 4 });
+        assert_eq!(next(&SHORT, decided(&full)), Next::Purge { portions: 4 });
         assert_eq!(next(&LONG, refused(1, BUNDLE_FULL)), Next::Purge { portions: 4 });
-        assert_eq!(next(&Attempt { purge_portions: None, ..SHORT }, committed(&full)), reply(&full));
+        assert_eq!(next(&Attempt { purge_portions: None, ..SHORT }, decided(&full)), reply(&full));
 
         let with_another = [Err(BUNDLE_FULL), DONE];
-        assert_eq!(next(&SHORT, committed(&with_another)), reply(&with_another));
+        assert_eq!(next(&SHORT, decided(&with_another)), reply(&with_another));
     }
 }

@@ -1,6 +1,6 @@
 //! Removes the expired keys of bundles that batches leave behind.
 //!
-//! Each batch purges one *portion* in passing. A *purge* is a transaction of the front end's own that removes more:
+//! Each shared batch deletes one *portion* of them in passing. A *purge* is a transaction of the front end's own that removes more:
 //!
 //! | when | how much | clients |
 //! |---|---|---|

@@ -1,10 +1,13 @@
-//! All that differs between a short and a [long step](super::long_steps): where a run gets its pages, its limits, and
-//! how often it is repeated.
+//! Gives a step the values that make it short or [long](super::long_steps): the source of its pages, the limits of its
+//! scripts, and its rules for retries.
+//!
+//! The layers below take their own such values: `StepRules` in the client library, for the reservation and the timeout,
+//! and `RunLimits` in `dkvs-commands`, for the sizes.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::Transaction;
+use dkvs::register::Transaction as RegisterTransaction;
 use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{Miss, ProcedureLimits, RunPages};
 use tokio::time::Instant;
@@ -21,7 +24,7 @@ use crate::procedure_limits;
 const SHORT_FETCHED_LEN_MAX: usize = 64 << 20;
 
 /// Runs a batch on a snapshot.
-pub(super) enum Runner<'a> {
+pub(super) enum StepRunner<'a> {
     /// It repeats the run after each page miss. Its permit is for the memory of long values.
     Short { _permit: Option<LongPermit> },
     /// It runs once, on a thread of its own that waits for its pages.
@@ -53,7 +56,8 @@ impl RetryRules {
         can_become_long: true,
     };
 
-    /// A long step starts again only if it loses its reservation or its pages, as in a failover.
+    /// A long attempt is outdated only if it loses its reservation or its pages, as in a failover. A purge before a
+    /// refusal ends the step, so the run after it counts anew.
     const LONG: Self = Self { is_slow: |_| true, slow_attempts_max: 5, can_become_long: false };
 
     /// In a cluster that is too old for long steps, only the timeout ends the attempts at one key.
@@ -64,7 +68,7 @@ impl RetryRules {
         Self { is_slow: |times| times.last > Duration::from_secs(2), slow_attempts_max: 2, ..Self::OLD };
 }
 
-impl Runner<'_> {
+impl StepRunner<'_> {
     /// The rules may change with the first read, before which a new cluster's protocol is unknown.
     pub(super) fn retry_rules(&self, registers: &Registers, queue: &Queue<'_>) -> RetryRules {
         match self {
@@ -88,7 +92,7 @@ impl Runner<'_> {
     pub(super) async fn run(
         &self,
         registers: &Registers,
-        transaction: &mut Transaction,
+        transaction: &mut RegisterTransaction,
         batch: &Arc<Batch>,
         queue: &mut Queue<'_>,
     ) -> Result<Option<Ran>, Failure> {
@@ -107,7 +111,7 @@ impl Runner<'_> {
 impl Registers {
     async fn run_short(
         &self,
-        transaction: &mut Transaction,
+        transaction: &mut RegisterTransaction,
         batch: &Arc<Batch>,
     ) -> Result<Option<Ran>, Failure> {
         let may_become_long = batch.may_become_long;

@@ -1,8 +1,8 @@
 //! Makes the attempts at the first transactions of a queue: it reads a snapshot, runs a batch, and commits the result.
 //!
-//! A *step* is a series of attempts that share one [transaction of the client library](Transaction), with its timeout,
+//! A *step* is a series of attempts that share one [transaction of the client library](RegisterTransaction), with its timeout,
 //! its reservation and its fetched pages. It ends when the [table](super::next) decides anything but another read.
-//! Its [`Runner`] makes it a short or a long one.
+//! Its [`StepRunner`] makes it a short or a long one.
 //!
 //! Two things repeat within an attempt, and never reach the table:
 //!
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dkvs::register::{RegisterSnapshot, Transaction};
+use dkvs::register::{RegisterSnapshot, Transaction as RegisterTransaction};
 use dkvs::{Error, ErrorKind};
 use dkvs_commands::Reply;
 use dkvs_commands::transaction::Changes;
@@ -26,7 +26,7 @@ use super::jobs::{Job, StepSize};
 use super::kill_switch::KillSwitch;
 use super::next::{Attempt, Ended, Next, is_oversized, next};
 use super::queue::Queue;
-use super::runner::{RunTimes, Runner};
+use super::runner::{RunTimes, StepRunner};
 use super::undecided::{Sent, await_outcome};
 use super::{FETCH_SHORT, Registers};
 use crate::failure::Failure;
@@ -35,12 +35,12 @@ use crate::{lock, reply_budget};
 
 struct Step<'a> {
     registers: &'a Registers,
-    transaction: Transaction,
-    runner: Runner<'a>,
+    transaction: RegisterTransaction,
+    runner: StepRunner<'a>,
     /// How many of its attempts were slow, by the runner's rules.
     slow_attempts: usize,
-    /// See [`Attempt::has_purged`].
-    has_purged: bool,
+    /// See [`Attempt::may_purge`].
+    may_purge: bool,
 }
 
 impl Registers {
@@ -86,7 +86,7 @@ impl<'a> Step<'a> {
         let register = queue.name.register(&registers.cluster, permit.as_ref().map(|permit| permit.timeout));
         let forecast = lock(&registers.forecasts).take(&queue.name);
         let (transaction, runner) = match switch {
-            None => (register.unless_held().transaction(forecast), Runner::Short { _permit: permit }),
+            None => (register.unless_held().transaction(forecast), StepRunner::Short { _permit: permit }),
             Some(switch) => {
                 // It has memory of its own, and the long values of other keys must not wait for it.
                 drop(permit);
@@ -94,10 +94,10 @@ impl<'a> Step<'a> {
                 let long_step = long_step.map_err(|failure| Next::failure(1, failure))?;
                 let mut transaction = register.transaction(forecast);
                 transaction.make_long(queue.waiting[0].transaction.may_write());
-                (transaction, Runner::Long(long_step))
+                (transaction, StepRunner::Long(long_step))
             }
         };
-        Ok(Self { registers, transaction, runner, slow_attempts: 0, has_purged: false })
+        Ok(Self { registers, transaction, runner, slow_attempts: 0, may_purge: false })
     }
 
     async fn make_attempts(mut self, queue: &mut Queue<'_>) -> Next {
@@ -121,7 +121,7 @@ impl<'a> Step<'a> {
         let rules = self.runner.retry_rules(self.registers, queue);
         Attempt {
             can_become_long: rules.can_become_long,
-            has_purged: self.has_purged,
+            may_purge: self.may_purge,
             is_outpaced: self.slow_attempts >= rules.slow_attempts_max,
             purge_portions: queue.purge_portions(),
             is_stopping: self.registers.long_steps.is_stopping(),
@@ -140,7 +140,7 @@ impl<'a> Step<'a> {
         queue.take_arrivals();
         let batch = self.next_batch(queue, snapshot, before_read);
         self.registers.transacted_len.saw(batch.value_len());
-        self.has_purged = batch.purges;
+        self.may_purge = batch.purges;
         Ok(batch)
     }
 
@@ -214,7 +214,7 @@ impl<'a> Step<'a> {
                 let forecast = self.transaction.take_forecast();
                 let forecast = if ran.has_used_time { forecast.without_guess() } else { forecast };
                 lock(&self.registers.forecasts).put(&queue.name, forecast);
-                Ended::Committed { outcomes, portions_owed: ran.portions_owed }
+                Ended::Decided { outcomes, portions_owed: ran.portions_owed }
             }
         }
     }

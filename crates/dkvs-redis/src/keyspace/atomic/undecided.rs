@@ -7,7 +7,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use dkvs::register::Transaction;
+use dkvs::register::Transaction as RegisterTransaction;
 use dkvs::{Error, QuorumReport};
 use tokio::time::{Instant, sleep};
 
@@ -37,7 +37,7 @@ struct Undecided<'a> {
 /// Sends a commit again while its outcome is unknown. `None` once nobody waits for it. `outcomes` are those of the
 /// commit's transactions, which are the first of `queue`.
 pub(super) async fn await_outcome(
-    transaction: &mut Transaction,
+    transaction: &mut RegisterTransaction,
     mut sent: Sent,
     queue: &mut Queue<'_>,
     outcomes: &mut Vec<Outcome>,

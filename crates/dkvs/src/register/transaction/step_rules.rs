@@ -1,5 +1,5 @@
-//! All that differs between a short and a [long](super::long_step) step. The rest of a transaction follows the rules
-//! that it is given.
+//! How a short and a [long](super::long_step) step reserve their register and count their timeout. The rest of a
+//! transaction follows the rules that it is given.
 
 use std::time::Duration;
 
