@@ -33,7 +33,7 @@ const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
 const PIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// The state of one long run.
-pub(super) struct LongStep {
+pub(super) struct LongRunState {
     register: RegisterCore,
     /// The owners that take the uploads, and the id of their pin, which is no page's. The first upload sets them.
     upload: Option<(Receivers, PageId)>,
@@ -74,13 +74,13 @@ impl Transaction {
         long_step.renew_pins(reader).await.map(|()| true)
     }
 
-    fn long_step(&mut self) -> Result<(&mut LongStep, &mut PageReader), Error> {
+    fn long_step(&mut self) -> Result<(&mut LongRunState, &mut PageReader), Error> {
         let run = self.run.as_mut().ok_or_else(nonsense)?;
         run.long_step.as_deref_mut().zip(run.reader.as_deref_mut()).ok_or_else(nonsense)
     }
 }
 
-impl LongStep {
+impl LongRunState {
     /// Begins to renew the run's reservation, if it has one.
     pub(super) fn start(register: &RegisterCore, run: &TransactionRun) -> Self {
         let mut step =

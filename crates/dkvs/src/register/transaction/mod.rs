@@ -44,7 +44,7 @@ use tokio::time::Instant;
 
 use self::commit::Commit;
 use self::forecast::{Forecast, SnapshotSource};
-use self::long_step::LongStep;
+use self::long_step::LongRunState;
 use self::step_rules::{LONG, SHORT, StepRules};
 use super::id::PendingChange;
 use super::pages::reader::PageReader;
@@ -91,7 +91,7 @@ struct TransactionRun {
     reservation: Option<Reservation>,
     /// Fetches the snapshot's pages. A cluster without pages needs none.
     reader: Option<Box<PageReader>>,
-    long_step: Option<Box<LongStep>>,
+    long_step: Option<Box<LongRunState>>,
 }
 
 /// A reservation that the proposer has granted.

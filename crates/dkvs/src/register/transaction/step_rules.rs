@@ -8,7 +8,7 @@ use dkvs_proto::message::register::Action;
 use tokio::time::Instant;
 
 use super::TransactionRun;
-use super::long_step::{LongStep, long_reservation};
+use super::long_step::{LongRunState, long_reservation};
 use crate::register::RegisterCore;
 
 /// The timeout bounds the wait for the cluster, so it leaves out the time of this many short runs.
@@ -19,7 +19,7 @@ pub(super) struct StepRules {
     /// Makes the request that reserves the register.
     pub(super) reservation: fn(op: OpId, hold_ms: u16, has_pages: bool) -> Action,
     /// Starts whatever must keep the reservation and the pages while this run lasts.
-    pub(super) start_renewals: fn(&RegisterCore, &TransactionRun) -> Option<Box<LongStep>>,
+    pub(super) start_renewals: fn(&RegisterCore, &TransactionRun) -> Option<Box<LongRunState>>,
     /// Returns the time from which the timeout counts after a run. `runs` includes that run.
     pub(super) timeout_start: fn(start: Instant, run_time: Duration, runs: usize) -> Instant,
     /// Whether a commit names pages that were uploaded earlier, which the owners may have swept since.
@@ -39,7 +39,7 @@ pub(super) static SHORT: StepRules = StepRules {
 /// A long step renews its reservation, uploads pages while it runs, and gets a whole timeout for its commit.
 pub(super) static LONG: StepRules = StepRules {
     reservation: |op, _, _| long_reservation(op),
-    start_renewals: |register, run| Some(Box::new(LongStep::start(register, run))),
+    start_renewals: |register, run| Some(Box::new(LongRunState::start(register, run))),
     timeout_start: |_, _, _| Instant::now(),
     uploads_pages: true,
 };
