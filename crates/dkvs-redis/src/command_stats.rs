@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs_metrics::to_f64;
+use dkvs_proto::message::refused::RefusalReason;
 use rustc_hash::FxHashMap;
 
 /// All threads of a front end share it.
@@ -29,6 +30,24 @@ pub(crate) struct KeyLookups {
     pub(crate) misses: u64,
 }
 
+/// The commands of one run of a script. A script may run several times, and only one run counts. So each run keeps
+/// its own numbers until it has its reply.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct ScriptCalls {
+    /// By the command's name in the table.
+    counts: BTreeMap<&'static str, u64>,
+    lookups: KeyLookups,
+    /// Why a command was refused, if the script has caught that error. Its reply then does not tell.
+    pub(crate) caught_refusal: Option<RefusalReason>,
+}
+
+impl ScriptCalls {
+    pub(crate) fn add(&mut self, name: &'static str, lookups: KeyLookups) {
+        *self.counts.entry(name).or_default() += 1;
+        self.lookups.add(lookups);
+    }
+}
+
 impl CommandStats {
     pub(crate) fn new(names: impl Iterator<Item = &'static str>) -> Self {
         let calls = names.map(|name| (name, Calls::default())).collect();
@@ -43,11 +62,14 @@ impl CommandStats {
         }
     }
 
-    /// Counts calls whose time belongs to their script.
-    pub(crate) fn count_untimed(&self, name: &str, count: u64) {
-        if let Some(calls) = self.calls.get(name) {
-            calls.count.fetch_add(count, Ordering::Relaxed);
+    /// Counts the commands of a script. Their time belongs to the script.
+    pub(crate) fn count_script(&self, script: &ScriptCalls) {
+        for (name, count) in &script.counts {
+            if let Some(calls) = self.calls.get(name) {
+                calls.count.fetch_add(*count, Ordering::Relaxed);
+            }
         }
+        self.count_lookups(script.lookups);
     }
 
     pub(crate) fn count_lookups(&self, KeyLookups { hits, misses }: KeyLookups) {

@@ -90,7 +90,10 @@ pub(crate) fn finish_script(
     returned: Returned,
 ) -> impl Future<Output = Result<Reply, Failure>> + use<> {
     if let Some(calls) = &returned.calls {
-        calls.count_at(front_end);
+        front_end.command_stats.count_script(calls);
+        if let Some(reason) = calls.caught_refusal {
+            front_end.note_refusal("EVAL", reason);
+        }
     }
     // The script's writes are done, so a message that finds no room is lost: delivery is at most once.
     let sent: Vec<_> =

@@ -20,9 +20,10 @@ use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
+use super::Invocation;
 use super::admission::not_in_scripts;
 use super::reach::{Abort, Reach};
-use super::{Invocation, ScriptCalls};
+use crate::command_stats::{KeyLookups, ScriptCalls};
 use crate::commands::call::{call, run_plan};
 use crate::commands::handlers::{pubsub, server};
 use crate::commands::spec::{Answer, CallContext, Execution, Spec};
@@ -114,7 +115,7 @@ impl<'a, 'p> Host<'a, 'p> {
         let answer = match self.invocation.admit(words) {
             Ok(spec) => {
                 let answer = self.dispatch(spec, words)?;
-                self.counted.add(spec, words, &answer);
+                self.counted.add(spec.name, KeyLookups::of(spec, words, &answer));
                 answer
             }
             Err(failure) => Err(failure),

@@ -15,8 +15,6 @@ mod admission;
 
 mod reach;
 
-mod calls;
-
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -28,7 +26,6 @@ use dkvs_lua::{Sandbox, Script};
 use dkvs_resp::Version;
 use tokio::time::Instant;
 
-pub(crate) use self::calls::ScriptCalls;
 use self::host::Host;
 use self::reach::{Abort, Reach};
 use crate::failure::Failure;

@@ -12,10 +12,10 @@ use dkvs_proto::message::register::Effect;
 use tokio::sync::oneshot;
 
 use super::Charged;
+use crate::command_stats::ScriptCalls;
 use crate::failure::Failure;
 use crate::keyspace::stream_reads::read_copy;
 use crate::reply_budget::values_len_max;
-use crate::scripts::ScriptCalls;
 
 /// The most portions of one [`Job::Purge`]. More would save syncs, but keep clients waiting longer.
 pub(super) const PURGE_PORTIONS_MAX: usize = 4;
