@@ -9,18 +9,20 @@
 //! of gzip skips it. A file counts as a backup if it has either comment, so one changed byte cannot make it pass for a
 //! compressed export, which has no trailer.
 
-use std::io::{self, BufWriter, Read, Write};
+use std::io::{self, Read};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use flate2::write::GzEncoder;
-use flate2::{Compression, Crc, GzBuilder};
+use flate2::Crc;
+
+use super::deflate::Deflater;
 
 /// The comment of the first member.
 const MARK: &[u8] = b"dkvs backup";
 
-/// The bytes of a gzip header before its comment.
-const HEADER_LEN: usize = 10;
+/// A gzip header that announces a comment.
+const HEADER: &[u8] = b"\x1f\x8b\x08\x10\0\0\0\0\x04\xff";
+const HEADER_LEN: usize = HEADER.len();
 
 /// The trailer before its checksum: a header that announces a comment, and the start of that comment.
 const TRAILER_START: &[u8] = b"\x1f\x8b\x08\x10\0\0\0\0\0\xffdkvs crc32 ";
@@ -30,14 +32,11 @@ const TRAILER_END: &[u8] = b"\0\x03\0\0\0\0\0\0\0\0\0";
 
 const TRAILER_LEN: usize = TRAILER_START.len() + 8 + TRAILER_END.len();
 
-/// Lines are compressed in pieces of this size, because each call of the encoder has a fixed cost.
-const PIECE_LEN: usize = 64 << 10;
-
-const IN_MEMORY: &str = "a Vec takes any bytes";
-
 /// Turns lines into the bytes of a backup.
 pub(crate) struct BackupWriter {
-    encoder: BufWriter<GzEncoder<Vec<u8>>>,
+    /// The header of the first member, until it has been returned.
+    header: Vec<u8>,
+    deflater: Deflater,
     crc: Crc,
 }
 
@@ -53,22 +52,21 @@ pub(super) struct Checked<R> {
 
 impl BackupWriter {
     pub(crate) fn new() -> Self {
-        let encoder = GzBuilder::new().comment(MARK).write(Vec::new(), Compression::fast());
-        Self { encoder: BufWriter::with_capacity(PIECE_LEN, encoder), crc: Crc::new() }
+        Self { header: [HEADER, MARK, b"\0"].concat(), deflater: Deflater::new(), crc: Crc::new() }
     }
 
-    /// Takes a line, and returns the next bytes of the file. Mostly there are none.
-    pub(crate) fn pack(&mut self, line: &[u8]) -> Vec<u8> {
-        self.encoder.write_all(line).expect(IN_MEMORY);
-        let packed = std::mem::take(self.encoder.get_mut().get_mut());
+    /// Takes lines, and returns the next bytes of the file. Mostly there are none.
+    pub(crate) fn pack(&mut self, lines: &[u8]) -> Vec<u8> {
+        let mut packed = std::mem::take(&mut self.header);
+        packed.append(&mut self.deflater.push(lines));
         self.crc.update(&packed);
         packed
     }
 
     /// The last bytes of the file.
     pub(crate) fn finish(mut self) -> Vec<u8> {
-        let encoder = self.encoder.into_inner().map_err(io::Error::from);
-        let mut packed = encoder.and_then(GzEncoder::finish).expect(IN_MEMORY);
+        let mut packed = self.header;
+        packed.append(&mut self.deflater.finish());
         self.crc.update(&packed);
         packed.extend(trailer(&self.crc));
         packed
@@ -140,6 +138,18 @@ mod tests {
         assert_eq!(text, TEXT);
         assert!(check(&backup()).unwrap());
         assert!(!check(TEXT).unwrap(), "an export has no trailer");
+    }
+
+    #[test]
+    fn the_pieces_of_a_long_backup_are_one_member_in_their_order() {
+        let lines =
+            Vec::from_iter((0..400_000).map(|number| format!("line {number} of many, to fill pieces\n")));
+        let mut packer = BackupWriter::new();
+        let mut file = Vec::from_iter(lines.iter().flat_map(|line| packer.pack(line.as_bytes())));
+        file.extend(packer.finish());
+        let mut text = String::new();
+        flate2::read::GzDecoder::new(&file[..]).read_to_string(&mut text).unwrap();
+        assert!(text == lines.concat() && check(&file).unwrap());
     }
 
     #[test]

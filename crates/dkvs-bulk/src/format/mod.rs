@@ -21,6 +21,7 @@ mod text_fields;
 mod blocks;
 mod checksum;
 mod contents;
+mod deflate;
 mod parts;
 
 pub use self::blocks::Input;
