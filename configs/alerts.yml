@@ -228,7 +228,7 @@ groups:
           summary: "{{ $labels.server }} and {{ $labels.peer }} do not converge"
           description: >-
             Anti-entropy has not found the two servers equal for twice the time that it should take.
-            Speed it up: raise repair_bytes_per_s_max, or add CPUs if the servers are busy.
+            Speed it up: add CPUs if the servers are busy, or raise repair_bytes_per_s_max if you have lowered it.
 
       - alert: DkvsDiskFull
         expr: dkvs_disk_free_bytes < dkvs_disk_free_bytes_min

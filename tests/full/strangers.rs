@@ -30,6 +30,7 @@ use dkvs_proto::message::reap::ForgetStep;
 use dkvs_proto::message::register::{Action, Effect, Order, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::run::{ReadRun, RunNames, RunPart};
 use dkvs_proto::message::view::{LayoutReport, ViewReport};
 use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Durability, Refusal, Request};
@@ -304,6 +305,11 @@ fn requests() -> Vec<(Role, Request)> {
             with_values: true,
         })),
         Request::Client(ClientRequest::ListItems(list.clone())),
+        Request::Client(ClientRequest::ReadRun(ReadRun {
+            list: list.clone(),
+            names: RunNames::Keys,
+            wanted: RunPart::Values,
+        })),
         Request::Client(ClientRequest::ReadPages(read_pages)),
         Request::Client(ClientRequest::LargestCollections),
         Request::Client(ClientRequest::ReadRegisters(registers)),
@@ -359,6 +365,7 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::Relay { entries: Vec::new(), durability, cause, copies: 0 },
         Ask::MergeExtra { entries: Vec::new(), durability, cause, copies: 4 },
         Ask::MergeDigested { entries: Vec::new(), durability, cause, copies: 0 },
+        Ask::MergeRun(Vec::new()),
         Ask::Register(RegisterAsk::CountOf(disk)),
     ];
     let between_servers = |ask| Request::Replica(ReplicaRequest { ring, from: owner, to: owner, ask });
@@ -429,6 +436,7 @@ fn place(request: &Request) -> usize {
             ClientRequest::OutcomesSoFar(_) => 65,
             ClientRequest::Barrier(_) => 66,
             ClientRequest::WritePagesFor(..) => 72,
+            ClientRequest::ReadRun(_) => 77,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
                 Action::Read(_) => 30,
                 Action::Change { .. } => 31,
@@ -485,6 +493,7 @@ fn place(request: &Request) -> usize {
             Ask::Quiet => 53,
             Ask::MergeDigested { .. } => 56,
             Ask::Digests(_) => 64,
+            Ask::MergeRun(_) => 78,
         },
     }
 }
@@ -527,7 +536,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=76), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=78), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

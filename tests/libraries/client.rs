@@ -118,6 +118,7 @@ impl World {
             | ClientRequest::LargestCollections
             | ClientRequest::Edit(_)
             | ClientRequest::ListItems(_)
+            | ClientRequest::ReadRun(_)
             | ClientRequest::ListRegisters { .. } => panic!("{request:?}"),
         }
     }

@@ -44,6 +44,8 @@ fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {
         | ClientAnswer::Pages(_)
         | ClientAnswer::PagesWritten
         | ClientAnswer::Changes(_)
+        | ClientAnswer::Run(_)
+        | ClientAnswer::RunSum(_)
         | ClientAnswer::LargestCollections(_)
         | ClientAnswer::Edited(_)
         | ClientAnswer::Copy(_) => false,

@@ -78,6 +78,8 @@ async fn shown_of(cluster: &SimCluster, server: ServerIndex, key: &str, r: u16) 
         | ClientAnswer::Pages(_)
         | ClientAnswer::PagesWritten
         | ClientAnswer::Changes(_)
+        | ClientAnswer::Run(_)
+        | ClientAnswer::RunSum(_)
         | ClientAnswer::LargestCollections(_)
         | ClientAnswer::Edited(_)
         | ClientAnswer::List(_)

@@ -50,6 +50,7 @@ mod requests;
 mod resends;
 mod restarts;
 mod rollbacks;
+mod runs;
 mod scans;
 mod shared_messages;
 mod sloppy;

@@ -84,6 +84,9 @@ pub struct ServerConfig {
     /// How many changes a read barrier can list. Only tests change it.
     #[doc(hidden)]
     pub change_log_len_max: usize,
+    /// The bytes after which a run of anti-entropy ends, if the peer's window has room for more. Only tests change it.
+    #[doc(hidden)]
+    pub run_len_max: usize,
     /// The mode of Redis database 0 that this server asks for; `None` follows the cluster.
     pub redis_db0: Option<Db0>,
     /// The caches, and their budget.
@@ -140,7 +143,7 @@ impl ServerConfig {
             scrub_pause: Duration::from_secs(3_600),
             hint_bytes_max: 256 << 20,
             repair_interval: Duration::from_secs(10),
-            repair_bytes_per_s_max: 16 << 20,
+            repair_bytes_per_s_max: 1 << 30,
             reap_interval: Duration::from_secs(10),
             ping_interval: Duration::from_secs(1),
             siblings: SiblingLimits::default(),
@@ -153,6 +156,7 @@ impl ServerConfig {
             protocol: PROTOCOL,
             page_limits: PageLimits::default(),
             change_log_len_max: 4_096,
+            run_len_max: usize::MAX,
             redis_db0: None,
             eviction: Eviction::default(),
             evicted_keys: Arc::default(),

@@ -227,7 +227,7 @@ impl Default for Config {
             scrub_pause_ms: 3_600_000,
             hint_bytes_max: 256 << 20,
             repair_interval_ms: 10_000,
-            repair_bytes_per_s_max: 16 << 20,
+            repair_bytes_per_s_max: 1 << 30,
             reap_interval_ms: 10_000,
             n: None,
             r: None,

@@ -19,6 +19,8 @@ pub mod refused;
 pub mod register;
 pub mod repair;
 pub mod replica;
+#[doc(hidden)]
+pub mod run;
 mod value;
 pub mod view;
 pub mod watch;
@@ -153,6 +155,7 @@ impl Request {
                 | ClientRequest::ScopedGet(..)
                 | ClientRequest::List(_)
                 | ClientRequest::ListItems(_)
+                | ClientRequest::ReadRun(_)
                 | ClientRequest::ReadRange(_)
                 | ClientRequest::ReadPages(_)
                 | ClientRequest::WritePages(_)
@@ -175,6 +178,7 @@ impl Request {
                 | Ask::MergeMany { .. }
                 | Ask::MergeExtra { .. }
                 | Ask::MergeDigested { .. }
+                | Ask::MergeRun(_)
                 | Ask::Relay { .. }
                 | Ask::FetchMany(_)
                 | Ask::Digests(_)
@@ -221,6 +225,7 @@ impl Request {
                 | ClientRequest::Read(_)
                 | ClientRequest::List(_)
                 | ClientRequest::ListItems(_)
+                | ClientRequest::ReadRun(_)
                 | ClientRequest::ReadRange(_)
                 | ClientRequest::ReadPages(_)
                 | ClientRequest::WritePages(_)

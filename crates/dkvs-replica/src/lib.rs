@@ -91,8 +91,10 @@ pub use replica::metadata::in_use::{InUse, UnderWay};
 pub use replica::metadata::totals::Totals;
 pub use replica::quorum_keys::edit::Edited;
 pub use replica::quorum_keys::merge::{Merged, read_record};
-pub use replica::quorum_keys::run::Run;
 pub use replica::quorum_keys::write::{ClientWrite, Made, TOO_MANY_VERSIONS};
+pub use replica::runs::read::Run;
+#[doc(hidden)]
+pub use replica::runs::read::{RegisterRun, ScannedRegister};
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;
 

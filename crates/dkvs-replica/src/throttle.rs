@@ -48,6 +48,9 @@ pub const PIECE_LEN: usize = 64;
 /// Records per chunk of a bulk transfer on an idle server. They share a read of the store and a sync.
 const IDLE_PIECE_LEN: usize = 1_024;
 
+/// The same while clients are active. Their requests may have to wait for one such chunk.
+const BUSY_PIECE_LEN: usize = 256;
+
 /// Runs large background tasks one small chunk at a time, and serves clients between the chunks.
 #[derive(Debug)]
 pub struct Pieces {
@@ -115,7 +118,7 @@ impl Pieces {
 
     /// How many records of a bulk transfer to store in one chunk.
     pub fn bulk_len(&self) -> usize {
-        if self.has_clients() { PIECE_LEN } else { IDLE_PIECE_LEN }
+        if self.has_clients() { BUSY_PIECE_LEN } else { IDLE_PIECE_LEN }
     }
 
     /// Runs a chunk of work after those queued before it.
@@ -269,9 +272,9 @@ mod tests {
     async fn a_bulk_transfer_has_long_pieces_only_without_clients() {
         let pieces = Pieces::default();
         pieces.client_asked();
-        assert_eq!(pieces.bulk_len(), PIECE_LEN);
+        assert_eq!(pieces.bulk_len(), BUSY_PIECE_LEN);
         sleep(CLIENTS_STAY).await;
-        assert!(pieces.bulk_len() > 10 * PIECE_LEN);
+        assert_eq!(pieces.bulk_len(), IDLE_PIECE_LEN);
     }
 
     #[tokio::test(start_paused = true)]

@@ -161,6 +161,7 @@ pub use watch::{Cursor, CursorParseError, Watch};
 pub use {
     admin::activity,
     front_end::cache_metrics::ReadCacheMetrics,
+    listing::runs::{RunCursor, RunPage, RunReader, RunValue},
     listing::{Listing, walk::KeyWalk},
     quorum_keys::merging::Edited,
     read::cache::{ReadCacheConfig, entry::Hit},

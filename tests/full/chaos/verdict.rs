@@ -118,6 +118,8 @@ impl Reader {
             | ClientAnswer::Pages(_)
             | ClientAnswer::PagesWritten
             | ClientAnswer::Changes(_)
+            | ClientAnswer::Run(_)
+            | ClientAnswer::RunSum(_)
             | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Edited(_)
             | ClientAnswer::Failed(_) => None,
@@ -148,6 +150,8 @@ impl Reader {
             | ClientAnswer::Pages(_)
             | ClientAnswer::PagesWritten
             | ClientAnswer::Changes(_)
+            | ClientAnswer::Run(_)
+            | ClientAnswer::RunSum(_)
             | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Edited(_)
             | ClientAnswer::Failed(_) => None,

@@ -8,6 +8,7 @@ mod items;
 mod merging;
 mod pages;
 mod registers;
+mod runs;
 mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -706,6 +707,7 @@ fn everything_that_travels_or_is_kept_has_the_bytes_of_its_vector() {
         merging::layouts(),
         barriers::messages(),
         activity::messages(),
+        runs::messages(ring()),
     ]
     .into_iter()
     .flatten()
@@ -735,6 +737,7 @@ fn the_vectors_read_back() {
         .chain(merging::messages())
         .chain(barriers::messages())
         .chain(activity::messages())
+        .chain(runs::messages(ring()))
     {
         match golden {
             Golden::Request(name, request) => {
@@ -780,11 +783,11 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 22),
-        ("client_answer", Kind::ClientAnswer, "", 17),
-        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 22),
-        ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 8),
-        ("replica_answer", Kind::ReplicaAnswer, "", 17),
+        ("client_request", Kind::ClientRequest, "", 23),
+        ("client_answer", Kind::ClientAnswer, "", 19),
+        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 23),
+        ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 10),
+        ("replica_answer", Kind::ReplicaAnswer, "", 18),
         ("admin_request", Kind::AdminRequest, "", 16),
         ("admin_answer", Kind::AdminAnswer, "", 17),
     ] {

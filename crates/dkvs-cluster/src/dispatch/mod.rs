@@ -13,8 +13,8 @@
 //!   publish ────────────────────────────> the Redis front end of this process
 //!   range, list, background work ───────> a task
 //! ```
-//! This file checks and routes. The handlers are in [`quorum_keys`], [`register`], [`barrier`], [`membership`] and
-//! [`front_end`].
+//! This file checks and routes. The handlers are in [`quorum_keys`], [`register`], [`runs`], [`barrier`],
+//! [`membership`] and [`front_end`].
 //!
 //! Invariants:
 //! - A merge is acknowledged only after its commit, over UDP and TCP alike.
@@ -28,6 +28,7 @@ mod membership;
 mod quorum_keys;
 mod register;
 mod role;
+mod runs;
 mod stop_notice;
 
 use std::net::SocketAddr;
@@ -46,13 +47,13 @@ use dkvs_proto::message::client::{
 use dkvs_proto::message::range::ReadRange;
 use dkvs_proto::message::register::{Effect, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::run::ReadRun;
 use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::throttle::PIECE_LEN;
-use dkvs_replica::{PerKind, Replica, ReplicaError, WriteOptions};
+use dkvs_replica::{PerKind, RecordKind, Replica, ReplicaError, WriteOptions};
 use futures::FutureExt;
-use tokio::time::Instant;
 
 use self::role::permit;
 use crate::membership::Membership;
@@ -147,6 +148,7 @@ impl Dispatcher {
             ClientRequest::Read(Read { owner, .. })
             | ClientRequest::List(List { owner, .. })
             | ClientRequest::ListItems(List { owner, .. })
+            | ClientRequest::ReadRun(ReadRun { list: List { owner, .. }, .. })
             | ClientRequest::ReadRange(ReadRange { owner, .. })
             | ClientRequest::ReadMany(ReadMany { owner, .. })
             | ClientRequest::ListRegisters { list: List { owner, .. }, .. }
@@ -188,7 +190,8 @@ impl Dispatcher {
             ClientRequest::WritePagesFor(write, effect) => self.write_pages(write, effect, reply),
             ClientRequest::LargestCollections => self.largest_collections(reply),
 
-            // Barriers and watches cover both kinds, and the front end neither.
+            // Runs, barriers and watches cover both kinds, and the front end neither.
+            ClientRequest::ReadRun(read) => self.read_run(read, reply),
             ClientRequest::Barrier(barrier) => self.barrier(barrier, reply),
             ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),
             ClientRequest::Watch(watch) => self.watches.handle(&watch, reply.into_responder()),
@@ -205,6 +208,7 @@ impl Dispatcher {
             ClientRequest::Read(read) => self.check(read.ring, &read.key),
             ClientRequest::ReadRange(range) => self.check_ring(range.ring).and_then(|()| check_range(range)),
             ClientRequest::List(list) | ClientRequest::ListItems(list) => self.check_ring(list.ring),
+            ClientRequest::ReadRun(read) => self.check_run(read),
             ClientRequest::ListRegisters { list, .. } => {
                 self.check_ring(list.ring).and_then(|()| self.owners.replica.check_voting())
             }
@@ -286,12 +290,13 @@ impl Dispatcher {
                 self.merge_all(address, without_digests(entries), options, lease, reply);
             }
             Ask::MergeDigested { entries, durability, cause, copies } => {
-                // The batches of puts and deletes are shorter.
+                // Before protocol 18, runs come this way. The batches of puts and deletes are shorter.
                 if entries.len() >= PIECE_LEN {
-                    self.owners.peers.run_arrived_at.set(Some(Instant::now()));
+                    self.owners.peers.note_run(RecordKind::QuorumKey);
                 }
                 self.merge_all(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }
+            Ask::MergeRun(entries) => self.merge_run(address, entries, lease, reply),
             Ask::Relay { entries, durability, cause, copies } => {
                 self.relay(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }

@@ -59,6 +59,8 @@ impl Dispatcher {
                 let answered = anti_entropy.answer(&dispatcher.owners.replica, from, compare).await;
                 answered.map(ReplicaAnswer::Repair).map_err(ReplicaError::refusal)
             }),
+            RegisterAsk::Holds { after, until, digests } => self.tell_lacking(after, until, digests, reply),
+            RegisterAsk::Copy(states) => self.take_copies(from, states, reply),
             RegisterAsk::Inherit { promise, floor } => {
                 let commit = replica.inherit(promise, floor);
                 self.confirm(reply, async move |dispatcher| {
@@ -137,7 +139,7 @@ impl Dispatcher {
         });
     }
 
-    fn answer_client(
+    pub(super) fn answer_client(
         &self,
         reply: ClientReply,
         work: impl Future<Output = Result<ClientAnswer, Refusal>> + 'static,

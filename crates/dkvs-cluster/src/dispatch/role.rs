@@ -15,6 +15,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | ClientRequest::Read(_)
             | ClientRequest::List(_)
             | ClientRequest::ListItems(_)
+            | ClientRequest::ReadRun(_)
             | ClientRequest::ReadRange(_)
             | ClientRequest::ReadPages(_)
             | ClientRequest::LargestCollections

@@ -65,6 +65,7 @@ impl Activity {
             // These are no operations on one key, or only parts of one.
             ClientRequest::List(_)
             | ClientRequest::ListItems(_)
+            | ClientRequest::ReadRun(_)
             | ClientRequest::ListRegisters { .. }
             | ClientRequest::FrontEnd(_)
             | ClientRequest::Watch(_)

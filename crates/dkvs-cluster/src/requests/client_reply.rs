@@ -57,6 +57,7 @@ impl ClientReply {
             | ClientRequest::ReadMany(ReadMany { with_values: false, .. }) => Some(Operation::Check),
             ClientRequest::List(_)
             | ClientRequest::ListItems(_)
+            | ClientRequest::ReadRun(_)
             | ClientRequest::ReadRange(_)
             | ClientRequest::ListRegisters { .. } => Some(Operation::List),
         };
@@ -109,8 +110,8 @@ fn outcome_of(operation: Operation, copy: &OwnCopy) -> Outcome {
     if operation == Operation::Read { found(&copy.values) } else { Outcome::Ok }
 }
 
-/// Whether background work gives way to a request. Probes of front ends and idle watches come all the time, and a copy
-/// of a large collection must not give way to itself.
+/// Whether background work gives way to a request. Probes of front ends and idle watches come all the time, and a
+/// backup or the copy of a large collection must not give way to itself.
 pub(crate) fn is_foreground(request: &ClientRequest) -> bool {
     if let ClientRequest::ReadPages(read) = request {
         return !read.prefetch.is_empty();
@@ -119,6 +120,7 @@ pub(crate) fn is_foreground(request: &ClientRequest) -> bool {
         request,
         ClientRequest::FrontEnd(_)
             | ClientRequest::Watch(_)
+            | ClientRequest::ReadRun(_)
             | ClientRequest::WritePages(_)
             | ClientRequest::WritePagesFor(..)
     )
@@ -131,6 +133,8 @@ fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {
         ClientAnswer::Copies(_)
         | ClientAnswer::Put(_)
         | ClientAnswer::List(_)
+        | ClientAnswer::Run(_)
+        | ClientAnswer::RunSum(_)
         | ClientAnswer::Range(_)
         | ClientAnswer::Pages(_)
         | ClientAnswer::PagesWritten

@@ -104,8 +104,14 @@ impl ServerParts {
         self.lags.enter(&far, peers.ring.is_changing());
         let lags = self.lags.clone();
         let call_max = config.timeout_max.clamp(CALL_MIN, CALL_MAX);
-        let owners =
-            Rc::new(Owners { peers, replica: replica.clone(), clock: clock.clone(), lags, call_max });
+        let owners = Rc::new(Owners {
+            peers,
+            replica: replica.clone(),
+            clock: clock.clone(),
+            lags,
+            call_max,
+            run_len_max: config.run_len_max,
+        });
         let membership = Rc::new(Membership {
             owners: owners.clone(),
             anti_entropy: anti_entropy.clone(),

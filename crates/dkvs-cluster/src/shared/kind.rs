@@ -13,7 +13,7 @@ pub(crate) enum Repair {
     /// Each server merges the other's copy into its own.
     Merge,
     /// The proposer writes the state to all owners, under a new ballot. A plain copy could put a state that was never
-    /// decided on a majority.
+    /// decided on a majority, so a run copies only those that are known to be.
     Repropose,
 }
 

@@ -1,5 +1,6 @@
 //! One interface to any server's copy of a key, so that callers need not distinguish local from remote.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::Dot;
-use dkvs_core::membership::features::DIGESTS_PROTOCOL;
+use dkvs_core::membership::features::{DIGESTS_PROTOCOL, RUNS_PROTOCOL};
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::placement::copies_implied;
 use dkvs_core::ring::position::Partition;
@@ -19,7 +20,7 @@ use dkvs_proto::message::admin::LagReport;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, Cause, DigestedEntry, Entry, ReplicaAnswer};
 use dkvs_replica::throttle::PIECE_LEN;
-use dkvs_replica::{Clock, Merged, Replica, ReplicaError, WriteOptions, read_record};
+use dkvs_replica::{Clock, Merged, RecordKind, Replica, ReplicaError, WriteOptions, read_record};
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -40,6 +41,8 @@ pub(crate) struct Owners {
     pub(crate) lags: Rc<Lags>,
     /// The longest timeout of a background call with records.
     pub(crate) call_max: Duration,
+    /// See [`ServerConfig::run_len_max`](crate::ServerConfig::run_len_max).
+    pub(crate) run_len_max: usize,
 }
 
 /// The answer of a [relay](crate::requests::coordinator::relay).
@@ -101,6 +104,19 @@ impl Owners {
             ask_to_merge(entries.into_iter().map(Entry::from).collect(), options)
         };
         merged(self.peers.ask(server, ask, deadline).await?)
+    }
+
+    /// Has a remote server merge a run. Before protocol 18 it takes that as any batch.
+    pub(crate) async fn send_run(
+        &self,
+        server: ServerIndex,
+        entries: Vec<DigestedEntry>,
+        deadline: Instant,
+    ) -> Result<(), OwnerAnswer> {
+        if !self.peers.ring.features().speaks(RUNS_PROTOCOL) {
+            return self.merge_many(server, entries, self.catch_up(), deadline).await.map(drop);
+        }
+        merged(self.peers.ask(server, Ask::MergeRun(entries), deadline).await?).map(drop)
     }
 
     /// Has a server merge records, and spread them to the other owners in its datacenter.
@@ -258,6 +274,7 @@ impl Owners {
             | ReplicaAnswer::Quiet(_)
             | ReplicaAnswer::Pages(_)
             | ReplicaAnswer::Digests(_)
+            | ReplicaAnswer::Lacks(_)
             | ReplicaAnswer::Count { .. } => Err(another_question()),
         }
     }
@@ -307,6 +324,26 @@ impl Owners {
             merged.add(self.replica.pieces.next(self.load_and_merge(from, piece, options, lease)).await?);
         }
         Ok(merged)
+    }
+
+    /// Merges a run received from `from`. After an error, some of its records may have been merged.
+    pub(crate) async fn merge_run(
+        &self,
+        from: SocketAddr,
+        entries: &[DigestedEntry],
+        lease: &Lease,
+    ) -> Merging {
+        let keys = Vec::from_iter(entries.iter().map(|entry| entry.key.clone()));
+        let options = self.catch_up();
+        let commit = Cell::new(0);
+        let merge = |index: usize| {
+            self.peers.check().map_err(ReplicaError::Refused)?;
+            let merged = self.merge_at_hand(from, &entries[index..=index], options, lease)?;
+            commit.set(commit.get().max(merged.commit));
+            Ok(())
+        };
+        self.replica.write_run(RecordKind::QuorumKey, &keys, merge).await?;
+        Ok(Merged { commit: commit.get(), ..Merged::NOTHING })
     }
 
     async fn load_and_merge(

@@ -87,6 +87,10 @@ pub const RESENDS_PROTOCOL: u16 = 18;
 #[doc(hidden)]
 pub const MEMORY_PROTOCOL: u16 = 18;
 
+/// The protocol that adds sorted runs, for backups and for filling a server.
+#[doc(hidden)]
+pub const RUNS_PROTOCOL: u16 = 18;
+
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
 #[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
 pub const THIRD_PROTOCOL: u16 = REGISTER_CLOCKS_PROTOCOL;

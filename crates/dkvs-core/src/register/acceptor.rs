@@ -96,6 +96,22 @@ impl Promises {
         }
     }
 
+    /// Admits the copy of a decided state that is newer than the key's own. After `Ok` the caller stores it. No promise
+    /// stands in its way, because every later proposal builds on a decided state.
+    ///
+    /// # Errors
+    /// When the key's tombstone may have been collected since.
+    #[doc(hidden)]
+    pub fn copy(&mut self, group: GroupId, ballot: Ballot) -> Result<(), TooLate> {
+        let promise = self.group(group);
+        if ballot <= promise.fence {
+            return Err(TooLate(promise.round));
+        }
+        promise.round = promise.round.max(ballot.round);
+        self.highest.promise = self.highest.promise.max(ballot.round);
+        Ok(())
+    }
+
     /// Takes over the ballot and the time of a tombstone that the caller removes.
     pub fn forget(&mut self, group: GroupId, ballot: Ballot, time: u64) {
         let fence = &mut self.group(group).fence;

@@ -16,6 +16,7 @@ use super::front_end::{FrontEndAnswer, FrontEndAsk};
 use super::pages::{CollectionSize, ReadPages, WritePages};
 use super::range::{OwnRange, ReadRange};
 use super::register::{Effect, Held, Outcome, Propose, ReadRegisters};
+use super::run::{OwnRun, ReadRun};
 pub use super::value::{Found, OwnCopy, PutBody, Token};
 use super::watch::{Notices, Watch};
 use super::{Durability, Refusal};
@@ -82,6 +83,9 @@ pub enum ClientRequest {
     /// Like `WritePages`, for a long step whose effect decides whether a nearly full disk takes them. Needs
     /// protocol 17.
     WritePagesFor(WritePages, Effect),
+    /// Read one owner's copies of a range of partitions, or their sum. Needs protocol 18.
+    #[doc(hidden)]
+    ReadRun(ReadRun),
 }
 
 impl ClientRequest {
@@ -249,6 +253,12 @@ pub enum ClientAnswer {
     Edited(Result<EditDone, QuorumMissed>),
     /// The keys that one owner has changed.
     Changes(ChangesSince),
+    /// One owner's keys with their values.
+    #[doc(hidden)]
+    Run(OwnRun),
+    /// The XOR of one owner's digests. `None` if it cannot tell them all.
+    #[doc(hidden)]
+    RunSum(Option<EntryHash>),
 }
 
 /// Some keys of one owner.

@@ -170,6 +170,9 @@ pub enum Ask {
     },
     /// The read before edits: tell the digests of these keys' newest records, committed or not. Needs protocol 10.
     Digests(#[serde(with = "wire::keys")] Vec<Bytes>),
+    /// Anti-entropy: merge these records, which are in their order on the disk and mostly new here. Needs protocol 18.
+    #[doc(hidden)]
+    MergeRun(#[serde(with = "wire::list")] Vec<DigestedEntry>),
 }
 
 impl Ask {
@@ -304,4 +307,7 @@ pub enum ReplicaAnswer {
     Pages(#[serde(with = "wire::list")] Vec<Page>),
     /// A digest for each key; `None` if its record is corrupt, or would have to come from the disk.
     Digests(#[serde(with = "wire::list")] Vec<Option<EntryHash>>),
+    /// To [`RegisterAsk::Holds`]: the indices of the digests that the server has not found.
+    #[doc(hidden)]
+    Lacks(#[serde(with = "wire::list")] Vec<u32>),
 }

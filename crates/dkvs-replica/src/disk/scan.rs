@@ -93,18 +93,29 @@ pub(crate) fn shortened(
         if len > 0 && len >= limit.bytes_max {
             return Ok(EntryPage { entries, corruption: None });
         }
-        let bytes = if head.is_whole() {
-            head.bytes
-        } else if let Some(short) = shorten(&head.bytes) {
-            short
-        } else {
-            // If the rest is unreadable, the head stands for the entry, whose checksum then fails.
-            or_corrupt(contents.get(keyspace, &storage_key))?.ok().flatten().unwrap_or(head.bytes)
-        };
+        let bytes = complete(contents, keyspace, &storage_key, head, shorten)?;
         len += storage_key.len() + bytes.len();
         entries.push((storage_key, bytes));
     }
     Ok(EntryPage { entries, corruption })
+}
+
+/// The entry that begins with `head`, or what `shorten` makes of a long one.
+pub(crate) fn complete(
+    contents: &dyn Contents,
+    keyspace: Keyspace,
+    storage_key: &[u8],
+    head: Head,
+    shorten: &dyn Fn(&[u8]) -> Option<Bytes>,
+) -> Result<Bytes, StoreError> {
+    if head.is_whole() {
+        return Ok(head.bytes);
+    }
+    if let Some(short) = shorten(&head.bytes) {
+        return Ok(short);
+    }
+    // If the rest is unreadable, the head stands for the entry, whose checksum then fails.
+    Ok(or_corrupt(contents.get(keyspace, storage_key))?.ok().flatten().unwrap_or(head.bytes))
 }
 
 /// Reads heads up to the first unreadable key. It fails a whole scan, which is then retried entry by entry.

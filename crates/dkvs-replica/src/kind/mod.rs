@@ -26,6 +26,7 @@ use std::ops::Index;
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::merkle::EntryHash;
+use dkvs_proto::message::run::RunContent;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use crate::check::report::Report;
@@ -89,6 +90,10 @@ pub(crate) trait Schema: Sync {
 
     /// What a listing says about the entry.
     fn listed(&self, storage_key: &[u8], outline: &Bytes, times: ListingTimes) -> ListedAs;
+
+    /// What a read would find in a whole entry that is [listed](Schema::listed) with a digest. `None` if the client
+    /// has to read the key alone.
+    fn content(&self, entry: &Bytes, now: WallMs) -> Option<RunContent>;
 
     /// Checks an entry, and that its index says when it is due: to expire, or to be collected. Values that expired
     /// before `long_ago` have expired on every server.

@@ -5,10 +5,12 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Sibling;
 use dkvs_core::merging::MergedValue;
 use dkvs_core::ring::position::Partition;
+use dkvs_proto::message::run::RunContent;
 use dkvs_storage::{Contents, Keyspace, StoreError};
 
 use super::{Digest, ListedAs, ListingTimes, Schema, Scrubbed};
 use crate::check::report::{Finding, Report};
+use crate::client_view::values;
 use crate::disk::entry::{self, Stored};
 use crate::disk::scan::{Corrupt, or_corrupt};
 use crate::disk::{key_at, partition_at, storage_key_of};
@@ -89,6 +91,12 @@ impl Schema for QuorumKeySchema {
             _ if latest_first.any(is_value) => ListedAs::Uncertain,
             _ => ListedAs::Absent,
         }
+    }
+
+    /// The listing has verified the whole entry.
+    fn content(&self, entry: &Bytes, now: WallMs) -> Option<RunContent> {
+        let entry = Some(Stored::trusted(entry.clone()).entry()).filter(|entry| !entry.is_incomplete)?;
+        Some(RunContent::Siblings(values(&entry.record, now)))
     }
 
     fn scrub(

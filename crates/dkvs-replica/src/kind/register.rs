@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::register::Kind as ValueKind;
+use dkvs_core::register::{Kind as ValueKind, Value};
+use dkvs_proto::message::run::RunContent;
 use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Contents, Keyspace, StoreError};
 
@@ -95,6 +96,13 @@ impl Schema for RegisterSchema {
             Ok(head) => ListedAs::Digest(register::digest(storage_key, Some(head))),
             Err(_) => ListedAs::Corrupt,
         }
+    }
+
+    /// The listing has verified only the head.
+    fn content(&self, entry: &Bytes, _: WallMs) -> Option<RunContent> {
+        let accepted = Accepted::read(entry.clone()).ok().filter(|state| state.descriptor().is_none())?;
+        let Value { kind, bytes, expires } = accepted.value()?;
+        Some(RunContent::Register { kind, value: bytes, version: accepted.head().version, expires })
     }
 
     /// Writing a register again also restores its entry in the index.

@@ -175,7 +175,7 @@ impl<T: Store> Replica<T> {
     }
 }
 
-fn read_hashes(
+pub(super) fn read_hashes(
     contents: &dyn Contents,
     kind: RecordKind,
     after: &Bytes,

@@ -17,9 +17,6 @@ use dkvs_storage::{Contents, StoreError};
 use super::listing_page::{AT_ONCE_MAX, Listing};
 use crate::disk::{PARTITION_LEN, key_at, partition_at, storage_key_in};
 
-/// Bytes after which a request reads no more. Long values count only if their key has siblings.
-const READ_LEN_MAX: usize = 8 << 20;
-
 /// Entries of a scan after one that was mostly skipped. A seek costs about as much as reading so many.
 const AT_ONCE_MIN: usize = 32;
 
@@ -75,21 +72,22 @@ impl Names {
         let mut visited = None;
         let mut at_once = AT_ONCE_MAX;
         let mut skipped = 0;
-        let mut read_len = 0;
-        while !listing.is_full() && read_len < READ_LEN_MAX {
+        'scans: while !listing.is_full() {
             let page = listing.scan(contents, &after, at_once)?;
             if page.entries.is_empty() && page.corruption.is_none() {
                 return Ok(Reached::End);
             }
             let mut visits = 0;
-            for (storage_key, outline) in &page.entries {
+            for (storage_key, head) in &page.entries {
                 if partition_at(storage_key) > last {
                     return Ok(Reached::End);
                 }
                 if self.has(storage_key) {
-                    listing.visit(storage_key, outline);
+                    if listing.is_full() {
+                        break 'scans;
+                    }
+                    listing.visit(contents, storage_key, head)?;
                     visits += 1;
-                    read_len += storage_key.len() + outline.len();
                     visited = key_at(storage_key).or(visited);
                 }
             }
@@ -124,4 +122,69 @@ fn plain_key_in(partitions: &RangeInclusive<u16>) -> Bytes {
     let mut keys = (0_u64..).map(u64::to_be_bytes);
     let key = keys.find(|key| partitions.contains(&Partition::of_key(key).number()));
     Bytes::copy_from_slice(&key.expect("SHA-1 reaches every partition"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use dkvs_fake_disk::{Entries, Tree};
+    use dkvs_storage::{HEAD_LEN, Head, Keyspace, ScanLimit};
+
+    use super::*;
+    use crate::kind::{ListingTimes, RecordKind};
+    use crate::replica::listing_page::Detail;
+
+    /// Counts the bytes of whole values that are read.
+    struct Counting<'a>(Entries<'a>, Cell<usize>);
+
+    impl Contents for Counting<'_> {
+        fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+            let value = self.0.get(keyspace, key)?;
+            self.1.update(|len| len + value.as_ref().map_or(0, Bytes::len));
+            Ok(value)
+        }
+
+        fn scan(
+            &self,
+            keyspace: Keyspace,
+            after: Option<&[u8]>,
+            limit: ScanLimit,
+        ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+            let page = self.0.scan(keyspace, after, limit)?;
+            self.1.update(|len| len + page.iter().map(|(_, value)| value.len()).sum::<usize>());
+            Ok(page)
+        }
+
+        fn scan_heads(
+            &self,
+            keyspace: Keyspace,
+            after: Option<&[u8]>,
+            limit: ScanLimit,
+        ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+            let mut page = self.0.scan_heads(keyspace, after, limit)?;
+            page.iter_mut().for_each(|(_, head)| head.bytes.truncate(HEAD_LEN));
+            Ok(page)
+        }
+    }
+
+    #[test]
+    fn a_page_with_values_reads_only_those_that_it_may_send() {
+        let entry = |partition, key: &[u8], len| {
+            ((Keyspace::Registers, storage_key_in(Partition::new(partition), key)), vec![0; len].into())
+        };
+        let tree = Tree::from([
+            entry(1, b"sent", 10_000),
+            entry(1, b"too long", 2 << 20),
+            entry(1, &MARK, 20_000),
+            entry(2, b"beyond the range", 40_000),
+        ]);
+        let contents = Counting(Entries(&tree), Cell::new(0));
+        let times = ListingTimes { now: 0, expired_before: 0 };
+        let mut listing = Listing::new(RecordKind::Register, Detail::Values, 100, times);
+        let reached =
+            Names::PlainKeys.fill(&mut listing, &contents, &Bytes::from(vec![0, 0]), Partition::new(1));
+        assert_eq!(contents.1.get(), 10_000);
+        assert!(matches!(reached, Ok(Reached::End)));
+    }
 }

@@ -14,6 +14,7 @@
 //!   share the commits.
 //! - [`kinds`] leads code that serves both to the one or the other.
 //! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] scans the store.
+//! - [`runs`] reads and stores whole ranges, for refills and backups.
 //! - [`admission`] may refuse a write, and [`durability`] names the commit that its reply waits for.
 //! - [`hints`], [`merkle`], [`corruption`], [`change_log`] and [`metadata`] hold the remaining state.
 
@@ -56,6 +57,8 @@ mod loading;
 mod listing_page;
 
 mod listed_names;
+
+pub(crate) mod runs;
 
 mod free_space;
 

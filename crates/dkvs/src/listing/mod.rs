@@ -14,6 +14,7 @@
 //! A key's partition depends only on the key, so any client can resume a listing at any time.
 
 pub(crate) mod pace;
+pub(crate) mod runs;
 pub(crate) mod walk;
 
 use std::collections::BTreeMap;
@@ -95,6 +96,19 @@ impl Listing {
         }
     }
 
+    /// The key of a name that servers have listed. A register's name begins with its database.
+    fn key_of(self, name: Bytes) -> Bytes {
+        if let Self::Registers(_) = self { name.slice(name.len().min(1)..) } else { name }
+    }
+
+    fn request(self, list: wire::List) -> ClientRequest {
+        match self {
+            Self::Registers(db) => ClientRequest::ListRegisters { list, db },
+            Self::Keys | Self::LastWrites => ClientRequest::List(list),
+            Self::Items | Self::PartitionKeys => ClientRequest::ListItems(list),
+        }
+    }
+
     fn scans_items(self) -> bool {
         matches!(self, Self::Items | Self::PartitionKeys)
     }
@@ -157,12 +171,7 @@ impl ClientCore {
     ) -> BoxFuture<'a, Result<KeyPage, Error>> {
         Box::pin(async move {
             pace.begin();
-            if let Listing::Registers(db) = listing {
-                check_db(db)?;
-                self.with_registers(pace.deadline()).await?;
-            } else if listing.scans_items() {
-                self.with_items(pace.deadline()).await?;
-            }
+            self.prepare_listing(listing, pace.deadline()).await?;
             loop {
                 let snapshot = self.snapshot();
                 match self.keys_in(&snapshot, from, after, pace, listing).await {
@@ -171,6 +180,17 @@ impl ClientCore {
                 }
             }
         })
+    }
+
+    /// Waits until the cluster has this kind of key.
+    async fn prepare_listing(&self, listing: Listing, deadline: Instant) -> Result<(), Error> {
+        if let Listing::Registers(db) = listing {
+            check_db(db)?;
+            self.with_registers(deadline).await?;
+        } else if listing.scans_items() {
+            self.with_items(deadline).await?;
+        }
+        Ok(())
     }
 
     async fn keys_in(
@@ -195,13 +215,10 @@ impl ClientCore {
                 last,
                 records_max: u32::try_from(pace.records()).unwrap_or(u32::MAX),
             };
-            let request = |owner| match listing {
-                Listing::Registers(db) => ClientRequest::ListRegisters { list: list(owner), db },
-                Listing::Keys | Listing::LastWrites => ClientRequest::List(list(owner)),
-                Listing::Items | Listing::PartitionKeys => ClientRequest::ListItems(list(owner)),
-            };
-            let lists =
-                counts.iter().map(|&count| self.lists(snapshot, from, count, &request, pace.deadline()));
+            let request = |owner| listing.request(list(owner));
+            let lists = counts.iter().map(|&count| {
+                self.lists(snapshot, readers(snapshot, from, count, 0), count, &request, pace.deadline())
+            });
             let lists = try_join_all(lists).await?;
             pace.answered();
             let MergedLists { keys: mut found, reached } =
@@ -246,19 +263,16 @@ impl ClientCore {
         Ok(quorums.counts().iter().copied().filter(|count| count.layout == 0).collect())
     }
 
-    /// Asks R of a count's owners for their lists.
+    /// Asks the first R of a count's `owners` for their lists, and the next ones in place of those that fail.
     async fn lists(
         &self,
         snapshot: &Snapshot,
-        partition: Partition,
+        owners: Vec<ServerIndex>,
         count: Count,
         request: impl Fn(ServerIndex) -> ClientRequest,
         deadline: Instant,
     ) -> Result<Vec<Listed>, Error> {
         let r = count.quorum.r();
-        let mut owners: Vec<_> = count.owners(&snapshot.ring, partition).collect();
-        snapshot.nearest_first(&mut owners);
-        snapshot.suspects_last(&mut owners);
         // With fewer than R owners no key counts as agreed, so gets decide.
         let wanted = r.min(owners.len());
         let readers_without = |failed: &[ServerIndex]| {
@@ -286,12 +300,8 @@ impl ClientCore {
         listing: Listing,
     ) -> Result<Vec<Bytes>, Error> {
         let key_if_exists = |((_, key), digests): (ListCursor, Vec<EntryHash>)| async move {
-            // An owner sends a digest of zero if only a read can tell whether the key counts.
-            let is_settled = digests.len() == r
-                && digests.iter().all(|hash| *hash == digests[0] && *hash != EntryHash::ZERO);
-            let key =
-                if matches!(listing, Listing::Registers(_)) { key.slice(key.len().min(1)..) } else { key };
-            if is_settled {
+            let key = listing.key_of(key);
+            if is_agreed(&digests, r) {
                 return Ok(Some(key));
             }
             match self.exists(&key, listing).await {
@@ -319,6 +329,21 @@ impl ClientCore {
             }
         })
     }
+}
+
+/// The owners of a partition in the order in which to ask them. Among equally near ones, `rotation` chooses the first.
+fn readers(snapshot: &Snapshot, partition: Partition, count: Count, rotation: usize) -> Vec<ServerIndex> {
+    let mut owners: Vec<_> = count.owners(&snapshot.ring, partition).collect();
+    let first = rotation % owners.len().max(1);
+    owners.rotate_left(first);
+    snapshot.nearest_first(&mut owners);
+    snapshot.suspects_last(&mut owners);
+    owners
+}
+
+/// Whether `r` owners have listed one digest for a key. They send zero if only a read can tell whether the key counts.
+fn is_agreed(digests: &[EntryHash], r: usize) -> bool {
+    digests.len() == r && digests.iter().all(|hash| *hash == digests[0] && *hash != EntryHash::ZERO)
 }
 
 /// The items are in the order of their names.
@@ -362,11 +387,19 @@ impl MergedLists {
         for listed in lists {
             merged.add(listed, listing);
         }
-        if let Some(reached) = &merged.reached {
-            // The keys beyond the end of the shortest list cannot be compared.
-            merged.keys.retain(|position, _| position <= reached);
+        // The keys beyond the end of the shortest list cannot be compared.
+        if let Some(reached) = merged.reached.take() {
+            merged.end_at(reached);
         }
         merged
+    }
+
+    /// Leaves out the keys after this position.
+    fn end_at(&mut self, end: ListCursor) {
+        if self.reached.as_ref().is_none_or(|reached| end < *reached) {
+            self.keys.retain(|position, _| *position <= end);
+            self.reached = Some(end);
+        }
     }
 
     fn add(&mut self, Listed { keys, reached }: Listed, listing: Listing) {

@@ -55,6 +55,11 @@ impl Got {
         )
     }
 
+    /// For values that have come without a context, and without the names of their owners.
+    pub(crate) fn of_values(values: Vec<Found>) -> Self {
+        Self::of(values, None, Arc::default(), Vec::new())
+    }
+
     pub(crate) fn of(
         values: Vec<Found>,
         context: Option<Token>,

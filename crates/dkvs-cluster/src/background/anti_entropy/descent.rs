@@ -94,17 +94,20 @@ impl AntiEntropyRound<'_> {
                 at_peer: theirs.into_iter().collect(),
                 held: &ours,
             };
+            match self.push_runs(&differences, after.clone(), &last, until).await? {
+                Pushed::Nothing => {}
+                Pushed::Until(end) => return Ok(Some(end)),
+                Pushed::All => return Ok(None),
+            }
+            if self.is_being_filled() {
+                return Err(Halt::Busy);
+            }
             match repair_of(self.kind) {
-                Repair::Repropose => self.repropose_all(&differences).await?,
+                Repair::Repropose => {
+                    let names = Vec::from_iter(differences.here.union(&differences.at_peer).cloned());
+                    self.repropose_all(&names).await?;
+                }
                 Repair::Merge => {
-                    match self.push_runs(&differences, after.clone(), &last, until).await? {
-                        Pushed::Nothing => {}
-                        Pushed::Until(end) => return Ok(Some(end)),
-                        Pushed::All => return Ok(None),
-                    }
-                    if self.is_being_filled() {
-                        return Err(Halt::Busy);
-                    }
                     let on_both = self.copy_missing(&differences).await?;
                     if self.is_ahead.get() == Some(true) && !has_pushed && !on_both.is_empty() {
                         // The same keys are compared again, so that only those are pulled which still differ.

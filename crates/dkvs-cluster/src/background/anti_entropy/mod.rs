@@ -82,6 +82,9 @@ const VISIT_TRIES: u32 = 10;
 /// Runs, and messages with hashes, that are under way to a distant peer.
 const DISTANT_AT_ONCE: usize = 16;
 
+/// About how fast keys are repaired one by one, however high the rate limit is.
+const SINGLE_KEYS_BYTES_PER_S: u64 = 16 << 20;
+
 const UNWANTED_MAX: usize = 1_024;
 
 /// Worst-case time for a pair to converge, if every entry differs. `None` if anti-entropy is disabled.
@@ -92,7 +95,8 @@ pub(crate) fn takes_at_most(
     bytes: u64,
 ) -> Option<Duration> {
     let waits = CAPACITY_PAUSE * VISIT_TRIES + CONFIRM_PAUSE;
-    let moves = anti_entropy.pace.takes(bytes.saturating_add(entries.saturating_mul(RECORD_LEN as u64)));
+    let bytes = bytes.saturating_add(entries.saturating_mul(RECORD_LEN as u64));
+    let moves = anti_entropy.pace.takes(bytes).max(Duration::from_secs(bytes / SINGLE_KEYS_BYTES_PER_S));
     let interval = anti_entropy.interval;
     if interval.is_zero() {
         return None;

@@ -7,7 +7,6 @@
 use dkvs_core::merkle::{LEAF_LEVEL, Node, PartitionSet};
 use dkvs_core::ring::position::{PARTITIONS, Partition};
 use dkvs_proto::message::repair::Compare;
-use dkvs_replica::RecordKind;
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep};
 
@@ -35,7 +34,7 @@ pub(super) enum RoundEnd {
 
 impl AntiEntropyRound<'_> {
     pub(super) async fn run(&self) -> Result<RoundEnd, Halt> {
-        if self.kind == RecordKind::QuorumKey && self.is_being_filled() {
+        if self.is_being_filled() {
             return Ok(RoundEnd::Later);
         }
         // With many peers, even the roots are compared one at a time.
@@ -109,9 +108,12 @@ impl AntiEntropyRound<'_> {
         if differing.is_empty() {
             return Ok(());
         }
-        sleep(CONFIRM_PAUSE / if self.pair.is_far { 1 } else { self.owners.peers.intervals_per_cycle() })
-            .await;
-        let differing = self.differing(LEAF_LEVEL, &differing).await?;
+        // Writes in flight do not explain a difference in most partitions.
+        if 2 * differing.len() <= within.len() || self.pair.is_far {
+            sleep(CONFIRM_PAUSE / if self.pair.is_far { 1 } else { self.owners.peers.intervals_per_cycle() })
+                .await;
+            differing = self.differing(LEAF_LEVEL, &differing).await?;
+        }
         self.pair.differing.set(differing.len());
         let gap_max = self.gap_max();
         // The peer supplied this list, so it may be unsorted.

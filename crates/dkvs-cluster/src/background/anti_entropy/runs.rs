@@ -1,4 +1,4 @@
-//! Fills a peer in bulk: where it lacks most keys, it gets all records in their order on the disk.
+//! Fills a peer in bulk: where it lacks most keys, it gets all entries in their order on the disk.
 //!
 //! ```text
 //!   compare a page of digests ──the peer lacks most──> push a run that begins with that page ──> compare the next page
@@ -6,21 +6,26 @@
 //! A run is ten pages of short records, so it saves most comparisons, and all point reads. Each comparison checks the
 //! guess again, which bounds what is sent in vain. Keys that only the peer has are left to the next round.
 //!
+//! Records are merged. Of registers, only the decided states are [copied](crate::requests::register), and the others are
+//! proposed again.
+//!
 //! Only near peers get runs. To a distant one, bytes cost more than reads.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::membership::features::RUNS_PROTOCOL;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::client::OwnerAnswer;
-use dkvs_proto::message::replica::DigestedEntry;
-use dkvs_replica::key_at;
+use dkvs_proto::message::register::CopiedState;
+use dkvs_replica::{RECORDS_MAX, ScannedRegister, key_at};
+use tokio::time::Instant;
 
 use super::transfer::Differences;
 use super::{AntiEntropyRound, Halt};
-use crate::shared::peers::Transfer;
+use crate::shared::kind::{Repair, repair_of};
 
 /// A server counts as being filled for this long after a run has arrived.
 const FILLING_STAYS: Duration = Duration::from_secs(2);
@@ -38,7 +43,7 @@ pub(super) enum Pushed {
 impl AntiEntropyRound<'_> {
     /// Whether another server pushes runs to this one. A round of its own would only fetch the same records again.
     pub(super) fn is_being_filled(&self) -> bool {
-        self.owners.peers.run_arrived_at.get().is_some_and(|at| at.elapsed() < FILLING_STAYS)
+        self.owners.peers.run_arrived_at[self.kind].get().is_some_and(|at| at.elapsed() < FILLING_STAYS)
     }
 
     /// Pushes runs over a page if the peer lacks three quarters of it. The page begins `after` a storage key, and was
@@ -56,34 +61,96 @@ impl AntiEntropyRound<'_> {
         }
         let at_peer = digests_at_peer(page, last);
         loop {
-            let len = self.owners.peers.window(self.server).message_len();
-            let Some(mut run) = self.owners.replica.run_after(after, until, len).await? else {
-                return Ok(Pushed::Nothing);
+            let len = self.owners.peers.window(self.server).message_len().min(self.owners.run_len_max);
+            let pushed = match repair_of(self.kind) {
+                Repair::Merge => self.push_records(after, until, len, &at_peer).await?,
+                Repair::Repropose => self.push_registers(after, until, len, &at_peer).await?,
             };
-            run.entries.retain(|entry| entry.digest.is_none_or(|digest| !at_peer.contains(&digest)));
-            if !run.entries.is_empty() && self.patiently(|| self.push_run(&run.entries)).await?.is_none() {
-                return Ok(Pushed::Nothing);
-            }
-            match run.end {
-                None => return Ok(Pushed::All),
-                Some(end) if !last.is_empty() && end >= last => return Ok(Pushed::Until(end)),
-                Some(end) => after = end,
+            match pushed {
+                Pushed::Until(end) if last.is_empty() || end < last => after = end,
+                Pushed::Until(_) | Pushed::Nothing | Pushed::All => return Ok(pushed),
             }
         }
     }
 
-    async fn push_run(&self, entries: &[DigestedEntry]) -> Result<(), OwnerAnswer> {
-        let owners = self.owners;
-        let len = entries.iter().map(|entry| entry.key.len() + entry.record.len()).sum();
-        self.anti_entropy.pace.spend(len).await;
-        let _permit = self.exchanges.serial_permit().await?;
-        let transfer = Transfer { to: self.server, len, work_max: owners.call_max };
-        let push = async |deadline| {
-            owners.merge_many(self.server, entries.to_vec(), owners.catch_up(), deadline).await
+    /// Pushes one run of about `len` bytes, without the records whose digests are `at_peer`.
+    async fn push_records(
+        &self,
+        after: Bytes,
+        until: Partition,
+        len: usize,
+        at_peer: &BTreeSet<EntryHash>,
+    ) -> Result<Pushed, Halt> {
+        let Some(mut run) = self.owners.replica.run_after(after, until, len).await? else {
+            return Ok(Pushed::Nothing);
         };
-        owners.peers.transfer(transfer, push).await?;
-        self.pair.moved.set(self.pair.moved.get() + entries.len() as u64);
-        Ok(())
+        run.entries.retain(|entry| entry.digest.is_none_or(|digest| !at_peer.contains(&digest)));
+        if !run.entries.is_empty() {
+            let len = run.entries.iter().map(|entry| entry.key.len() + entry.record.len()).sum();
+            let send =
+                async |deadline| self.owners.send_run(self.server, run.entries.clone(), deadline).await;
+            if self.send_run(len, &send).await?.is_none() {
+                return Ok(Pushed::Nothing);
+            }
+            self.count_moved(run.entries.len());
+        }
+        Ok(run.end.map_or(Pushed::All, Pushed::Until))
+    }
+
+    /// Like [`Self::push_records`]. The states that cannot be copied are proposed again.
+    async fn push_registers(
+        &self,
+        after: Bytes,
+        until: Partition,
+        len: usize,
+        at_peer: &BTreeSet<EntryHash>,
+    ) -> Result<Pushed, Halt> {
+        if !self.owners.peers.ring.features().speaks(RUNS_PROTOCOL) {
+            return Ok(Pushed::Nothing);
+        }
+        let Some(run) = self.owners.replica.register_run_after(after.clone(), until, len).await? else {
+            return Ok(Pushed::Nothing);
+        };
+        let decided = self.registers.find_decided(&after, &run.registers, self.server).await;
+        let mut copies = Vec::new();
+        let mut others = Vec::new();
+        for (ScannedRegister { name, digest, state, .. }, is_decided) in
+            run.registers.into_iter().zip(decided)
+        {
+            match state {
+                _ if at_peer.contains(&digest) => {}
+                Some(state) if is_decided => copies.push(CopiedState { name, state }),
+                Some(_) | None => others.push(name),
+            }
+        }
+        if !copies.is_empty() {
+            let len = copies.iter().map(|copy| copy.name.len() + copy.state.len()).sum();
+            let send = async |deadline| self.registers.send_copies(self.server, &copies, deadline).await;
+            let Some(refused) = self.send_run(len, &send).await? else { return Ok(Pushed::Nothing) };
+            self.count_moved(copies.len() - refused.len());
+            others.extend(refused);
+        }
+        for names in others.chunks(RECORDS_MAX) {
+            self.repropose_all(names).await?;
+        }
+        Ok(run.end.map_or(Pushed::All, Pushed::Until))
+    }
+
+    /// Sends a run of `len` bytes within the rate limit and the window. `None` if the peer refuses it for good.
+    async fn send_run<A>(
+        &self,
+        len: usize,
+        send: &impl AsyncFn(Instant) -> Result<A, OwnerAnswer>,
+    ) -> Result<Option<A>, Halt> {
+        let attempt = || async {
+            self.anti_entropy.pace.spend(len).await;
+            self.transfer(len, send).await
+        };
+        self.patiently(attempt).await
+    }
+
+    fn count_moved(&self, entries: usize) {
+        self.pair.moved.set(self.pair.moved.get() + entries as u64);
     }
 }
 

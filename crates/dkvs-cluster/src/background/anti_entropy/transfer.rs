@@ -1,7 +1,7 @@
 //! Transfers differing records: in batches if only one side has the key, and one by one if both do.
 //!
 //! With a distant peer, all records go in batches. Those pulled from another datacenter are relayed to the owners in
-//! this one. Registers are not copied, but proposed again.
+//! this one. Single registers are not copied, but proposed again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -171,10 +171,9 @@ impl AntiEntropyRound<'_> {
 
     /// Has registers written to all their owners. Halts if some were proposed, but none reached the peer. If none
     /// could be proposed, the round goes on, and counts as incomplete.
-    pub(super) async fn repropose_all(&self, differences: &Differences<'_>) -> Result<(), Halt> {
-        let names: Vec<_> = differences.here.union(&differences.at_peer).cloned().collect();
+    pub(super) async fn repropose_all(&self, names: &[Bytes]) -> Result<(), Halt> {
         let began = Instant::now();
-        let reproposed = self.registers.repropose(&names).await;
+        let reproposed = self.registers.repropose(names).await;
         let len = reproposed.iter().flatten().map(|reproposed| RECORD_LEN + reproposed.len as usize).sum();
         let moved = reproposed
             .iter()
@@ -291,7 +290,7 @@ impl AntiEntropyRound<'_> {
         Ok((entries, usize::try_from(keys).unwrap_or(usize::MAX)))
     }
 
-    async fn transfer<A>(
+    pub(super) async fn transfer<A>(
         &self,
         len: usize,
         call: impl AsyncFnOnce(Instant) -> Result<A, OwnerAnswer>,

@@ -69,7 +69,12 @@ impl Dispatcher {
     }
 
     /// Replies once the commit is done. `client_since` is set if a client's put has waited since then.
-    pub(super) fn merged(&self, merged: Merging, client_since: Option<Instant>, reply: Responder) {
+    pub(in crate::dispatch) fn merged(
+        &self,
+        merged: Merging,
+        client_since: Option<Instant>,
+        reply: Responder,
+    ) {
         // Weak, because the replica keeps the closure.
         let replica = Rc::downgrade(&self.owners.replica);
         match merged {

@@ -92,6 +92,8 @@ impl Coordinator {
                         | ClientAnswer::Proposed(_)
                         | ClientAnswer::Watched(_)
                         | ClientAnswer::Checked(_)
+                        | ClientAnswer::Run(_)
+                        | ClientAnswer::RunSum(_)
                         | ClientAnswer::FrontEnd(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
                     };
                     if route.heard(reply, maybe_done_before) {

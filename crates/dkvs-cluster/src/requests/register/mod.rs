@@ -10,8 +10,8 @@
 //!   The answers to a phase collect in its [`ballot_box`].
 //! - [`backpressure`] paces long states, and [`overtime`] lets commands wait for slow owners.
 //! - [`acceptor`] answers proposers and direct reads.
-//! - [`repropose`] has a state accepted again. That is the only repair: [`crate::background::anti_entropy`] and
-//!   [`sweep`] use it.
+//! - [`repropose`] has a state accepted again. [`crate::background::anti_entropy`] and [`sweep`] repair with that.
+//!   [`copies`] sends decided states in bulk instead.
 //! - [`sweep`] expires values, collects tombstones and repairs corruption. [`evict`] deletes for eviction.
 //! - [`pages`] moves and collects the pages of large collections. [`bundles`] are such trees too.
 //! - [`rollback`] keeps a disk that has lost votes from casting more.
@@ -41,6 +41,8 @@ mod pages;
 mod bundles;
 
 mod repropose;
+
+mod copies;
 
 mod sweep;
 

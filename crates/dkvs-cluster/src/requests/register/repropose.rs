@@ -1,7 +1,8 @@
 //! Repairs registers: has their proposers write the newest state to all owners again, under a new ballot.
 //!
 //! A state that one owner holds may never have been decided. Copying it from owner to owner could put it on a majority
-//! without a promise, and a read would show what the next proposal misses. So every repair is a proposal.
+//! without a promise, and a read would show what the next proposal misses. So a repair is a proposal, unless the
+//! state is known to be [decided](super::copies).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

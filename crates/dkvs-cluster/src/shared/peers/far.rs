@@ -132,6 +132,7 @@ pub(super) fn sends_records(ask: &Ask) -> bool {
             | Ask::MergeMany { .. }
             | Ask::MergeExtra { .. }
             | Ask::MergeDigested { .. }
+            | Ask::MergeRun(_)
             | Ask::Relay { .. }
             | Ask::Repair(_)
             | Ask::Reap { .. }

@@ -97,7 +97,7 @@ pub(crate) struct Peers {
     pacer: Rc<Pacer>,
     pub(crate) far: Far,
     /// When one of them has last filled this server in bulk.
-    pub(crate) run_arrived_at: Cell<Option<Instant>>,
+    pub(crate) run_arrived_at: PerKind<Cell<Option<Instant>>>,
     /// Peers found to be on another ring.
     elsewhere: RefCell<BTreeSet<ServerIndex>>,
     /// The ring that the last of them has named.
@@ -134,7 +134,7 @@ impl Peers {
             visits: Semaphore::new(neighbors::VISITS_MAX),
             pacer: Rc::default(),
             far: Far::new(latch::Latch::default()),
-            run_arrived_at: Cell::new(None),
+            run_arrived_at: PerKind::default(),
             ring,
             me,
             endpoint,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use dkvs_core::membership::failure_detector::{CallEnd, Liveness};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_replica::RecordKind;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Peers;
@@ -38,6 +39,10 @@ impl Peers {
     /// The `work_max` of a call that fetches records. Their length is only a guess, and a distant path may be narrow.
     pub(crate) fn fetch_max(&self, from: ServerIndex, work_max: Duration) -> Duration {
         if self.is_distant(from) { self.lease_max } else { work_max }
+    }
+
+    pub(crate) fn note_run(&self, kind: RecordKind) {
+        self.run_arrived_at[kind].set(Some(Instant::now()));
     }
 
     /// The window of the path to a server. The servers of another datacenter share one.

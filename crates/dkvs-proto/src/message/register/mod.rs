@@ -22,6 +22,8 @@ use serde::{Deserialize, Serialize};
 pub use self::reports::{
     RefusedCommand, RegisterCounts, RegisterReport, RegistersReport, StateReport, Voting,
 };
+#[doc(hidden)]
+pub use self::votes::CopiedState;
 pub use self::votes::{Phase, Purpose, RegisterAsk, Tombstone, Vote, VoteCount, Voted};
 use super::Refusal;
 use crate::wire;

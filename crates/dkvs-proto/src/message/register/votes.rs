@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use dkvs_core::membership::view::DiskId;
+use dkvs_core::merkle::EntryHash;
 use dkvs_core::register::{Ballot, Round};
+use dkvs_core::ring::position::Partition;
 use serde::{Deserialize, Serialize};
 
 use crate::message::Refusal;
@@ -40,6 +42,21 @@ pub enum RegisterAsk {
     Forget(#[serde(with = "wire::list")] Vec<Tombstone>),
     /// A step of a pull. Needs protocol 9.
     Pages(Box<ReadPages>),
+    /// Before a copy: tell which states of the sender's run the receiver lacks. This and the next need protocol 18.
+    #[doc(hidden)]
+    Holds {
+        /// The storage key before the run.
+        #[serde(with = "wire::bytes")]
+        after: Bytes,
+        /// The last partition of the run.
+        until: Partition,
+        /// The digest of each state's name and ballot.
+        #[serde(with = "wire::list")]
+        digests: Vec<EntryHash>,
+    },
+    /// Store these decided states, which are in their order on the disk. The answer has a vote on each.
+    #[doc(hidden)]
+    Copy(#[serde(with = "wire::list")] Vec<CopiedState>),
 }
 
 /// How many commits with votes a disk has synced.
@@ -59,6 +76,18 @@ pub struct Tombstone {
     pub name: Bytes,
     /// The tombstone's ballot.
     pub ballot: Ballot,
+}
+
+/// A state that a majority has accepted under one ballot.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopiedState {
+    /// The register.
+    #[serde(with = "wire::bytes")]
+    pub name: Bytes,
+    /// The state, in the format of [`crate::register`].
+    #[serde(with = "wire::bytes")]
+    pub state: Bytes,
 }
 
 /// A question to an acceptor.

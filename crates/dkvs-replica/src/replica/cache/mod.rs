@@ -49,6 +49,8 @@ struct CacheEntry {
     partition: Option<Partition>,
     is_used: bool,
     is_queued: bool,
+    /// Whether it has come in a run, and leaves with its commit unless it is used until then.
+    is_passing: bool,
 }
 
 /// At least one of the two is there.
@@ -165,6 +167,11 @@ impl Cache {
     /// Whether the key can be served without reading the store.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         self.is_complete || self.cache.find(key).is_some()
+    }
+
+    /// Whether the key has an entry here. A complete cache also [has](Self::has) the keys that do not exist.
+    pub(crate) fn has_row(&self, key: &[u8]) -> bool {
+        self.cache.find(key).is_some()
     }
 
     /// The newest version of a [cached](Self::has) key. Writes build on it.
@@ -294,6 +301,15 @@ impl Cache {
         }
     }
 
+    /// Lets a key that has just been staged leave with its commit, so that a run evicts none of the clients' keys.
+    pub(crate) fn leave_with_commit(&mut self, key: &[u8], partition: Partition) {
+        let Some(row) = self.cache.find(key) else { return };
+        let (_, cell) = &mut self.cache[row];
+        cell.partition = Some(partition);
+        cell.is_passing = true;
+        cell.is_used = false;
+    }
+
     pub(crate) fn has_staged(&self) -> bool {
         !self.staged.is_empty()
     }
@@ -319,7 +335,12 @@ impl Cache {
     /// Makes the finished commit visible to readers.
     pub(crate) fn finish_commit(&mut self) {
         for row in std::mem::take(&mut self.under_way) {
-            let (_, cell) = &mut self.cache[row];
+            let (key, cell) = &mut self.cache[row];
+            if std::mem::take(&mut cell.is_passing) && !cell.is_used && !self.awaited.contains_key(&key[..]) {
+                self.is_complete = false;
+                self.cache.remove(row);
+                continue;
+            }
             if let Some(entry) = cell.uncommitted.as_mut().and_then(|it| it.under_way.take()) {
                 cell.committed = entry;
             }

@@ -13,6 +13,7 @@ use dkvs_core::merging::MergedValue;
 use dkvs_core::register::{self, Value};
 use dkvs_proto::message::admin::{ScanEntry, ScanPage};
 use dkvs_proto::message::client::{List, Listed, Token};
+use dkvs_proto::message::run::OwnRun;
 use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
 
 use crate::disk::entry::Stored;
@@ -20,7 +21,7 @@ use crate::disk::scan;
 use crate::disk::{key_at, start_of, storage_key_of};
 use crate::kind::{ListingTimes, RecordKind};
 use crate::replica::listed_names::{Names, Reached};
-use crate::replica::listing_page::Listing;
+use crate::replica::listing_page::{Detail, Listing};
 use crate::replica::{Replica, ReplicaError};
 
 /// Hard limits for a page of values.
@@ -36,7 +37,7 @@ impl<T: Store> Replica<T> {
         if let Some(db) = db {
             return self.list_registers(request, db, 0).await;
         }
-        self.list_names(request, Names::PlainKeys).await
+        Ok(self.list_names(request, Names::PlainKeys, Detail::Digests).await?.listed)
     }
 
     /// [`Replica::list`] for the names of items.
@@ -44,23 +45,27 @@ impl<T: Store> Replica<T> {
     /// # Errors
     /// When the next records cannot be read: another owner has to be asked.
     pub async fn list_items(self: &Rc<Self>, request: List) -> Result<Listed, ReplicaError> {
-        self.list_names(request, Names::Items).await
+        Ok(self.list_names(request, Names::Items, Detail::Digests).await?.listed)
     }
 
-    async fn list_names(self: &Rc<Self>, request: List, names: Names) -> Result<Listed, ReplicaError> {
+    pub(in crate::replica) async fn list_names(
+        self: &Rc<Self>,
+        request: List,
+        names: Names,
+        detail: Detail,
+    ) -> Result<OwnRun, ReplicaError> {
         let List { from, after, last, records_max, .. } = request;
         let after = if after.is_empty() { start_of(from) } else { storage_key_of(&after) };
         let times = ListingTimes { now: self.clock.now(), expired_before: 0 };
-        let mut listing = Listing::new(RecordKind::QuorumKey, records_max, times);
+        let mut listing = Listing::new(RecordKind::QuorumKey, detail, records_max, times);
         let read = self.read(move |contents| {
             let reached = names.fill(&mut listing, contents, &after, last)?;
             Ok((listing, reached))
         });
         let (listing, reached) = read.await?;
-        let keys = listing.finish(self);
         match reached {
-            Reached::Key(key) => Ok(Listed { keys, reached: Some(Token(key)) }),
-            Reached::End => Ok(Listed { keys, reached: None }),
+            Reached::Key(key) => Ok(listing.finish(self, Some(Token(key)))),
+            Reached::End => Ok(listing.finish(self, None)),
             Reached::Corruption => Err(ReplicaError::Damaged),
         }
     }

@@ -161,6 +161,35 @@ impl<T: Store> Replica<T> {
         Ok(state.registers.note_commit.max(state.registers.common.cache.commit_of(name)))
     }
 
+    /// Stores a state without pages that a majority has decided, unless this server holds it or a newer one. The
+    /// answer must wait for all commits so far. Any vote but `Accepted` calls for a new proposal.
+    ///
+    /// # Errors
+    /// If this server takes no copies now.
+    #[doc(hidden)]
+    pub fn take_copy(&self, group: GroupId, name: &Bytes, decided: &Accepted) -> Result<Voted, ReplicaError> {
+        self.check_voting().map_err(ReplicaError::Refused)?;
+        self.admit(&Lease::unlimited(), Need::Repair)?;
+        let Head { ballot, is_damaged, .. } = decided.head();
+        if is_damaged || decided.descriptor().is_some() {
+            return Ok(Voted::Refused(Refusal::Invalid("this state cannot be copied".into())));
+        }
+        let state = &mut *self.state.borrow_mut();
+        let before = state.registers.common.cache.newest(name);
+        match Head::trusted(&before) {
+            // The lost state may have been a newer one.
+            Some(held) if held.is_damaged => return Ok(Voted::Refused(Refusal::Damaged)),
+            Some(held) if held.ballot >= ballot => return Ok(Voted::Accepted),
+            Some(_) | None => {}
+        }
+        if let Err(late) = self.change_promises(state, |promises| promises.copy(group, ballot)) {
+            return Ok(too_late(late));
+        }
+        self.stage_tree(state, name, &before, decided.bytes(), None);
+        self.stage_register(state, name, decided.bytes().clone());
+        Ok(Voted::Accepted)
+    }
+
     /// Fails if the disk is too full for a new value with this purpose.
     pub fn check_space_for(&self, purpose: Option<Purpose>) -> Result<(), ReplicaError> {
         self.admit_space(&self.state.borrow(), need_of_value(purpose))

@@ -12,12 +12,13 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::merkle::PartitionSet;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::client::{List, Listed, Token};
-use dkvs_storage::{Contents, Store, StoreError};
+use dkvs_proto::message::run::OwnRun;
+use dkvs_storage::{Contents, Head, Store, StoreError};
 
 use super::occupancy::{SLOTS, Slot, slot_after, slot_at};
 use crate::disk::{PARTITION_LEN, key_at, partition_at, register, start_of};
 use crate::kind::{ListingTimes, RecordKind};
-use crate::replica::listing_page::{AT_ONCE_MAX, Listing};
+use crate::replica::listing_page::{AT_ONCE_MAX, Detail, Listing};
 use crate::replica::{Replica, ReplicaError};
 
 /// Scans of the store for one request. Each begins with a seek, which may wait for the disk.
@@ -50,13 +51,23 @@ impl<T: Store> Replica<T> {
     /// When the next registers cannot be read: another owner has to be asked.
     pub async fn list_registers(
         self: &Rc<Self>,
-        List { from, after, last, records_max, .. }: List,
+        request: List,
         db: u8,
         expired_before: WallMs,
     ) -> Result<Listed, ReplicaError> {
+        Ok(self.list_database(request, db, expired_before, Detail::Digests).await?.listed)
+    }
+
+    pub(in crate::replica) async fn list_database(
+        self: &Rc<Self>,
+        List { from, after, last, records_max, .. }: List,
+        db: u8,
+        expired_before: WallMs,
+        detail: Detail,
+    ) -> Result<OwnRun, ReplicaError> {
         let after = if after.is_empty() { start_of(from) } else { register::storage_key_of(&after) };
         let times = ListingTimes { now: self.clock.now(), expired_before };
-        let listing = Listing::new(RecordKind::Register, records_max, times);
+        let listing = Listing::new(RecordKind::Register, detail, records_max, times);
         let (partitions, written) = self.state.borrow_mut().registers.census.occupancy.begin_listing(db);
         let walk = DatabaseWalk {
             db,
@@ -68,17 +79,16 @@ impl<T: Store> Replica<T> {
             empty: Vec::new(),
         };
         if walk.position_from(&after).is_none() {
-            return Ok(Listed { keys: Vec::new(), reached: None });
+            return Ok(walk.listing.finish(self, None));
         }
         let walk = self.read(move |contents| walk.run(contents, &after)).await?;
         self.state.borrow_mut().registers.census.occupancy.end_listing(&walk.empty, &written);
-        let keys = walk.listing.finish(self);
         let reached = match walk.last_read {
             _ if walk.is_done => None,
             Some(storage_key) => Some(Token(key_at(&storage_key).unwrap_or_default())),
             None => return Err(ReplicaError::Damaged),
         };
-        Ok(Listed { keys, reached })
+        Ok(walk.listing.finish(self, reached))
     }
 }
 
@@ -96,7 +106,7 @@ impl DatabaseWalk {
                 self.is_done = true;
                 break;
             }
-            let useful = self.add_page(position, page.entries);
+            let useful = self.add_page(contents, position, page.entries)?;
             at_once = (GROWTH * useful).clamp(AT_ONCE_MIN, AT_ONCE_MAX);
             if self.is_done || self.listing.is_full() || page.corruption.is_some() {
                 break;
@@ -116,9 +126,14 @@ impl DatabaseWalk {
     }
 
     /// Adds the entries that follow `position`. Returns how many were of the database, or have saved a seek.
-    fn add_page(&mut self, mut position: Bytes, entries: Vec<(Bytes, Bytes)>) -> usize {
+    fn add_page(
+        &mut self,
+        contents: &dyn Contents,
+        mut position: Bytes,
+        entries: Vec<(Bytes, Head)>,
+    ) -> Result<usize, StoreError> {
         let mut useful = 0;
-        for (storage_key, bytes) in entries {
+        for (storage_key, head) in entries {
             let skipped = slot_after(&position)..slot_at(&storage_key);
             if !skipped.is_empty() {
                 self.empty.push(skipped);
@@ -130,13 +145,16 @@ impl DatabaseWalk {
             }
             let is_wanted = storage_key.get(PARTITION_LEN) == Some(&self.db);
             if is_wanted {
-                self.listing.visit(&storage_key, &bytes);
+                if self.listing.is_full() {
+                    break;
+                }
+                self.listing.visit(contents, &storage_key, &head)?;
             }
             let saves_seek = partition != partition_at(&position) && self.partitions.contains(partition);
             useful += usize::from(is_wanted || saves_seek);
             self.last_read = Some(storage_key.clone());
             position = storage_key;
         }
-        useful
+        Ok(useful)
     }
 }

@@ -16,6 +16,8 @@ mod page_cache;
 
 mod page_permits;
 
+mod runs;
+
 use std::ops::Deref;
 
 use dkvs_auth::Keys;
