@@ -5,7 +5,7 @@
 //! remarks and progress go to stderr from here, through `terminal`.
 //!
 //! ```text
-//!   export    listing ──> gets ──> lines ──> file
+//!   export    sorted runs, and gets of the keys that differ ──> lines ──> file
 //!   backup    the same, with gzip and a checksum
 //!   verify    file ──> lines ──> a summary
 //!   import    file ──> lines ──> a get, then puts of the values that are missing
@@ -16,7 +16,8 @@
 //! Each operation can be interrupted and run again without duplicating a value in the file or in the cluster.
 //!
 //! The operations share `format`, which reads and writes the files, and `cluster`, which lists keys and retries
-//! requests. Quorum keys, items and registers go one by one. A collection above 1 MiB passes through temporary files
+//! requests. Imports and restores write quorum keys, items and registers one by one.
+//! A collection above 1 MiB passes through temporary files
 //! (`large`), and a `bundle` is read and written as a whole.
 
 #![allow(missing_docs, reason = "no item is for users")]

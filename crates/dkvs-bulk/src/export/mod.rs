@@ -4,6 +4,8 @@
 //! Therefore the export first looks for items, registers, bundles and large collections.
 
 mod backup;
+mod key_lines;
+mod lanes;
 mod resume;
 mod target;
 
@@ -12,17 +14,19 @@ use std::future::ready;
 use std::io::Write;
 use std::path::Path;
 use std::pin::pin;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use dkvs::register::{Collection, CommandError, Kind, RegisterError, VALUE_LEN_MAX, Versioned};
+use dkvs::register::{Collection, CommandError, Kind, RegisterError, VALUE_LEN_MAX};
 use dkvs::{Bytes, Entry, Partition, ServerIndex};
 use dkvs_commands::Readable;
 use futures::stream::{self, FuturesOrdered};
-use futures::{FutureExt, Stream, StreamExt, TryStreamExt};
+use futures::{Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 use serde_json::json;
 
 pub use self::backup::Backup;
+use self::key_lines::KeyLines;
+use self::lanes::{Lanes, Piece};
 use self::target::Target;
 use crate::bundle::OutgoingBundle;
 use crate::cluster::{Cluster, PARTITIONS, Window};
@@ -45,19 +49,10 @@ pub struct Export {
     has_parts: bool,
 }
 
-/// A line of a key that has been read.
-struct KeyLine {
-    line: Vec<u8>,
-    has_siblings: bool,
-    /// Whether it is a part of a collection, and more follow.
-    has_more: bool,
-    is_stream: bool,
-}
-
-/// What the first read of a key has found.
+/// What a page, or the first read of a key, has found.
 enum FirstRead {
     /// `None` if the key was deleted since its page was read.
-    Whole(Option<KeyLine>),
+    Whole(Option<KeyLines>),
     /// A collection above 1 MiB, with its database. To bound the memory, these are read one at a time.
     Large(u8, Bytes),
 }
@@ -195,20 +190,17 @@ impl Export {
         let mut has_streams = false;
         for (before, &section) in (0..).zip(&self.sections).filter(|(_, section)| **section >= from.section) {
             let start = from.max(Cursor { section, ..Cursor::FIRST });
-            let take = |KeyLine { line, has_siblings, has_more, is_stream }, done| {
+            let take = |KeyLines { bytes, keys, with_siblings, is_stream }, done| {
                 if is_stream && !has_streams {
                     has_streams = true;
                     write(&line::start(&header.raised_to(FORMAT_STREAMS)))?;
                 }
-                if has_more {
-                    return write(&line);
-                }
-                exported.keys += 1;
-                exported.with_siblings += u64::from(has_siblings);
-                exported.items += u64::from(section == Section::Items);
-                registers += u64::from(section.db().is_some());
+                exported.keys += keys;
+                exported.with_siblings += with_siblings;
+                exported.items += if section == Section::Items { keys } else { 0 };
+                registers += if section.db().is_some() { keys } else { 0 };
                 progress.update(before * PARTITIONS + done, || format!("{} keys", grouped(exported.keys)));
-                write(&line)
+                write(&bytes)
             };
             if self.is_of_server {
                 scan(&self.cluster, start, take).await?;
@@ -233,49 +225,64 @@ async fn has_parts(cluster: &Cluster) -> Result<bool, Error> {
     Ok(largest.collections.iter().any(|collection| collection.len > VALUE_LEN_MAX as u64))
 }
 
-/// Reads the keys of one section in order. `take` gets each, and the number of partitions that are listed.
+/// Reads the keys of one section in order. `take` gets their lines, and the number of partitions that are done.
 async fn read_all(
     cluster: &Cluster,
     Cursor { section, partition }: Cursor,
-    mut take: impl FnMut(KeyLine, u64) -> Result<(), Error>,
+    mut take: impl FnMut(KeyLines, u64) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let mut pages = cluster.pages(section.listing(), vec![partition..=Partition::new(u16::MAX)]);
+    let mut lanes = Lanes::new(cluster, section, partition);
+    let mut has_pages = true;
     let mut waiting = Vec::new().into_iter();
-    let mut done = u64::from(partition.number());
     let mut in_flight = FuturesOrdered::new();
     // Reads that were completed early, because nothing polls them during that of a large collection.
     let mut ended = VecDeque::new();
     let mut window = Window::new();
     loop {
         while window.has_capacity(in_flight.len() + ended.len())
-            && let Some(key) = waiting.next()
+            && let Some(piece) = waiting.next()
         {
-            let began = Instant::now();
-            in_flight.push_back(read(cluster, section.db(), key).map(move |read| (read, began.elapsed())));
+            in_flight.push_back(complete(cluster, section.db(), piece));
         }
-        if waiting.len() == 0 {
-            // While requests are in flight, take the next page only if it has already arrived.
-            let next = if in_flight.is_empty() { pages.recv().await } else { pages.try_recv().ok() };
-            if let Some(page) = next {
+        let (read, took) = tokio::select! {
+            biased;
+            Some(read) = async { if ended.is_empty() { in_flight.next().await } else { ended.pop_front() } } => read,
+            page = lanes.next(), if has_pages && waiting.len() == 0 => {
                 let page = page?;
-                done += page.partitions;
-                waiting = page.keys.into_iter();
+                has_pages = page.is_some();
+                waiting = page.unwrap_or_default().into_iter();
                 continue;
             }
+            else => return Ok(()),
+        };
+        if let Some(took) = took {
+            window.saw_read(took);
         }
-        let next = if ended.is_empty() { in_flight.next().await } else { ended.pop_front() };
-        let Some((read, took)) = next else { return Ok(()) };
-        window.saw_read(took);
         match read? {
             FirstRead::Whole(None) => {}
-            FirstRead::Whole(Some(read)) => {
-                window.saw(read.line.len());
-                take(read, done)?;
+            FirstRead::Whole(Some(lines)) => {
+                window.saw(lines.bytes.len());
+                take(lines, lanes.done)?;
             }
             FirstRead::Large(db, key) => {
                 ended.extend(in_flight.by_ref().collect::<Vec<_>>().await);
-                Box::pin(read_large(cluster, db, key, |read| take(read, done))).await?;
+                Box::pin(read_large(cluster, db, key, |lines| take(lines, lanes.done))).await?;
             }
+        }
+    }
+}
+
+/// Reads a key that its page has not settled, and tells how long that took.
+async fn complete(
+    cluster: &Cluster,
+    db: Option<u8>,
+    piece: Piece,
+) -> (Result<FirstRead, Error>, Option<Duration>) {
+    match piece {
+        Piece::Lines(lines) => (Ok(FirstRead::Whole(Some(lines))), None),
+        Piece::Unsettled(key) => {
+            let began = Instant::now();
+            (read(cluster, db, key).await, Some(began.elapsed()))
         }
     }
 }
@@ -284,7 +291,7 @@ async fn read_all(
 async fn scan(
     cluster: &Cluster,
     from: Cursor,
-    mut take: impl FnMut(KeyLine, u64) -> Result<(), Error>,
+    mut take: impl FnMut(KeyLines, u64) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut copies = pin!(copies(cluster));
     while let Some(Entry { key, value, siblings, .. }) = copies.try_next().await? {
@@ -292,7 +299,7 @@ async fn scan(
         // A server lists a collection that merges without siblings, and without its elements.
         let is_plain = siblings > 0;
         if is_plain && Section::of_quorum_key(&key) == from.section && partition >= from.partition {
-            take(KeyLine::single(line::of_value(&key, &value)), partition.number().into())?;
+            take(KeyLines::single(line::of_value(&key, &value)), partition.number().into())?;
         }
     }
     Ok(())
@@ -315,10 +322,7 @@ fn copies(cluster: &Cluster) -> impl Stream<Item = Result<Entry, Error>> {
 async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<FirstRead, Error> {
     let Some(db) = db else {
         let got = cluster.get(&key).await.map_err(|error| error.at_key(None, &key))?;
-        let has_siblings = got.siblings().len() > 1;
-        return Ok(FirstRead::Whole(
-            line::of_key(&key, &got).map(|line| KeyLine { has_siblings, ..KeyLine::single(line) }),
-        ));
+        return Ok(FirstRead::Whole(KeyLines::of_key(&key, &got)));
     };
     let register = cluster.client.register(db, key.clone());
     let get = async || match register.get().await {
@@ -327,7 +331,7 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<FirstRead
     };
     let got = cluster.retry(get).await.map_err(|error| error.at_key(Some(db), &key))?;
     let Some(got) = got else { return Ok(FirstRead::Large(db, key)) };
-    got.map(|got| KeyLine::of_register(db, &key, &got)).transpose().map(FirstRead::Whole)
+    got.map(|got| KeyLines::of_register(db, &key, &got)).transpose().map(FirstRead::Whole)
 }
 
 /// Passes the lines of a register that was found to be large to `take`.
@@ -335,7 +339,7 @@ async fn read_large(
     cluster: &Cluster,
     db: u8,
     key: Bytes,
-    take: impl FnMut(KeyLine) -> Result<(), Error>,
+    take: impl FnMut(KeyLines) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let register = cluster.client.register(db, key.clone());
     let download = async || -> Result<_, Error> {
@@ -356,7 +360,7 @@ async fn read_large(
 async fn read_bundle(
     cluster: &Cluster,
     db: u8,
-    mut take: impl FnMut(KeyLine, u64) -> Result<(), Error>,
+    mut take: impl FnMut(KeyLines, u64) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let bundle = OutgoingBundle::download(cluster, db).await.map_err(Error::of_registers)?;
     let mut keys = bundle.keys()?;
@@ -370,11 +374,11 @@ async fn lines_of(
     db: u8,
     key: &Bytes,
     value: Fetched<Outgoing>,
-    mut take: impl FnMut(KeyLine) -> Result<(), Error>,
+    mut take: impl FnMut(KeyLines) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let large = match value {
         Fetched::Large(large) => large,
-        Fetched::Flat(got) => return take(KeyLine::of_register(db, key, &got)?),
+        Fetched::Flat(got) => return take(KeyLines::of_register(db, key, &got)?),
     };
     let is_stream = large.stored.kind == Kind::STREAM;
     let mut number = 0;
@@ -383,7 +387,7 @@ async fn lines_of(
         // In a bundle, short collections come this way too.
         let part = (count > 1 || !Section::Registers(db).is_bundle()).then_some(Part(number, count));
         let line = line::of_part(db, key, &large.stored, Some(elements), part);
-        take(KeyLine { has_more: number < count, is_stream, ..KeyLine::single(line) })
+        take(KeyLines { keys: u64::from(number == count), is_stream, ..KeyLines::single(line) })
     };
     if is_stream {
         let count = StreamParts::of(key, &large)?.count().await?;
@@ -401,17 +405,6 @@ async fn lines_of(
         take_part(json!(Readable(&elements)), count)?;
     }
     Ok(())
-}
-
-impl KeyLine {
-    /// The only line of a key with one value.
-    fn single(line: Vec<u8>) -> Self {
-        Self { line, has_siblings: false, has_more: false, is_stream: false }
-    }
-
-    fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Self, Error> {
-        Ok(Self { is_stream: got.kind == Kind::STREAM, ..Self::single(line::of_register(db, key, got)?) })
-    }
 }
 
 impl Exported {

@@ -1,0 +1,139 @@
+//! Reads a section from several owners at once, and makes its lines.
+//!
+//! The partitions are cut into *slices* of a few pages. Each *lane* reads one slice at a time. A file has its keys in
+//! order, so the lines of later slices wait in short queues.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+
+use dkvs::{Bytes, Partition, RunCursor, RunPage, RunReader, RunValue};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+use super::key_lines::KeyLines;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::format::Section;
+
+const LANES: usize = 4;
+
+/// A lane waits once it is so many pages ahead. A slice should have about half as many.
+const PAGES_AHEAD_MAX: usize = 8;
+
+const FIRST_SLICE_PARTITIONS: u16 = 64;
+
+/// A part of a page, in the order of the file.
+pub(super) enum Piece {
+    Lines(KeyLines),
+    /// This key has to be read alone.
+    Unsettled(Bytes),
+}
+
+/// The pages of one section, in order.
+pub(super) struct Lanes {
+    section: Section,
+    idle: Vec<RunReader>,
+    busy: VecDeque<Lane>,
+    /// The first partition that no lane has taken.
+    next: Option<Partition>,
+    slice_partitions: u16,
+    /// How many partitions lie before the slice that is being returned.
+    pub(super) done: u64,
+}
+
+struct Lane {
+    pages: mpsc::Receiver<Result<Vec<Piece>, Error>>,
+    pages_seen: usize,
+    last: Partition,
+    task: JoinHandle<RunReader>,
+}
+
+impl Lanes {
+    pub(super) fn new(cluster: &Cluster, section: Section, from: Partition) -> Self {
+        Self {
+            section,
+            idle: (0..LANES).map(|lane| cluster.client.run_reader(section.listing(), lane)).collect(),
+            busy: VecDeque::new(),
+            next: Some(from),
+            slice_partitions: FIRST_SLICE_PARTITIONS,
+            done: from.number().into(),
+        }
+    }
+
+    /// The next page, or `None` at the end. Cancel safe.
+    pub(super) async fn next(&mut self) -> Result<Option<Vec<Piece>>, Error> {
+        loop {
+            self.start_lanes();
+            let Some(lane) = self.busy.front_mut() else { return Ok(None) };
+            if let Some(page) = lane.pages.recv().await {
+                lane.pages_seen += 1;
+                return page.map(Some);
+            }
+            self.idle.push((&mut lane.task).await.expect("a lane neither panics nor is aborted"));
+            self.done = u64::from(lane.last.number()) + 1;
+            if lane.pages_seen < PAGES_AHEAD_MAX / 4 {
+                self.slice_partitions = self.slice_partitions.saturating_mul(2);
+            } else if lane.pages_seen > PAGES_AHEAD_MAX {
+                self.slice_partitions = self.slice_partitions.div_ceil(2);
+            }
+            self.busy.pop_front();
+        }
+    }
+
+    fn start_lanes(&mut self) {
+        while let Some(first) = self.next
+            && let Some(reader) = self.idle.pop()
+        {
+            let last = Partition::new(first.number().saturating_add(self.slice_partitions - 1));
+            self.next = last.number().checked_add(1).map(Partition::new);
+            let (sender, pages) = mpsc::channel(PAGES_AHEAD_MAX);
+            let task = tokio::spawn(read_slice(reader, self.section, first..=last, sender));
+            self.busy.push_back(Lane { pages, pages_seen: 0, last, task });
+        }
+    }
+}
+
+/// Ends early after an error, or once nobody takes its pages.
+async fn read_slice(
+    mut reader: RunReader,
+    section: Section,
+    slice: RangeInclusive<Partition>,
+    pages: mpsc::Sender<Result<Vec<Piece>, Error>>,
+) -> RunReader {
+    let failed = if section.db().is_some() { Error::Registers } else { Error::Cluster };
+    let mut cursor = Some(RunCursor::at(*slice.start()));
+    while let Some(from) = cursor.take() {
+        let pieces = match reader.page(&from, *slice.end()).await {
+            Ok(RunPage { keys, next }) => {
+                cursor = next;
+                pieces_of(section, keys)
+            }
+            Err(error) => Err(failed(error)),
+        };
+        if pages.send(pieces).await.is_err() {
+            break;
+        }
+    }
+    reader
+}
+
+fn pieces_of(section: Section, keys: Vec<(Bytes, RunValue)>) -> Result<Vec<Piece>, Error> {
+    let mut pieces = Vec::new();
+    for (key, value) in keys {
+        let lines = match (value, section.db()) {
+            (RunValue::Siblings(got), None) => KeyLines::of_key(&key, &got),
+            (RunValue::Register(got), Some(db)) => Some(KeyLines::of_register(db, &key, &got)?),
+            (RunValue::Unsettled | RunValue::Siblings(_) | RunValue::Register(_), _) => {
+                pieces.push(Piece::Unsettled(key));
+                continue;
+            }
+        };
+        match (lines, pieces.last_mut()) {
+            (None, _) => {}
+            // The format is raised right before the first stream, so a stream begins a piece.
+            (Some(lines), Some(Piece::Lines(before))) if !lines.is_stream => before.append(&lines),
+            (Some(lines), _) => pieces.push(Piece::Lines(lines)),
+        }
+    }
+    Ok(pieces)
+}
