@@ -227,6 +227,8 @@ pub struct Plan {
     pub repair_interval: Option<Duration>,
     /// Bytes of records that anti-entropy moves in a second; 0 for no limit.
     pub repair_bytes_per_s_max: u64,
+    /// The bytes after which a run of anti-entropy ends. With 1, each run has one entry.
+    pub run_len_max: usize,
     /// Time between rounds of tombstone GC; `None` to keep them. If tombstones are collected, no
     /// disk goes back to an older copy, because deleted values might return with it.
     pub reap_interval: Option<Duration>,
@@ -359,6 +361,7 @@ impl Plan {
             ),
             repair_interval: repair_interval(&mut seed::random(seed, "repair", 0)),
             repair_bytes_per_s_max: *pick(&[0, 64 << 10], &mut seed::random(seed, "repair pace", 0)),
+            run_len_max: *pick(&[1, 300, usize::MAX], &mut seed::random(seed, "runs", 0)),
             reap_interval: reap_interval(&mut seed::random(seed, "reap", 0)),
             ping_interval: ping_interval(latency_max, &mut seed::random(seed, "pings", 0)),
             quiet: seed::random(seed, "is quiet", 0).random_bool(0.3),
