@@ -12,6 +12,7 @@ pub mod edit;
 mod explain;
 pub mod front_end;
 pub mod health;
+mod list;
 pub mod pages;
 pub mod range;
 pub mod reap;

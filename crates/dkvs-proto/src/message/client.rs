@@ -6,13 +6,13 @@ use dkvs_core::causal::record::OpId;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::RingId;
-use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
 use super::barrier::{Barrier, ChangesSince};
 use super::edit::{Edit, EditDone};
 use super::front_end::{FrontEndAnswer, FrontEndAsk};
+pub use super::list::{List, Listed, ListedKey};
 use super::pages::{CollectionSize, ReadPages, WritePages};
 use super::range::{OwnRange, ReadRange};
 use super::register::{Effect, Held, Outcome, Propose, ReadRegisters};
@@ -106,24 +106,6 @@ impl ClientRequest {
             None => Self::Get(get),
         }
     }
-}
-
-/// Lists one owner's keys in a range of partitions, ordered by partition and then by key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct List {
-    /// The ring the client knows.
-    pub ring: RingId,
-    /// The owner that is asked, as in [`Read`].
-    pub owner: ServerIndex,
-    /// The first partition.
-    pub from: Partition,
-    /// The cursor within `from`: the last key that the client has seen, or empty to start at the beginning.
-    #[serde(with = "wire::bytes")]
-    pub after: Bytes,
-    /// The last partition.
-    pub last: Partition,
-    /// Roughly how many records to scan.
-    pub records_max: u32,
 }
 
 /// A read of one owner's copy. If R owners return equal digests, the client has its quorum without a coordinator.
@@ -259,26 +241,6 @@ pub enum ClientAnswer {
     /// The XOR of one owner's digests. `None` if it cannot tell them all.
     #[doc(hidden)]
     RunSum(Option<EntryHash>),
-}
-
-/// Some keys of one owner.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Listed {
-    /// Keys with an unexpired value. A key whose record is corrupt is listed with [`EntryHash::ZERO`].
-    #[serde(with = "wire::list")]
-    pub keys: Vec<ListedKey>,
-    /// The cursor: the list is whole up to this key, which need not exist. `None` at the end of the range.
-    pub reached: Option<Token>,
-}
-
-/// A key in a list.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListedKey {
-    /// The key.
-    #[serde(with = "wire::bytes")]
-    pub key: Bytes,
-    /// As in [`OwnCopy`].
-    pub fingerprint: EntryHash,
 }
 
 /// A put that succeeded.

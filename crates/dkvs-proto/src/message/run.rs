@@ -11,7 +11,8 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Kind;
 use serde::{Deserialize, Serialize};
 
-use super::client::{Found, List, Listed, Token};
+use super::list::{List, Listed};
+use super::value::{Found, Token};
 use crate::wire;
 
 /// Reads one owner's copies of a range, in their order on its disk.
