@@ -35,6 +35,7 @@ mod redis_slow_clients;
 mod redis_slow_log;
 mod redis_streams;
 mod releases;
+mod saved_leaves;
 
 mod credentials;
 mod datacenters;

@@ -109,6 +109,7 @@ fn data_of_every_format_opens_whole() {
         "store-8",
         "store-9",
         "store-10",
+        "store-11",
     ];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
@@ -126,7 +127,7 @@ fn data_of_every_format_opens_whole() {
             has_redis_keys(&mut fleet, &golden).await;
         }
         check(&fleet);
-        assert_eq!(format_of(&fleet), "10\n");
+        assert_eq!(format_of(&fleet), "11\n");
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }

@@ -1,4 +1,4 @@
-//! Rebuilds unknown Merkle leaves from the records. After an unclean shutdown, all leaves are unknown.
+//! Rebuilds unknown Merkle leaves from the records. That is needed after corruption, and on a copy of a data directory.
 //!
 //! The same pages serve the census of the registers.
 

@@ -20,9 +20,10 @@ use crate::disk::entry::Stored;
 use crate::disk::hint::Hint;
 use crate::disk::{expiry, key_at, legacy};
 use crate::kind::RecordKind;
+use crate::replica::corruption;
+use crate::replica::merkle::saved::checkpoint_name;
 use crate::replica::metadata::identity::Identity;
 use crate::replica::metadata::totals::Totals;
-use crate::replica::{corruption, merkle};
 
 const BATCH_LEN: usize = 1 << 20;
 
@@ -62,7 +63,7 @@ pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Re
     }
     if old.first.is_some() {
         // The stored Merkle leaves and identity do not cover the first layout's records.
-        copy.batch.delete(Keyspace::Meta, merkle::key(RecordKind::QuorumKey));
+        copy.batch.delete(Keyspace::Meta, checkpoint_name(RecordKind::QuorumKey));
         Identity::new(None, Start::Unclean, random).stage(&mut copy.batch);
     }
 

@@ -49,7 +49,7 @@ pub struct PerKind<T>([T; RecordKind::ALL.len()]);
 ///
 /// An *outline* is as much of an entry as tells its state. It leaves out a long value, so that scans need not read it.
 pub(crate) trait Schema: Sync {
-    /// The name of the note in which a clean stop saves the Merkle leaves.
+    /// The name of the checkpoint of its Merkle leaves.
     fn leaves_note(&self) -> &'static [u8];
 
     /// Whether a copy crosses to another datacenter only once, and is relayed there. If not, anti-entropy treats far

@@ -14,7 +14,7 @@
 //!   share the commits.
 //! - [`kinds`] leads code that serves both to the one or the other.
 //! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] scans the store.
-//! - [`runs`] reads and stores whole ranges, for refills and backups.
+//! - [`runs`] reads and changes whole ranges, for all work on many keys.
 //! - [`admission`] may refuse a write, and [`durability`] names the commit that its reply waits for.
 //! - [`hints`], [`merkle`], [`corruption`], [`change_log`] and [`metadata`] hold the remaining state.
 
@@ -96,6 +96,7 @@ use self::group_commit::{CommitObserver, Commits};
 use self::hints::{Counted, Hints, Tally};
 use self::keep_up::Credit;
 use self::loading::Loading;
+use self::merkle::saved::SavedLeaves;
 use self::metadata::identity::{self, Identity};
 use self::metadata::in_use::InUse;
 use self::metadata::totals::{self, Totals};
@@ -171,6 +172,7 @@ impl ReplicaState {
             || self.hints.cache.has_staged()
             || self.corruption.has_staged()
             || !self.notes.is_empty()
+            || RecordKind::ALL.into_iter().any(|kind| self.of(kind).tree.has_staged())
     }
 
     /// Bytes of all writes that are staged or in flight.
@@ -247,7 +249,7 @@ impl SavedMetadata {
         let one = ScanLimit { entries_max: 1, bytes_max: 1 };
         let identity = identity::stored(contents)?;
         let totals = meta(totals::KEY)?.as_deref().and_then(Totals::decode).unwrap_or_default();
-        let leaves = meta(&merkle::key(RecordKind::QuorumKey))?;
+        let leaves = SavedLeaves::read(contents, RecordKind::QuorumKey)?;
         let registers = SavedRegisters::read(contents)?;
         let corrupt = RepairList::count(contents)?;
         let hints = Hints::count(contents)?;
@@ -369,6 +371,9 @@ impl<T: Store> Replica<T> {
         };
         for storage_key in &corrupt {
             self.handle_corrupt(kind, storage_key);
+        }
+        if self.state.borrow().of(kind).tree.has_staged() {
+            self.wake_commit_task();
         }
         read?;
         Ok(true)

@@ -34,6 +34,7 @@
 //! **Format 8** may have bundles, whose pages they would take for corrupt too.
 //! **Format 9** may have streams, whose trees they would misread.
 //! **Format 10** may have strings with pages, which they would take for collections.
+//! **Format 11** keeps the Merkle leaves up to date with each commit, which they would not do.
 //!
 //! **Invariants.** After a crash in `open` or `mark_clean`, the directory opens again. `CLEAN` is durably removed
 //! before `open` returns, unless the store has format 1. A refused directory gains at most an empty `LOCK`.
@@ -57,7 +58,7 @@ use crate::legacy::trees::{self, OldStore};
 use crate::{LegacyStore, StoreError, creation, disk_store};
 
 /// The version of the layout this program reads and writes.
-pub const FORMAT_VERSION: u32 = 10;
+pub const FORMAT_VERSION: u32 = 11;
 
 /// The version that a migration ends with. It has the same files, but any bytes could be a plain key.
 const FORMAT_BEFORE_ITEMS: u32 = 4;

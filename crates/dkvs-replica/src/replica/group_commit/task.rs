@@ -82,9 +82,10 @@ impl<T: Store> Replica<T> {
         }
         let durability = state.commits.begin()?;
         let mut batch = Batch::new();
-        state.quorum_keys.stage(&state.corruption, &mut batch);
+        let has_space = !self.was_full.get();
+        state.quorum_keys.stage(&state.corruption, has_space, &mut batch);
         state.hints.stage(&mut batch);
-        state.registers.stage(&mut batch);
+        state.registers.stage(has_space, &mut batch);
         state.corruption.stage(&mut batch);
         batch.append(std::mem::take(&mut state.notes));
         if !batch.is_empty() {

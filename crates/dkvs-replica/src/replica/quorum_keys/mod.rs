@@ -25,7 +25,8 @@ use super::ReplicaConfig;
 use super::cache::{Cache, Change};
 use super::corruption::RepairList;
 use super::kind_state::KindState;
-use super::merkle::{self, LeafChange, MerkleTree};
+use super::merkle::saved::SavedLeaves;
+use super::merkle::{LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
 use crate::disk::entry::Stored;
 use crate::disk::{StorageKeys, expiry};
@@ -34,7 +35,7 @@ use crate::kind::RecordKind;
 /// What an earlier run stored.
 pub(super) struct SavedQuorumKeys {
     pub(super) totals: Totals,
-    pub(super) leaves: Option<Bytes>,
+    pub(super) leaves: Option<SavedLeaves>,
     pub(super) has_records: bool,
 }
 
@@ -64,9 +65,8 @@ impl QuorumKeys {
         batch: &mut Batch,
     ) -> Self {
         let cache = Cache::new(config.table_bytes_max, !saved.has_records, Partition::of_key);
-        let tree = MerkleTree::new(RecordKind::QuorumKey, saved.leaves.as_ref(), start, salt);
-        // The saved leaves go stale with the first write, so a later run must not load them.
-        batch.delete(Keyspace::Meta, merkle::key(RecordKind::QuorumKey));
+        let tree =
+            MerkleTree::open(RecordKind::QuorumKey, saved.leaves, start, config.is_original, salt, batch);
         Self {
             common: KindState::new(cache, tree, saved.totals),
             reaped: 0,
@@ -91,7 +91,7 @@ impl QuorumKeys {
     }
 
     /// Adds the staged entries and the changes of their indexes to a commit.
-    pub(super) fn stage(&mut self, repair_list: &RepairList, batch: &mut Batch) {
+    pub(super) fn stage(&mut self, repair_list: &RepairList, has_space: bool, batch: &mut Batch) {
         let changes = self.common.cache.take_staged();
         let leaves = Vec::with_capacity(changes.len());
         let mut under_way = WriteEffects { totals: self.common.totals, leaves, ..WriteEffects::default() };
@@ -121,6 +121,7 @@ impl QuorumKeys {
                 batch.put(Keyspace::Records, storage_key, after.bytes().clone());
             }
         }
+        self.common.tree.stage(&under_way.leaves, has_space, batch);
         self.under_way = under_way;
     }
 
@@ -142,6 +143,6 @@ impl QuorumKeys {
 
     /// Adds what a clean stop saves.
     pub(super) fn close(&self, batch: &mut Batch) {
-        self.common.tree.stage(batch);
+        self.common.tree.close(batch);
     }
 }

@@ -38,7 +38,8 @@ use super::ReplicaConfig;
 use super::cache::{Cache, Change};
 use super::eviction::cached_rows::CachedRows;
 use super::kind_state::KindState;
-use super::merkle::{self, LeafChange, MerkleTree};
+use super::merkle::saved::SavedLeaves;
+use super::merkle::{LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
 use crate::disk::StorageKeys;
 use crate::disk::register::{Trust, VoteNote, digest, indexed};
@@ -48,7 +49,7 @@ use crate::kind::RecordKind;
 /// What an earlier run stored.
 pub(super) struct SavedRegisters {
     note: Result<Option<VoteNote>, Corrupt>,
-    leaves: Option<Bytes>,
+    leaves: Option<SavedLeaves>,
     census: Option<SavedCensus>,
     has_states: bool,
 }
@@ -59,9 +60,7 @@ impl SavedRegisters {
         let first = or_corrupt(contents.scan_heads(Keyspace::Registers, None, one))?;
         Ok(Self {
             note: or_corrupt(VoteNote::read(contents))?,
-            leaves: or_corrupt(contents.get(Keyspace::Meta, &merkle::key(RecordKind::Register)))?
-                .ok()
-                .flatten(),
+            leaves: SavedLeaves::read(contents, RecordKind::Register)?,
             census: SavedCensus::read(contents)?,
             has_states: first.map_or(true, |page| !page.is_empty()),
         })
@@ -135,7 +134,6 @@ impl Registers {
         if note.trust != Trust::Proven {
             note.stage(batch);
         }
-        batch.delete(Keyspace::Meta, merkle::key(RecordKind::Register));
         let voting = match (note.trust, start) {
             (Trust::Lost, _) => Voting::No,
             (_, Start::New) => Voting::Yes,
@@ -146,7 +144,8 @@ impl Registers {
         let census =
             saved.census.filter(|census| tree_start == Start::Clean && census.counter == note.counter);
         let cache = Cache::new(config.table_bytes_max / 2, !saved.has_states, partition_of);
-        let tree = MerkleTree::new(RecordKind::Register, saved.leaves.as_ref(), tree_start, salt);
+        let tree =
+            MerkleTree::open(RecordKind::Register, saved.leaves, tree_start, config.is_original, salt, batch);
         Self {
             common: KindState::new(cache, tree, Totals { keys, tombstones, bytes }),
             census: Census::open(census, saved.has_states, batch),
@@ -180,8 +179,14 @@ impl Registers {
         self.common.cache.has_staged() || self.is_note_staged
     }
 
-    /// Adds the staged states and the note to a commit.
-    pub(super) fn stage(&mut self, batch: &mut Batch) {
+    /// Adds the staged states, the note and the changes of the Merkle tree to a commit.
+    pub(super) fn stage(&mut self, has_space: bool, batch: &mut Batch) {
+        self.stage_votes(batch);
+        let changes = self.under_way.as_ref().map_or(&[][..], |under_way| &under_way.leaves);
+        self.common.tree.stage(changes, has_space, batch);
+    }
+
+    fn stage_votes(&mut self, batch: &mut Batch) {
         if !self.has_staged() && !self.has_heard {
             return;
         }
@@ -236,9 +241,9 @@ impl Registers {
 
     /// Adds what a clean stop saves.
     pub(super) fn close(&mut self, batch: &mut Batch) {
-        self.stage(batch);
+        self.stage_votes(batch);
         if self.common.totals != Totals::default() {
-            self.common.tree.stage(batch);
+            self.common.tree.close(batch);
             self.census.stage(self.counter, batch);
         }
     }

@@ -98,7 +98,7 @@ fn a_stop_commits_all_changes_and_only_then_the_next_run_counts_on() {
             let life = open(&disk).await;
             assert_eq!(life.start, if is_clean { Start::Clean } else { Start::Unclean });
             assert_eq!((life.record().await, life.totals()), (read_record(&second.record), totals));
-            assert_eq!(life.tree_unknown_len() == 0, is_clean);
+            assert_eq!(life.tree_unknown_len(), 0);
             let third = life.has_put(3, value("third")).await.event.dot;
             assert_eq!(third == Dot { counter: 3, ..second.event.dot }, is_clean);
             assert_eq!(third.actor.incarnation == second.event.dot.actor.incarnation, is_clean);

@@ -171,7 +171,7 @@ fn the_hash_tree_knows_a_record_that_memory_has_repaired() {
         let life = open(&disk).await;
         life.has_put(1, value("v")).await;
         drop(life);
-        let life = open(&disk).await;
+        let life = open_copy(&disk).await;
         life.load(&KEY).await.unwrap();
         assert!(flip_record(&disk, &KEY));
         let sum = tree_sum(&life).await;
@@ -214,7 +214,7 @@ fn a_rebuild_passes_an_unreadable_record_in_a_few_reads_and_forgets_it_once_it_i
         let partition = crate::disk::partition_at(&storage_key);
         assert!(partition.number() > 1_000);
         disk.lock().spoil(&(Keyspace::Records, storage_key), dkvs_fake_disk::UNREADABLE.into());
-        let life = open(&disk).await;
+        let life = open_copy(&disk).await;
         let first_leaf = async || {
             for _ in 0..4 {
                 life.read_tree_page().await.unwrap();

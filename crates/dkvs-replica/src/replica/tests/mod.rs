@@ -12,6 +12,8 @@ mod tombstone_gc;
 
 mod hints;
 
+mod merkle;
+
 mod page_cache;
 
 mod page_permits;
@@ -93,6 +95,11 @@ pub(crate) fn flip_record(disk: &Disk, key: &[u8]) -> bool {
 
 pub(crate) async fn open(disk: &Disk) -> Life {
     open_with(disk, |_| {}).await
+}
+
+/// Opens the disk as a copy of a data directory, so that the Merkle tree has to be rebuilt.
+async fn open_copy(disk: &Disk) -> Life {
+    open_with(disk, |config| config.is_original = false).await
 }
 
 thread_local! {

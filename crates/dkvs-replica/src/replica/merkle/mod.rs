@@ -1,22 +1,17 @@
 //! A Merkle tree over this server's records or registers, for anti-entropy (DeCandia et al. 2007, §4.7).
 //!
-//! Each leaf is the XOR of the digests in one partition, updated after each commit. The leaves live in memory, and a
-//! clean shutdown saves them:
+//! Each leaf is the XOR of the digests in one partition, updated after each commit. The leaves live in memory, and are
+//! [`saved`] with the commits, so they outlast a crash.
 //!
-//! ```text
-//!   meta/"leaves"   u8 layout version, 3 | for each leaf that is not zero: u16 partition, 16 bytes |
-//!                   u32 CRC-32 of all before
-//! ```
-//! Those of the registers are in `meta/"register-leaves"`. A shutdown during a rebuild saves the leaves before the
-//! first unknown one, in layout version 4. There the number of that partition, a u16, follows the version.
-//!
-//! After an unclean shutdown all leaves are unknown, and a background scan rebuilds them. Each page of the scan is a
-//! snapshot. Commits that finish during its read are applied after it.
+//! A leaf is unknown after corruption, and all are in a copy of a data directory. A background scan then rebuilds them.
+//! Each page of the scan is a snapshot. Commits that finish during its read are applied after it.
 //!
 //! Invariant: a leaf is the sum over the committed entries of its partition, or it is unknown.
 //!
 //! The exception is a partition with unreadable entries, which gets a random hash. Every round then compares it key by
 //! key, and the peer sends the records that are missing here. Merging them detects and repairs the corruption.
+
+pub(crate) mod saved;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -24,22 +19,15 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use dkvs_core::merkle::{EntryHash, Leaves, Node, PartitionSet};
 use dkvs_core::ring::position::Partition;
-use dkvs_storage::{Batch, Keyspace, Start};
+use dkvs_storage::{Batch, Start};
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::disk::crc;
+use self::saved::{Journal, SavedLeaves};
 use crate::disk::scan::EntryPage;
 use crate::disk::{partition_at, start_of};
 use crate::kind::RecordKind;
 
-const LAYOUT_VERSION: u8 = 3;
-const PARTIAL_LAYOUT_VERSION: u8 = 4;
-const LEAF_LEN: usize = 18;
-
-/// The name of the saved leaves.
-pub(crate) fn key(kind: RecordKind) -> Bytes {
-    Bytes::from_static(kind.schema().leaves_note())
-}
+const FIRST: Partition = Partition::new(0);
 
 /// A commit's effect on one leaf.
 #[derive(Clone, Debug)]
@@ -53,6 +41,9 @@ pub(crate) struct LeafChange {
 pub(crate) struct MerkleTree {
     kind: RecordKind,
     leaves: Leaves,
+    journal: Journal,
+    /// Whether a rebuild has ended whose result has to be saved.
+    is_checkpoint_wanted: bool,
     rebuild: Option<LeafRebuild>,
     /// Changes committed during the page read in flight; `None` if there is no such read.
     meanwhile: Option<Vec<LeafChange>>,
@@ -80,17 +71,37 @@ impl LeafRebuild {
 }
 
 impl MerkleTree {
-    /// Restores the `kept` leaves after a clean shutdown. The caller must delete them from the store, so that a later
-    /// run cannot load stale ones. `salt` is a random number.
-    pub(crate) fn new(kind: RecordKind, kept: Option<&Bytes>, start: Start, salt: EntryHash) -> Self {
-        let leaves = match start {
-            Start::New => Leaves::empty(),
-            Start::Clean => kept.and_then(decode).unwrap_or_else(Leaves::unknown),
-            Start::Unclean => Leaves::unknown(),
+    /// `batch` gets what must be on disk before the server runs. `salt` is a random number.
+    pub(crate) fn open(
+        kind: RecordKind,
+        saved: Option<SavedLeaves>,
+        start: Start,
+        is_original: bool,
+        salt: EntryHash,
+        batch: &mut Batch,
+    ) -> Self {
+        let is_valid = |saved: &SavedLeaves| match start {
+            Start::New => false,
+            Start::Clean => true,
+            // A copy of a running server's files may lack records that its leaves count.
+            Start::Unclean => saved.has_deltas && is_original,
+        };
+        let (leaves, journal) = match saved.filter(is_valid) {
+            Some(SavedLeaves { leaves, journal, .. }) => {
+                journal.stage_head(batch);
+                (leaves, journal)
+            }
+            None => {
+                let leaves = if start == Start::New { Leaves::empty() } else { Leaves::unknown() };
+                let journal = Journal::begin(kind, &leaves, leaves.next_unknown(FIRST), batch);
+                (leaves, journal)
+            }
         };
         Self {
             kind,
             leaves,
+            journal,
+            is_checkpoint_wanted: false,
             rebuild: None,
             meanwhile: None,
             is_logged: false,
@@ -147,7 +158,7 @@ impl MerkleTree {
     /// Begins the next page of the rebuild. Returns its scan position; `None` if all leaves are known.
     pub(crate) fn begin_page(&mut self) -> Option<Bytes> {
         if self.rebuild.is_none() {
-            self.rebuild = self.leaves.next_unknown(Partition::new(0)).map(LeafRebuild::begin);
+            self.rebuild = self.leaves.next_unknown(FIRST).map(LeafRebuild::begin);
         }
         let rebuild = self.rebuild.as_ref()?;
         self.meanwhile = Some(Vec::new());
@@ -161,6 +172,7 @@ impl MerkleTree {
         for change in self.meanwhile.take().unwrap_or_default() {
             self.apply(&change);
         }
+        self.is_checkpoint_wanted = self.journal.is_partial && self.first_in_doubt().is_none();
         corrupt
     }
 
@@ -237,13 +249,30 @@ impl MerkleTree {
         }
     }
 
-    /// Saves the leaves, up to the first that is unknown or could not be read.
-    pub(crate) fn stage(&self, batch: &mut Batch) {
-        let first = Partition::new(0);
-        let end = self.leaves.next_unknown(first).into_iter().chain(self.unreadable.first().copied()).min();
-        if end != Some(first) {
-            batch.put(Keyspace::Meta, key(self.kind), encode(&self.leaves, end));
+    pub(crate) fn has_staged(&self) -> bool {
+        self.is_checkpoint_wanted
+    }
+
+    /// Saves the changes of a commit in its batch. No other commit may be in flight.
+    pub(crate) fn stage(&mut self, changes: &[LeafChange], has_space: bool, batch: &mut Batch) {
+        if std::mem::take(&mut self.is_checkpoint_wanted) || self.journal.is_checkpoint_due() {
+            // A checkpoint without leaves ends the deltas too, and fits any disk.
+            let end = if has_space { self.first_in_doubt() } else { Some(FIRST) };
+            self.journal = Journal::begin(self.kind, &self.leaves, end, batch);
         }
+        self.journal.stage(changes, batch);
+    }
+
+    /// Adds what a clean stop saves. It includes the progress of a rebuild.
+    pub(crate) fn close(&self, batch: &mut Batch) {
+        Journal::begin(self.kind, &self.leaves, self.first_in_doubt(), batch);
+    }
+
+    /// The first partition whose leaf is unknown, is about to be, or could not be read.
+    fn first_in_doubt(&self) -> Option<Partition> {
+        let unknown = self.leaves.next_unknown(FIRST);
+        let deferred = self.meanwhile.iter().flatten().map(|change| partition_at(&change.storage_key));
+        unknown.into_iter().chain(deferred).chain(self.unreadable.first().copied()).min()
     }
 }
 
@@ -258,45 +287,6 @@ fn reach(leaves: &mut Leaves, rebuild: Option<LeafRebuild>, next: Option<Partiti
     if leaves.set_empty_between(rebuild.partition, next) { next.map(LeafRebuild::begin) } else { None }
 }
 
-/// Encodes the leaves before `end`, or all.
-fn encode(leaves: &Leaves, end: Option<Partition>) -> Vec<u8> {
-    let mut bytes = match end {
-        None => vec![LAYOUT_VERSION],
-        Some(end) => [&[PARTIAL_LAYOUT_VERSION][..], &end.number().to_be_bytes()].concat(),
-    };
-    for partition in (0..=u16::MAX).map(Partition::new).take_while(|&partition| Some(partition) != end) {
-        let Some(sum) = leaves.get(partition).filter(|sum| *sum != EntryHash::ZERO) else { continue };
-        bytes.extend_from_slice(&partition.number().to_be_bytes());
-        bytes.extend_from_slice(sum.as_bytes());
-    }
-    crc::append(&mut bytes);
-    bytes
-}
-
-/// `None` if corrupt: a rebuild is always safe.
-fn decode(bytes: &Bytes) -> Option<Leaves> {
-    let bytes = crc::verified(bytes)?;
-    let mut leaves = Leaves::empty();
-    let rest = match bytes {
-        [LAYOUT_VERSION, rest @ ..] => rest,
-        [PARTIAL_LAYOUT_VERSION, high, low, rest @ ..] => {
-            let unknown = u16::from_be_bytes([*high, *low])..=u16::MAX;
-            for partition in unknown {
-                leaves.set(Partition::new(partition), None);
-            }
-            rest
-        }
-        _ => return None,
-    };
-    let (kept, []) = rest.as_chunks::<LEAF_LEN>() else { return None };
-    for leaf in kept {
-        let (partition, sum) = leaf.split_first_chunk()?;
-        let sum = EntryHash::from_bytes(sum.try_into().ok()?);
-        leaves.set(Partition::new(u16::from_be_bytes(*partition)), Some(sum));
-    }
-    Some(leaves)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
@@ -307,7 +297,7 @@ mod tests {
     use super::*;
     use crate::disk::entry::Stored;
     use crate::disk::scan::Corrupt;
-    use crate::disk::{key_at, storage_key_of};
+    use crate::disk::storage_key_of;
 
     const SALT: EntryHash = EntryHash::from_bytes([7; 16]);
 
@@ -317,6 +307,10 @@ mod tests {
     fn stored(key: &str, value: &'static str) -> Stored {
         let entry = Entry { record: Record::initial(key.as_bytes(), value.into()), ..Entry::default() };
         Stored::new(key.as_bytes(), &entry, SALT)
+    }
+
+    fn unknown_tree() -> MerkleTree {
+        MerkleTree::open(RecordKind::QuorumKey, None, Start::Unclean, true, SALT, &mut Batch::new())
     }
 
     fn keys() -> Vec<String> {
@@ -349,7 +343,7 @@ mod tests {
     #[test]
     fn pages_add_up_whatever_is_committed_before_and_while_they_are_read() {
         let mut store = store();
-        let mut tree = MerkleTree::new(RecordKind::QuorumKey, None, Start::Unclean, SALT);
+        let mut tree = unknown_tree();
         assert_eq!(tree.sum(Node::ROOT, &PartitionSet::of(|_| true)), None);
         let mut changing = keys().into_iter().step_by(7);
         let mut commit = |store: &mut Store, tree: &mut MerkleTree| {
@@ -393,7 +387,7 @@ mod tests {
         let truth = truth(&store);
         let held: Vec<Partition> = truth.iter().map(|(partition, _)| *partition).collect();
         let rotten = start_of(held[100])..start_of(held[120]);
-        let mut tree = MerkleTree::new(RecordKind::QuorumKey, None, Start::Unclean, SALT);
+        let mut tree = unknown_tree();
         while let Some(after) = tree.begin_page() {
             let mut page = page(&store, &after);
             if let Some(end) = page.entries.iter().position(|(storage_key, _)| rotten.contains(storage_key)) {
@@ -414,48 +408,5 @@ mod tests {
         let after = tree.begin_page().unwrap();
         tree.end_page(Some(&page(&store, &after)));
         assert_eq!(tree.leaves.get(held[7]), Some(truth[7].1));
-    }
-
-    #[test]
-    fn a_rebuild_goes_on_after_each_clean_stop() {
-        let store = store();
-        let mut tree = MerkleTree::new(RecordKind::QuorumKey, None, Start::Unclean, SALT);
-        // Each run reads less than a third of the store.
-        for _ in 0..4 {
-            for _ in 0..3 {
-                let page = tree.begin_page().map(|after| page(&store, &after));
-                tree.end_page(page.as_ref());
-            }
-            let mut batch = Batch::new();
-            tree.stage(&mut batch);
-            let kept = batch.writes().find_map(|(_, _, value)| value.cloned());
-            tree = MerkleTree::new(RecordKind::QuorumKey, kept.as_ref(), Start::Clean, SALT);
-        }
-        assert_eq!(tree.leaves.known(), Some(truth(&store)));
-    }
-
-    #[test]
-    fn leaves_outlive_a_clean_stop_and_no_other_end() {
-        let mut tree = MerkleTree::new(RecordKind::QuorumKey, None, Start::New, SALT);
-        let storage_key = storage_key_of(b"k");
-        assert_eq!(key_at(&storage_key).as_deref(), Some(&b"k"[..]));
-        tree.committed([LeafChange { storage_key, change: Some(stored("k", "v").fingerprint()) }]);
-        let mut batch = Batch::new();
-        tree.stage(&mut batch);
-        let kept = batch.writes().find_map(|(_, _, value)| value.cloned()).unwrap();
-        let again = MerkleTree::new(RecordKind::QuorumKey, Some(&kept), Start::Clean, SALT);
-        assert_eq!(again.leaves.known(), tree.leaves.known());
-        let unclean = MerkleTree::new(RecordKind::QuorumKey, Some(&kept), Start::Unclean, SALT);
-        let mut batch = Batch::new();
-        unclean.stage(&mut batch);
-        assert!(unclean.leaves.known().is_none() && batch.is_empty(), "nothing is known yet");
-        for len in 0..kept.len() {
-            assert!(decode(&kept.slice(..len)).is_none(), "{len} bytes");
-        }
-        for bit in 0..kept.len() * 8 {
-            let mut corrupt = kept.to_vec();
-            corrupt[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode(&corrupt.into()).is_none(), "bit {bit}");
-        }
     }
 }
