@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dkvs::ClientConfig;
 use dkvs_net::faults::Faults;
-use dkvs_tests::{Cluster, PATIENCE, Plan};
+use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -38,8 +38,12 @@ async fn a_thousand_operations_at_once_all_succeed_and_none_is_executed_twice() 
     for i in 0..500 {
         for key in [format!("k{i}"), format!("other {i}")] {
             let coordinator = cluster.owners(&key, 3)[0];
-            let counters: Vec<u64> =
-                cluster.stored(coordinator, &key).await.vv().iter().map(|dot| dot.counter).collect();
+            // The two other owners may have been the quorum.
+            let stored = async || {
+                Some(cluster.stored(coordinator, &key).await).filter(|record| !record.vv().is_empty())
+            };
+            let record = eventually("the coordinator's copy", stored).await;
+            let counters: Vec<u64> = record.vv().iter().map(|dot| dot.counter).collect();
             assert_eq!(counters, [1], "{key} was put once");
         }
     }
