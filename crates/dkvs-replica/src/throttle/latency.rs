@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!   usual       the latency that 199 of 200 requests keep, learned while background work cannot be to blame
-//!   late        a request that takes more than twice as long
+//!   late        a request that takes more than twice as long; under a light load, four times
 //!   slowdown    doubles if more than one request in 200 is late, and otherwise shrinks
 //!   allowance   lets requests take longer for a while, if even a crawl does not help
 //! ```
@@ -22,6 +22,11 @@ const USUAL_FIRST: Duration = Duration::from_millis(5);
 
 /// An outlier raises the usual latency by this factor. The requests between two outliers together undo that.
 const USUAL_STEP: f64 = 1.1;
+
+/// A request is late if it takes so many times the usual latency. Under a light load a single late one doubles the
+/// slowdown, so the limit is higher there.
+const LATE_FACTOR: f64 = 2.0;
+const LIGHT_LATE_FACTOR: f64 = 4.0;
 
 /// A quicker request is never late. Timers and schedulers are no finer.
 const LATE_MIN: Duration = Duration::from_millis(2);
@@ -59,11 +64,13 @@ struct Period {
     end: Instant,
     requests: u32,
     late: u32,
+    /// Whether the period before had too few requests to allow a single outlier.
+    is_light: bool,
 }
 
 impl Period {
-    fn begin(now: Instant) -> Self {
-        Self { end: now + PERIOD, requests: 0, late: 0 }
+    fn begin(now: Instant, requests_before: u32) -> Self {
+        Self { end: now + PERIOD, requests: 0, late: 0, is_light: requests_before < REQUESTS_PER_OUTLIER }
     }
 }
 
@@ -75,7 +82,7 @@ impl ClientLatency {
             slowdown: SLOWDOWN_MIN,
             worked_at: None,
             crawls_since: None,
-            period: Period::begin(now),
+            period: Period::begin(now, 0),
         }
     }
 
@@ -94,7 +101,8 @@ impl ClientLatency {
         }
         let took_s = took.as_secs_f64();
         self.period.requests += 1;
-        self.period.late += u32::from(took > LATE_MIN && took_s > 2.0 * self.usual_s * self.allowance);
+        let factor = if self.period.is_light { LIGHT_LATE_FACTOR } else { LATE_FACTOR };
+        self.period.late += u32::from(took > LATE_MIN && took_s > factor * self.usual_s * self.allowance);
         if self.worked_at.is_none_or(|at| now > at + AFTERMATH) {
             self.learn_usual(took_s);
         }
@@ -109,7 +117,8 @@ impl ClientLatency {
     }
 
     fn end_period(&mut self, now: Instant) {
-        let Period { requests, late, .. } = std::mem::replace(&mut self.period, Period::begin(now));
+        let Period { requests, late, .. } = self.period;
+        self.period = Period::begin(now, requests);
         // Few requests prove little, so they shrink it less.
         let evidence = (f64::from(requests) / f64::from(REQUESTS_PER_OUTLIER)).min(1.0);
         let is_late = late > requests / REQUESTS_PER_OUTLIER;
@@ -177,6 +186,20 @@ mod tests {
         }
         let hurts_below_16 = |slowdown| if slowdown < 16.0 { 50 * MS } else { 6 * MS };
         assert!(play(&mut latency, &mut now, true, hurts_below_16) >= 4.0);
+    }
+
+    #[test]
+    fn under_a_light_load_only_requests_that_are_much_later_slow_work_down() {
+        for (took, is_slowed_down) in [(15 * MS, false), (25 * MS, true)] {
+            let mut now = Instant::now();
+            let mut latency = ClientLatency::new(now);
+            for _ in 0..400 {
+                now += 5 * MS;
+                latency.worked(now);
+                latency.answered(took, now);
+            }
+            assert_eq!(latency.slowdown() > SLOWDOWN_MIN, is_slowed_down);
+        }
     }
 
     #[test]
