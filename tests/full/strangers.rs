@@ -30,7 +30,7 @@ use dkvs_proto::message::reap::ForgetStep;
 use dkvs_proto::message::register::{Action, Effect, Order, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::Compare;
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
-use dkvs_proto::message::run::{ReadRun, RunNames, RunPart};
+use dkvs_proto::message::run::{ReadRun, RunNames, RunPart, WriteRun};
 use dkvs_proto::message::view::{LayoutReport, ViewReport};
 use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Durability, Refusal, Request};
@@ -366,6 +366,8 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::MergeExtra { entries: Vec::new(), durability, cause, copies: 4 },
         Ask::MergeDigested { entries: Vec::new(), durability, cause, copies: 0 },
         Ask::MergeRun(Vec::new()),
+        Ask::DigestRun { keys: Vec::new(), removes: false },
+        Ask::ReplicateRun { entries: Vec::new(), durability, cause },
         Ask::Register(RegisterAsk::CountOf(disk)),
     ];
     let between_servers = |ask| Request::Replica(ReplicaRequest { ring, from: owner, to: owner, ask });
@@ -377,6 +379,8 @@ fn requests() -> Vec<(Role, Request)> {
     requests.push((Role::Write, Request::Client(ClientRequest::WritePages(write_pages.clone()))));
     requests.push((Role::Write, Request::Client(ClientRequest::WritePagesFor(write_pages, Effect::Job))));
     requests.push((Role::Write, Request::Client(ClientRequest::OutcomesSoFar(op))));
+    let run = WriteRun { ring, owner, are_registers: false, durability, writes: Vec::new() };
+    requests.push((Role::Write, Request::Client(ClientRequest::WriteRun(run))));
     let barrier = Barrier { ring, owner, since: None, stands_for: CachedGets::default() };
     requests.push((Role::Admin, Request::Client(ClientRequest::Barrier(barrier))));
     requests.push((Role::Admin, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Activity))));
@@ -437,6 +441,7 @@ fn place(request: &Request) -> usize {
             ClientRequest::Barrier(_) => 66,
             ClientRequest::WritePagesFor(..) => 72,
             ClientRequest::ReadRun(_) => 77,
+            ClientRequest::WriteRun(_) => 79,
             ClientRequest::Propose(propose) => match propose.orders[1].action {
                 Action::Read(_) => 30,
                 Action::Change { .. } => 31,
@@ -494,6 +499,8 @@ fn place(request: &Request) -> usize {
             Ask::MergeDigested { .. } => 56,
             Ask::Digests(_) => 64,
             Ask::MergeRun(_) => 78,
+            Ask::DigestRun { .. } => 80,
+            Ask::ReplicateRun { .. } => 81,
         },
     }
 }
@@ -536,7 +543,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=78), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=81), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -119,6 +119,7 @@ impl World {
             | ClientRequest::Edit(_)
             | ClientRequest::ListItems(_)
             | ClientRequest::ReadRun(_)
+            | ClientRequest::WriteRun(_)
             | ClientRequest::ListRegisters { .. } => panic!("{request:?}"),
         }
     }

@@ -46,6 +46,7 @@ fn refuses_as_damaged(answer: &ClientAnswer, server: ServerIndex) -> bool {
         | ClientAnswer::Changes(_)
         | ClientAnswer::Run(_)
         | ClientAnswer::RunSum(_)
+        | ClientAnswer::RunWritten(_)
         | ClientAnswer::LargestCollections(_)
         | ClientAnswer::Edited(_)
         | ClientAnswer::Copy(_) => false,

@@ -186,6 +186,7 @@ async fn a_blind_put_whose_second_write_hangs_at_its_coordinator_counts_the_othe
             | ClientAnswer::Changes(_)
             | ClientAnswer::Run(_)
             | ClientAnswer::RunSum(_)
+            | ClientAnswer::RunWritten(_)
             | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Edited(_)
             | ClientAnswer::Copy(_)) => panic!("{answer:?}"),

@@ -61,5 +61,6 @@ mod transactions;
 mod uploads;
 mod waiting;
 mod wake_ups;
+mod write_runs;
 
 mod stage;

@@ -151,6 +151,7 @@ impl Request {
             Self::Client(
                 ClientRequest::Put(_)
                 | ClientRequest::Edit(_)
+                | ClientRequest::WriteRun(_)
                 | ClientRequest::Get(_)
                 | ClientRequest::ScopedPut(..)
                 | ClientRequest::ScopedGet(..)
@@ -180,6 +181,8 @@ impl Request {
                 | Ask::MergeExtra { .. }
                 | Ask::MergeDigested { .. }
                 | Ask::MergeRun(_)
+                | Ask::DigestRun { .. }
+                | Ask::ReplicateRun { .. }
                 | Ask::Relay { .. }
                 | Ask::FetchMany(_)
                 | Ask::Digests(_)
@@ -213,9 +216,12 @@ impl Request {
     #[must_use]
     pub fn is_idempotent(&self) -> bool {
         match self {
-            Self::Client(ClientRequest::Put(_) | ClientRequest::ScopedPut(..) | ClientRequest::Edit(_)) => {
-                false
-            }
+            Self::Client(
+                ClientRequest::Put(_)
+                | ClientRequest::ScopedPut(..)
+                | ClientRequest::Edit(_)
+                | ClientRequest::WriteRun(_),
+            ) => false,
             Self::Client(ClientRequest::FrontEnd(ask)) => !ask.is_publish(),
             Self::Client(ClientRequest::Propose(propose)) => {
                 !propose.orders.iter().any(|order| order.action.is_first_copy())

@@ -4,6 +4,7 @@
 //! skew. This task then finds it in the expiry index (`disk::expiry`). Dropping is irreversible and spreads to the
 //! other replicas, so a peer's clock must agree first.
 //!
+//! Values that expire together lie in the index as they do on the disk, so they go as a run (`replica::runs`).
 //! The task keeps up with clients' writes (`replica::keep_up`). A backlog goes only as fast as their latency allows.
 
 use std::rc::Rc;
@@ -18,12 +19,14 @@ use tokio::time::sleep;
 use crate::clock::Clock;
 use crate::disk::expiry::{Expiring, start_of};
 use crate::disk::scan;
+use crate::kind::RecordKind;
+use crate::replica::runs::visit::Pacing;
 use crate::replica::{Replica, ReplicaError};
 use crate::throttle::PIECE_LEN;
 
 const TICK: Duration = Duration::from_secs(1);
 
-const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 256 << 10 };
+const PAGE: ScanLimit = ScanLimit { entries_max: 4_096, bytes_max: 256 << 10 };
 
 /// Bytes of records loaded per chunk, unless a single record is larger.
 const PIECE_BYTES_MAX: usize = 4 << 20;
@@ -110,21 +113,26 @@ async fn drop_values<T: Store>(
         while !due.is_empty() {
             let piece;
             (piece, due) = due.split_at(piece_len(due));
-            let drop_one = async |entry: &Expiring| {
-                if entry.len >= REMOVED_LEN_MIN
-                    && !replica.fetch(&entry.key).await?.entry().record.parts().is_empty()
-                {
+            let remove_long_parts = async |entry: &&Expiring| {
+                if !replica.fetch(&entry.key).await?.entry().record.parts().is_empty() {
                     remove_parts(&entry.key).await;
-                }
-                replica.load(&entry.key).await?;
-                if replica.expire(entry)? && is_first_owner(&entry.key) {
-                    replica.count_expired_key();
                 }
                 Ok::<_, ReplicaError>(())
             };
-            for entries in piece.chunks(PIECE_LEN) {
-                replica.keep_up(entries.len(), None, try_join_all(entries.iter().map(&drop_one))).await?;
+            let long = Vec::from_iter(piece.iter().filter(|entry| entry.len >= REMOVED_LEN_MIN));
+            for entries in long.chunks(PIECE_LEN) {
+                replica
+                    .keep_up(entries.len(), None, try_join_all(entries.iter().map(&remove_long_parts)))
+                    .await?;
             }
+            let keys = Vec::from_iter(piece.iter().map(|entry| entry.key.clone()));
+            let drop_one = |index: usize| {
+                if replica.expire(&piece[index])? && is_first_owner(&keys[index]) {
+                    replica.count_expired_key();
+                }
+                Ok(())
+            };
+            replica.visit_run(RecordKind::QuorumKey, &keys, Pacing::KeepUp(None), &drop_one).await?;
             replica.all_done(false).await?;
         }
         if let Some(next) = later.first() {

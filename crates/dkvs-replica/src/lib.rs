@@ -95,6 +95,8 @@ pub use replica::quorum_keys::write::{ClientWrite, Made, TOO_MANY_VERSIONS};
 pub use replica::runs::read::Run;
 #[doc(hidden)]
 pub use replica::runs::read::{RegisterRun, ScannedRegister};
+#[doc(hidden)]
+pub use replica::runs::visit::Pacing;
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;
 

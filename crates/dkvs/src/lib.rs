@@ -160,7 +160,9 @@ pub use watch::{Cursor, CursorParseError, Watch};
 #[doc(hidden)]
 pub use {
     admin::activity,
+    dkvs_proto::message::run::{NewValue, RunOutcome},
     front_end::cache_metrics::ReadCacheMetrics,
+    front_end::write_run::RunChange,
     listing::runs::{RunCursor, RunPage, RunReader, RunValue},
     listing::{Listing, walk::KeyWalk},
     quorum_keys::merging::Edited,

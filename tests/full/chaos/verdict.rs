@@ -120,6 +120,7 @@ impl Reader {
             | ClientAnswer::Changes(_)
             | ClientAnswer::Run(_)
             | ClientAnswer::RunSum(_)
+            | ClientAnswer::RunWritten(_)
             | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Edited(_)
             | ClientAnswer::Failed(_) => None,
@@ -152,6 +153,7 @@ impl Reader {
             | ClientAnswer::Changes(_)
             | ClientAnswer::Run(_)
             | ClientAnswer::RunSum(_)
+            | ClientAnswer::RunWritten(_)
             | ClientAnswer::LargestCollections(_)
             | ClientAnswer::Edited(_)
             | ClientAnswer::Failed(_) => None,

@@ -783,10 +783,10 @@ fn every_message_has_a_vector() {
         messages.map(|(_, bytes)| bytes[start]).collect::<BTreeSet<u8>>()
     };
     for (prefix, kind, head, count) in [
-        ("client_request", Kind::ClientRequest, "", 23),
-        ("client_answer", Kind::ClientAnswer, "", 19),
-        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 23),
-        ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 10),
+        ("client_request", Kind::ClientRequest, "", 24),
+        ("client_answer", Kind::ClientAnswer, "", 20),
+        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 25),
+        ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 11),
         ("replica_answer", Kind::ReplicaAnswer, "", 18),
         ("admin_request", Kind::AdminRequest, "", 16),
         ("admin_answer", Kind::AdminAnswer, "", 17),

@@ -129,6 +129,7 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
             | ClientRequest::ListRegisters { list, .. },
         ) => list.ring,
         Request::Client(ClientRequest::ReadRun(read)) => read.list.ring,
+        Request::Client(ClientRequest::WriteRun(run)) => run.ring,
         Request::Client(ClientRequest::ReadRange(range)) => range.ring,
         Request::Client(ClientRequest::Watch(watch)) => watch.ring,
         Request::Client(

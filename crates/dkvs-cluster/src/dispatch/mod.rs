@@ -46,13 +46,13 @@ use dkvs_proto::message::client::{
 };
 use dkvs_proto::message::range::ReadRange;
 use dkvs_proto::message::register::{Effect, Propose, ReadRegisters};
-use dkvs_proto::message::replica::{Ask, Entry, ReplicaAnswer, ReplicaRequest};
-use dkvs_proto::message::run::ReadRun;
+use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::run::{ReadRun, WriteRun};
 use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::throttle::PIECE_LEN;
-use dkvs_replica::{PerKind, RecordKind, Replica, ReplicaError, WriteOptions};
+use dkvs_replica::{Pacing, PerKind, RecordKind, Replica, ReplicaError, WriteOptions};
 use futures::FutureExt;
 
 use self::role::permit;
@@ -149,6 +149,7 @@ impl Dispatcher {
             | ClientRequest::List(List { owner, .. })
             | ClientRequest::ListItems(List { owner, .. })
             | ClientRequest::ReadRun(ReadRun { list: List { owner, .. }, .. })
+            | ClientRequest::WriteRun(WriteRun { owner, .. })
             | ClientRequest::ReadRange(ReadRange { owner, .. })
             | ClientRequest::ReadMany(ReadMany { owner, .. })
             | ClientRequest::ListRegisters { list: List { owner, .. }, .. }
@@ -192,6 +193,7 @@ impl Dispatcher {
 
             // Runs, barriers and watches cover both kinds, and the front end neither.
             ClientRequest::ReadRun(read) => self.read_run(read, reply),
+            ClientRequest::WriteRun(run) => self.write_run(run, lease, reply),
             ClientRequest::Barrier(barrier) => self.barrier(barrier, reply),
             ClientRequest::FrontEnd(ask) => self.front_end(ask, &lease, reply),
             ClientRequest::Watch(watch) => self.watches.handle(&watch, reply.into_responder()),
@@ -215,6 +217,7 @@ impl Dispatcher {
             ClientRequest::ReadRegisters(ReadRegisters { ring, .. })
             | ClientRequest::Barrier(Barrier { ring, .. })
             | ClientRequest::Watch(Watch { ring, .. })
+            | ClientRequest::WriteRun(WriteRun { ring, .. })
             | ClientRequest::Propose(Propose { ring, .. }) => self.check_ring(*ring),
             ClientRequest::ReadMany(read) => self.check_ring(read.ring),
             ClientRequest::FrontEnd(_) | ClientRequest::CheckContext { .. } => Ok(()),
@@ -296,7 +299,15 @@ impl Dispatcher {
                 }
                 self.merge_all(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }
-            Ask::MergeRun(entries) => self.merge_run(address, entries, lease, reply),
+            Ask::MergeRun(entries) => {
+                self.owners.peers.note_run(RecordKind::QuorumKey);
+                self.merge_run(address, entries, self.owners.catch_up(), Pacing::Yield, lease, reply);
+            }
+            Ask::ReplicateRun { entries, durability, cause } => {
+                let options = WriteOptions { durability, cause, copies: 0 };
+                self.merge_run(address, entries, options, Pacing::of(cause != Cause::Put), lease, reply);
+            }
+            Ask::DigestRun { keys, removes } => self.digest_run(keys, Pacing::of(removes), reply),
             Ask::Relay { entries, durability, cause, copies } => {
                 self.relay(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }

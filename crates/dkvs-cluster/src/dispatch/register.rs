@@ -61,6 +61,9 @@ impl Dispatcher {
             }),
             RegisterAsk::Holds { after, until, digests } => self.tell_lacking(after, until, digests, reply),
             RegisterAsk::Copy(states) => self.take_copies(from, states, reply),
+            RegisterAsk::VoteRun { count, votes, removes } => self.later(reply, async move |dispatcher| {
+                dispatcher.registers.vote_on_run(from, count, votes, removes).await
+            }),
             RegisterAsk::Inherit { promise, floor } => {
                 let commit = replica.inherit(promise, floor);
                 self.confirm(reply, async move |dispatcher| {

@@ -32,6 +32,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             ClientRequest::Put(_)
             | ClientRequest::ScopedPut(..)
             | ClientRequest::Edit(_)
+            | ClientRequest::WriteRun(_)
             | ClientRequest::OutcomesSoFar(_)
             | ClientRequest::WritePages(_)
             | ClientRequest::WritePagesFor(..),

@@ -1,5 +1,6 @@
 //! Handles sorted runs, of both kinds of records. The caller has checked role and ring.
 
+use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::rc::Rc;
 
@@ -7,13 +8,15 @@ use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Outcome;
 use dkvs_net::{Lease, Responder};
 use dkvs_proto::message::Refusal;
+use dkvs_proto::message::admin::Operation;
 use dkvs_proto::message::client::ClientAnswer;
 use dkvs_proto::message::register::CopiedState;
 use dkvs_proto::message::replica::{DigestedEntry, ReplicaAnswer};
-use dkvs_proto::message::run::{ReadRun, RunNames, RunPart};
-use dkvs_replica::{RecordKind, ReplicaError};
+use dkvs_proto::message::run::{ReadRun, RunNames, RunOutcome, RunPart, WRITES_MAX, WriteRun};
+use dkvs_replica::{Pacing, RecordKind, ReplicaError, WriteOptions};
 
 use super::{Dispatcher, answer};
 use crate::requests::client_reply::ClientReply;
@@ -47,21 +50,69 @@ impl Dispatcher {
         });
     }
 
+    pub(super) fn write_run(self: &Rc<Self>, run: WriteRun, lease: Lease, reply: ClientReply) {
+        let WriteRun { are_registers, durability, writes, .. } = run;
+        if writes.len() > WRITES_MAX {
+            return reply.refuse(Refusal::Invalid("too many writes in one run".into()));
+        }
+        if reply.may_be_repeated() {
+            return reply.send(ClientAnswer::RunWritten(vec![RunOutcome::Unknown; writes.len()]));
+        }
+        let dispatcher = self.clone();
+        self.answer_client(reply, async move {
+            let outcomes = if are_registers {
+                dispatcher.registers.write_run(&writes, &lease).await
+            } else {
+                dispatcher.coordinator.write_run(&writes, durability, &lease).await
+            };
+            let written =
+                writes.iter().zip(&outcomes).filter(|(_, outcome)| **outcome == RunOutcome::Written);
+            for (write, _) in written {
+                let is_delete = write.value.is_none() && !are_registers;
+                let operation = if is_delete { Operation::Delete } else { Operation::Put };
+                dispatcher.metrics.requests.count_untimed(operation, Outcome::Ok, 1);
+            }
+            Ok(ClientAnswer::RunWritten(outcomes))
+        });
+    }
+
+    /// Tells the coordinator of a run the digest of each key's record.
+    pub(super) fn digest_run(self: &Rc<Self>, keys: Vec<Bytes>, pacing: Pacing, reply: Responder) {
+        self.later(reply, async move |dispatcher| {
+            keys.iter().try_for_each(|key| check_key(key))?;
+            let replica = &dispatcher.owners.replica;
+            let digests = RefCell::new(vec![None; keys.len()]);
+            let tell = |index: usize| {
+                digests.borrow_mut()[index] = replica.newest_digest(&keys[index]);
+                Ok(())
+            };
+            let visited = replica.visit_run(RecordKind::QuorumKey, &keys, pacing, &tell).await;
+            visited.map_err(ReplicaError::refusal)?;
+            dispatcher.owners.peers.check()?;
+            Ok(ReplicaAnswer::Digests(digests.into_inner()))
+        });
+    }
+
     /// Merges a peer's run of records, and replies once they are committed.
     pub(super) fn merge_run(
         self: &Rc<Self>,
         from: SocketAddr,
         entries: Vec<DigestedEntry>,
+        options: WriteOptions,
+        pacing: Pacing,
         lease: Lease,
         reply: Responder,
     ) {
         if let Err(refusal) = entries.iter().try_for_each(|entry| check_key(&entry.key)) {
             return answer(reply, Err(refusal));
         }
-        self.owners.peers.note_run(RecordKind::QuorumKey);
         let dispatcher = self.clone();
         self.spawn(async move {
-            dispatcher.merged(dispatcher.owners.merge_run(from, &entries, &lease).await, None, reply);
+            dispatcher.merged(
+                dispatcher.owners.merge_run(from, &entries, options, pacing, &lease).await,
+                None,
+                reply,
+            );
         });
     }
 

@@ -66,6 +66,7 @@ impl Activity {
             ClientRequest::List(_)
             | ClientRequest::ListItems(_)
             | ClientRequest::ReadRun(_)
+            | ClientRequest::WriteRun(_)
             | ClientRequest::ListRegisters { .. }
             | ClientRequest::FrontEnd(_)
             | ClientRequest::Watch(_)

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 pub(crate) struct ClientReply {
     reply: Responder,
     requests: Arc<Requests>,
-    /// `None` for a forwarded request, which the forwarding server counts, and for registers, which count by key.
+    /// `None` for a forwarded request, which the forwarding server counts, and for registers and runs, which count by key.
     operation: Option<Operation>,
     arrived: Instant,
     /// Its background work follows the latency. Empty for a request that waits or scans by its nature.
@@ -38,6 +38,7 @@ impl ClientReply {
             | ClientRequest::ReadRegisters(_)
             | ClientRequest::Barrier(_)
             | ClientRequest::Propose(_)
+            | ClientRequest::WriteRun(_)
             | ClientRequest::Watch(_)
             | ClientRequest::CheckContext { .. }
             | ClientRequest::ReadPages(_)
@@ -121,6 +122,7 @@ pub(crate) fn is_foreground(request: &ClientRequest) -> bool {
         ClientRequest::FrontEnd(_)
             | ClientRequest::Watch(_)
             | ClientRequest::ReadRun(_)
+            | ClientRequest::WriteRun(_)
             | ClientRequest::WritePages(_)
             | ClientRequest::WritePagesFor(..)
     )
@@ -135,6 +137,7 @@ fn outcome(operation: Operation, answer: &ClientAnswer) -> Outcome {
         | ClientAnswer::List(_)
         | ClientAnswer::Run(_)
         | ClientAnswer::RunSum(_)
+        | ClientAnswer::RunWritten(_)
         | ClientAnswer::Range(_)
         | ClientAnswer::Pages(_)
         | ClientAnswer::PagesWritten

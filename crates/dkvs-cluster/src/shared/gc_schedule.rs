@@ -15,7 +15,10 @@ use crate::shared::peers::Peers;
 const KEYS_PER_SERVER: usize = 8;
 
 /// The keys of a batch in a small cluster.
-const BATCH_KEYS_MIN: usize = 512;
+const BATCH_KEYS_MIN: usize = 2_048;
+
+/// The same if a path between servers may be narrow.
+const DISTANT_BATCH_KEYS_MIN: usize = 512;
 
 /// Steps that are under way at once. Each has a copy of its batch's keys.
 pub(crate) const CALLS_AT_ONCE: usize = 32;
@@ -51,7 +54,8 @@ impl GcSchedule {
 
 /// The keys that share the messages of each step.
 pub(crate) fn batch_keys(peers: &Peers) -> usize {
-    full_round(peers).max(BATCH_KEYS_MIN)
+    let has_distant = peers.others().any(|server| peers.is_distant(server));
+    full_round(peers).max(if has_distant { DISTANT_BATCH_KEYS_MIN } else { BATCH_KEYS_MIN })
 }
 
 fn full_round(peers: &Peers) -> usize {

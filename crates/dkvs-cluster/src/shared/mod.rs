@@ -14,6 +14,8 @@
 
 pub(crate) mod owners;
 
+pub(crate) mod runs;
+
 pub(crate) mod peers;
 
 pub(crate) mod datacenters;

@@ -20,7 +20,7 @@ use dkvs_proto::message::admin::LagReport;
 use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::replica::{Ask, Cause, DigestedEntry, Entry, ReplicaAnswer};
 use dkvs_replica::throttle::PIECE_LEN;
-use dkvs_replica::{Clock, Merged, RecordKind, Replica, ReplicaError, WriteOptions, read_record};
+use dkvs_replica::{Clock, Merged, Pacing, RecordKind, Replica, ReplicaError, WriteOptions, read_record};
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, timeout_at};
 
@@ -331,10 +331,11 @@ impl Owners {
         &self,
         from: SocketAddr,
         entries: &[DigestedEntry],
+        options: WriteOptions,
+        pacing: Pacing,
         lease: &Lease,
     ) -> Merging {
         let keys = Vec::from_iter(entries.iter().map(|entry| entry.key.clone()));
-        let options = self.catch_up();
         let commit = Cell::new(0);
         let merge = |index: usize| {
             self.peers.check().map_err(ReplicaError::Refused)?;
@@ -342,7 +343,7 @@ impl Owners {
             commit.set(commit.get().max(merged.commit));
             Ok(())
         };
-        self.replica.write_run(RecordKind::QuorumKey, &keys, merge).await?;
+        self.replica.visit_run(RecordKind::QuorumKey, &keys, pacing, &merge).await?;
         Ok(Merged { commit: commit.get(), ..Merged::NOTHING })
     }
 

@@ -302,6 +302,14 @@ impl Proposal {
         self.list(stamp, Answer { version, reply })
     }
 
+    /// Sets or deletes the value, with a version above `above`. Nothing is listed, so the change must not be repeated.
+    #[doc(hidden)]
+    pub fn replace(&mut self, value: Option<Value>, above: u64) {
+        self.state.version = self.tick(above.div_ceil(1_000));
+        self.state.timekeeper = self.now.timekeeper;
+        self.state.value = value;
+    }
+
     fn unchanged(&mut self, stamp: Stamp, answer: Answer) -> Applied {
         if !stamp.is_repeated {
             return Applied::Answered(answer);

@@ -16,7 +16,7 @@ pub use super::list::{List, Listed, ListedKey};
 use super::pages::{CollectionSize, ReadPages, WritePages};
 use super::range::{OwnRange, ReadRange};
 use super::register::{Effect, Held, Outcome, Propose, ReadRegisters};
-use super::run::{OwnRun, ReadRun};
+use super::run::{OwnRun, ReadRun, RunOutcome, WriteRun};
 pub use super::value::{Found, OwnCopy, PutBody, Token};
 use super::watch::{Notices, Watch};
 use super::{Durability, Refusal};
@@ -86,6 +86,9 @@ pub enum ClientRequest {
     /// Read one owner's copies of a range of partitions, or their sum. Needs protocol 18.
     #[doc(hidden)]
     ReadRun(ReadRun),
+    /// Writes many keys. Protocol 18.
+    #[doc(hidden)]
+    WriteRun(WriteRun),
 }
 
 impl ClientRequest {
@@ -241,6 +244,9 @@ pub enum ClientAnswer {
     /// The XOR of one owner's digests. `None` if it cannot tell them all.
     #[doc(hidden)]
     RunSum(Option<EntryHash>),
+    /// The outcome of each write of a run.
+    #[doc(hidden)]
+    RunWritten(#[serde(with = "wire::list")] Vec<RunOutcome>),
 }
 
 /// A put that succeeded.

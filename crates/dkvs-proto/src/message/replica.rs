@@ -173,6 +173,26 @@ pub enum Ask {
     /// Anti-entropy: merge these records, which are in their order on the disk and mostly new here. Needs protocol 18.
     #[doc(hidden)]
     MergeRun(#[serde(with = "wire::list")] Vec<DigestedEntry>),
+    /// Like `Digests`, for the keys of a client's run. It waits for the disk. This and the next need protocol 18.
+    #[doc(hidden)]
+    DigestRun {
+        /// The keys.
+        #[serde(with = "wire::keys")]
+        keys: Vec<Bytes>,
+        /// Whether the run deletes them.
+        removes: bool,
+    },
+    /// Like `MergeRun`, for the records of a client's run.
+    #[doc(hidden)]
+    ReplicateRun {
+        /// The records.
+        #[serde(with = "wire::list")]
+        entries: Vec<DigestedEntry>,
+        /// As in `Merge`.
+        durability: Durability,
+        /// As in `Merge`.
+        cause: Cause,
+    },
 }
 
 impl Ask {

@@ -1,19 +1,30 @@
-//! Sorted runs for clients: the keys of a range of partitions with their values, for a backup. Protocol 18.
+//! Sorted runs for clients: many keys in one message. Protocol 18.
+//!
+//! A backup reads the keys of a range of partitions with their values:
 //!
 //! ```text
 //!   one owner      ReadRun, Values ──> a page of a listing, with the content of each key
 //!   other owners   ReadRun, Sum    ──> the XOR of the digests that they would list up to the same key
 //! ```
 //! If the sums are equal, a quorum agrees on each key of the page, just as in a direct read.
+//!
+//! A restore, an import and `FLUSHDB` send a [`WriteRun`] to the first owner of its keys.
 
 use bytes::Bytes;
-use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::causal::hlc::{Hlc, WallMs};
+use dkvs_core::causal::record::OpId;
 use dkvs_core::register::Kind;
+use dkvs_core::ring::RingId;
+use dkvs_core::ring::servers::ServerIndex;
 use serde::{Deserialize, Serialize};
 
+use super::Durability;
 use super::list::{List, Listed};
 use super::value::{Found, Token};
 use crate::wire;
+
+/// Most writes in a [`WriteRun`].
+pub const WRITES_MAX: usize = 2_048;
 
 /// Reads one owner's copies of a range, in their order on its disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,4 +86,65 @@ pub enum RunContent {
         /// When it expires.
         expires: Option<WallMs>,
     },
+}
+
+/// Gives values to keys that have none, or deletes keys. The answer has a [`RunOutcome`] for each.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WriteRun {
+    /// The client's ring.
+    pub ring: RingId,
+    /// The server that is asked.
+    pub owner: ServerIndex,
+    /// Whether the keys are the names of registers.
+    pub are_registers: bool,
+    /// As in a put.
+    pub durability: Durability,
+    /// The writes, best in their order on the disk.
+    #[serde(with = "wire::list")]
+    pub writes: Vec<RunWrite>,
+}
+
+/// The write of one key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunWrite {
+    /// The quorum key, or the register's name.
+    #[serde(with = "wire::bytes")]
+    pub key: Bytes,
+    /// As in a put. Registers need none.
+    pub op: OpId,
+    /// `None` deletes the key.
+    pub value: Option<NewValue>,
+}
+
+/// Whether a run writes no value.
+#[must_use]
+pub fn only_deletes(writes: &[RunWrite]) -> bool {
+    writes.iter().all(|write| write.value.is_none())
+}
+
+/// The value for a key that has none.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewValue {
+    /// Its type. A quorum key takes only strings.
+    pub kind: Kind,
+    /// Its encoding.
+    #[serde(with = "wire::bytes")]
+    pub bytes: Bytes,
+    /// When it expires.
+    pub expires: Option<WallMs>,
+    /// For a quorum key: the timestamp that it keeps.
+    pub written: Option<Hlc>,
+    /// For a register: its version will be higher than this.
+    pub above: u64,
+}
+
+/// What a run has done to one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RunOutcome {
+    /// All owners of a quorum key have the write, or a majority of a register's.
+    Written,
+    /// Nothing was written. The key may have a value, or is no case for a run.
+    Untouched,
+    /// The write may have taken effect, or may do so later.
+    Unknown,
 }

@@ -26,7 +26,12 @@ impl RecentWrites {
         if self.keys.len() > KEYS_MAX
             && let Some((_, acked)) = self.keys.pop_front()
         {
-            self.fewest_before = Some(self.fewest_before.map_or(acked, |fewest| fewest.min(acked)));
+            self.add_unnamed(acked);
         }
+    }
+
+    /// Counts writes whose keys are not kept.
+    pub(crate) fn add_unnamed(&mut self, acked: usize) {
+        self.fewest_before = Some(self.fewest_before.map_or(acked, |fewest| fewest.min(acked)));
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::Replica;
 
 /// The steps that a write earns for each server of the ring, since a server takes part in the GC of all tombstones. One
-/// costs five steps, the leader's scan a sixth, and an expiry a seventh. The rest is a margin.
+/// costs five steps, the leader's scan a sixth, and an expiry a seventh. A register costs as many. The rest is a margin.
 const STEPS_PER_WRITE: usize = 16;
 
 /// Most credit that can be saved up, in steps.
@@ -34,8 +34,13 @@ impl Credit {
     /// Credits a put or a merge. The writes of expiry and of the scrub earn nothing, or a backlog would pay for itself.
     pub(super) fn earn_for(&self, written: &Entry) {
         if written.record.has_expiry() || written.is_deleted() {
-            self.steps.set((self.steps.get() + self.steps_per_write).min(CREDIT_MAX));
+            self.earn();
         }
+    }
+
+    /// Credits a client's write of a tombstone, or of a value that expires.
+    pub(super) fn earn(&self) {
+        self.steps.set((self.steps.get() + self.steps_per_write).min(CREDIT_MAX));
     }
 
     /// Returns false, and takes nothing, if there is too little.

@@ -1,6 +1,9 @@
 //! The state that every kind of record has, and how commits change it.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
+use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
 
@@ -17,27 +20,39 @@ pub(super) struct KindState {
     pub(super) totals: Totals,
     /// Set once eviction has asked.
     pub(super) live_bytes: Option<LiveBytes>,
-    /// Set while the range of a run is scanned.
-    pub(super) scanned: Option<ScannedRange>,
+    /// The scans that are under way for runs.
+    scans: Vec<Weak<ScannedRange>>,
 }
 
-/// A range of storage keys that is being scanned, so that a [run](super::runs) can be stored there.
+/// A range of storage keys that is being scanned for a [run](super::runs).
 pub(super) struct ScannedRange {
-    pub(super) range: RangeInclusive<Bytes>,
-    /// Whether a commit has changed one of its keys since the scan began.
-    pub(super) is_changed: bool,
+    range: RangeInclusive<Bytes>,
+    /// Those that commits have changed since the scan began.
+    pub(super) changed: RefCell<BTreeSet<Bytes>>,
 }
 
 impl KindState {
     pub(super) fn new(cache: Cache, tree: MerkleTree, totals: Totals) -> Self {
-        Self { cache, tree, totals, live_bytes: None, scanned: None }
+        Self { cache, tree, totals, live_bytes: None, scans: Vec::new() }
+    }
+
+    /// Notes the changes in a range, until the result is dropped.
+    pub(super) fn begin_scan(&mut self, range: RangeInclusive<Bytes>) -> Rc<ScannedRange> {
+        let scanned = Rc::new(ScannedRange { range, changed: RefCell::default() });
+        self.scans.retain(|scan| scan.strong_count() > 0);
+        self.scans.push(Rc::downgrade(&scanned));
+        scanned
     }
 
     /// Shows the entries of the commit in flight to readers and to anti-entropy.
     pub(super) fn finish_commit(&mut self, totals: Totals, leaves: Vec<LeafChange>) {
         self.cache.finish_commit();
-        if let Some(scanned) = &mut self.scanned {
-            scanned.is_changed |= leaves.iter().any(|leaf| scanned.range.contains(&leaf.storage_key));
+        for scanned in self.scans.iter().filter_map(Weak::upgrade) {
+            let storage_keys = leaves.iter().map(|leaf| &leaf.storage_key);
+            scanned
+                .changed
+                .borrow_mut()
+                .extend(storage_keys.filter(|key| scanned.range.contains(*key)).cloned());
         }
         self.tree.committed(leaves);
         self.totals = totals;

@@ -203,6 +203,12 @@ impl<T: Store> Replica<T> {
         Stored::trusted(self.state.borrow_mut().quorum_keys.common.cache.committed(key))
     }
 
+    /// The entry of a cached key that the next write builds on. It may not be committed yet.
+    #[doc(hidden)]
+    pub fn newest(&self, key: &[u8]) -> Stored {
+        self.state.borrow_mut().quorum_keys.newest(key)
+    }
+
     /// The committed entry of a key, if it is cached.
     pub fn committed_at_hand(&self, key: &[u8]) -> Option<Stored> {
         self.state.borrow_mut().quorum_keys.common.cache.committed_if_here(key).map(Stored::trusted)

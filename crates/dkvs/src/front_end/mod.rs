@@ -1,9 +1,10 @@
-//! What only the Redis and HTTP front ends call. A user of the library can skip this folder, and nothing else in the
-//! crate depends on it.
+//! What only the front ends and our own tools call. A user of the library can skip this folder, and nothing else in
+//! the crate depends on it.
 //!
 //! A front end runs in a server's process. It [sets up](setup) its client, which reaches that server without the
 //! network ([`local`]). It runs [`commands`] on registers, and answers [`cached_reads`]. The Redis front end also
 //! copies [`large_values`], [renames](rename) registers, [`counts`] keys, and calls its [`peers`].
+//! `FLUSHDB`, restores and imports use [`write_run`].
 
 pub(crate) mod cache_metrics;
 mod cached_reads;
@@ -15,3 +16,4 @@ mod local;
 mod peers;
 mod rename;
 mod setup;
+pub(crate) mod write_run;

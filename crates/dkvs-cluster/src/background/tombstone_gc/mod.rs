@@ -44,7 +44,6 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::reap::ReapKey;
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_replica::membership::Views;
-use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{ReplicaError, WriteOptions};
 use dkvs_storage::StoreError;
 use futures::stream::{self, StreamExt, TryStreamExt};
@@ -253,7 +252,7 @@ impl GcRound<'_> {
         if !self.owners.replica.pieces.is_slowed_down() {
             return vec![keys];
         }
-        keys.chunks(PIECE_LEN).map(<[_]>::to_vec).collect()
+        keys.chunks(self.owners.replica.pieces.bulk_len()).map(<[_]>::to_vec).collect()
     }
 
     /// Runs one step on `servers`. Returns the keys that pass on all of them.

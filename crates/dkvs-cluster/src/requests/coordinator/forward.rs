@@ -94,6 +94,7 @@ impl Coordinator {
                         | ClientAnswer::Checked(_)
                         | ClientAnswer::Run(_)
                         | ClientAnswer::RunSum(_)
+                        | ClientAnswer::RunWritten(_)
                         | ClientAnswer::FrontEnd(_) => (RouteReply::Nonsense, OwnerAnswer::TimedOut),
                     };
                     if route.heard(reply, maybe_done_before) {

@@ -9,6 +9,7 @@
 //!   tells the client;
 //! - [`get`] collects the owners' records, and does read repair;
 //! - [`edit`] does both, for a counter or a collection that merges;
+//! - [`runs`] does both for many keys at once, for a restore or `FLUSHDB`;
 //! - [`forward`] sends a put to an owner when this server is not one;
 //! - [`hints`] stores the record for owners that missed it.
 //!
@@ -33,6 +34,8 @@ pub(crate) mod get;
 mod edit;
 
 mod evict;
+
+mod runs;
 
 pub(crate) mod forward;
 

@@ -14,13 +14,14 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Held, Phase, ReadRegisters, Tombstone, Vote, VoteCount, Voted, Voting};
 use dkvs_proto::message::replica::ReplicaAnswer;
 use dkvs_proto::register::Accepted;
-use dkvs_replica::ReplicaError;
+use dkvs_replica::{Pacing, RecordKind, ReplicaError};
 use futures::stream::{self, StreamExt};
+use tokio::time::Instant;
 
 use super::pages::catch_up::Deferred;
 use super::queue::decode;
 use super::votes::VOTES_MAX;
-use super::{Registers, check_name};
+use super::{CALL_MAX, Registers, check_name};
 
 /// Concurrent loads of one request. They reach the disk as one group.
 const LOADS_AT_ONCE: usize = 32;
@@ -75,7 +76,7 @@ impl Registers {
     }
 
     /// Votes on a cached register. Returns the commit that the answer must wait for.
-    fn vote(self: &Rc<Self>, Vote { name, phase }: &Vote, len: &Cell<usize>) -> (Voted, u64) {
+    pub(super) fn vote(self: &Rc<Self>, Vote { name, phase }: &Vote, len: &Cell<usize>) -> (Voted, u64) {
         let replica = &self.owners.replica;
         let cast = || {
             let group = self.check().and_then(|()| self.own_group(name)).map_err(Voted::Refused)?.id;
@@ -215,13 +216,13 @@ impl Registers {
         let peers = &self.owners.peers;
         let replica = &self.owners.replica;
         let erase = |name: &Bytes| {
-            check_name(name).and_then(|()| replica.check_voting())?;
+            replica.check_voting()?;
             if peers.ring.is_changing() || self.group(name).owners.contains(&peers.me) {
                 return Err(Refusal::Invalid("the server may need this register".into()));
             }
             replica.erase_register(name).map_err(ReplicaError::refusal)
         };
-        self.synced(self.for_each_loaded(names, |name| name, erase).await).await
+        self.remove_all(names, |index| erase(&names[index])).await
     }
 
     /// Tombstone GC: removes tombstones that all owners hold.
@@ -231,12 +232,27 @@ impl Registers {
             replica.check_voting()?;
             replica.forget_register(self.own_group(name)?.id, name, *ballot).map_err(ReplicaError::refusal)
         };
-        self.synced(self.for_each_loaded(tombstones, |tombstone| &tombstone.name, forget).await).await
+        let names = Vec::from_iter(tombstones.iter().map(|tombstone| tombstone.name.clone()));
+        self.remove_all(&names, |index| forget(&tombstones[index])).await
     }
 
-    async fn synced(&self, commits: Vec<Answered<u64>>) -> Answered<()> {
-        let last = commits.into_iter().try_fold(0, |last, commit| commit.map(|commit| commit.max(last)))?;
-        self.owners.replica.done(last).await.map_err(|error| ReplicaError::from(error).refusal())
+    /// Calls `remove` with the index of each register while that is cached, and waits for the commits that it returns.
+    async fn remove_all(&self, names: &[Bytes], remove: impl Fn(usize) -> Answered<u64>) -> Answered<()> {
+        let replica = &self.owners.replica;
+        names.iter().try_for_each(|name| check_name(name))?;
+        let last_commit = Cell::new(0);
+        let remove = |index: usize| {
+            let commit = self.check().and_then(|()| remove(index)).map_err(ReplicaError::Refused)?;
+            last_commit.update(|last| commit.max(last));
+            Ok(())
+        };
+        // The leader does not wait for long.
+        let pacing = Pacing::KeepUp(Some(Instant::now() + CALL_MAX / 4));
+        replica
+            .visit_run(RecordKind::Register, names, pacing, &remove)
+            .await
+            .map_err(ReplicaError::refusal)?;
+        replica.done(last_commit.get()).await.map_err(|error| ReplicaError::from(error).refusal())
     }
 
     /// Runs `work` for each item as soon as its register is cached.

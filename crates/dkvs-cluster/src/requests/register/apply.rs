@@ -129,7 +129,7 @@ impl Registers {
         Reading { now: time.now, earliest: time.earliest, timekeeper }
     }
 
-    fn begin_proposal(&self, state: State) -> (Proposal, Reading) {
+    pub(super) fn begin_proposal(&self, state: State) -> (Proposal, Reading) {
         let listed_ms_max = ms(self.config.timeout_max);
         let clock = self.read_clock();
         let now = Now { wall_ms: clock.now, timekeeper: clock.timekeeper, listed_ms_max };

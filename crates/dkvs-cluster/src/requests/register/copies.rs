@@ -22,7 +22,7 @@ use dkvs_proto::message::client::OwnerAnswer;
 use dkvs_proto::message::register::{CopiedState, RegisterAsk, Voted};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::register::Accepted;
-use dkvs_replica::{RecordKind, ReplicaError, ScannedRegister};
+use dkvs_replica::{Pacing, RecordKind, ReplicaError, ScannedRegister};
 use tokio::time::Instant;
 
 use super::{Registers, check_name};
@@ -110,7 +110,10 @@ impl Registers {
             votes.borrow_mut()[index] = replica.take_copy(group.id, name, &state)?;
             Ok(())
         };
-        replica.write_run(RecordKind::Register, &names, take).await.map_err(ReplicaError::refusal)?;
+        replica
+            .visit_run(RecordKind::Register, &names, Pacing::Yield, &take)
+            .await
+            .map_err(ReplicaError::refusal)?;
         replica.all_done(false).await.map_err(ReplicaError::refusal)?;
         Ok(ReplicaAnswer::Voted { count: self.told_to(sender, self.vote_count()), votes: votes.into_inner() })
     }

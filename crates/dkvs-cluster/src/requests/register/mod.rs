@@ -12,6 +12,7 @@
 //! - [`acceptor`] answers proposers and direct reads.
 //! - [`repropose`] has a state accepted again. [`crate::background::anti_entropy`] and [`sweep`] repair with that.
 //!   [`copies`] sends decided states in bulk instead.
+//! - [`runs`] decides changes of many registers together.
 //! - [`sweep`] expires values, collects tombstones and repairs corruption. [`evict`] deletes for eviction.
 //! - [`pages`] moves and collects the pages of large collections. [`bundles`] are such trees too.
 //! - [`rollback`] keeps a disk that has lost votes from casting more.
@@ -43,6 +44,8 @@ mod bundles;
 mod repropose;
 
 mod copies;
+
+mod runs;
 
 mod sweep;
 

@@ -444,7 +444,12 @@ impl Registers {
     }
 }
 
-fn report(proposer: &mut Proposer<'_, Accepted>, owner: ServerIndex, voted: Voted, lost_roots: &[PageId]) {
+pub(super) fn report(
+    proposer: &mut Proposer<'_, Accepted>,
+    owner: ServerIndex,
+    voted: Voted,
+    lost_roots: &[PageId],
+) {
     match voted {
         Voted::Promised { ballot, state, floor } => {
             let state = Accepted::read(state).ok().filter(|state| Some(state.head().ballot) == ballot);
@@ -465,7 +470,7 @@ fn has_full_disk(outcome: &Outcome) -> bool {
 }
 
 /// Describes a proposal that nobody holds yet.
-fn summary(ballot: Ballot, state: &State, proposal: &Accepted) -> Settled {
+pub(super) fn summary(ballot: Ballot, state: &State, proposal: &Accepted) -> Settled {
     let deleted = state.value.is_none().then_some(state.time);
     let len = u32::try_from(proposal.bytes().len()).unwrap_or(u32::MAX);
     Settled { ballot, holders: Vec::new(), deleted, len }

@@ -78,7 +78,8 @@ impl Registers {
             }
             let Some(now) = self.confirmed_time().map(|time| time.earliest) else { continue };
             let is_proposer = |name: &Bytes| self.is_proposer(name);
-            let expire = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
+            let expire =
+                async |names: Vec<Bytes>| self.repropose_removed(&names).await.iter().any(Option::is_some);
             self.for_each_due(Due::Expiring, self.expired_before(), is_proposer, expire).await;
             let may_collect = !interval.is_zero() && has_time_slot && !peers.ring.is_changing();
             if may_collect && peers.others().all(|other| peers.is_up(other)) {
@@ -134,7 +135,7 @@ impl Registers {
 
     /// Removes those of the registers that were deleted before `until`. Returns whether all servers took part.
     async fn collect(self: &Rc<Self>, names: Vec<Bytes>, until: WallMs) -> bool {
-        let settled = self.repropose(&names).await;
+        let settled = self.repropose_removed(&names).await;
         let is_everywhere = |name: &Bytes, Settled { holders, .. }: &Settled| {
             self.group(name).owners.iter().all(|owner| holders.contains(owner))
         };

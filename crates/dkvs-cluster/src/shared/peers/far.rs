@@ -133,6 +133,7 @@ pub(super) fn sends_records(ask: &Ask) -> bool {
             | Ask::MergeExtra { .. }
             | Ask::MergeDigested { .. }
             | Ask::MergeRun(_)
+            | Ask::ReplicateRun { .. }
             | Ask::Relay { .. }
             | Ask::Repair(_)
             | Ask::Reap { .. }

@@ -42,7 +42,7 @@ pub enum RegisterAsk {
     Forget(#[serde(with = "wire::list")] Vec<Tombstone>),
     /// A step of a pull. Needs protocol 9.
     Pages(Box<ReadPages>),
-    /// Before a copy: tell which states of the sender's run the receiver lacks. This and the next need protocol 18.
+    /// Before a copy: tell which states of the sender's run the receiver lacks. This and the next two need protocol 18.
     #[doc(hidden)]
     Holds {
         /// The storage key before the run.
@@ -57,6 +57,17 @@ pub enum RegisterAsk {
     /// Store these decided states, which are in their order on the disk. The answer has a vote on each.
     #[doc(hidden)]
     Copy(#[serde(with = "wire::list")] Vec<CopiedState>),
+    /// Like `Votes`, for a run. It is background work, and may have any number of questions.
+    #[doc(hidden)]
+    VoteRun {
+        /// The sender's vote counter.
+        count: VoteCount,
+        /// The questions.
+        #[serde(with = "wire::list")]
+        votes: Vec<Vote>,
+        /// Whether it removes values or tombstones, which has to keep up with the clients.
+        removes: bool,
+    },
 }
 
 /// How many commits with votes a disk has synced.

@@ -1,14 +1,14 @@
 //! `FLUSHDB` and `FLUSHALL`: they delete the keys page by page, not atomically. Only a bundle goes in one step.
 //!
-//! Among millions of deletes some fail, so each is retried. One that is repeated may also remove a value that was
-//! written since the flush began, as any delete of the flush may.
+//! Each page is deleted as a run. The keys that this leaves are deleted one by one, and each is retried.
+//! Any delete may also remove a value that was written since the flush began.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::{BUNDLES, DATABASES};
-use dkvs::{KeyWalk, Listing};
+use dkvs::{Durability, KeyWalk, Listing, RunChange, RunOutcome};
 use dkvs_commands::{Command, is};
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_metrics::Outcome;
@@ -105,9 +105,32 @@ impl Flush<'_> {
     async fn run(&self, listing: Listing) -> Result<(), Failure> {
         let mut pages = self.caller.front_end.cluster.walk_keys(KeyWalk::of(listing));
         while let Some(page) = pages.next().await {
-            each(page?.keys, |key| self.retry_delete(key)).await.into_iter().collect::<Result<(), _>>()?;
+            let left = self.delete_in_run(page?.keys, listing).await;
+            each(left, |key| self.retry_delete(key)).await.into_iter().collect::<Result<(), _>>()?;
         }
         Ok(())
+    }
+
+    /// Returns the keys that may still have a value.
+    async fn delete_in_run(&self, keys: Vec<Bytes>, listing: Listing) -> Vec<Bytes> {
+        let db = if let Listing::Registers(db) = listing { Some(db) } else { None };
+        let cluster = &self.caller.front_end.cluster;
+        let copies = cluster.ring().copies();
+        if db.is_some() {
+            self.caller.note_register_change();
+        } else if self.caller.quorum_choice.n.is_some_and(|n| n != copies) {
+            return keys;
+        }
+        let changes =
+            keys.iter().map(|key| RunChange { key: key.clone(), value: None, name: None }).collect();
+        let outcomes = cluster.write_run(db, changes, Durability::default()).await;
+        let may_have_deleted = outcomes.iter().any(|outcome| *outcome != RunOutcome::Untouched);
+        self.may_have_deleted.fetch_or(may_have_deleted, Ordering::Relaxed);
+        if db.is_none() && outcomes.contains(&RunOutcome::Written) {
+            self.caller.recent_writes().add_unnamed(copies);
+        }
+        let left = keys.into_iter().zip(outcomes).filter(|(_, outcome)| *outcome != RunOutcome::Written);
+        left.map(|(key, _)| key).collect()
     }
 
     async fn retry_delete(&self, key: Bytes) -> Result<(), Failure> {

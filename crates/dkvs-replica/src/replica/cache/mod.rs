@@ -18,6 +18,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
+use smallvec::SmallVec;
 
 use super::cache::partitions::Partitions;
 use super::cache::queue::Queue;
@@ -169,11 +170,6 @@ impl Cache {
         self.is_complete || self.cache.find(key).is_some()
     }
 
-    /// Whether the key has an entry here. A complete cache also [has](Self::has) the keys that do not exist.
-    pub(crate) fn has_row(&self, key: &[u8]) -> bool {
-        self.cache.find(key).is_some()
-    }
-
     /// The newest version of a [cached](Self::has) key. Writes build on it.
     pub(crate) fn newest(&mut self, key: &[u8]) -> Bytes {
         self.used(key).map(|cell| cell.newest().clone()).unwrap_or_default()
@@ -196,10 +192,7 @@ impl Cache {
 
     /// [`Cache::committed_if_here`] for many keys.
     pub(crate) fn all_committed_if_here(&mut self, keys: &[Bytes]) -> Vec<Option<Bytes>> {
-        let rows = self.cache.find_all(keys);
-        // Reads the entries' heads into the CPU's cache. These loads overlap, which those between atomic clones cannot.
-        let heads = rows.iter().flatten().map(|&row| self.cache[row].1.committed.first().copied());
-        std::hint::black_box(heads.flatten().fold(0, u8::wrapping_add));
+        let rows = self.rows_of(keys);
         let committed = |row: Option<Row>| match row {
             Some(row) => {
                 let (_, cell) = &mut self.cache[row];
@@ -210,6 +203,15 @@ impl Cache {
             None => None,
         };
         rows.into_iter().map(committed).collect()
+    }
+
+    /// The row of each key that has one. Using their entries right afterwards is faster than asking for each.
+    pub(crate) fn rows_of(&self, keys: &[Bytes]) -> SmallVec<[Option<Row>; 64]> {
+        let rows = self.cache.find_all(keys);
+        // Reads the entries' heads into the CPU's cache. These loads overlap, which those between atomic clones cannot.
+        let heads = rows.iter().flatten().map(|&row| self.cache[row].1.committed.first().copied());
+        std::hint::black_box(heads.flatten().fold(0, u8::wrapping_add));
+        rows
     }
 
     /// The commit of the key's newest version; 0 if it was loaded from the store.
@@ -301,13 +303,27 @@ impl Cache {
         }
     }
 
-    /// Lets a key that has just been staged leave with its commit, so that a run evicts none of the clients' keys.
-    pub(crate) fn leave_with_commit(&mut self, key: &[u8], partition: Partition) {
-        let Some(row) = self.cache.find(key) else { return };
-        let (_, cell) = &mut self.cache[row];
-        cell.partition = Some(partition);
-        cell.is_passing = true;
-        cell.is_used = false;
+    /// Adds an entry of a run, unless the key has one here. [`Cache::take_back`] must follow before the next await.
+    /// So a run evicts none of the clients' keys.
+    pub(crate) fn lend(&mut self, key: &[u8], partition: Partition, committed: Bytes) -> Option<Row> {
+        if self.cache.find(key).is_some() {
+            return None;
+        }
+        let cell = CacheEntry { committed, partition: Some(partition), ..CacheEntry::default() };
+        self.len += cell.len(key);
+        Some(self.cache.add(key, cell))
+    }
+
+    /// Removes an entry that was lent. One that has been written leaves with its commit.
+    pub(crate) fn take_back(&mut self, row: Row) {
+        let (key, cell) = &mut self.cache[row];
+        if cell.is_settled() {
+            self.len -= cell.len(key);
+            self.cache.remove(row);
+        } else {
+            cell.is_passing = true;
+            cell.is_used = false;
+        }
     }
 
     pub(crate) fn has_staged(&self) -> bool {

@@ -134,6 +134,10 @@ impl Hints {
         targets.into_iter().map(|&target| storage_key_of(target, key)).collect()
     }
 
+    pub(crate) fn is_at_hand(&self, key: &[u8]) -> bool {
+        self.storage_keys(key).iter().all(|storage_key| self.cache.has(storage_key))
+    }
+
     /// Merges all intact hints for a key; they must be cached. Also returns this server's last event in the hint for
     /// `target`.
     pub(crate) fn merged(&mut self, target: Target, key: &[u8]) -> (Record, Option<Dot>) {

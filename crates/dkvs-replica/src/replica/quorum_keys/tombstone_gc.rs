@@ -1,9 +1,10 @@
 //! The replica's part in tombstone GC: lists deleted keys, and runs the steps of [`dkvs_core::tombstone_gc`] in
 //! batches.
 //!
-//! GC works in slices and yields to the event loop between them. Each slice is prefetched in one store read.
-//! The slices [keep up](crate::replica::keep_up) with the clients' deletes.
+//! The keys of a batch are sorted, so they are a [run](crate::replica::runs) if many are deleted. Its pieces
+//! [keep up](crate::replica::keep_up) with the clients' deletes.
 
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -19,34 +20,17 @@ use tokio::time::Instant;
 
 use crate::disk::{key_at, partition_at, scan};
 use crate::kind::RecordKind;
-use crate::replica::cache::{CacheId, CacheKey};
-use crate::replica::loading::Loaded;
+use crate::replica::runs::visit::Pacing;
 use crate::replica::{Replica, ReplicaError};
-use crate::throttle::PIECE_LEN;
 
-/// The slices of one message are spaced out for this long at most, because its sender waits only for a second.
+/// The pieces of one message are spaced out for this long at most, because its sender waits only for a second.
 const SPACED_MAX: Duration = Duration::from_millis(400);
 
 /// The page size for the tombstone index.
 const TOMBSTONES: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 64 << 10 };
 
-/// Longer entries load one at a time. They are rare: the key was rewritten, or this server missed its deletion.
-const PREFETCHED_LEN_MAX: usize = 4 << 10;
-
-/// Pins cache entries until dropped.
-struct Pinned<'a, T> {
-    replica: &'a Replica<T>,
-    keys: Vec<Bytes>,
-}
-
-impl<T> Drop for Pinned<'_, T> {
-    fn drop(&mut self) {
-        let records = &mut self.replica.state.borrow_mut().quorum_keys.common.cache;
-        for key in &self.keys {
-            records.release(key);
-        }
-    }
-}
+/// A step that reads no records is so much cheaper, and takes so many times the keys in a piece.
+const CHECKS_PER_READ: usize = 4;
 
 impl<T: Store> Replica<T> {
     /// Reads a page of the tombstone index, and returns the deleted keys in wanted partitions and the next cursor. A
@@ -67,21 +51,24 @@ impl<T: Store> Replica<T> {
         });
         let wanted = page.entries.iter().filter(|(storage_key, _)| is_wanted(partition_at(storage_key)));
         let keys: Vec<Bytes> = wanted.filter_map(|(storage_key, _)| key_at(storage_key)).collect();
-        let mut deleted = Vec::with_capacity(keys.len());
+        let hashes = RefCell::new(vec![None; keys.len()]);
         let long_ago = self.clock.long_ago();
-        for keys in keys.chunks(PIECE_LEN) {
-            let slice = async {
-                let _pinned = self.prefetch(keys.iter()).await;
-                for key in keys {
-                    let Ok(stored) = self.fetch(key).await else { continue };
-                    if !stored.is_incomplete() && stored.entry().record.is_deleted(long_ago) {
-                        deleted.push(ReapKey { key: key.clone(), hash: stored.fingerprint() });
-                    }
-                }
-            };
-            self.keep_up(keys.len(), None, slice).await;
+        let look = |index: usize| {
+            let stored = self.committed(&keys[index]);
+            if !stored.is_incomplete() && stored.entry().record.is_deleted(long_ago) {
+                hashes.borrow_mut()[index] = Some(stored.fingerprint());
+            }
+            Ok(())
+        };
+        if self.visit_run(RecordKind::QuorumKey, &keys, Pacing::KeepUp(None), &look).await.is_err() {
+            // One unreadable record must not hold up its neighbors.
+            for (index, key) in keys.iter().enumerate() {
+                let _ = self.load(key).await.and_then(|()| look(index));
+            }
         }
-        Ok((deleted, next))
+        let deleted =
+            keys.into_iter().zip(hashes.take()).filter_map(|(key, hash)| Some(ReapKey { key, hash: hash? }));
+        Ok((deleted.collect(), next))
     }
 
     /// Runs a GC step for `keys` in a round of server `from`. Returns the indices of the keys that pass, in order.
@@ -96,36 +83,59 @@ impl<T: Store> Replica<T> {
         keys: &[ReapKey],
         check: impl Fn() -> Result<(), ReplicaError>,
     ) -> Result<Vec<u32>, ReplicaError> {
-        let mut passed = Vec::with_capacity(keys.len());
-        let mut indices = 0..;
-        let long_ago = self.clock.long_ago();
         let latest = Instant::now() + SPACED_MAX;
-        for keys in keys.chunks(PIECE_LEN) {
-            let slice = async {
-                match step {
-                    // A key that is still watched has the record and the hints that it had then.
-                    ForgetStep::Fence | ForgetStep::Confirm => {
+        let mut passes = vec![false; keys.len()];
+        match step {
+            // A key that is still watched has the record and the hints that it had then.
+            ForgetStep::Fence | ForgetStep::Confirm => {
+                let piece_len = CHECKS_PER_READ * self.pieces.bulk_len();
+                for (keys, passes) in keys.chunks(piece_len).zip(passes.chunks_mut(piece_len)) {
+                    let piece = async {
                         check()?;
-                        let passes =
-                            |(asked, _): &(&ReapKey, u32)| self.in_use.step(from, round, step, &asked.key);
-                        passed.extend(keys.iter().zip(&mut indices).filter(passes).map(|(_, index)| index));
-                    }
-                    ForgetStep::Watch | ForgetStep::Forget => {
-                        let _pinned = self.prefetch(keys.iter().map(|asked| &asked.key)).await;
-                        for (asked, index) in keys.iter().zip(&mut indices) {
-                            self.load_with_hints(&asked.key).await?;
-                            check()?;
-                            if self.forget_step(from, round, step, asked, long_ago) {
-                                passed.push(index);
-                            }
+                        for (asked, passes) in keys.iter().zip(passes) {
+                            *passes = self.in_use.step(from, round, step, &asked.key);
                         }
-                    }
+                        Ok::<_, ReplicaError>(())
+                    };
+                    self.keep_up(keys.len(), Some(latest), piece).await?;
                 }
-                Ok::<_, ReplicaError>(())
-            };
-            self.keep_up(keys.len(), Some(latest), slice).await?;
+            }
+            ForgetStep::Watch | ForgetStep::Forget => {
+                let long_ago = self.clock.long_ago();
+                let passes = Cell::from_mut(&mut passes[..]).as_slice_of_cells();
+                let take_step = |index: usize| {
+                    check()?;
+                    passes[index].set(self.forget_step(from, round, step, &keys[index], long_ago));
+                    Ok(())
+                };
+                self.visit_with_hints(keys, latest, &take_step).await?;
+            }
         }
-        Ok(passed)
+        Ok((0..).zip(passes).filter(|(_, passes)| *passes).map(|(index, _)| index).collect())
+    }
+
+    /// Calls `visit` with the index of each key, while its entry and its hints are cached.
+    async fn visit_with_hints(
+        self: &Rc<Self>,
+        asked: &[ReapKey],
+        latest: Instant,
+        visit: &dyn Fn(usize) -> Result<(), ReplicaError>,
+    ) -> Result<(), ReplicaError> {
+        let keys = Vec::from_iter(asked.iter().map(|asked| asked.key.clone()));
+        let lacking_hints = RefCell::new(Vec::new());
+        let visit_or_defer = |index: usize| {
+            if self.state.borrow().hints.is_at_hand(&keys[index]) {
+                return visit(index);
+            }
+            lacking_hints.borrow_mut().push(index);
+            Ok(())
+        };
+        self.visit_run(RecordKind::QuorumKey, &keys, Pacing::KeepUp(Some(latest)), &visit_or_defer).await?;
+        for index in lacking_hints.take() {
+            self.load_with_hints(&keys[index]).await?;
+            visit(index)?;
+        }
+        Ok(())
     }
 
     /// Takes a GC step for one key, whose entry and hints must be cached. The key passes only if this server has the
@@ -152,39 +162,5 @@ impl<T: Store> Replica<T> {
             self.stage(state, key, &mut Entry::default());
         }
         true
-    }
-
-    /// Loads the short entries of these keys. Long, corrupt and unreadable ones are left to [`Replica::load`].
-    ///
-    /// The read cannot replace a newer entry: writes go through the cache, and these keys are pinned there.
-    async fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Pinned<'_, T> {
-        let missing: Vec<Bytes> = keys.filter(|key| !self.is_at_hand(key)).cloned().collect();
-        for key in &missing {
-            self.state.borrow_mut().quorum_keys.common.cache.hold(key);
-        }
-        let pinned = Pinned { replica: self, keys: missing.clone() };
-        if missing.is_empty() {
-            return pinned;
-        }
-        let read = self.read(move |contents| {
-            let short = |key| {
-                let target = CacheKey { cache: CacheId::Records(RecordKind::QuorumKey), key };
-                let Ok(Loaded::Entry(bytes)) = Loaded::look_up(contents, &target) else { return None };
-                if bytes.len() > PREFETCHED_LEN_MAX {
-                    return None;
-                }
-                Some((target, bytes))
-            };
-            Ok(missing.into_iter().filter_map(short).collect::<Vec<_>>())
-        });
-        let found = read.await.unwrap_or_default();
-        let state = &mut *self.state.borrow_mut();
-        for (target, bytes) in found {
-            // Another read in flight could finish after the key has been written and evicted.
-            if !state.loading.waiting.contains_key(&target) {
-                state.quorum_keys.common.cache.insert(&target.key, bytes);
-            }
-        }
-        pinned
     }
 }

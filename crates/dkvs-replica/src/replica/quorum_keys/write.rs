@@ -166,13 +166,18 @@ impl<T: Store> Replica<T> {
     }
 
     pub(in crate::replica) fn stage_encoded(&self, state: &mut ReplicaState, key: &Bytes, stored: &Stored) {
+        self.stage_same_record(state, key, stored);
+        self.in_use.note_change(key);
+    }
+
+    /// Stages an entry with the digest of the one before. Tombstone GC goes on watching the key.
+    fn stage_same_record(&self, state: &mut ReplicaState, key: &Bytes, stored: &Stored) {
         if state.corruption.waiting > 0 {
             state.replace_if_corrupt(key);
         }
         state.change_bytes += key.len() + stored.len();
         let commit = state.commits.next();
         state.quorum_keys.common.cache.stage(key, stored.bytes().clone(), commit);
-        self.in_use.note_change(key);
         self.wake_commit_task();
     }
 
@@ -202,7 +207,7 @@ impl<T: Store> Replica<T> {
             let has_dropped = entry.record.drop_expired(self.clock.surely_long_ago());
             // A digest does not cover the bytes of values.
             let dropped = Stored::with_digest(&entry, stored.fingerprint());
-            self.stage_encoded(state, &expiring.key, &dropped);
+            self.stage_same_record(state, &expiring.key, &dropped);
             Ok(has_dropped && !self.has_live_value(&entry))
         } else {
             state.notes.delete(Keyspace::Expiries, expiring.indexed.clone());

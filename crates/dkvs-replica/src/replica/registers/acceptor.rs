@@ -119,6 +119,18 @@ impl<T: Store> Replica<T> {
         Ok(Promised { held, floor: registers.promises.highest().floor, commit })
     }
 
+    /// Promises a round before its proposer has read any register. Returns the commit.
+    ///
+    /// # Errors
+    /// As for [`Replica::prepare`].
+    #[doc(hidden)]
+    pub fn promise(&self, group: GroupId, round: Round) -> Result<u64, Voted> {
+        self.check_voting().map_err(Voted::Refused)?;
+        let state = &mut *self.state.borrow_mut();
+        self.change_promises(state, |promises| promises.prepare(group, round, None)).map_err(too_late)?;
+        Ok(state.registers.note_commit)
+    }
+
     /// The second phase of Paxos, for a state that may come with new pages. Returns the commit. A state with a purpose
     /// may use the reserved disk space.
     ///
@@ -157,6 +169,9 @@ impl<T: Store> Replica<T> {
         if held != Some(head.ballot) {
             self.stage_tree(state, name, &before, proposed.bytes(), delta);
             self.stage_register(state, name, proposed.bytes().clone());
+            if purpose != Some(Purpose::Background) && (head.kind.is_none() || head.expires.is_some()) {
+                self.credit.earn();
+            }
         }
         Ok(state.registers.note_commit.max(state.registers.common.cache.commit_of(name)))
     }

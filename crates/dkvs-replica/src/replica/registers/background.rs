@@ -1,5 +1,6 @@
 //! Registers that no client asks for: those that are due, and those that go.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -13,11 +14,13 @@ use futures::future::try_join_all;
 use crate::disk::key_at;
 use crate::disk::register::{DUE_LEN, Due, indexed, storage_key_of};
 use crate::disk::scan;
+use crate::kind::RecordKind;
+use crate::replica::runs::visit::Pacing;
 use crate::replica::{Replica, ReplicaError};
 
-const DUE_PAGE: ScanLimit = ScanLimit { entries_max: 512, bytes_max: 64 << 10 };
+const DUE_PAGE: ScanLimit = ScanLimit { entries_max: 2_048, bytes_max: 256 << 10 };
 
-/// Registers that are loaded together. Each may have a megabyte.
+/// Corrupt registers that are read again together. Each may have a megabyte.
 const LOADS_AT_ONCE: usize = 32;
 
 impl<T: Store> Replica<T> {
@@ -43,29 +46,37 @@ impl<T: Store> Replica<T> {
             .filter_map(named)
             .filter(|(name, entry)| *entry < end && is_wanted(name))
             .collect();
-        let mut names = Vec::with_capacity(entries.len());
-        for entries in entries.chunks(LOADS_AT_ONCE) {
-            let checked = try_join_all(entries.iter().map(|(name, entry)| self.if_due(name, entry))).await?;
-            names.extend(checked.into_iter().flatten());
+        let names = Vec::from_iter(entries.iter().map(|(name, _)| name.clone()));
+        if due == Due::Damaged {
+            for entries in entries.chunks(LOADS_AT_ONCE) {
+                try_join_all(entries.iter().map(|(name, entry)| self.reload_register(name, entry))).await?;
+            }
         }
-        Ok((names, next))
+        let is_due = vec![Cell::new(false); names.len()];
+        let check = |index: usize| {
+            let (name, entry) = &entries[index];
+            is_due[index].set(self.is_still_due(name, entry));
+            Ok(())
+        };
+        self.visit_run(RecordKind::Register, &names, Pacing::KeepUp(None), &check).await?;
+        let names = names.into_iter().zip(is_due).filter(|(_, is_due)| is_due.get());
+        Ok((names.map(|(name, _)| name).collect(), next))
     }
 
-    /// The name, if the index entry is current. Deletes one that corruption has left behind.
-    async fn if_due(self: &Rc<Self>, name: &Bytes, entry: &Bytes) -> Result<Option<Bytes>, ReplicaError> {
-        self.reload_register(name, entry).await?;
+    /// Whether the index entry of a cached register is current. Deletes one that corruption has left behind.
+    fn is_still_due(&self, name: &Bytes, entry: &Bytes) -> bool {
         let state = &mut *self.state.borrow_mut();
         let storage_key = storage_key_of(name);
         let cache = &mut state.registers.common.cache;
         let is_current = |bytes: Bytes| indexed(&storage_key, Head::trusted(&bytes)).as_ref() == Some(entry);
         if is_current(cache.newest(name)) {
-            return Ok(Some(name.clone()));
+            return true;
         }
         if !is_current(cache.committed(name)) && state.commits.is_done(cache.commit_of(name)) {
             state.notes.delete(Keyspace::RegistersDue, entry.clone());
             self.wake_commit_task();
         }
-        Ok(None)
+        false
     }
 
     /// Removes a cached register that this server does not own. Returns the commit.

@@ -91,15 +91,12 @@ impl<T: Store> Replica<T> {
         self.register_damage_news.notify_one();
     }
 
-    /// Loads the register that an `entry` of the index names. One that was corrupt is read from the disk again.
+    /// Reads a corrupt register from the disk again. `entry` lists it in the index.
     pub(super) async fn reload_register(
         self: &Rc<Self>,
         name: &Bytes,
         entry: &Bytes,
     ) -> Result<(), ReplicaError> {
-        if *entry != listed_as(&storage_key_of(name)) {
-            return self.load_register(name).await;
-        }
         self.reload_placeholder(RecordKind::Register, name).await?;
         let state = &mut *self.state.borrow_mut();
         if state.registers.common.cache.is_clean(name) && !is_mark(&state.registers.common.cache.newest(name))

@@ -2,10 +2,11 @@
 //!
 //! A scan reads each block of the disk once, and bypasses the cache. Point reads of the same entries would cost several
 //! times as much. So whatever moves most of a server's data moves runs: [`read`] makes them for a peer that lacks most
-//! keys, [`store`] takes them there, and [`clients`] serves them to a backup.
+//! keys, and [`clients`] serves them to a backup. [`visit`] changes the entries of a run: for a refill, a restore, an
+//! expiry or tombstone GC.
 
 pub(crate) mod read;
 
-mod store;
+pub(crate) mod visit;
 
 mod clients;

@@ -1,6 +1,7 @@
 //! A run is stored beside the cache, and loses no write that meets it.
 
 use super::*;
+use crate::Pacing;
 use crate::disk::storage_key_of;
 
 /// Merges a value from elsewhere into each key, and waits for the commit.
@@ -9,7 +10,7 @@ async fn merge_run(life: &Life, keys: &[Bytes]) {
     let merge = |index: usize| {
         life.merge(&keys[index], &record, WriteOptions::BACKGROUND, &Lease::unlimited()).map(drop)
     };
-    life.write_run(RecordKind::QuorumKey, keys, merge).await.unwrap();
+    life.visit_run(RecordKind::QuorumKey, keys, Pacing::Yield, &merge).await.unwrap();
     life.all_done(false).await.unwrap();
 }
 
