@@ -2,6 +2,7 @@
 //! seconds before it fails.
 
 mod listing;
+mod pipeline;
 mod window;
 mod write;
 
@@ -14,8 +15,11 @@ use tokio::time::sleep;
 
 pub(crate) use self::listing::ListedKeys;
 pub use self::listing::PARTITIONS;
+pub(crate) use self::pipeline::{KeyJob, Pipeline};
 pub(crate) use self::window::Window;
-pub(crate) use self::write::{create_collection, has_live, put, set, store_collection};
+pub(crate) use self::write::{
+    change_for, create_collection, has_live, put, put_in_run, set, set_in_run, store_collection,
+};
 use crate::error::{Error, is_transient};
 
 /// How long a request is retried, as a multiple of the client's timeout.

@@ -4,13 +4,58 @@
 //! derived from its key and value, and writes of the same name collapse into one.
 
 use dkvs::register::{self, Change, Kind, Register};
-use dkvs::{Bytes, Got, Position, Put, Socket, WallMs};
+use dkvs::{Bytes, Got, NewValue, Position, Put, RunChange, Socket, WallMs};
 use dkvs_commands::{Command, Reply};
 
 use super::Cluster;
 use crate::error::Error;
-use crate::format::{Content, Sibling};
+use crate::format::{Content, Holds, RegisterLine, Sibling};
 use crate::large::Payload;
+use crate::{has_expired, now_ms};
+
+/// A longer value gains nothing from a run.
+const RUN_VALUE_LEN_MAX: usize = 32 << 10;
+
+/// The database of a line, and the change that adds it in a run. `None` if it has to be written alone.
+pub(crate) fn change_for(key: &Bytes, holds: &Holds, name: Option<u128>) -> Option<(Option<u8>, RunChange)> {
+    match holds {
+        Holds::Siblings(values) => {
+            let [value] = &values[..] else { return None };
+            Some((None, put_in_run(key, value, name)?))
+        }
+        Holds::Register(RegisterLine { db, kind, value, version, expires, .. }) => {
+            Some((Some(*db), set_in_run(key, *kind, value, *expires, *version)?))
+        }
+        Holds::Collection(_) => None,
+    }
+}
+
+/// What [`put`] does to a key without a value. `name` replaces the one that is derived from the value.
+pub(crate) fn put_in_run(key: &Bytes, value: &Sibling, name: Option<u128>) -> Option<RunChange> {
+    let Content::Value(bytes) = &value.content else { return None };
+    let Sibling { written, expires, .. } = *value;
+    let new = NewValue { kind: Kind::STRING, bytes: bytes.clone(), expires, written, above: 0 };
+    let name = || name.unwrap_or_else(|| value.name(key));
+    fits_run(&new).then(|| RunChange { key: key.clone(), value: Some(new), name: Some(name()) })
+}
+
+/// What [`set`] does to a register without a value.
+pub(crate) fn set_in_run(
+    key: &Bytes,
+    kind: Kind,
+    value: &Payload,
+    expires: Option<WallMs>,
+    above: u64,
+) -> Option<RunChange> {
+    let Payload::Flat(bytes) = value else { return None };
+    let new = NewValue { kind, bytes: bytes.clone(), expires, written: None, above };
+    fits_run(&new).then(|| RunChange { key: key.clone(), value: Some(new), name: None })
+}
+
+fn fits_run(value: &NewValue) -> bool {
+    value.bytes.len() <= RUN_VALUE_LEN_MAX
+        && !(value.expires.is_some() && has_expired(value.expires, now_ms()))
+}
 
 /// Builds the idempotent put of a value.
 pub(crate) fn put(cluster: &Cluster, key: &Bytes, value: &Sibling) -> Put {

@@ -1,18 +1,20 @@
 //! Writes what the cluster lacks of an imported key.
 //!
-//! The key is read first. A value that the cluster has with the same timestamp is skipped, so importing a line is
-//! idempotent. The other values are written with an empty context, and become siblings. The only thing replaced is a
-//! key that has nothing but tombstones, because a newer tombstone would hide the imported value.
+//! A short value is first tried in a run, which writes it if the key has none.
+//!
+//! Otherwise the key is read. A value that the cluster has with the same timestamp is skipped, so importing a line
+//! is idempotent. The other values are written with an empty context, and become siblings. The only thing replaced is
+//! a key that has nothing but tombstones, because a newer tombstone would hide the imported value.
 //!
 //! A register has no siblings, so it is written only if it has no value. Its version continues above the exported one,
 //! because fencing tokens from before the export may still be in use. A bundle is written only if no key is lost.
 
 use dkvs::register::{self, Kind, RegisterError};
-use dkvs::{Bytes, Context, Version};
+use dkvs::{Bytes, Context, RunChange, RunOutcome, Version};
 use dkvs_core::register::state::time_at;
 
 use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
-use crate::cluster::{Cluster, create_collection, has_live, put, set};
+use crate::cluster::{Cluster, KeyJob, change_for, create_collection, has_live, put, set};
 use crate::error::Error;
 use crate::format::{Content, Holds, RegisterLine, Sibling};
 use crate::large::{Payload, fetch};
@@ -43,13 +45,38 @@ struct Missing {
     replaces: bool,
 }
 
-pub(super) async fn add_key(cluster: &Cluster, key: Bytes, holds: Holds) -> (Bytes, Result<Added, Error>) {
-    let added = match holds {
-        Holds::Siblings(values) => add_siblings(cluster, &key, values).await,
-        Holds::Collection(value) => add_collection(cluster, &key, value).await,
-        Holds::Register(register) => add_register(cluster, &key, register).await,
-    };
-    (key, added)
+/// The line of a key.
+pub(super) struct AddJob {
+    pub(super) key: Bytes,
+    pub(super) holds: Holds,
+}
+
+impl KeyJob for AddJob {
+    type Outcome = (Bytes, Result<Added, Error>);
+
+    fn value_len(&self) -> usize {
+        self.holds.value_len()
+    }
+
+    fn change(&self) -> Option<(Option<u8>, RunChange)> {
+        change_for(&self.key, &self.holds, None)
+    }
+
+    fn written(self) -> Self::Outcome {
+        let is_register = matches!(self.holds, Holds::Register(_));
+        (self.key, Ok(if is_register { Added::Register } else { Added::Written }))
+    }
+
+    async fn run_alone(self, cluster: &Cluster, _: RunOutcome) -> (Self::Outcome, usize) {
+        let len = self.value_len();
+        let Self { key, holds } = self;
+        let added = match holds {
+            Holds::Siblings(values) => add_siblings(cluster, &key, values).await,
+            Holds::Collection(value) => add_collection(cluster, &key, value).await,
+            Holds::Register(register) => add_register(cluster, &key, register).await,
+        };
+        ((key, added), len)
+    }
 }
 
 async fn add_siblings(cluster: &Cluster, key: &Bytes, mut values: Vec<Sibling>) -> Result<Added, Error> {

@@ -6,14 +6,12 @@ use std::io;
 use std::time::Instant;
 
 use dkvs::register::{BUNDLES, Db0};
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use serde::Serialize;
 
-use self::add::{Added, add_bundle, add_key};
+use self::add::{AddJob, Added, add_bundle};
 use crate::Report;
 use crate::bundle::{BundleLines, IncomingBundle};
-use crate::cluster::{Cluster, Window};
+use crate::cluster::{Cluster, Pipeline};
 use crate::error::{Error, InputError, REFUSED_SHOWN, is_refusal};
 use crate::format::{Block, Holds, Input, Joiner, Line, Section, check_names, read_blocks, trimmed};
 use crate::large::Keep;
@@ -57,8 +55,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     let mut progress = Progress::new(input.size);
     let mut blocks = read_blocks(input.into_reader());
     let mut imported = Imported::default();
-    let mut window = Window::new();
-    let mut in_flight = FuturesUnordered::new();
+    let mut pipeline = Pipeline::new(cluster);
     // Exports may be concatenated, so each start line needs an end line.
     let mut starts = 0_u64;
     let mut ends = 0_u64;
@@ -69,7 +66,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
         // Keep polling requests while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {
             biased;
-            Some((key, added)) = in_flight.next() => {
+            Some((key, added)) = pipeline.next() => {
                 imported.add(key, added, &progress)?;
                 continue;
             }
@@ -100,7 +97,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
                     Ok(None) => {
                         progress.update(read, || format!("{} keys", grouped(imported.keys)));
                         // Joining parts or sorting a bundle may take longer than the timeouts of other keys.
-                        while let Some((key, added)) = in_flight.next().await {
+                        while let Some((key, added)) = pipeline.next().await {
                             imported.add(key, added, &progress)?;
                         }
                         continue;
@@ -110,18 +107,20 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
                 },
             };
             imported.saw(holds.section(&key));
-            window.saw(line.len());
-            while !window.has_capacity(in_flight.len())
-                && let Some((key, added)) = in_flight.next().await
+            while !pipeline.has_capacity()
+                && let Some((key, added)) = pipeline.next().await
             {
                 imported.add(key, added, &progress)?;
             }
-            in_flight.push(add_key(cluster, key, holds));
+            pipeline.push(AddJob { key, holds });
             progress.update(read, || format!("{} keys", grouped(imported.keys)));
         }
+        // A pipe may be silent for long.
+        pipeline.flush();
     };
     // Drain after a bad line too, so that the error can say what was imported.
-    while let Some((key, added)) = in_flight.next().await {
+    pipeline.flush();
+    while let Some((key, added)) = pipeline.next().await {
         imported.add(key, added, &progress)?;
     }
     let keys = imported.keys - imported.refused;

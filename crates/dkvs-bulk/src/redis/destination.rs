@@ -1,9 +1,9 @@
 //! Where the keys of a Redis go: the limits there, and the write that replaces a value unless it is equal.
 
 use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Kind, STRING_LEN_MAX, VALUE_LEN_MAX};
-use dkvs::{Bytes, ClientConfig, WallMs};
+use dkvs::{Bytes, ClientConfig, RunChange, RunOutcome, WallMs};
 
-use crate::cluster::{Cluster, put, set};
+use crate::cluster::{Cluster, KeyJob, put, put_in_run, set, set_in_run};
 use crate::error::Error;
 use crate::format::{Content, Sibling};
 use crate::large::{ImportedKey, Payload, find};
@@ -25,6 +25,12 @@ pub(super) struct Destination<'a> {
     pub(super) db: Option<u8>,
     /// Whether a bundle that has keys may be replaced.
     pub(super) may_replace: bool,
+}
+
+/// A key of Redis on its way to the quorum keys, or to a database.
+pub(super) struct CopyJob {
+    pub(super) db: Option<u8>,
+    pub(super) entry: ImportedKey,
 }
 
 impl Keyspace {
@@ -89,11 +95,40 @@ impl Destination<'_> {
             },
         }
     }
+}
 
+impl KeyJob for CopyJob {
+    /// Whether it was written.
+    type Outcome = Result<bool, Error>;
+
+    fn value_len(&self) -> usize {
+        self.entry.value.len()
+    }
+
+    fn change(&self) -> Option<(Option<u8>, RunChange)> {
+        let ImportedKey { key, kind, value, expires } = &self.entry;
+        let change = match (self.db, value) {
+            (None, Payload::Flat(value)) => put_in_run(key, &sibling(value.clone(), *expires), None),
+            (None, Payload::Large(_)) => None,
+            (Some(_), _) => set_in_run(key, *kind, value, *expires, 0),
+        };
+        Some((self.db, change?))
+    }
+
+    fn written(self) -> Self::Outcome {
+        Ok(true)
+    }
+
+    async fn run_alone(self, cluster: &Cluster, _: RunOutcome) -> (Self::Outcome, usize) {
+        let len = self.value_len();
+        (self.write(cluster).await, len)
+    }
+}
+
+impl CopyJob {
     /// Writes a value with its expiry. Returns false if the cluster has it already, with about the same expiry.
-    pub(super) async fn write(self, entry: ImportedKey) -> Result<bool, Error> {
-        let ImportedKey { key, kind, value, expires } = entry;
-        let cluster = self.cluster;
+    async fn write(self, cluster: &Cluster) -> Result<bool, Error> {
+        let ImportedKey { key, kind, value, expires } = self.entry;
         if let Some(db) = self.db {
             let register = cluster.client.register(db, key);
             let found = cluster.retry(|| find(&register, Some((kind, &value)))).await?;
@@ -109,11 +144,15 @@ impl Destination<'_> {
             if matches!(got.versions(), [version] if is_equal(version.value.as_ref(), version.expires)) {
                 return Ok(false);
             }
-            let value = Sibling { content: Content::Value(value), written: None, expires };
+            let value = sibling(value, expires);
             cluster.retry(|| put(cluster, &key, &value).context(got.context())).await?;
         }
         Ok(true)
     }
+}
+
+fn sibling(value: Bytes, expires: Option<WallMs>) -> Sibling {
+    Sibling { content: Content::Value(value), written: None, expires }
 }
 
 pub(super) fn is_same_time(theirs: Option<WallMs>, ours: Option<WallMs>) -> bool {

@@ -5,12 +5,11 @@ use std::time::Instant;
 
 use dkvs::Bytes;
 use dkvs::register::{BUNDLES, Db0};
-use futures::stream::{self, StreamExt, TryStreamExt};
 use serde::Serialize;
 
 use super::caveats;
 use super::connection::RedisServer;
-use super::destination::{Destination, Keyspace, is_same_time};
+use super::destination::{CopyJob, Destination, Keyspace, is_same_time};
 use super::left_out::{KEPT_CHANGING, LeftOut};
 use super::measure::{Measured, measure};
 use super::outcome::Outcome;
@@ -19,7 +18,7 @@ use super::read::{Wanted, read};
 use super::source::Source;
 use super::topology::Topology;
 use crate::bundle::{self, BundleCollector, Difference, IncomingBundle, OutgoingBundle};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Pipeline};
 use crate::error::{Error, is_refusal, with_progress};
 use crate::large::{ImportedKey, Keep};
 use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, note};
@@ -27,9 +26,6 @@ use crate::{DB0_IS_QUORUM, Report};
 
 /// The approximate maximum bytes of values that wait in this process to be written.
 const BATCH_LEN_MAX: usize = 16 << 20;
-
-/// The maximum of concurrent writes.
-const WRITES_MAX: usize = 128;
 
 #[derive(Default, Serialize)]
 struct Imported {
@@ -261,12 +257,18 @@ impl Imported {
             }
             return Ok(());
         }
-        let written = stream::iter(entries).map(|entry| into.write(entry)).buffer_unordered(WRITES_MAX);
-        let written: Vec<bool> =
-            written.try_collect().await.map_err(|error| error.after(self.written + self.known))?;
-        let new = written.iter().filter(|&&is_written| is_written).count() as u64;
-        self.written += new;
-        self.known += written.len() as u64 - new;
+        let mut pipeline = Pipeline::new(into.cluster);
+        for entry in entries {
+            pipeline.push(CopyJob { db: into.db, entry });
+        }
+        pipeline.flush();
+        while let Some(is_written) = pipeline.next().await {
+            if is_written.map_err(|error| error.after(self.written + self.known))? {
+                self.written += 1;
+            } else {
+                self.known += 1;
+            }
+        }
         Ok(())
     }
 

@@ -1,7 +1,7 @@
-//! Reads one key, and gives it the state of the backup.
+//! Gives one key the state of the backup. One that the cluster has not listed is first tried in a run.
 //!
-//! The first put has the context of the get, so it replaces all siblings and tombstones. A corrupt key gives no
-//! context, so that put is blind. Further puts add the other siblings.
+//! Any other is read. The first put has the context of the get, so it replaces all siblings and tombstones. A
+//! corrupt key gives no context, so that put is blind. Further puts add the other siblings.
 //!
 //! Each write has an id, so a retry after an unknown outcome counts once. The id is random: a server ignores
 //! a put whose id one of the key's siblings has, such as one from an earlier import.
@@ -10,12 +10,12 @@ use std::cell::LazyCell;
 use std::cmp::Reverse;
 
 use dkvs::register::{self, Kind, Register, RegisterError};
-use dkvs::{Bytes, Context};
+use dkvs::{Bytes, Context, RunChange, RunOutcome};
 use dkvs_core::register::state::time_at;
 
 use super::compare::{self, Effect};
 use super::merge::Pair;
-use crate::cluster::{Cluster, create_collection, put, set, store_collection};
+use crate::cluster::{Cluster, KeyJob, change_for, create_collection, put, set, store_collection};
 use crate::error::Error;
 use crate::format::{Content, Holds, Name, RegisterLine, Sibling};
 use crate::large::{Keep, find};
@@ -37,11 +37,12 @@ impl Pass {
     }
 }
 
-pub(super) struct Visited {
-    pub(super) name: Name,
-    pub(super) outcome: Result<Effect, Error>,
-    /// Bytes of the values, in the file and in the cluster.
-    pub(super) len: usize,
+/// What a pass has to do for one key.
+pub(super) struct RestoreJob {
+    pair: Pair,
+    pass: Pass,
+    /// The id of its first put, in a run or alone.
+    put_name: u128,
 }
 
 /// The work on one key.
@@ -49,28 +50,59 @@ struct Visit<'a> {
     cluster: &'a Cluster,
     pass: Pass,
     key: &'a Bytes,
-    is_listed: bool,
+    may_exist: bool,
+    put_name: u128,
+    /// Bytes of the values, in the file and in the cluster.
     len: usize,
 }
 
-pub(super) async fn visit(cluster: &Cluster, pass: Pass, Pair { name, saved, is_listed }: Pair) -> Visited {
-    let mut visit =
-        Visit { cluster, pass, key: &name.key, is_listed, len: saved.as_ref().map_or(0, Holds::value_len) };
-    let outcome = match (saved, name.db()) {
-        (Some(Holds::Siblings(values)), _) => visit.quorum_key(values).await,
-        (Some(Holds::Collection(saved)), _) => visit.collection(saved).await,
-        (Some(Holds::Register(saved)), _) => visit.register(saved.db, Some(saved)).await,
-        (None, None) => visit.quorum_key(Vec::new()).await,
-        (None, Some(db)) => visit.register(db, None).await,
-    };
-    Visited { len: visit.len, name, outcome }
+impl RestoreJob {
+    pub(super) fn new(pair: Pair, pass: Pass) -> Self {
+        Self { pair, pass, put_name: rand::random() }
+    }
+}
+
+impl KeyJob for RestoreJob {
+    type Outcome = (Name, Result<Effect, Error>);
+
+    fn value_len(&self) -> usize {
+        self.pair.saved.as_ref().map_or(0, Holds::value_len)
+    }
+
+    fn change(&self) -> Option<(Option<u8>, RunChange)> {
+        let Pair { name, saved, is_listed } = &self.pair;
+        if self.pass == Pass::Plan || *is_listed {
+            return None;
+        }
+        change_for(&name.key, saved.as_ref()?, Some(self.put_name))
+    }
+
+    fn written(self) -> Self::Outcome {
+        (self.pair.name, Ok(Effect::Add))
+    }
+
+    async fn run_alone(self, cluster: &Cluster, in_run: RunOutcome) -> (Self::Outcome, usize) {
+        let len = self.value_len();
+        let Self { pair: Pair { name, saved, is_listed }, pass, put_name } = self;
+        let may_exist = is_listed || in_run == RunOutcome::Unknown;
+        let mut visit = Visit { cluster, pass, key: &name.key, may_exist, put_name, len };
+        let outcome = match (saved, name.db()) {
+            (Some(Holds::Siblings(values)), _) => visit.quorum_key(values).await,
+            (Some(Holds::Collection(saved)), _) => visit.collection(saved).await,
+            (Some(Holds::Register(saved)), _) => visit.register(saved.db, Some(saved)).await,
+            (None, None) => visit.quorum_key(Vec::new()).await,
+            (None, Some(db)) => visit.register(db, None).await,
+        };
+        let len = visit.len;
+        ((name, outcome), len)
+    }
 }
 
 impl Visit<'_> {
     async fn quorum_key(&mut self, mut saved: Vec<Sibling>) -> Result<Effect, Error> {
         let Self { cluster, pass, key, .. } = *self;
         saved.sort_by_key(|value| Reverse(value.written));
-        if pass == Pass::Plan && !self.is_listed {
+        if pass == Pass::Plan && !self.may_exist {
             return Ok(compare::of_key(&saved, &[], now_ms()));
         }
         // A key that is not listed may have tombstones, which would hide an older value.
@@ -91,8 +123,8 @@ impl Visit<'_> {
             (_, Effect::Delete) => vec![Sibling { content: Content::Deleted, written: None, expires: None }],
         };
         // Oldest first, which keeps the order also if a server replaces the timestamps by its own time.
-        for value in values.iter().rev() {
-            let mut put = put(cluster, key, value).named(rand::random());
+        for (index, value) in (0..).zip(values.iter().rev()) {
+            let mut put = put(cluster, key, value).named(self.put_name.wrapping_add(index));
             if let Some(context) = &context {
                 put = put.context(context);
             }
@@ -133,7 +165,7 @@ impl Visit<'_> {
             cluster.require_streams().await?;
         }
         let wanted = saved.as_ref().map(|saved| (saved.kind, &saved.value));
-        let found = if self.is_listed { cluster.retry(|| find(&register, wanted)).await? } else { None };
+        let found = if self.may_exist { cluster.retry(|| find(&register, wanted)).await? } else { None };
         self.len += found.as_ref().map_or(0, |found| found.stored.value.len());
         let effect = compare::of_register(saved.as_ref(), found.as_ref(), now_ms());
         match (self.pass, effect, saved) {

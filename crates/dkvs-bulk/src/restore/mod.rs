@@ -19,17 +19,16 @@ mod tally;
 use dkvs::register::{DATABASES, Db0};
 use dkvs::{Bytes, Listing};
 use dkvs_core::item::ItemName;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 
 use self::archive::Archive;
 pub use self::key::Pass;
+use self::key::RestoreJob;
 use self::merge::{Merge, Pair};
 use self::tally::Tally;
 use crate::DB0_IS_QUORUM;
-use crate::cluster::{Cluster, Window};
+use crate::cluster::{Cluster, Pipeline};
 use crate::error::Error;
-use crate::format::{Contents, Holds, Input, Section};
+use crate::format::{Contents, Input, Section};
 use crate::terminal::{Progress, grouped, note, one_line, until_ctrl_c};
 use crate::verify::{MAY_LACK_KEYS, Summary};
 
@@ -180,25 +179,21 @@ impl Restore {
         let mut merge =
             Merge::new(Contents::new(self.archive.input()?, pass.keep()), &self.cluster, sections);
         let mut progress = Progress::new(Some(self.archive.len));
-        let mut window = Window::new();
-        let mut in_flight = FuturesUnordered::new();
+        let mut pipeline = Pipeline::new(&self.cluster);
         let mut is_merged = false;
         let doing = if pass == Pass::Plan { "comparing" } else { "restoring" };
         loop {
+            let has_capacity = pipeline.has_capacity();
             tokio::select! {
                 biased;
-                Some(visited) = in_flight.next() => {
-                    let key::Visited { name, outcome, len } = visited;
-                    window.saw(len);
-                    tally.add(name, outcome, &progress)?;
-                }
-                pair = merge.next(), if !is_merged && window.has_capacity(in_flight.len()) => match pair? {
-                    Some(pair) if self.covers(&pair) => {
-                        window.saw_unanswered(pair.saved.as_ref().map_or(0, Holds::value_len));
-                        in_flight.push(key::visit(&self.cluster, pass, pair));
-                    }
+                Some((name, outcome)) = pipeline.next() => tally.add(name, outcome, &progress)?,
+                pair = merge.next(), if !is_merged && has_capacity => match pair? {
+                    Some(pair) if self.covers(&pair) => pipeline.push(RestoreJob::new(pair, pass)),
                     Some(_) => {}
-                    None => is_merged = true,
+                    None => {
+                        is_merged = true;
+                        pipeline.flush();
+                    }
                 },
                 else => break,
             }
