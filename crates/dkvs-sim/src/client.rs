@@ -2,6 +2,7 @@
 
 mod merging;
 mod ranges;
+mod runs;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use tokio::time::Duration;
 
 pub(crate) use self::merging::EditPlan;
 pub(crate) use self::ranges::RangePlan;
+pub(crate) use self::runs::RUN_TIMEOUTS;
 use crate::clock::wall_clock;
 use crate::history::{Action, Count, Counted, Operation, Outcome, ValueId};
 use crate::host::Host;
@@ -260,6 +262,10 @@ impl Worker {
     ) {
         self.recorded.find_home().await;
         let write = self.recorded.shared.recorder.new_write();
+        let is_usual = quorum.n == self.recorded.client.ring().copies() && !quorum.sloppy;
+        if is_usual && context.is_none() && ttl.is_none() && self.recorded.wants_run(write) {
+            return self.write_in_run(key, quorum, write, len).await;
+        }
         let action = Action::Write {
             value: len.map(|_| write),
             write,

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs::RunOutcome;
 use dkvs::register::{Change, OperationId, Register, RegisterError};
 
 use crate::checkers::registers::{Condition, Operation, Outcome, Request, Value};
-use crate::client::{Recorded, value, value_id};
+use crate::client::{RUN_TIMEOUTS, Recorded, value, value_id};
 use crate::history::registers::{Call, Name};
 use crate::shared::Shared;
 use crate::socket::SimSocket;
@@ -90,7 +91,21 @@ pub(super) async fn call(client: &Recorded, order: &Order) -> Outcome {
     let note =
         |change: &dyn Fn(&mut Call)| recorder.with(|history| change(&mut history.registers.calls[number]));
     let register = client.client().register(name.db, name.key.clone()).timeout(order.timeout);
+    let is_plain = order.id.is_none() && order.ttl.is_none() && !order.is_update;
+    let in_run = match order.request {
+        _ if !is_plain || !client.wants_run(number as u64) => None,
+        Request::Set { value, when: Condition::Absent, .. } => Some(Some(encode(value))),
+        Request::Delete(Condition::Always) => Some(None),
+        Request::Get | Request::Set { .. } | Request::Add(_) | Request::Delete(_) => None,
+    };
     let answer = match order.request {
+        _ if let Some(bytes) = in_run => {
+            note(&|call| call.deadline = called + micros(client.shared().plan.timeout * RUN_TIMEOUTS));
+            Ok(match client.write_in_run(Some(name.db), name.key.clone().into(), bytes, 0).await {
+                RunOutcome::Untouched => Outcome::NothingDone,
+                RunOutcome::Written | RunOutcome::Unknown => Outcome::Unknown,
+            })
+        }
         request if order.is_update => {
             update(&register, request, |attempt| note(&|call| call.operation.request = attempt)).await
         }
