@@ -52,7 +52,7 @@ impl Worker {
     ) {
         let shared = self.recorded.shared.clone();
         let action = Action::Write { value: len.map(|_| write), write, context: None, ttl_ms: None };
-        let id = self.call(key, quorum, quorum.w, shared.plan.timeout * RUN_TIMEOUTS, action);
+        let id = self.call(key, quorum, quorum.w, self.recorded.client.timeout() * RUN_TIMEOUTS, action);
         // No client has the id 0.
         shared.recorder.wrote(OpId { client: 0, sequence: write }, write);
         let bytes = len.map(|len| value(write, len));

@@ -100,7 +100,7 @@ pub(super) async fn call(client: &Recorded, order: &Order) -> Outcome {
     };
     let answer = match order.request {
         _ if let Some(bytes) = in_run => {
-            note(&|call| call.deadline = called + micros(client.shared().plan.timeout * RUN_TIMEOUTS));
+            note(&|call| call.deadline = called + micros(client.client().timeout() * RUN_TIMEOUTS));
             Ok(match client.write_in_run(Some(name.db), name.key.clone().into(), bytes, 0).await {
                 RunOutcome::Untouched => Outcome::NothingDone,
                 RunOutcome::Written | RunOutcome::Unknown => Outcome::Unknown,

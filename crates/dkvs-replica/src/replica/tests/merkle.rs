@@ -35,8 +35,8 @@ fn a_power_cut_leaves_the_tree_of_the_records_that_it_leaves() {
         play(async {
             let disk = Disk::new(seed);
             let life = open(&disk).await;
-            for sequence in 1..40 {
-                write(&life, sequence, [1, 3, 20][sequence as usize % 3]).await;
+            for (sequence, count) in (1..40).zip([1, 3, 20].into_iter().cycle()) {
+                write(&life, sequence, count).await;
                 life.all_done(sequence == 10 + seed).await.unwrap();
             }
             drop(life);
