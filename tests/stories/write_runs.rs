@@ -13,7 +13,7 @@ use dkvs_storage::{Keyspace, Start};
 use dkvs_testkit::eventually_within;
 use dkvs_testkit::network::Port;
 use futures::future::{join, join_all};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::register_stage::{accept, play, wall_ms};
 use crate::stage::{A_MOMENT, Stage, layout};
@@ -153,6 +153,20 @@ fn without_one_owner_a_run_decides_registers_and_leaves_quorum_keys_to_puts_with
         assert_eq!(run(&client, Some(1), KEYS, Some(new_value())).await, [RunOutcome::Written; KEYS]);
         assert_eq!(run(&client, None, KEYS, Some(new_value())).await, [RunOutcome::Untouched; KEYS]);
     });
+}
+
+#[test]
+fn an_owner_that_has_just_stopped_holds_up_a_run_only_briefly() {
+    for db in BOTH_KINDS {
+        play(layout(3, "ABC"), async |stage, client| {
+            warm_up(&client).await;
+            run(&client, db, KEYS, Some(new_value())).await;
+            stage.kill('C');
+            let began = Instant::now();
+            run(&client, db, KEYS, None).await;
+            assert!(began.elapsed() < Duration::from_millis(1_500), "{db:?}: {:?}", began.elapsed());
+        });
+    }
 }
 
 #[test]

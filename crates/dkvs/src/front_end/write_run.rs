@@ -10,7 +10,7 @@ use dkvs_core::membership::features::RUNS_PROTOCOL;
 use dkvs_core::register::{name_of, partition_of};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallError, CallOptions, Socket};
+use dkvs_net::{CallError, CallOptions, Extension, Socket};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::run::{NewValue, RunOutcome, RunWrite, WRITES_MAX, WriteRun};
 use dkvs_proto::message::{Answer, Durability};
@@ -28,7 +28,7 @@ const MESSAGE_LEN: usize = 128 << 10;
 /// The messages of one call that are under way at once.
 const MESSAGES_AT_ONCE: usize = 4;
 
-/// A run gives way to other clients, so it gets this many times the client's timeout.
+/// A run gives way to other clients, so it may take this many times the client's timeout while its server lives.
 const TIMEOUTS: u32 = 5;
 
 /// A change of one key in a run.
@@ -128,15 +128,18 @@ impl ClientCore {
     }
 
     async fn send_run(&self, snapshot: &Snapshot, run: WriteRun) -> Vec<RunOutcome> {
-        let deadline = Instant::now() + self.timeout().saturating_mul(TIMEOUTS);
-        let silence = Some(self.silence(self.timeout()));
+        let start = Instant::now();
+        let step = self.timeout();
+        let limit = start + step.saturating_mul(TIMEOUTS);
+        let silence = Some(self.silence(step));
         // A restarted server would find the keys written, and call them untouched.
-        let options = CallOptions { silence, passed_on: true, ..CallOptions::until(deadline) };
+        let options = CallOptions { silence, passed_on: true, ..CallOptions::until(start + step) };
         let owner = run.owner;
         let count = run.writes.len();
         let has_deletions = run.writes.iter().any(|write| write.value.is_none());
-        let answered =
-            self.call_extended(snapshot, owner, ClientRequest::WriteRun(run), options, true, None).await;
+        let request = ClientRequest::WriteRun(run);
+        let extension = Some(Extension { step, limit });
+        let answered = self.call_extended(snapshot, owner, request, options, true, extension).await;
         let error = match answered.map(|answered| answered.answer) {
             Ok(Answer::Client(ClientAnswer::RunWritten(outcomes))) if outcomes.len() == count => {
                 return outcomes;
@@ -150,9 +153,9 @@ impl ClientCore {
         if error.nothing_was_done() {
             return vec![RunOutcome::Untouched; count];
         }
-        if has_deletions && !matches!(error, CallError::Ended | CallError::Restarted) {
+        if has_deletions && matches!(error, CallError::Broken(_)) {
             // Until its lease ends, the run may still delete what is written after the caller has finished.
-            sleep_until(deadline).await;
+            sleep_until(limit.min(Instant::now() + step)).await;
         }
         vec![RunOutcome::Unknown; count]
     }

@@ -24,11 +24,10 @@ use dkvs_proto::message::replica::{Ask, Cause, DigestedEntry, ReplicaAnswer};
 use dkvs_proto::message::run::{RunOutcome, RunWrite, only_deletes};
 use dkvs_replica::{ClientWrite, Pacing, RecordKind, UnderWay, WriteOptions};
 use futures::future::{join, join_all};
-use tokio::time::Instant;
 
 use super::Coordinator;
 use crate::requests::key::{check_item, check_key};
-use crate::shared::runs::shares;
+use crate::shared::runs::{call_deadline, shares};
 
 /// A key that may be written in a run.
 struct Candidate<'a> {
@@ -113,7 +112,7 @@ impl Coordinator {
             (
                 indices,
                 peers
-                    .ask(server, Ask::DigestRun { keys, removes }, Instant::now() + self.owners.call_max)
+                    .ask(server, Ask::DigestRun { keys, removes }, call_deadline(self.owners.call_max))
                     .await,
             )
         };
@@ -172,7 +171,7 @@ impl Coordinator {
         let send = async |(server, indices): (ServerIndex, Vec<usize>)| {
             let entries = indices.iter().map(|&index| written[index].entry.clone()).collect();
             let ask = Ask::ReplicateRun { entries, durability, cause };
-            (indices, peers.ask(server, ask, Instant::now() + self.owners.call_max).await)
+            (indices, peers.ask(server, ask, call_deadline(self.owners.call_max)).await)
         };
         let shares = shares(written.iter().map(|key| key.candidate.owners), peers.me);
         let commit = written.iter().map(|key| key.commit).max().unwrap_or(0);

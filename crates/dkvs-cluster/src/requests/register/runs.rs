@@ -35,12 +35,11 @@ use dkvs_proto::page::Descriptor;
 use dkvs_proto::register::Accepted;
 use dkvs_replica::{Pacing, RecordKind, ReplicaError};
 use futures::future::{join, join_all};
-use tokio::time::Instant;
 
 use super::proposer::{report, summary};
 use super::votes::accept_phase;
 use super::{Registers, check_name};
-use crate::shared::runs::shares;
+use crate::shared::runs::{call_deadline, shares};
 
 /// A proposer that claims to know this ballot is sent no state.
 const LAST_BALLOT: Ballot = Ballot { round: Round { number: u64::MAX, random: u64::MAX }, step: u64::MAX };
@@ -367,8 +366,7 @@ impl<'a> RunProposer<'a> {
                 votes: indices.iter().map(|&index| question(index)).collect(),
                 removes: self.removes,
             };
-            let answer =
-                peers.ask(owner, Ask::Register(ask), Instant::now() + registers.owners.call_max).await;
+            let answer = peers.ask(owner, Ask::Register(ask), call_deadline(registers.owners.call_max)).await;
             let Ok(ReplicaAnswer::Voted { count, votes }) = answer else { return None };
             registers.owners.replica.hear_counter(count);
             for (&index, voted) in indices.iter().zip(&votes) {
