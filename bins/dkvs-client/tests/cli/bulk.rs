@@ -62,3 +62,19 @@ fn an_imported_export_gives_equal_records_however_often_it_is_imported() {
     let back = from.run_with_stdin("import --json -", &file).json();
     assert_eq!((&back["written"], &back["known"]), (&0.into(), &6.into()), "its own export changes nothing");
 }
+
+#[test]
+fn of_two_lines_for_a_register_the_first_counts_also_if_only_it_fits_a_run() {
+    let cluster = Cluster::start();
+    cluster.run_all(&["register set warm up"]);
+    let line = |db: usize, value: &str| {
+        format!("{{\"db\":{db},\"key\":\"k\",\"type\":\"string\",\"value\":\"{value}\"}}\n")
+    };
+    let long = "x".repeat(40_000);
+    let lines = (1..16).map(|db| line(db, "first")).chain((1..16).map(|db| line(db, &long)));
+    let imported = cluster.run_with_stdin("import --json -", lines.collect::<String>().as_bytes()).json();
+    assert_eq!([&imported["written"], &imported["registers_skipped"]], [15, 15]);
+    for db in 1..16 {
+        assert_eq!(cluster.run(&format!("register get --db {db} k")).text(), "OK first\n");
+    }
+}

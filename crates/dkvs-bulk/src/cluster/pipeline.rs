@@ -5,8 +5,10 @@
 //!     └──any other──> waiting <──────┘ not written               ^
 //!                        └──the window has room──> the key alone─┘
 //! ```
+//! A file may have a key twice. So a job that has to go alone waits for the open run of its database, and does not
+//! overtake it.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use dkvs::{RunChange, RunOutcome};
 use futures::future::LocalBoxFuture;
@@ -22,6 +24,12 @@ const RUN_LEN_MAX: usize = 256 << 10;
 /// So many runs keep all owners busy, while others wait for their commits.
 const RUNS_MAX: usize = 8;
 
+/// No job is taken while the runs under way hold this many bytes. Only long values that wait for a run get there.
+const RUNS_LEN_MAX: usize = 16 << 20;
+
+/// After a run that has written nothing, so many times its keys go alone. The cluster probably has those too.
+const SKIPPED_PER_KEY: usize = 16;
+
 /// The work on one key.
 pub(crate) trait KeyJob {
     type Outcome;
@@ -29,8 +37,11 @@ pub(crate) trait KeyJob {
     /// The bytes of its values.
     fn value_len(&self) -> usize;
 
-    /// Its database and its change, if the job only has to write a key that has no value.
-    fn change(&self) -> Option<(Option<u8>, RunChange)>;
+    /// `None` for a quorum key or an item.
+    fn db(&self) -> Option<u8>;
+
+    /// Its change, if the job only has to write a short value to a key that has none.
+    fn change(&self) -> Option<RunChange>;
 
     /// The outcome once a run has made that change.
     fn written(self) -> Self::Outcome;
@@ -41,19 +52,23 @@ pub(crate) trait KeyJob {
 
 pub(crate) struct Pipeline<'a, J: KeyJob> {
     cluster: &'a Cluster,
-    open: OpenRun<J>,
-    runs: FuturesUnordered<LocalBoxFuture<'a, (Vec<J>, Vec<RunOutcome>)>>,
+    /// The run that takes the next key of each database.
+    open: BTreeMap<Option<u8>, (Run<J>, Vec<RunChange>)>,
+    runs: FuturesUnordered<LocalBoxFuture<'a, (Run<J>, Vec<RunOutcome>)>>,
+    runs_len: usize,
+    /// How many of the next jobs try no run.
+    to_skip: usize,
     written: Vec<J>,
     waiting: VecDeque<(J, RunOutcome)>,
     window: Window,
     alone: FuturesUnordered<LocalBoxFuture<'a, (J::Outcome, usize)>>,
 }
 
-/// The run that takes the next key.
-struct OpenRun<J> {
-    db: Option<u8>,
+struct Run<J> {
+    /// One for each change.
     jobs: Vec<J>,
-    changes: Vec<RunChange>,
+    /// Those that go alone after it.
+    followers: Vec<J>,
     len: usize,
 }
 
@@ -61,8 +76,10 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
     pub(crate) fn new(cluster: &'a Cluster) -> Self {
         Self {
             cluster,
-            open: OpenRun::of(None),
+            open: BTreeMap::new(),
             runs: FuturesUnordered::new(),
+            runs_len: 0,
+            to_skip: 0,
             written: Vec::new(),
             waiting: VecDeque::new(),
             window: Window::new(),
@@ -71,37 +88,48 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
     }
 
     pub(crate) fn has_capacity(&self) -> bool {
-        self.waiting.is_empty() && self.runs.len() < RUNS_MAX
+        self.waiting.is_empty() && self.runs.len() < RUNS_MAX && self.runs_len < RUNS_LEN_MAX
     }
 
     pub(crate) fn push(&mut self, job: J) {
-        let Some((db, change)) = job.change() else {
+        let db = job.db();
+        let change = if self.to_skip == 0 { job.change() } else { None };
+        self.to_skip = self.to_skip.saturating_sub(1);
+        if change.is_none() && !self.open.contains_key(&db) {
             self.waiting.push_back((job, RunOutcome::Untouched));
             return self.begin_waiting();
-        };
-        if db != self.open.db {
-            self.flush();
-            self.open.db = db;
         }
-        self.open.len += change.key.len() + job.value_len();
-        self.open.changes.push(change);
-        self.open.jobs.push(job);
-        if self.open.jobs.len() >= RUN_KEYS_MAX || self.open.len >= RUN_LEN_MAX {
-            self.flush();
+        let empty = || (Run { jobs: Vec::new(), followers: Vec::new(), len: 0 }, Vec::new());
+        let (run, changes) = self.open.entry(db).or_insert_with(empty);
+        run.len += job.value_len();
+        match change {
+            Some(change) => {
+                run.len += change.key.len();
+                run.jobs.push(job);
+                changes.push(change);
+            }
+            None => run.followers.push(job),
+        }
+        if run.jobs.len() + run.followers.len() >= RUN_KEYS_MAX || run.len >= RUN_LEN_MAX {
+            self.send(db);
         }
     }
 
-    /// Sends the open run, although it is not full.
+    /// Sends the open runs, although they are not full.
     pub(crate) fn flush(&mut self) {
-        let next = OpenRun::of(self.open.db);
-        let OpenRun { db, jobs, changes, .. } = std::mem::replace(&mut self.open, next);
-        if !jobs.is_empty() {
-            let outcomes = self.cluster.client.write_run(db, changes, self.cluster.durability);
-            self.runs.push(outcomes.map(|outcomes| (jobs, outcomes)).boxed_local());
+        while let Some(&db) = self.open.keys().next() {
+            self.send(db);
         }
     }
 
-    /// The next job that ends. `None` if only those of the open run are left. Cancel safe.
+    fn send(&mut self, db: Option<u8>) {
+        let Some((run, changes)) = self.open.remove(&db) else { return };
+        self.runs_len += run.len;
+        let outcomes = self.cluster.client.write_run(db, changes, self.cluster.durability);
+        self.runs.push(outcomes.map(|outcomes| (run, outcomes)).boxed_local());
+    }
+
+    /// The next job that ends. `None` if only those of open runs are left. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<J::Outcome> {
         loop {
             if let Some(job) = self.written.pop() {
@@ -114,19 +142,22 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
                     self.begin_waiting();
                     return Some(outcome);
                 }
-                Some((jobs, outcomes)) = self.runs.next() => self.end_run(jobs, outcomes),
+                Some((run, outcomes)) = self.runs.next() => self.end_run(run, outcomes),
                 else => return None,
             }
         }
     }
 
-    fn end_run(&mut self, jobs: Vec<J>, outcomes: Vec<RunOutcome>) {
+    fn end_run(&mut self, Run { jobs, followers, len }: Run<J>, outcomes: Vec<RunOutcome>) {
+        self.runs_len -= len;
+        self.to_skip = if outcomes.contains(&RunOutcome::Written) { 0 } else { SKIPPED_PER_KEY * jobs.len() };
         for (job, outcome) in jobs.into_iter().zip(outcomes) {
             match outcome {
                 RunOutcome::Written => self.written.push(job),
                 RunOutcome::Untouched | RunOutcome::Unknown => self.waiting.push_back((job, outcome)),
             }
         }
+        self.waiting.extend(followers.into_iter().map(|job| (job, RunOutcome::Untouched)));
         self.begin_waiting();
     }
 
@@ -137,11 +168,5 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
             self.window.saw_unanswered(job.value_len());
             self.alone.push(job.run_alone(self.cluster, in_run).boxed_local());
         }
-    }
-}
-
-impl<J> OpenRun<J> {
-    fn of(db: Option<u8>) -> Self {
-        Self { db, jobs: Vec::new(), changes: Vec::new(), len: 0 }
     }
 }

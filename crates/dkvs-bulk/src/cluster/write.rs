@@ -16,15 +16,15 @@ use crate::{has_expired, now_ms};
 /// A longer value gains nothing from a run.
 const RUN_VALUE_LEN_MAX: usize = 32 << 10;
 
-/// The database of a line, and the change that adds it in a run. `None` if it has to be written alone.
-pub(crate) fn change_for(key: &Bytes, holds: &Holds, name: Option<u128>) -> Option<(Option<u8>, RunChange)> {
+/// The change that adds a line in a run. `None` if it has to be written alone.
+pub(crate) fn change_for(key: &Bytes, holds: &Holds, name: Option<u128>) -> Option<RunChange> {
     match holds {
         Holds::Siblings(values) => {
             let [value] = &values[..] else { return None };
-            Some((None, put_in_run(key, value, name)?))
+            put_in_run(key, value, name)
         }
-        Holds::Register(RegisterLine { db, kind, value, version, expires, .. }) => {
-            Some((Some(*db), set_in_run(key, *kind, value, *expires, *version)?))
+        Holds::Register(RegisterLine { kind, value, version, expires, .. }) => {
+            set_in_run(key, *kind, value, *expires, *version)
         }
         Holds::Collection(_) => None,
     }

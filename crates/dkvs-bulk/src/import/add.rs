@@ -17,7 +17,7 @@ use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
 use crate::cluster::{Cluster, KeyJob, change_for, create_collection, has_live, put, set};
 use crate::error::Error;
 use crate::format::{Content, Holds, RegisterLine, Sibling};
-use crate::large::{Payload, fetch};
+use crate::large::{Payload, fetch, find};
 use crate::{has_expired, now_ms};
 
 /// The outcome for a key.
@@ -58,24 +58,43 @@ impl KeyJob for AddJob {
         self.holds.value_len()
     }
 
-    fn change(&self) -> Option<(Option<u8>, RunChange)> {
+    fn db(&self) -> Option<u8> {
+        if let Holds::Register(line) = &self.holds { Some(line.db) } else { None }
+    }
+
+    fn change(&self) -> Option<RunChange> {
         change_for(&self.key, &self.holds, None)
     }
 
     fn written(self) -> Self::Outcome {
-        let is_register = matches!(self.holds, Holds::Register(_));
-        (self.key, Ok(if is_register { Added::Register } else { Added::Written }))
+        let added = if self.db().is_some() { Added::Register } else { Added::Written };
+        (self.key, Ok(added))
     }
 
-    async fn run_alone(self, cluster: &Cluster, _: RunOutcome) -> (Self::Outcome, usize) {
+    async fn run_alone(self, cluster: &Cluster, in_run: RunOutcome) -> (Self::Outcome, usize) {
         let len = self.value_len();
+        let may_be_written = in_run == RunOutcome::Unknown;
+        if may_be_written && self.has_its_register(cluster).await {
+            return (self.written(), len);
+        }
         let Self { key, holds } = self;
         let added = match holds {
             Holds::Siblings(values) => add_siblings(cluster, &key, values).await,
             Holds::Collection(value) => add_collection(cluster, &key, value).await,
             Holds::Register(register) => add_register(cluster, &key, register).await,
         };
-        ((key, added), len)
+        let is_from_run = may_be_written && matches!(added, Ok(Added::Known));
+        ((key, if is_from_run { Ok(Added::Written) } else { added }), len)
+    }
+}
+
+impl AddJob {
+    /// Whether the line is a register, and the cluster has its value.
+    async fn has_its_register(&self, cluster: &Cluster) -> bool {
+        let Holds::Register(RegisterLine { db, kind, value, .. }) = &self.holds else { return false };
+        let register = cluster.client.register(*db, self.key.clone());
+        let found = cluster.retry(|| find(&register, Some((*kind, value)))).await;
+        found.is_ok_and(|found| found.is_some_and(|found| found.is_equal))
     }
 }
 

@@ -105,23 +105,26 @@ impl KeyJob for CopyJob {
         self.entry.value.len()
     }
 
-    fn change(&self) -> Option<(Option<u8>, RunChange)> {
+    fn db(&self) -> Option<u8> {
+        self.db
+    }
+
+    fn change(&self) -> Option<RunChange> {
         let ImportedKey { key, kind, value, expires } = &self.entry;
-        let change = match (self.db, value) {
+        match (self.db, value) {
             (None, Payload::Flat(value)) => put_in_run(key, &sibling(value.clone(), *expires), None),
             (None, Payload::Large(_)) => None,
             (Some(_), _) => set_in_run(key, *kind, value, *expires, 0),
-        };
-        Some((self.db, change?))
+        }
     }
 
     fn written(self) -> Self::Outcome {
         Ok(true)
     }
 
-    async fn run_alone(self, cluster: &Cluster, _: RunOutcome) -> (Self::Outcome, usize) {
+    async fn run_alone(self, cluster: &Cluster, in_run: RunOutcome) -> (Self::Outcome, usize) {
         let len = self.value_len();
-        (self.write(cluster).await, len)
+        (self.write(cluster).await.map(|is_written| is_written || in_run == RunOutcome::Unknown), len)
     }
 }
 

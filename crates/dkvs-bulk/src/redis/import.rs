@@ -181,6 +181,7 @@ async fn import(into: Destination<'_>, seed: &RedisServer, imported: &mut Import
 async fn copy(into: Destination<'_>, source: &mut Source, imported: &mut Imported) -> Result<(), Error> {
     let keyspace = into.keyspace();
     let mut progress = Progress::new(source.retry(async |source| source.redis.size().await).await?);
+    let mut pipeline = Pipeline::new(into.cluster);
     let mut seen = 0;
     let mut cursor = Some(0);
     while let Some(keys) = source.next_page(&mut cursor).await? {
@@ -189,7 +190,7 @@ async fn copy(into: Destination<'_>, source: &mut Source, imported: &mut Importe
         for batch in imported.batches(measured, keyspace) {
             let outcomes = source.retry(async |source| read(source, &batch, keyspace).await).await?;
             let entries = imported.entries(batch, outcomes);
-            source.keep_alive(imported.write(entries, into)).await?;
+            source.keep_alive(imported.write(entries, into.db, &mut pipeline)).await?;
             progress.update(seen, || format!("{} keys", grouped(seen)));
         }
     }
@@ -250,16 +251,20 @@ impl Imported {
         entries
     }
 
-    async fn write(&mut self, entries: Vec<ImportedKey>, into: Destination<'_>) -> Result<(), Error> {
+    async fn write(
+        &mut self,
+        entries: Vec<ImportedKey>,
+        db: Option<u8>,
+        pipeline: &mut Pipeline<'_, CopyJob>,
+    ) -> Result<(), Error> {
         if let Some(bundled) = &mut self.bundled {
             for entry in entries {
                 bundled.push(entry).await.map_err(|error| error.into_error(not_imported))?;
             }
             return Ok(());
         }
-        let mut pipeline = Pipeline::new(into.cluster);
         for entry in entries {
-            pipeline.push(CopyJob { db: into.db, entry });
+            pipeline.push(CopyJob { db, entry });
         }
         pipeline.flush();
         while let Some(is_written) = pipeline.next().await {

@@ -69,7 +69,11 @@ impl KeyJob for RestoreJob {
         self.pair.saved.as_ref().map_or(0, Holds::value_len)
     }
 
-    fn change(&self) -> Option<(Option<u8>, RunChange)> {
+    fn db(&self) -> Option<u8> {
+        self.pair.name.db()
+    }
+
+    fn change(&self) -> Option<RunChange> {
         let Pair { name, saved, is_listed } = &self.pair;
         if self.pass == Pass::Plan || *is_listed {
             return None;
@@ -94,6 +98,8 @@ impl KeyJob for RestoreJob {
             (None, Some(db)) => visit.register(db, None).await,
         };
         let len = visit.len;
+        let is_from_run = in_run == RunOutcome::Unknown && matches!(outcome, Ok(Effect::Same));
+        let outcome = if is_from_run { Ok(Effect::Add) } else { outcome };
         ((name, outcome), len)
     }
 }
