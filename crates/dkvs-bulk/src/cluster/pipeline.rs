@@ -5,12 +5,11 @@
 //!     └──any other──> waiting <──────┘ not written               ^
 //!                        └──the window has room──> the key alone─┘
 //! ```
-//! A file may have a key twice. So a job that has to go alone waits for the open run of its database, and does not
-//! overtake it.
+//! A file may have a key twice. The later job then follows the run that has the earlier one, and goes alone after it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use dkvs::{RunChange, RunOutcome};
+use dkvs::{Bytes, RunChange, RunOutcome};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -24,8 +23,9 @@ const RUN_LEN_MAX: usize = 256 << 10;
 /// So many runs keep all owners busy, while others wait for their commits.
 const RUNS_MAX: usize = 8;
 
-/// No job is taken while the runs under way hold this many bytes. Only long values that wait for a run get there.
-const RUNS_LEN_MAX: usize = 16 << 20;
+/// No job is taken while those that follow runs have this many bytes. Each counts some beside its values.
+const FOLLOWERS_LEN_MAX: usize = 16 << 20;
+const JOB_LEN: usize = 256;
 
 /// After a run that has written nothing, so many times its keys go alone. The cluster probably has those too.
 const SKIPPED_PER_KEY: usize = 16;
@@ -37,8 +37,8 @@ pub(crate) trait KeyJob {
     /// The bytes of its values.
     fn value_len(&self) -> usize;
 
-    /// `None` for a quorum key or an item.
-    fn db(&self) -> Option<u8>;
+    /// Its database, which is `None` for a quorum key or an item, and its key.
+    fn name(&self) -> (Option<u8>, Bytes);
 
     /// Its change, if the job only has to write a short value to a key that has none.
     fn change(&self) -> Option<RunChange>;
@@ -53,9 +53,11 @@ pub(crate) trait KeyJob {
 pub(crate) struct Pipeline<'a, J: KeyJob> {
     cluster: &'a Cluster,
     /// The run that takes the next key of each database.
-    open: BTreeMap<Option<u8>, (Run<J>, Vec<RunChange>)>,
-    runs: FuturesUnordered<LocalBoxFuture<'a, (Run<J>, Vec<RunOutcome>)>>,
-    runs_len: usize,
+    open: BTreeMap<Option<u8>, OpenRun<J>>,
+    runs: FuturesUnordered<LocalBoxFuture<'a, (Vec<J>, Vec<RunOutcome>)>>,
+    /// The names in open and sent runs, each with the jobs that follow it.
+    followers: HashMap<(Option<u8>, Bytes), Vec<J>>,
+    followers_len: usize,
     /// How many of the next jobs try no run.
     to_skip: usize,
     written: Vec<J>,
@@ -64,11 +66,9 @@ pub(crate) struct Pipeline<'a, J: KeyJob> {
     alone: FuturesUnordered<LocalBoxFuture<'a, (J::Outcome, usize)>>,
 }
 
-struct Run<J> {
-    /// One for each change.
+struct OpenRun<J> {
     jobs: Vec<J>,
-    /// Those that go alone after it.
-    followers: Vec<J>,
+    changes: Vec<RunChange>,
     len: usize,
 }
 
@@ -78,7 +78,8 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
             cluster,
             open: BTreeMap::new(),
             runs: FuturesUnordered::new(),
-            runs_len: 0,
+            followers: HashMap::new(),
+            followers_len: 0,
             to_skip: 0,
             written: Vec::new(),
             waiting: VecDeque::new(),
@@ -88,29 +89,32 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
     }
 
     pub(crate) fn has_capacity(&self) -> bool {
-        self.waiting.is_empty() && self.runs.len() < RUNS_MAX && self.runs_len < RUNS_LEN_MAX
+        self.waiting.is_empty() && self.runs.len() < RUNS_MAX && self.followers_len < FOLLOWERS_LEN_MAX
     }
 
     pub(crate) fn push(&mut self, job: J) {
-        let db = job.db();
+        let name = job.name();
+        if let Some(followers) = self.followers.get_mut(&name) {
+            self.followers_len += JOB_LEN + job.value_len();
+            followers.push(job);
+            if self.followers_len >= FOLLOWERS_LEN_MAX {
+                self.flush();
+            }
+            return;
+        }
         let change = if self.to_skip == 0 { job.change() } else { None };
         self.to_skip = self.to_skip.saturating_sub(1);
-        if change.is_none() && !self.open.contains_key(&db) {
+        let Some(change) = change else {
             self.waiting.push_back((job, RunOutcome::Untouched));
             return self.begin_waiting();
-        }
-        let empty = || (Run { jobs: Vec::new(), followers: Vec::new(), len: 0 }, Vec::new());
-        let (run, changes) = self.open.entry(db).or_insert_with(empty);
-        run.len += job.value_len();
-        match change {
-            Some(change) => {
-                run.len += change.key.len();
-                run.jobs.push(job);
-                changes.push(change);
-            }
-            None => run.followers.push(job),
-        }
-        if run.jobs.len() + run.followers.len() >= RUN_KEYS_MAX || run.len >= RUN_LEN_MAX {
+        };
+        let db = name.0;
+        self.followers.insert(name, Vec::new());
+        let run = self.open.entry(db).or_insert(OpenRun { jobs: Vec::new(), changes: Vec::new(), len: 0 });
+        run.len += change.key.len() + job.value_len();
+        run.jobs.push(job);
+        run.changes.push(change);
+        if run.jobs.len() >= RUN_KEYS_MAX || run.len >= RUN_LEN_MAX {
             self.send(db);
         }
     }
@@ -123,10 +127,9 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
     }
 
     fn send(&mut self, db: Option<u8>) {
-        let Some((run, changes)) = self.open.remove(&db) else { return };
-        self.runs_len += run.len;
+        let Some(OpenRun { jobs, changes, .. }) = self.open.remove(&db) else { return };
         let outcomes = self.cluster.client.write_run(db, changes, self.cluster.durability);
-        self.runs.push(outcomes.map(|outcomes| (run, outcomes)).boxed_local());
+        self.runs.push(outcomes.map(|outcomes| (jobs, outcomes)).boxed_local());
     }
 
     /// The next job that ends. `None` if only those of open runs are left. Cancel safe.
@@ -142,22 +145,25 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
                     self.begin_waiting();
                     return Some(outcome);
                 }
-                Some((run, outcomes)) = self.runs.next() => self.end_run(run, outcomes),
+                Some((jobs, outcomes)) = self.runs.next() => self.end_run(jobs, outcomes),
                 else => return None,
             }
         }
     }
 
-    fn end_run(&mut self, Run { jobs, followers, len }: Run<J>, outcomes: Vec<RunOutcome>) {
-        self.runs_len -= len;
+    fn end_run(&mut self, jobs: Vec<J>, outcomes: Vec<RunOutcome>) {
         self.to_skip = if outcomes.contains(&RunOutcome::Written) { 0 } else { SKIPPED_PER_KEY * jobs.len() };
         for (job, outcome) in jobs.into_iter().zip(outcomes) {
+            let followers = self.followers.remove(&job.name()).unwrap_or_default();
             match outcome {
                 RunOutcome::Written => self.written.push(job),
                 RunOutcome::Untouched | RunOutcome::Unknown => self.waiting.push_back((job, outcome)),
             }
+            for follower in followers {
+                self.followers_len -= JOB_LEN + follower.value_len();
+                self.waiting.push_back((follower, RunOutcome::Untouched));
+            }
         }
-        self.waiting.extend(followers.into_iter().map(|job| (job, RunOutcome::Untouched)));
         self.begin_waiting();
     }
 

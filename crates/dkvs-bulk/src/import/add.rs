@@ -58,8 +58,9 @@ impl KeyJob for AddJob {
         self.holds.value_len()
     }
 
-    fn db(&self) -> Option<u8> {
-        if let Holds::Register(line) = &self.holds { Some(line.db) } else { None }
+    fn name(&self) -> (Option<u8>, Bytes) {
+        let db = if let Holds::Register(line) = &self.holds { Some(line.db) } else { None };
+        (db, self.key.clone())
     }
 
     fn change(&self) -> Option<RunChange> {
@@ -67,7 +68,7 @@ impl KeyJob for AddJob {
     }
 
     fn written(self) -> Self::Outcome {
-        let added = if self.db().is_some() { Added::Register } else { Added::Written };
+        let added = if matches!(self.holds, Holds::Register(_)) { Added::Register } else { Added::Written };
         (self.key, Ok(added))
     }
 

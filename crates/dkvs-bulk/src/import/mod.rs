@@ -51,6 +51,8 @@ pub async fn import(cluster: &Cluster, input: Input) -> Result<Report<impl Seria
 
 async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error> {
     let begun = Instant::now();
+    // A list of servers from a file does not tell whether they take runs. If none answers, the first key reports that.
+    let _ = cluster.client.refresh().await;
     let name = input.name.clone();
     let mut progress = Progress::new(input.size);
     let mut blocks = read_blocks(input.into_reader());

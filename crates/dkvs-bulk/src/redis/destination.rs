@@ -105,8 +105,8 @@ impl KeyJob for CopyJob {
         self.entry.value.len()
     }
 
-    fn db(&self) -> Option<u8> {
-        self.db
+    fn name(&self) -> (Option<u8>, Bytes) {
+        (self.db, self.entry.key.clone())
     }
 
     fn change(&self) -> Option<RunChange> {

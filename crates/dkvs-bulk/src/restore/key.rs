@@ -69,8 +69,8 @@ impl KeyJob for RestoreJob {
         self.pair.saved.as_ref().map_or(0, Holds::value_len)
     }
 
-    fn db(&self) -> Option<u8> {
-        self.pair.name.db()
+    fn name(&self) -> (Option<u8>, Bytes) {
+        (self.pair.name.db(), self.pair.name.key.clone())
     }
 
     fn change(&self) -> Option<RunChange> {
