@@ -1,9 +1,9 @@
 //! The two forms of a string, behind one interface.
 //!
-//! A short string is the bytes of its value. A long one has the kind [`PAGED_STRING`](Kind::PAGED_STRING), and its value
-//! is the descriptor of a [tree](crate::tree) whose entries are *chunks*. All but the last have the same length, so an
-//! offset tells its chunk. A command reads and writes only the chunks that it touches, and one on the key alone touches
-//! none.
+//! A short string is the bytes of its value. A long one has the kind [`PAGED_STRING`](Kind::PAGED_STRING), and its
+//! value is the descriptor of a [tree](crate::tree) whose entries are *chunks*. All but the last have the same length,
+//! so an offset tells its chunk. A command reads and writes only the chunks that it touches, and one on the key alone
+//! touches none.
 //!
 //! | in | a string gets pages beyond | because |
 //! |---|---|---|

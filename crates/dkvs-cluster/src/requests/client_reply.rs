@@ -18,7 +18,8 @@ use tokio::time::Instant;
 pub(crate) struct ClientReply {
     reply: Responder,
     requests: Arc<Requests>,
-    /// `None` for a forwarded request, which the forwarding server counts, and for registers and runs, which count by key.
+    /// `None` for a forwarded request, which the forwarding server counts, and for registers and runs, which count by
+    /// key.
     operation: Option<Operation>,
     arrived: Instant,
     /// Its background work follows the latency. Empty for a request that waits or scans by its nature.

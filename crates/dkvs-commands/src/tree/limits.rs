@@ -51,7 +51,8 @@ impl Default for PageLimits {
 /// How much one run may do. Each length is in bytes, and `usize::MAX` means no limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunLimits {
-    /// The commands of one transaction. A front end sets it to `StepLimits::short_commands_max` if a long step may follow.
+    /// The commands of one transaction. A front end sets it to `StepLimits::short_commands_max` if a long step may
+    /// follow.
     pub(crate) commands_max: usize,
     /// The arguments of a command that takes many elements.
     pub(crate) arguments_len_max: usize,

@@ -28,8 +28,8 @@ pub(crate) enum Fault {
     Error(CommandError),
 }
 
-/// Lets a command leave with `?`, and reply, after a fault. The pager keeps the fault itself, so a caller that can fetch
-/// pages ignores this error after a miss. For any other caller, a tree that lacks a page is malformed.
+/// Lets a command leave with `?`, and reply, after a fault. The pager keeps the fault itself, so a caller that can
+/// fetch pages ignores this error after a miss. For any other caller, a tree that lacks a page is malformed.
 #[doc(hidden)]
 impl From<Fault> for CommandError {
     fn from(fault: Fault) -> Self {

@@ -23,7 +23,8 @@ pub(super) enum Reach<'a> {
 
 /// Why a run has ended early. The script cannot catch that, and the run has no effect.
 pub(super) enum Abort {
-    /// The script has met a limit, or needs what DKVS lacks. Its client gets this error, unless a long step may cure it.
+    /// The script has met a limit, or needs what DKVS lacks. Its client gets this error, unless a long step may cure
+    /// it.
     Refused(Failure),
     /// The script has touched this one of its declared keys, and must run again on that key's register.
     NeedsKey(Bytes),

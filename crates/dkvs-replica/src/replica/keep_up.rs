@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use super::Replica;
 
 /// The steps that a write earns for each server of the ring, since a server takes part in the GC of all tombstones. One
-/// costs five steps, the leader's scan a sixth, and an expiry a seventh. A register costs as many. The rest is a margin.
+/// costs five steps, the leader's scan a sixth, and an expiry a seventh. A register costs as many. The rest is a
+/// margin.
 const STEPS_PER_WRITE: usize = 16;
 
 /// Most credit that can be saved up, in steps.

@@ -1,7 +1,7 @@
 //! Writes of single keys through the runs of restores and `FLUSHDB`.
 //!
-//! A run tells neither a context nor a version. So the history has a write that it reports as done as one with an unknown
-//! outcome, and one that it has left untouched as failed.
+//! A run tells neither a context nor a version. So the history has a write that it reports as done as one with an
+//! unknown outcome, and one that it has left untouched as failed.
 
 use bytes::Bytes;
 use dkvs::register::Kind;

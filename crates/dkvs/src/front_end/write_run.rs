@@ -1,7 +1,7 @@
 //! Writes many keys with few messages, for restores, imports and `FLUSHDB`.
 //!
-//! Each key goes to its first owner, together with the others of that server. A run takes only the easy cases, and makes
-//! one attempt. The caller writes the remaining keys one by one, which also finds out what is wrong with them.
+//! Each key goes to its first owner, together with the others of that server. A run takes only the easy cases, and
+//! makes one attempt. The caller writes the remaining keys one by one, which also finds out what is wrong with them.
 
 use std::collections::BTreeMap;
 

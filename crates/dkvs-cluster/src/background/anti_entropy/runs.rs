@@ -6,8 +6,8 @@
 //! A run is ten pages of short records, so it saves most comparisons, and all point reads. Each comparison checks the
 //! guess again, which bounds what is sent in vain. Keys that only the peer has are left to the next round.
 //!
-//! Records are merged. Of registers, only the decided states are [copied](crate::requests::register), and the others are
-//! proposed again.
+//! Records are merged. Of registers, only the decided states are [copied](crate::requests::register), and the others
+//! are proposed again.
 //!
 //! Only near peers get runs. To a distant one, bytes cost more than reads.
 

@@ -5,7 +5,8 @@
 //!   sender ──Copy: the states that a majority holds──> receiver                 it takes those above its fence
 //! ```
 //! A state that a majority has accepted under one ballot is decided, so each later proposal builds on it. A copy of it
-//! can therefore show a read nothing that a proposal would miss. All other states are [proposed again](super::repropose).
+//! can therefore show a read nothing that a proposal would miss. All other states are [proposed
+//! again](super::repropose).
 //!
 //! The receiver's fence stops a copy that arrives after its key's tombstone was collected. No tombstone is collected
 //! during a membership change, so the fence of a new server stays low while it is filled.

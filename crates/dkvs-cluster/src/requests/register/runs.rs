@@ -8,8 +8,8 @@
 //!   proposer changes and accepts each state that is the newest of a quorum
 //!   proposer ──Accept, for all──> other owners
 //! ```
-//! A run makes one attempt. It leaves a register untouched if commands wait for it, if its state has pages, or if an owner
-//! is distant. The caller then uses the [queue](super::queue).
+//! A run makes one attempt. It leaves a register untouched if commands wait for it, if its state has pages, or if an
+//! owner is distant. The caller then uses the [queue](super::queue).
 //!
 //! Invariant: this server reads and replaces its own state in one tick, and only while the register has no queue. So a
 //! queue's attempts find the run's proposal as the last one of the round, or the run finds theirs.

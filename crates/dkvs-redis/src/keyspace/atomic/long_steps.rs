@@ -8,9 +8,9 @@
 //!   this task                          └fetch─┘                   └upload─┘          commit
 //!   the proposer    reserved ── renewed ── renewed ── renewed ── renewed ──────────── decided
 //! ```
-//! Like a script in Redis, it holds up the other commands on its register or bundle, and no others. Unlike there, it has
-//! no effect before its commit. So a script can be [killed](super::kill_switch) until then, and a crash leaves nothing
-//! of it.
+//! Like a script in Redis, it holds up the other commands on its register or bundle, and no others. Unlike there, it
+//! has no effect before its commit. So a script can be [killed](super::kill_switch) until then, and a crash leaves
+//! nothing of it.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

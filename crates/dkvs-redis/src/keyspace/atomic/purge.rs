@@ -1,14 +1,16 @@
 //! Removes the expired keys of bundles that batches leave behind.
 //!
-//! Each shared batch deletes one *portion* of them in passing. A *purge* is a transaction of the front end's own that removes more:
+//! Each shared batch deletes one *portion* of them in passing. A *purge* is a transaction of the front end's own that
+//! removes more:
 //!
 //! | when | how much | clients |
 //! |---|---|---|
-//! | after a batch that has written many keys with an expiry | twice as much as that has written | wait, so writers cannot outrun it |
+//! | after a batch that wrote many keys with an expiry | twice what that wrote | wait, so writers cannot outrun it |
 //! | before a refusal for a full bundle | until the transaction fits, or no key is due | wait |
 //! | in the [background](Registers::purge_in_background) | all that is due | take turns with it |
 //!
-//! A purge has its batch to itself. So its failure, as on a full disk, is no client's failure, and only ends the purging.
+//! A purge has its batch to itself. So its failure, as on a full disk, is no client's failure, and only ends the
+//! purging.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Makes the attempts at the first transactions of a queue: it reads a snapshot, runs a batch, and commits the result.
 //!
-//! A *step* is a series of attempts that share one [transaction of the client library](RegisterTransaction), with its timeout,
-//! its reservation and its fetched pages. It ends when the [table](super::next) decides anything but another read.
-//! Its [`StepRunner`] makes it a short or a long one.
+//! A *step* is a series of attempts that share one [transaction of the client library](RegisterTransaction), with its
+//! timeout, its reservation and its fetched pages. It ends when the [table](super::next) decides anything but another
+//! read. Its [`StepRunner`] makes it a short or a long one.
 //!
 //! Two things repeat within an attempt, and never reach the table:
 //!

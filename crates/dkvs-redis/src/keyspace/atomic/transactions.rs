@@ -1,8 +1,9 @@
 //! Transactions: scripts, `MULTI`, changes whose reply may be long, and all commands in a bundle.
 //!
-//! A register has one [queue](super::queue) here, and one [transaction of the client library](dkvs::register::Transaction) under way.
-//! Those in the queue run in order on its working copy, as a [batch](super::batch), and share its commit. So many
-//! connections on a hot key neither conflict nor each wait for a sync.
+//! A register has one [queue](super::queue) here, and one [transaction of the client
+//! library](dkvs::register::Transaction) under way. Those in the queue run in order on its working copy, as a
+//! [batch](super::batch), and share its commit. So many connections on a hot key neither conflict nor each wait for a
+//! sync.
 //!
 //! ```text
 //!   queue ──> step ──> attempt: read, run, commit ──> next ──┬──> reply
