@@ -54,11 +54,19 @@ fn the_seed_decides_the_revisions_and_pages_of_a_bundle() {
 
 #[test]
 fn the_seed_decides_the_ids_and_deliveries_of_a_stream() {
-    let [first, second] = [1, 1].map(|seed| run(seed, Wishes { streams: true, ..Wishes::default() }, false));
-    assert_eq!(first.violations, []);
-    for findings in examine(&first.history).iter().filter(|findings| findings.invariant.contains("stream")) {
-        assert!(findings.tested > 0, "{} has checked nothing", findings.invariant);
-    }
+    let streams = |seed| run(seed, Wishes { streams: true, ..Wishes::default() }, false);
+    // The faults of some seeds let no entry through.
+    let checks_all = |seed| {
+        let report = streams(seed);
+        assert_eq!(report.violations, [], "seed {seed}");
+        let is_tested = examine(&report.history)
+            .iter()
+            .filter(|findings| findings.invariant.contains("stream"))
+            .all(|findings| findings.tested > 0);
+        is_tested.then_some((seed, report))
+    };
+    let (seed, first) = (1..=SEEDS).find_map(checks_all).expect("some run tests each invariant of streams");
+    let second = streams(seed);
     assert_eq!(first.history.registers.pages, second.history.registers.pages);
     assert_eq!(first.hash, second.hash);
 }

@@ -59,10 +59,13 @@ fn a_run_merges_with_a_write_that_is_committed_and_evicted_during_its_scan() {
             let disk = Disk::new(seed);
             let life = open_with(&disk, |config| config.table_bytes_max = 0).await;
             disk.set(|conditions| conditions.read_max = A_WHILE);
-            life.load(&KEY).await.unwrap();
-            life.begin_put(1, value("here")).unwrap();
-            merge_run(&life, &sorted_keys(10)).await;
-            assert_eq!((life.shown().await.len(), life.totals().keys), (2, 10), "seed {seed}");
+            let keys = sorted_keys(10);
+            let put_during_scan = async {
+                sleep(Duration::from_millis(1)).await;
+                life.has_put(1, value("here")).await;
+            };
+            tokio::join!(merge_run(&life, &keys), put_during_scan);
+            assert_eq!((life.record().await.vv().iter().count(), life.totals().keys), (2, 10), "seed {seed}");
         });
     }
 }
