@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from helpers.probe import Probe
+from helpers.probe import Probe, Probed
 from helpers.redis_peers import kvrocks_cluster, running
 from helpers.servers import MIB, Redis, Server, cluster, cpu_seconds, header, row
 
@@ -179,28 +179,38 @@ def compare_shape(programs: Path, name: str, keys: int) -> int:
         calm = probe.beside(lambda: time.sleep(CALM_SECONDS))
         moves = Moves(servers, programs, shape, keys)
 
-        def report(
-            job: str, working: list[Server], run: Callable[[], None], prepare: Callable[[], None] | None
-        ) -> None:
-            """With `prepare`, the job runs a second time, beside the client."""
-            if prepare:
-                prepare()
+        def report(job: str, working: list[Server], run: Callable[[], None], again: Callable[[], Probed]) -> None:
+            """`again` runs the job a second time, beside the client."""
             for server in working:
                 server.take_peak_memory()
             start = time.monotonic()
             cpu_us = cpu_seconds(working, run) * 1e6 / keys
-            cells: list[object] = [time.monotonic() - start, f"{cpu_us:.1f}", kvrocks.get(job, ""), copy_seconds]
+            idle: list[object] = [time.monotonic() - start, f"{cpu_us:.1f}", kvrocks.get(job, ""), copy_seconds]
             peak_mib = max(server.take_peak_memory() for server in working) // MIB
             settle(working)
-            if prepare:
-                prepare()
-                probed = probe.beside(run)
-                cells += [probed.seconds, *(f"{it.get_p99_ms:.1f} / {it.set_p99_ms:.1f}" for it in (probed, calm))]
-                settle(working)
-            row(f"{keys:,} {name}", job, *(cells + [""] * (7 - len(cells))), peak_mib)
+            probed = again()
+            p99s = (f"{it.get_p99_ms:.1f} / {it.set_p99_ms:.1f}" for it in (probed, calm))
+            row(f"{keys:,} {name}", job, *idle, probed.seconds, *p99s, peak_mib)
+            settle(working)
 
-        report("refill", servers, moves.refill, moves.empty_disk)
-        report("backup", servers, moves.back_up, lambda: moves.file.unlink(missing_ok=True))
+        def refill_again() -> Probed:
+            moves.empty_disk()
+            return probe.beside(moves.refill)
+
+        def back_up_again() -> Probed:
+            moves.file.unlink()
+            return probe.beside(moves.back_up)
+
+        def restore_again() -> Probed:
+            with cluster(3, programs, "") as other:
+                other_probe = Probe(other[0], keys, shape.database)
+                probed = other_probe.beside(lambda: moves.restore_into(other))
+                probe.failed += other_probe.failed
+                return probed
+
+        moves.empty_disk()
+        report("refill", servers, moves.refill, refill_again)
+        report("backup", servers, moves.back_up, back_up_again)
         with cluster(3, programs, "") as empty:
-            report("restore", empty, lambda: moves.restore_into(empty), None)
+            report("restore", empty, lambda: moves.restore_into(empty), restore_again)
         return probe.failed
