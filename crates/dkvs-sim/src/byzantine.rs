@@ -12,6 +12,7 @@
 //! It also exhausts the sessions of a server that has few. It does not exhaust TCP connections.
 
 mod barriers;
+mod copies;
 mod registers;
 
 use std::collections::BTreeMap;
@@ -45,6 +46,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, RngExt};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::history::registers::Name;
 use crate::host::Host;
 use crate::names::key_of;
 use crate::seed::{self, pick};
@@ -71,6 +73,9 @@ const SESSIONS: u64 = 32;
 /// Part of its acts that are read barriers, in runs with readers.
 const BARRIERS: f64 = 0.15;
 
+/// Part of its acts that leave an undecided state.
+const UNDECIDED: f64 = 0.05;
+
 struct Byzantine {
     shared: Arc<Shared>,
     endpoint: Endpoint<SimSocket>,
@@ -83,6 +88,8 @@ struct Byzantine {
     ring: RingId,
     /// Actors seen in servers' records.
     known: Vec<Actor>,
+    /// The last decided state with a value that it has seen of each client's register.
+    decided: BTreeMap<Name, Bytes>,
     random: StdRng,
 }
 
@@ -102,6 +109,7 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> io::Result<()> {
         next_id: 1,
         ring: shared.ring.id(),
         known: Vec::new(),
+        decided: BTreeMap::new(),
         random: seed::random(shared.plan.seed, "mad", 0),
         shared,
     };
@@ -122,6 +130,11 @@ impl Byzantine {
         {
             let view = View::try_from(&report.view).expect("servers tell a view");
             self.ring = Ring::of(&view).expect("a view has a ring").id();
+        }
+        self.note_decided();
+        self.send_late_copy().await;
+        if self.random.random_bool(UNDECIDED) {
+            return self.leave_undecided(to).await;
         }
         if self.shared.plan.readers() > 0 && self.random.random_bool(BARRIERS) {
             return self.bogus_barriers(to).await;

@@ -40,6 +40,7 @@ mod register_owners_agree;
 mod register_tombstones_are_collected;
 mod registers_are_linearizable;
 mod trees_are_whole;
+mod undecided_states_are_never_copied;
 
 mod redis_calls_get_proper_replies;
 mod redis_journals_are_linearizable;
@@ -80,7 +81,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 52] = [
+const ALL: [Invariant; 53] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -107,6 +108,7 @@ const ALL: [Invariant; 52] = [
     ("register_owners_agree", register_owners_agree::check),
     ("only_owners_keep_registers", only_owners_keep_registers::check),
     ("register_tombstones_are_collected", register_tombstones_are_collected::check),
+    ("undecided_states_are_never_copied", undecided_states_are_never_copied::check),
     ("redis_journals_are_linearizable", redis_journals_are_linearizable::check),
     ("redis_queues_are_linearizable", redis_queues_are_linearizable::check),
     ("redis_locks_never_end_early", redis_locks_never_end_early::check),

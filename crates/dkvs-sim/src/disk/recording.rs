@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_fake_disk::{Observer, Tree};
+use dkvs_proto::register::Head;
 use dkvs_replica::{Kept, StoredRecord};
 use dkvs_storage::{Batch, Durability, Keyspace};
 
@@ -46,8 +47,11 @@ impl Observer for Recording {
                     Some(Kept { target, key, record: Some(record), own }) => (Some(target), key, record, own),
                     Some(Kept { record: None, .. }) | None => continue,
                 },
+                Keyspace::Registers => {
+                    self.note_state(value);
+                    continue;
+                }
                 Keyspace::Meta
-                | Keyspace::Registers
                 | Keyspace::RegistersDue
                 | Keyspace::Pages
                 | Keyspace::Tombstones
@@ -87,6 +91,15 @@ impl Observer for Recording {
 }
 
 impl Recording {
+    fn note_state(&self, state: &Bytes) {
+        let Ok(head) = Head::read(state) else { return };
+        self.recorder.with(|history| {
+            if let Some(holders) = history.registers.undecided.get_mut(&head.ballot) {
+                holders.insert(self.server);
+            }
+        });
+    }
+
     fn note_pages(&self, visible: &Tree, batch: &Batch) {
         let dangling = pages::dangling(visible, batch);
         self.recorder.with(|history| {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dkvs_core::membership::view::DiskId;
+use dkvs_core::register::Round;
 use dkvs_fake_disk::{Entries, LOST, Tree, UNREADABLE};
 use dkvs_proto::register::Accepted;
 use dkvs_replica::registers::VoteNote;
@@ -19,6 +20,18 @@ impl Disk {
     /// Returns the copies of clients' registers.
     pub(crate) fn registers(&self) -> BTreeMap<Name, Held> {
         copies(&self.lock().visible).map(|(_, name, value)| (name, held(value))).collect()
+    }
+
+    /// Returns the synced state of a register, if it is sound and has a value.
+    pub(crate) fn synced_value(&self, register: &Name) -> Option<Bytes> {
+        let platter = self.lock();
+        let (_, _, state) = copies(&platter.synced).find(|(_, name, _)| name == register)?;
+        matches!(held(state), Held::Value(_)).then(|| state.clone())
+    }
+
+    /// Returns the highest round that the disk has promised.
+    pub(crate) fn promise(&self) -> Round {
+        note(&self.lock().visible).highest.promise
     }
 
     /// Returns whether a register lies in a block of which not even the keys can be read.

@@ -81,6 +81,8 @@ pub struct Registers {
     pub is_scarce: bool,
     /// The disks before and after the audit.
     pub censuses: Vec<Census>,
+    /// The ballots that were proposed to only one owner, and the servers that have stored them.
+    pub undecided: BTreeMap<Ballot, BTreeSet<ServerIndex>>,
     /// The checksums that each page had on any disk.
     pub pages: BTreeMap<PageId, BTreeSet<[u8; 4]>>,
     /// The pages that a disk lacked after a commit, although a state or another page there named them.
