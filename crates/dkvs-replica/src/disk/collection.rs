@@ -45,6 +45,16 @@ impl PageKeys {
         }
     }
 
+    /// The pages of one level after this one, or all of that level.
+    pub(crate) fn in_level(self, level: u8, after: Option<PageId>) -> KeyRange {
+        let first = [&self.0[..], &[!level]].concat();
+        KeyRange {
+            end: [&first[..], &[u8::MAX; 16]].concat().into(),
+            start: if after.is_some() { self.after(after).start } else { first.into() },
+            is_reverse: false,
+        }
+    }
+
     /// Reads and verifies a page.
     pub(crate) fn read(
         self,
@@ -72,12 +82,13 @@ pub(crate) fn unswept_row(name: &[u8]) -> Bytes {
 }
 
 /// There are eight classes for each power of two, so a row moves only when its collection has changed by about a tenth.
-pub(crate) fn size_class(descriptor: Descriptor) -> u8 {
+pub(crate) fn size_class(descriptor: Descriptor) -> usize {
     let len = descriptor.flat_len.max(8);
     let eighths = len >> (len.ilog2() - 3) & 7;
-    !u8::try_from(8 * len.ilog2() as usize + eighths).unwrap_or(u8::MAX)
+    8 * len.ilog2() as usize + eighths
 }
 
-pub(crate) fn sized_row(name: &[u8], class: u8) -> Bytes {
-    [&[SIZED, class], name].concat().into()
+/// The classes from 3.75 GiB on share their byte. Only bundles are so large, and they are few.
+pub(crate) fn sized_row(name: &[u8], class: usize) -> Bytes {
+    [&[SIZED, !u8::try_from(class).unwrap_or(u8::MAX)], name].concat().into()
 }

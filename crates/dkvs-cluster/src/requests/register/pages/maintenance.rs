@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_metrics::memory::{self, Share};
 use dkvs_replica::ReplicaError;
 use dkvs_replica::registers::Swept;
 use tokio::sync::Semaphore;
@@ -25,6 +26,9 @@ const GRACE: Duration = Duration::from_secs(2);
 /// Most sweeps that have begun, and most that read and delete at a time.
 const BEGUN_MAX: usize = 8_192;
 const WORKING_MAX: usize = 16;
+
+/// Most marks of a sweep for each level of its tree. Each takes about 30 bytes.
+const MARKS_MAX: usize = 1 << 20;
 
 /// The pause after a sweep that has failed.
 const RETRY: Duration = Duration::from_secs(5);
@@ -63,13 +67,10 @@ impl Registers {
             }
             if has_news {
                 let is_done = self.begin_sweeps(&mut sweeps).await;
-                let largest = replica.largest_collections(1).await;
+                let largest = self.find_largest().await;
                 has_news = !matches!(is_done, Ok(true)) || largest.is_err();
                 if let Ok(largest) = largest {
-                    let len_max = self.config.page_limits.collection_len_max;
-                    self.metrics.set_largest(
-                        largest.first().map(|size| Largest::of(size, len_max)).unwrap_or_default(),
-                    );
+                    self.metrics.set_largest(largest);
                 }
             }
         }
@@ -95,12 +96,18 @@ impl Registers {
         Ok(false)
     }
 
+    /// Tests that make pages tiny also get few marks, so that their sweeps reach a horizon.
+    fn marks_max(&self) -> usize {
+        let entries_max = self.config.page_limits.entries_max;
+        memory::scaled(MARKS_MAX, Share::Backlog).min(entries_max.saturating_pow(3) / 2)
+    }
+
     async fn sweep_pages(self: Rc<Self>, name: Bytes, permits: Rc<Semaphore>) -> Bytes {
         let replica = &self.owners.replica;
         let mut began = Instant::now();
         let mut has_tree = true;
         let sweep = async {
-            let sweep = replica.begin_sweep(&name).await?;
+            let sweep = replica.begin_sweep(&name).await?.with_marks_max(self.marks_max());
             has_tree = sweep.has_tree();
             sleep(GRACE).await;
             let _permit = permits.acquire().await;

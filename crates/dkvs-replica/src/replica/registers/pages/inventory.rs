@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_proto::page::{Page, PageId};
+use dkvs_proto::page::PageId;
 use tokio::time::Instant;
 
 /// Most ids in the inventories that wait for their sweeps.
@@ -26,35 +26,43 @@ pub(super) struct Inventories {
 
 struct Inventory {
     ids: BTreeSet<PageId>,
+    /// Whether its sweep has visited all pages.
+    is_complete: bool,
     made: Instant,
 }
 
 impl Inventories {
-    /// Begins an inventory with the pages that a sweep has kept, if they fit.
-    pub(super) fn begin(&mut self, name: &Bytes, kept: impl ExactSizeIterator<Item = PageId>) {
-        self.take(name);
-        if self.count + kept.len() <= IDS_MAX {
-            let inventory = Inventory { ids: kept.collect(), made: Instant::now() };
-            self.count += inventory.ids.len();
-            self.by_name.insert(name.clone(), inventory);
-        }
+    /// Begins an empty inventory for a sweep to fill. Returns that of the sweep before, if it is complete.
+    pub(super) fn begin(&mut self, name: &Bytes) -> Option<BTreeSet<PageId>> {
+        let before = self.remove(name);
+        let empty = Inventory { ids: BTreeSet::new(), is_complete: false, made: Instant::now() };
+        self.by_name.insert(name.clone(), empty);
+        before
     }
 
-    /// Notes pages that are being stored.
-    pub(super) fn add(&mut self, name: &[u8], pages: &[Page]) {
+    /// Notes pages that are being stored, or that the sweep has kept.
+    pub(super) fn add(&mut self, name: &[u8], ids: impl IntoIterator<Item = PageId>) {
         let Some(inventory) = self.by_name.get_mut(name) else { return };
-        for page in pages {
-            self.count += usize::from(inventory.ids.insert(page.id()));
+        for id in ids {
+            self.count += usize::from(inventory.ids.insert(id));
         }
         if self.count > IDS_MAX {
-            self.take(name);
+            self.remove(name);
         }
     }
 
-    pub(super) fn take(&mut self, name: &[u8]) -> Option<BTreeSet<PageId>> {
+    pub(super) fn complete(&mut self, name: &[u8]) {
+        if let Some(inventory) = self.by_name.get_mut(name) {
+            inventory.is_complete = true;
+            inventory.made = Instant::now();
+        }
+    }
+
+    /// Returns its ids, if it is complete.
+    pub(super) fn remove(&mut self, name: &[u8]) -> Option<BTreeSet<PageId>> {
         let inventory = self.by_name.remove(name)?;
         self.count -= inventory.ids.len();
-        Some(inventory.ids)
+        inventory.is_complete.then_some(inventory.ids)
     }
 
     pub(super) fn drop_old(&mut self) {

@@ -21,6 +21,8 @@ pub(crate) mod pins;
 
 pub(crate) mod sweep;
 
+mod marks;
+
 mod inventory;
 
 mod sizes;
@@ -37,9 +39,9 @@ use dkvs_proto::register::{Accepted, Head};
 use dkvs_storage::{Batch, Keyspace, Store, StoreError};
 
 use self::inventory::Inventories;
+use self::marks::{KeptAs, Marks};
 use self::permits::PagePermits;
 use self::pins::Pin;
-use self::sweep::Marks;
 use crate::disk::collection::{PageKeys, size_class, sized_row, unswept_row};
 use crate::replica::{Replica, ReplicaState};
 
@@ -55,6 +57,8 @@ pub(in crate::replica) struct Pages {
     commit: u64,
     /// Bytes of pages in that commit.
     commit_len: usize,
+    /// The last commit that deletes pages.
+    deletion_commit: u64,
     /// By register and root.
     pins: BTreeMap<(Bytes, PageId), Rc<Pin>>,
     /// The sweeps under way.
@@ -72,6 +76,7 @@ impl Pages {
             staged: Batch::new(),
             commit: 0,
             commit_len: 0,
+            deletion_commit: 0,
             pins: BTreeMap::new(),
             sweeps: BTreeMap::new(),
             inventories: Inventories::default(),
@@ -108,10 +113,7 @@ impl<T: Store> Replica<T> {
             let state = &mut *self.state.borrow_mut();
             self.stage_unswept(state, name);
             // Only a sweep without an inventory is sure to read the pages.
-            state.registers.pages.inventories.take(name);
-            if let Some(marks) = state.registers.pages.sweep_of(name) {
-                marks.borrow_mut().is_scan_due = true;
-            }
+            state.registers.pages.inventories.remove(name);
         }
     }
 
@@ -149,6 +151,11 @@ impl<T: Store> Replica<T> {
         if needs_sweep {
             self.stage_unswept(state, name);
         }
+        if let Some(marks) = state.registers.pages.sweep_of(name) {
+            let mut marks = marks.borrow_mut();
+            marks.root = is.map(|is| is.root.id);
+            marks.is_overtaken |= was.is_some_and(|was| is.is_none_or(|is| is.generation != was.generation));
+        }
         if was.map(size_class) != is.map(size_class) {
             state.registers.pages.has_news = true;
             let batch = self.page_batch(state);
@@ -179,9 +186,10 @@ impl<T: Store> Replica<T> {
             batch.put(Keyspace::Pages, keys.key(page.id()), page.bytes().clone());
         }
         state.registers.pages.commit_len += total_len(pages);
-        state.registers.pages.inventories.add(name, pages);
+        state.registers.pages.inventories.add(name, pages.iter().map(Page::id));
         if let Some(marks) = state.registers.pages.sweep_of(name) {
-            marks.borrow_mut().keep_new(pages);
+            // Their children are new too, or lie in a tree that the sweep keeps.
+            marks.borrow_mut().keep(pages.iter().map(Page::id), KeptAs::New);
         }
     }
 

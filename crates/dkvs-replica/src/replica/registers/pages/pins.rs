@@ -1,6 +1,6 @@
 //! Pins keep a tree from the sweep while it is read, pulled or uploaded.
 //!
-//! A page is pinned *before* it is looked up, and a sweep marks from all pins before each of its deletions. So a page
+//! A page is pinned *before* it is looked up, and a sweep keeps each pinned page that it has not deleted yet. So a page
 //! that a lookup has found stays, with its whole subtree, and its parent may be stored later. No rule depends on time:
 //! whoever returns after a pin has ended looks its pages up again.
 
@@ -18,6 +18,7 @@ use dkvs_storage::Store;
 use tokio::time::Instant;
 
 use super::Pages;
+use super::marks::KeptAs;
 use crate::disk::collection::PageKeys;
 use crate::replica::{Replica, ReplicaError};
 
@@ -81,7 +82,7 @@ impl Pages {
             pin.tops.borrow_mut().entry(*id).or_insert(false);
         }
         if let Some(marks) = self.sweep_of(&pin.name) {
-            marks.borrow_mut().keep_pinned(ids);
+            marks.borrow_mut().keep(ids.iter().copied(), KeptAs::Pinned);
         }
     }
 }
@@ -146,7 +147,9 @@ impl<T: Store> Replica<T> {
         if ids.is_empty() {
             return Ok(ids);
         }
-        self.pages_committed().await?;
+        // A page that is still on its way to the disk may count as lacking. One that is being deleted must.
+        let commit = self.state.borrow().registers.pages.deletion_commit;
+        self.done(commit).await?;
         let keys = PageKeys::of(&pin.name);
         let lookups = self.read(move |contents| {
             ids.into_iter().map(|id| Ok((id, matches!(keys.read(contents, id)?, Ok(Some(_)))))).collect()

@@ -98,6 +98,45 @@ impl<T: Store> Replica<T> {
         }
     }
 
+    /// Reads the first of these pages for a pull or a download, until they have `len_max` bytes. It leaves out those that
+    /// it lacks, and adds none to the cache.
+    #[doc(hidden)]
+    pub async fn read_page_run(
+        &self,
+        name: &[u8],
+        ids: Vec<PageId>,
+        len_max: usize,
+    ) -> Result<Vec<Page>, ReplicaError> {
+        self.pages_committed().await?;
+        let _permit = self.page_permit(len_max).await;
+        let cache = self.state.borrow().registers.pages.cache.clone();
+        let keys = PageKeys::of(name);
+        let reading = self.read(move |contents| {
+            let mut pages = Vec::new();
+            let mut len = 0;
+            let mut has_corruption = false;
+            for id in ids {
+                match cache.peek(id).map_or_else(|| keys.read(contents, id), |page| Ok(Ok(Some(page))))? {
+                    Ok(Some(page)) => {
+                        len += page.bytes().len();
+                        pages.push(page);
+                    }
+                    Ok(None) => {}
+                    Err(_) => has_corruption = true,
+                }
+                if len >= len_max {
+                    break;
+                }
+            }
+            Ok((pages, has_corruption))
+        });
+        let (pages, has_corruption) = reading.await?;
+        if has_corruption {
+            self.ask_for_sweep(name);
+        }
+        Ok(pages)
+    }
+
     async fn page_permit(&self, work: usize) -> PagePermit {
         let permits = self.state.borrow().registers.pages.permits.clone();
         permits.take(work).await

@@ -1,39 +1,51 @@
 //! The sweep: garbage collection of one register's pages, by mark and sweep, beside its changes.
 //!
 //! ```text
-//!   begin    note the held root and the pins; from now on every new page and every new pin is kept
-//!   mark     read the inner pages below them, from the cache if it has them
-//!   scan     read all pages in the order of their ids, which has parents first: verify the kept, delete the others
+//!   begin    mark the held root and the pins; from now on every new page and every new pin is marked too
+//!   visit    each stored page, parents first: a marked one is verified and marks its children, any other is deleted
 //! ```
-//! Every later tree consists of marked and of new pages, so the sweep never has to look at the state again. It may stop
-//! at any point. One that cannot mark deletes nothing.
+//! Every later tree consists of marked and of new pages, so changes do not disturb the sweep. It may stop at any point.
+//! It deletes nothing below the level of a page that it cannot read. Its [marks](super::marks) have a limit, whatever
+//! the size of the tree.
 //!
 //! A busy register has one sweep after the other. Those between the first and the last take the ids from an
 //! [inventory](super::inventory) instead of a scan, unless the scrub or a failed read asks for verification.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::tree::PageCache;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::page::{Page, PageId};
+use dkvs_proto::page::{DIRECTORY_LEVEL, Page, PageId};
 use dkvs_proto::register::Head;
 use dkvs_storage::{Contents, KeyRange, Keyspace, ScanLimit, Store, StoreError};
 use tokio::task::yield_now;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::held_root;
+use super::marks::{Horizon, KeptAs, Marks};
 use crate::disk::collection::{PageKeys, UNSWEPT, unswept_row, verified};
 use crate::replica::{Replica, ReplicaError};
 
-/// Inner pages in one read.
-const MARK_STEP: usize = 256;
-
 /// Pages in one read, and so deletions in one commit.
 const SCAN_STEP: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 1 << 20 };
+
+/// The bytes of long pages in one read.
+const READ_LEN_MAX: usize = 2 << 20;
+
+/// A sweep ends once it has found so many lost pages. The next one finds the rest.
+const LOST_MAX: usize = 65_536;
+
+/// A sweep is *fruitless* once it has kept so many pages, and so many for each that it has deleted.
+const FRUITLESS_KEPT_MIN: usize = 65_536;
+const FRUITLESS_RATIO: usize = 16;
+
+/// A fruitless sweep rests this many times as long as it works.
+const REST_FACTOR: u32 = 9;
+const REST_MAX: Duration = Duration::from_secs(1);
 
 /// A sweep that has begun. Dropping it stops it.
 #[derive(Debug)]
@@ -44,6 +56,28 @@ pub struct Sweep {
     /// The pages at its beginning, if they are known.
     inventory: Option<BTreeSet<PageId>>,
     has_tree: bool,
+    /// The pages that are needed, but absent or corrupt.
+    lost: Vec<PageId>,
+    kept_count: usize,
+    deleted_count: usize,
+}
+
+/// What a sweep knows of a page that it visits.
+enum Found {
+    Intact(Page),
+    Corrupt,
+    Absent,
+    /// The inventory lists it, or a scan has given only its first bytes. Garbage is never read.
+    Unread,
+}
+
+type FoundPages = Vec<(PageId, Found)>;
+
+/// What a sweep does after some visits.
+enum Next {
+    Visit,
+    MarkBeyond(Horizon),
+    End,
 }
 
 impl Sweep {
@@ -52,6 +86,72 @@ impl Sweep {
     #[must_use]
     pub fn has_tree(&self) -> bool {
         self.has_tree
+    }
+
+    /// Limits the marks for each level of the tree.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_marks_max(self, count: usize) -> Self {
+        self.marks.borrow_mut().count_max = count.max(1);
+        self
+    }
+
+    /// Whether a kept page is read: to mark its children, or because the sweep verifies all.
+    fn must_read(&self, id: PageId) -> bool {
+        id.level() > 0 || self.inventory.is_none()
+    }
+
+    fn is_fruitless(&self) -> bool {
+        self.kept_count > FRUITLESS_KEPT_MIN.max(FRUITLESS_RATIO * self.deleted_count)
+    }
+
+    /// Sorts the next pages into kept ones and garbage. Without any pages, the store has no more.
+    fn visit(&mut self, pages: FoundPages, kept: &mut Vec<PageId>, garbage: &mut Vec<PageId>) -> Next {
+        if pages.is_empty() {
+            return self.skip_to(None).unwrap_or(Next::End);
+        }
+        for (id, found) in pages {
+            if let Some(next) = self.skip_to(Some(id)) {
+                return next;
+            }
+            let mut marks = self.marks.borrow_mut();
+            match (marks.reason(id), found) {
+                (None, _) => garbage.push(id),
+                (Some(_), Found::Intact(page)) => {
+                    marks.keep_children(&page);
+                    kept.push(id);
+                }
+                // It was marked only after the reads.
+                (Some(_), Found::Unread) if self.must_read(id) => return Next::Visit,
+                (Some(_), Found::Unread) => kept.push(id),
+                (Some(KeptAs::Pinned | KeptAs::New), Found::Absent) => {}
+                // Whoever needs this leaf will find it corrupt, and pull it.
+                (Some(KeptAs::Pinned | KeptAs::New), Found::Corrupt) if id.level() == 0 => kept.push(id),
+                (Some(_), Found::Absent | Found::Corrupt) => self.lost.push(id),
+            }
+            marks.pass(id);
+        }
+        Next::Visit
+    }
+
+    /// Passes the marked pages that come before `next`. Returns what the sweep must do instead of visiting that.
+    fn skip_to(&mut self, next: Option<PageId>) -> Option<Next> {
+        let mut absent = Vec::new();
+        let skipped = self.marks.borrow_mut().skip_to(next, &mut absent);
+        // An inventory lacks the new pages.
+        if self.inventory.is_none() {
+            self.lost.extend(absent);
+        }
+        let level = match &skipped {
+            Ok(()) => next.map(PageId::level),
+            Err(Horizon(level)) => Some(*level),
+        };
+        // The children of a lost page have no marks.
+        let lacks_marks = self.lost.first().is_some_and(|lost| Some(lost.level()) > level);
+        if lacks_marks || self.lost.len() >= LOST_MAX {
+            return Some(Next::End);
+        }
+        skipped.err().map(Next::MarkBeyond)
     }
 }
 
@@ -64,82 +164,6 @@ pub enum Swept {
     Again,
     /// These pages are needed, but absent or corrupt.
     Lost(Vec<PageId>),
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Marks {
-    kept: BTreeMap<PageId, KeptAs>,
-    /// Kept inner pages whose children are not marked yet.
-    open: Vec<PageId>,
-    /// Pinned pages that are not marked yet.
-    pinned: Vec<PageId>,
-    pub(super) leaves_garbage: bool,
-    /// Whether the next sweep has to verify the pages.
-    pub(super) is_scan_due: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum KeptAs {
-    /// The state or a stored page names it, so it must be on the disk.
-    Reachable,
-    /// It is pinned, and may be absent.
-    Pinned,
-    /// It was stored during the sweep.
-    New,
-}
-
-impl Marks {
-    /// The children of new pages are new too, or lie in a tree that is marked before the next deletion.
-    pub(super) fn keep_new(&mut self, pages: &[Page]) {
-        for page in pages {
-            self.kept.entry(page.id()).or_insert(KeptAs::New);
-        }
-    }
-
-    pub(super) fn keep_pinned(&mut self, ids: &[PageId]) {
-        self.pinned.extend(ids.iter().filter(|id| !self.kept.contains_key(id)));
-    }
-
-    /// Returns whether the page was not marked before.
-    fn mark(&mut self, id: PageId, kept: KeptAs) -> bool {
-        match self.kept.get(&id) {
-            None => self.kept.insert(id, kept),
-            // A repeated proposal has stored an old page again, and nothing else may keep its children.
-            Some(KeptAs::New) => self.kept.insert(id, KeptAs::Pinned),
-            Some(KeptAs::Reachable | KeptAs::Pinned) => return false,
-        };
-        // A collection's leaves have no children. Those of a bundle's directory may, and their level is above 0.
-        if id.level() > 0 {
-            self.open.push(id);
-        }
-        true
-    }
-
-    fn mark_children(&mut self, page: &Page) {
-        for child in page.children() {
-            self.mark(child.id, KeptAs::Reachable);
-        }
-    }
-
-    /// Marks below those of these pages that are cached, and returns the others. A page that is only pinned may be
-    /// absent from the disk, and then its children are not needed. So the cache does not count for it.
-    fn mark_cached(&mut self, mut ids: Vec<PageId>, cache: &PageCache) -> Vec<PageId> {
-        ids.retain(|id| {
-            let page = cache.peek(*id).filter(|_| self.kept[id] == KeptAs::Reachable);
-            page.inspect(|page| self.mark_children(page)).is_none()
-        });
-        ids
-    }
-
-    /// The next inner pages to read. Pins come last, to tell whether they keep more than the held tree does.
-    fn next_step(&mut self) -> Vec<PageId> {
-        if self.open.is_empty() {
-            for id in std::mem::take(&mut self.pinned) {
-                self.leaves_garbage |= self.mark(id, KeptAs::Pinned);
-            }
-        }
-        self.open.split_off(self.open.len().saturating_sub(MARK_STEP))
-    }
 }
 
 impl<T: Store> Replica<T> {
@@ -163,124 +187,180 @@ impl<T: Store> Replica<T> {
         if state.registers.pages.sweep_of(name).is_some() {
             return Err(ReplicaError::Refused(Refusal::Overloaded));
         }
-        let mut marks = Marks { pinned: state.registers.pages.pinned(name), ..Marks::default() };
         let root = held_root(state, name);
-        if let Some(root) = root {
-            marks.mark(root, KeptAs::Reachable);
-        }
+        let mut marks = Marks::new(root);
+        marks.keep_roots(state.registers.pages.pinned(name));
         let marks = Rc::new(RefCell::new(marks));
-        state.registers.pages.sweeps.insert(name.clone(), Rc::downgrade(&marks));
-        let inventory = state.registers.pages.inventories.take(name);
-        Ok(Sweep { name: name.clone(), keys: PageKeys::of(name), marks, inventory, has_tree: root.is_some() })
+        let pages = &mut state.registers.pages;
+        pages.sweeps.insert(name.clone(), Rc::downgrade(&marks));
+        Ok(Sweep {
+            name: name.clone(),
+            keys: PageKeys::of(name),
+            marks,
+            inventory: pages.inventories.begin(name),
+            has_tree: root.is_some(),
+            lost: Vec::new(),
+            kept_count: 0,
+            deleted_count: 0,
+        })
     }
 
-    /// Marks and scans. Its deletions are committed after the state that it began with.
+    /// Visits all pages. Its deletions are committed after the state that it began with.
     pub async fn finish_sweep(&self, mut sweep: Sweep) -> Result<Swept, ReplicaError> {
         let is_followed = sweep.marks.borrow().leaves_garbage;
-        let lost = match sweep.inventory.take() {
-            Some(inventory) if is_followed => self.sweep_inventory(&sweep, inventory).await?,
-            Some(_) | None => self.sweep_store(&sweep).await?,
-        };
-        if !lost.is_empty() {
-            return Ok(Swept::Lost(lost));
-        }
-        let state = &mut *self.state.borrow_mut();
-        let marks = sweep.marks.borrow();
-        if !marks.leaves_garbage {
-            self.page_batch(state).delete(Keyspace::RegistersDue, unswept_row(&sweep.name));
-            return Ok(Swept::Clean);
-        }
-        if !marks.is_scan_due {
-            state.registers.pages.inventories.begin(&sweep.name, marks.kept.keys().copied());
-        }
-        Ok(Swept::Again)
-    }
-
-    /// Reads all pages, and deletes those that are not kept. Returns the needed ones that are absent or corrupt.
-    async fn sweep_store(&self, sweep: &Sweep) -> Result<Vec<PageId>, ReplicaError> {
-        let keys = sweep.keys;
-        let mut lost = Vec::new();
-        let mut after = None;
+        sweep.inventory.take_if(|_| !is_followed);
         loop {
             let began = Instant::now();
-            self.pages_committed().await?;
-            let stored = self.read_for_sweep(move |contents| scan(contents, keys, after)).await?;
-            // The rest of a long sweep may wait, unless it has to keep up with changes.
-            if after.is_some() && !stored.is_empty() && !sweep.marks.borrow().leaves_garbage {
-                self.pieces.give_way(began).await;
+            match self.sweep_some(&mut sweep).await? {
+                Next::Visit => {}
+                Next::MarkBeyond(horizon) => self.mark_beyond(&mut sweep, &horizon).await?,
+                Next::End => break,
             }
-            let unreadable = self.mark(sweep).await?;
-            if !unreadable.is_empty() {
-                return Ok(unreadable);
-            }
-            // No wait may come between the end of the marking and the deletions.
-            let last = stored.last_key_value().map(|(id, _)| *id);
-            let scanned = (
-                after.map_or(Bound::Unbounded, Bound::Excluded),
-                last.map_or(Bound::Unbounded, Bound::Included),
-            );
-            let kept = &sweep.marks.borrow().kept;
-            let needed = kept.range(scanned).filter(|(_, kept)| **kept == KeptAs::Reachable);
-            lost.extend(needed.map(|(id, _)| *id).filter(|id| stored.get(id) != Some(&true)));
-            self.delete_pages(keys, &Vec::from_iter(stored.into_keys().filter(|id| !kept.contains_key(id))))?;
-            if last.is_none() {
-                break;
-            }
-            after = last;
+            self.pace_sweep(&sweep, began).await;
         }
-        Ok(lost)
+        let state = &mut *self.state.borrow_mut();
+        if sweep.lost.is_empty() && sweep.marks.borrow().leaves_garbage {
+            state.registers.pages.inventories.complete(&sweep.name);
+            return Ok(Swept::Again);
+        }
+        state.registers.pages.inventories.remove(&sweep.name);
+        if !sweep.lost.is_empty() {
+            return Ok(Swept::Lost(sweep.lost));
+        }
+        self.page_batch(state).delete(Keyspace::RegistersDue, unswept_row(&sweep.name));
+        Ok(Swept::Clean)
     }
 
-    /// Deletes the pages of an inventory that are not kept. Returns those that it cannot mark.
-    async fn sweep_inventory(
-        &self,
-        sweep: &Sweep,
-        inventory: BTreeSet<PageId>,
-    ) -> Result<Vec<PageId>, ReplicaError> {
-        let mut ids = inventory.into_iter().peekable();
-        while ids.peek().is_some() {
-            // A step without garbage waits for nothing else.
-            yield_now().await;
-            self.pages_committed().await?;
-            let unreadable = self.mark(sweep).await?;
-            if !unreadable.is_empty() {
-                return Ok(unreadable);
-            }
-            // No wait may come between the end of the marking and the deletions.
-            let kept = &sweep.marks.borrow().kept;
-            let step = ids.by_ref().take(SCAN_STEP.entries_max);
-            self.delete_pages(sweep.keys, &Vec::from_iter(step.filter(|id| !kept.contains_key(id))))?;
-        }
-        Ok(Vec::new())
-    }
-
-    /// Marks until nothing is open, or returns the pages that keep it from that.
-    async fn mark(&self, Sweep { keys, marks, .. }: &Sweep) -> Result<Vec<PageId>, StoreError> {
-        let keys = *keys;
-        let mut unreadable = Vec::new();
-        loop {
-            let ids = marks.borrow_mut().next_step();
-            if ids.is_empty() {
-                return Ok(unreadable);
-            }
-            let ids = marks.borrow_mut().mark_cached(ids, &self.state.borrow().registers.pages.cache);
-            if ids.is_empty() {
+    /// Visits the next pages, and deletes the garbage among them.
+    async fn sweep_some(&self, sweep: &mut Sweep) -> Result<Next, ReplicaError> {
+        self.pages_committed().await?;
+        let after = sweep.marks.borrow().passed;
+        let pages = match &sweep.inventory {
+            Some(inventory) => {
+                // A step that finds all in the cache waits for nothing else.
                 yield_now().await;
-                continue;
+                self.next_listed(sweep, inventory, after)
             }
-            let read = self.read_for_sweep(move |contents| {
-                ids.into_iter().map(|id| Ok((id, keys.read(contents, id)?))).collect()
-            });
-            let read: Vec<_> = read.await?;
-            let mut marks = marks.borrow_mut();
-            for (id, page) in read {
-                match page {
-                    Ok(Some(page)) => marks.mark_children(&page),
-                    Ok(None) if marks.kept[&id] == KeptAs::Pinned => {}
-                    Ok(None) | Err(_) => unreadable.push(id),
+            None => self.scan_pages(sweep.keys.after(after)).await?,
+        };
+        let is_needed = |id| sweep.must_read(id) && sweep.marks.borrow().reason(id).is_some();
+        let pages = self.read_unread(sweep.keys, pages, is_needed).await?;
+        // No wait may come between the visits and the deletions, because a pin could.
+        let mut kept = Vec::new();
+        let mut garbage = Vec::new();
+        let next = sweep.visit(pages, &mut kept, &mut garbage);
+        sweep.kept_count += kept.len();
+        sweep.deleted_count += garbage.len();
+        self.delete_pages(sweep.keys, &garbage)?;
+        self.state.borrow_mut().registers.pages.inventories.add(&sweep.name, kept);
+        Ok(next)
+    }
+
+    /// The next pages of one level in the inventory.
+    fn next_listed(&self, sweep: &Sweep, inventory: &BTreeSet<PageId>, after: Option<PageId>) -> FoundPages {
+        let cache = &self.state.borrow().registers.pages.cache;
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut ids = inventory.range((start, Bound::Unbounded)).copied().peekable();
+        let level = ids.peek().map(|id| id.level());
+        // A page that is only pinned may be absent from the disk, and then its children are not needed.
+        let is_on_disk = |id| sweep.marks.borrow().reason(id) == Some(KeptAs::Reachable);
+        let cached = |id| if sweep.must_read(id) && is_on_disk(id) { cache.peek(id) } else { None };
+        let ids = ids.take(SCAN_STEP.entries_max).take_while(|id| Some(id.level()) == level);
+        ids.map(|id| (id, cached(id).map_or(Found::Unread, Found::Intact))).collect()
+    }
+
+    /// Marks the next pages of a level, from the roots and from all parents.
+    async fn mark_beyond(&self, sweep: &mut Sweep, horizon: &Horizon) -> Result<(), ReplicaError> {
+        let Horizon(level) = *horizon;
+        let pinned = self.state.borrow().registers.pages.pinned(&sweep.name);
+        sweep.marks.borrow_mut().lift(horizon);
+        sweep.marks.borrow_mut().keep_roots(pinned);
+        self.pages_committed().await?;
+        let linking = Some(DIRECTORY_LEVEL).filter(|_| level + 1 < DIRECTORY_LEVEL);
+        for parents in linking.into_iter().chain(level.checked_add(1)) {
+            let mut after = None;
+            loop {
+                let began = Instant::now();
+                let pages = self.scan_pages(sweep.keys.in_level(parents, after)).await?;
+                let pages = self.read_unread(sweep.keys, pages, |_| true).await?;
+                let Some((last, _)) = pages.last() else { break };
+                after = Some(*last);
+                for (id, found) in pages {
+                    match found {
+                        Found::Intact(page) => sweep.marks.borrow_mut().keep_children(&page),
+                        Found::Corrupt | Found::Absent | Found::Unread => sweep.lost.insert(0, id),
+                    }
                 }
+                self.pace_sweep(sweep, began).await;
             }
         }
+        Ok(())
+    }
+
+    /// Gives way to clients, unless the sweep has to keep up with their changes. A restart, an upload or the scrub
+    /// makes a sweep due that frees little of a large tree. That one also rests.
+    async fn pace_sweep(&self, sweep: &Sweep, began: Instant) {
+        let is_short = sweep.kept_count + sweep.deleted_count <= SCAN_STEP.entries_max;
+        if is_short || sweep.marks.borrow().is_overtaken || self.was_full.get() {
+            return;
+        }
+        if sweep.is_fruitless() {
+            sleep((began.elapsed() * REST_FACTOR).min(REST_MAX)).await;
+        } else {
+            self.pieces.give_way(began).await;
+        }
+    }
+
+    async fn scan_pages(&self, range: KeyRange) -> Result<FoundPages, StoreError> {
+        let find = |(key, head): (Bytes, dkvs_storage::Head)| {
+            let id = PageId::from_bytes(*key.last_chunk()?);
+            if !head.is_whole() {
+                return Some((id, Found::Unread));
+            }
+            Some((id, verified(id, head.bytes).map_or(Found::Corrupt, Found::Intact)))
+        };
+        self.read_for_sweep(move |contents| {
+            Ok(contents
+                .scan_range(Keyspace::Pages, &range, SCAN_STEP)?
+                .into_iter()
+                .filter_map(find)
+                .collect())
+        })
+        .await
+    }
+
+    /// Reads those unread pages that are needed. If they are long, it drops the last pages.
+    async fn read_unread(
+        &self,
+        keys: PageKeys,
+        mut pages: FoundPages,
+        is_needed: impl Fn(PageId) -> bool,
+    ) -> Result<FoundPages, StoreError> {
+        let needs_read = |index: &usize| matches!(pages[*index], (id, Found::Unread) if is_needed(id));
+        let indices: Vec<_> = (0..pages.len()).filter(needs_read).collect();
+        if indices.is_empty() {
+            return Ok(pages);
+        }
+        self.read_for_sweep(move |contents| {
+            let mut len = 0;
+            for index in indices {
+                if len > READ_LEN_MAX {
+                    pages.truncate(index);
+                    break;
+                }
+                let (id, found) = &mut pages[index];
+                *found = match keys.read(contents, *id)? {
+                    Ok(Some(page)) => {
+                        len += page.bytes().len();
+                        Found::Intact(page)
+                    }
+                    Ok(None) => Found::Absent,
+                    Err(_) => Found::Corrupt,
+                };
+            }
+            Ok(pages)
+        })
+        .await
     }
 
     async fn read_for_sweep<A: Send + 'static>(
@@ -297,23 +377,8 @@ impl<T: Store> Replica<T> {
         state.registers.pages.cache.remove(ids);
         for id in ids {
             self.page_batch(state).delete(Keyspace::Pages, keys.key(*id));
+            state.registers.pages.deletion_commit = state.commits.next();
         }
         Ok(())
     }
-}
-
-/// The next stored pages, and whether each is intact.
-fn scan(
-    contents: &dyn Contents,
-    keys: PageKeys,
-    after: Option<PageId>,
-) -> Result<BTreeMap<PageId, bool>, StoreError> {
-    let mut stored = BTreeMap::new();
-    for (key, head) in contents.scan_range(Keyspace::Pages, &keys.after(after), SCAN_STEP)? {
-        let Some(id) = key.last_chunk().copied().map(PageId::from_bytes) else { continue };
-        let page =
-            if head.is_whole() { verified(id, head.bytes) } else { keys.read(contents, id)?.ok().flatten() };
-        stored.insert(id, page.is_some());
-    }
-    Ok(stored)
 }
