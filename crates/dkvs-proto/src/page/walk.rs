@@ -32,6 +32,16 @@ impl Walk {
         self.0.pop()
     }
 
+    /// Adds the ids of the next steps to those of a fetch, for as long as they are fetches too, up to about `count`.
+    #[doc(hidden)]
+    pub fn fetch_more(&mut self, ids: &mut Vec<PageId>, count: usize) {
+        while ids.len() < count
+            && let Some(WalkStep::Fetch(more)) = self.0.pop_if(|step| matches!(step, WalkStep::Fetch(_)))
+        {
+            ids.extend(more);
+        }
+    }
+
     /// Takes some of the `wanted` pages. The others come up in a later step.
     pub fn fetched(&mut self, mut wanted: Vec<PageId>, pages: Vec<Page>) {
         let mut fetched: Vec<_> = pages.iter().map(Page::id).collect();

@@ -128,7 +128,7 @@ impl Registers {
     }
 
     /// Whether this server has been pulling a collection for long.
-    pub(crate) fn is_catching_up(&self) -> bool {
+    pub(super) fn is_catching_up(&self) -> bool {
         self.catch_ups.by_name.borrow().values().any(|catch_up| catch_up.began.elapsed() >= LONG)
     }
 

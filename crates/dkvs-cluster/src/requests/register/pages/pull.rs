@@ -2,11 +2,15 @@
 //!
 //! A page is stored only after its children. So a pull skips the whole subtree of each page that it finds
 //! here. It also repairs: a corrupt page counts as lacking.
+//!
+//! It asks for several runs of pages at a time, each in their order on the disk. They arrive while those before them are
+//! being committed.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::pages::ReadPages;
 use dkvs_proto::message::register::RegisterAsk;
 use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer};
@@ -16,6 +20,10 @@ use dkvs_replica::registers::Pin;
 use tokio::time::{Instant, sleep};
 
 use crate::requests::register::{CALL_MAX, Registers};
+
+/// The pages of one request, and the requests that are under way.
+const RUN_IDS: usize = 256;
+const RUNS_AT_ONCE: usize = 4;
 
 /// An owner that seems down gets this long to answer.
 const DOWN_POLL: Duration = Duration::from_millis(500);
@@ -29,28 +37,51 @@ impl Registers {
             self.group(pin.name()).owners.iter().copied().filter(|owner| *owner != peers.me).collect();
         sources.sort_by_key(|&owner| (!peers.is_up(owner), peers.is_distant(owner)));
         let mut walk = Walk::new(pin.root());
+        let mut commit = 0;
+        let mut began = Instant::now();
         while let Some(step) = walk.step() {
             self.check().map_err(ReplicaError::Refused)?;
             match step {
-                WalkStep::Fetch(ids) => {
+                WalkStep::Fetch(mut ids) => {
+                    began = Instant::now();
+                    walk.fetch_more(&mut ids, RUNS_AT_ONCE * RUN_IDS);
+                    ids.sort_unstable();
                     let lacking = replica.lacking_pages(pin, ids).await?;
                     if !lacking.is_empty() {
-                        let pages =
-                            self.fetch(pin, &lacking, &mut sources).await.ok_or(ReplicaError::Damaged)?;
+                        let pages = self.fetch_runs(pin, &lacking, &mut sources).await?;
                         walk.fetched(lacking, pages);
                     }
                 }
-                // The next lookup waits for this commit.
                 WalkStep::Store(pages) => {
-                    replica.store_pages(pin, &pages, Cause::Background)?;
+                    replica.done(commit).await?;
+                    commit = replica.store_pages(pin, &pages, Cause::Background)?;
                     self.metrics.count_pulled(total_len(&pages));
                     if !is_urgent() {
+                        replica.pieces.give_way(began).await;
                         self.catch_ups.pace.spend(total_len(&pages)).await;
                     }
+                    began = Instant::now();
                 }
             }
         }
         Ok(())
+    }
+
+    /// Some of the pages. An owner that has given any comes first next time.
+    async fn fetch_runs(
+        &self,
+        pin: &Pin,
+        ids: &[PageId],
+        sources: &mut [ServerIndex],
+    ) -> Result<Vec<Page>, ReplicaError> {
+        let runs = ids.chunks(RUN_IDS).take(RUNS_AT_ONCE);
+        let mut pages = Vec::new();
+        for answer in join_all_local(runs.map(|run| self.fetch(pin, run, sources))).await {
+            let (source, run) = answer.ok_or(ReplicaError::Damaged)?;
+            sources.sort_by_key(|other| *other != source);
+            pages.extend(run);
+        }
+        Ok(pages)
     }
 
     /// Replaces pages of the held tree that are absent or corrupt. Returns whether it has got them all.
@@ -81,8 +112,13 @@ impl Registers {
         failed == 0
     }
 
-    /// At least one of the pages. The owner that has given them comes first next time.
-    async fn fetch(&self, pin: &Pin, ids: &[PageId], sources: &mut [ServerIndex]) -> Option<Vec<Page>> {
+    /// At least one of the pages, which are sorted, from the first owner that gives any.
+    async fn fetch(
+        &self,
+        pin: &Pin,
+        ids: &[PageId],
+        sources: &[ServerIndex],
+    ) -> Option<(ServerIndex, Vec<Page>)> {
         let peers = &self.owners.peers;
         let request = ReadPages {
             name: pin.name().clone(),
@@ -90,9 +126,8 @@ impl Registers {
             ids: ids.to_vec(),
             prefetch: Bytes::new(),
         };
-        for _ in 0..sources.len() {
+        for &source in sources {
             let ask = Ask::Register(RegisterAsk::Pages(Box::new(request.clone())));
-            let source = sources[0];
             let deadline = Instant::now() + peers.fetch_max(source, CALL_MAX);
             // An owner that has died must not hold up the key for the time that a narrow link would get.
             let answer = tokio::select! {
@@ -101,12 +136,11 @@ impl Registers {
                 () = self.until_down(source) => None,
             };
             if let Some(ReplicaAnswer::Pages(mut pages)) = answer {
-                pages.retain(|page| ids.contains(&page.id()));
+                pages.retain(|page| ids.binary_search(&page.id()).is_ok());
                 if !pages.is_empty() {
-                    return Some(pages);
+                    return Some((source, pages));
                 }
             }
-            sources.rotate_left(1);
         }
         None
     }

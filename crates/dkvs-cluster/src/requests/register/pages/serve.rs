@@ -31,6 +31,9 @@ const DIRECT_WAIT_MAX: Duration = Duration::from_secs(1);
 /// A prefetch only saves round trips, so it ends after this much work beside collecting pages.
 const PREFETCH_WORK_MAX: usize = 4 << 20;
 
+/// A request for so many pages is a part of a pass over a tree, whose pages nobody needs again soon.
+const RUN_IDS_MIN: usize = 128;
+
 /// Collects the pages of an answer as they are read.
 struct Collector<'a> {
     source: &'a dyn PageSource,
@@ -99,6 +102,10 @@ impl Registers {
         if let Some(root) = request.pin {
             // Without the pin the reader may have to begin again, which is better than not to begin.
             let _ = replica.pin(&name, root);
+        }
+        if request.prefetch.is_empty() && request.ids.len() >= RUN_IDS_MIN {
+            let ids = request.ids.into_iter().take(IDS_MAX).collect();
+            return replica.read_page_run(&name, ids, PAGES_LEN_MAX).await.map_err(ReplicaError::refusal);
         }
         if let Some(pages) =
             replica.with_pages_now(&name, 2 * PAGES_LEN_MAX, |source| collect(source, &request))
