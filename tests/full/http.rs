@@ -89,7 +89,7 @@ fn probes_tell_of_this_server_and_status_codes_of_the_others() {
     let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "ping_interval_ms = 50");
     let front_end = front_ends[0];
     assert_eq!(put(front_end, "/v1/keys/k", b"v").status, 204);
-    for path in ["/health", "/ready", "/ready?quorum"] {
+    for path in ["/health", "/ready", "/ready?quorum", "/ready?filled"] {
         assert_eq!(get(front_end, path).status, 200, "{path}");
     }
     fleet.kill(&[1, 2]);

@@ -12,7 +12,7 @@ use dkvs_core::register::{Ballot, Kind, Value};
 use dkvs_metrics::Source;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::Delta;
-use dkvs_proto::message::register::{Phase, Voted};
+use dkvs_proto::message::register::{Phase, Voted, Voting};
 use dkvs_proto::page::{PageIds, reachable};
 use dkvs_proto::register::Accepted;
 use dkvs_storage::Keyspace;
@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use crate::register_disks::damage;
 use crate::register_stage::{play, round, wall_ms};
-use crate::stage::{A_MOMENT, LONG, Stage, key_of, layout, play_with};
+use crate::stage::{A_MOMENT, LONG, Stage, index, key_of, layout, play_with};
 
 /// A list with ten elements in a page.
 fn list(len: usize) -> Collection {
@@ -116,6 +116,23 @@ fn one_pull_is_enough_while_changes_outpace_it_and_other_owners_propose_meanwhil
             was_filling |= stage.health('A') == "filling";
         }
         assert!(was_filling && stage.held('A', &key) == stage.held('B', &key));
+    });
+}
+
+#[test]
+fn a_server_that_returns_is_not_ready_before_it_holds_a_large_collection_that_nobody_touches() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let key = key_of("ABC");
+        let server = index(&stage.ring('A').await, 'C');
+        stage.kill('C');
+        client.register(1, &key).set_collection(&list(12_000)).await.unwrap();
+        sleep(LONG).await;
+        stage.restart('C').await;
+        let votes = async || client.register_status(server).await.is_ok_and(|it| it.voting == Voting::Yes);
+        while !(votes().await && client.status(server).await.is_ok() && stage.health('C') == "ok") {
+            sleep(Duration::from_millis(5)).await;
+        }
+        assert!(stage.held('C', &key) == stage.held('A', &key));
     });
 }
 

@@ -34,6 +34,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 #[serde(default)]
 pub(crate) struct Readiness {
     quorum: Flag,
+    filled: Flag,
 }
 
 /// 200 unless a restart may help a server of this process. A server that waits for its operator passes.
@@ -57,17 +58,21 @@ pub(crate) async fn health(State(front_end): State<Arc<FrontEnd>>) -> Response {
 }
 
 /// 200 if all servers of this process should get traffic. With `?quorum`, every key must also have a quorum up.
+/// With `?filled`, none of them may be filling, so that another server may stop.
 pub(crate) async fn ready(
     State(front_end): State<Arc<FrontEnd>>,
     query: Result<Query<Readiness>, QueryRejection>,
 ) -> Response {
-    let Flag(needs_quorum) = match settings(query) {
-        Ok(readiness) => readiness.quorum,
+    let Readiness { quorum: Flag(needs_quorum), filled: Flag(needs_data) } = match settings(query) {
+        Ok(readiness) => readiness,
         Err((_, refusal)) => return refusal,
     };
     let check = async |(name, source): &(ServerName, Arc<dyn Source>)| {
         let status = front_end.client.status(name).await;
         require(name, &**source, HealthState::is_ready)?;
+        if needs_data {
+            require(name, &**source, |state| state != HealthState::Filling)?;
+        }
         let status = status.map_err(|error| error.to_string())?;
         if needs_quorum { has_quorum(&front_end, &status) } else { Ok(()) }
     };

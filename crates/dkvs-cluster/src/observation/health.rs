@@ -113,8 +113,8 @@ struct Facts<'a> {
     /// How far this server's clock is ahead of the others'.
     clock_error_ms: i64,
     is_filling: bool,
-    /// Whether it has been pulling a large collection for long.
-    is_catching_up: bool,
+    /// Whether it has yet to pull a large collection.
+    is_behind: bool,
     largest: Largest,
     has_lost_votes: bool,
     /// The servers that have long failed to confirm this one's disk, so that it does not vote.
@@ -184,7 +184,7 @@ impl Monitor {
                     && self.config.redis_db0.is_some_and(|own| own != *db0)
             }),
             long_step: self.published.lock().long_step.clone(),
-            is_catching_up: self.registers.is_catching_up(),
+            is_behind: self.registers.is_behind(),
             largest: self.registers.largest_collection(),
             is_filling: is_joining || !peers.ring.layouts()[0].has(peers.me),
         };
@@ -316,6 +316,14 @@ impl Facts<'_> {
             let reason =
                 format!("the cluster's mode is {}, until all servers are set like this one", db0.name());
             Health::new(HealthState::Db0Differs, reason)
+        } else if self.is_filling {
+            // It outranks all states that are no faults, because a rolling restart waits for its end.
+            Health::new(HealthState::Filling, "it serves, and gets its keys from the other servers")
+        } else if self.is_behind {
+            Health::new(
+                HealthState::Filling,
+                "it serves, and pulls a large collection. Stop no other server meanwhile",
+            )
         } else if let Some(step) = &self.long_step {
             Health::new(HealthState::LongStep, describe_long_step(step))
         } else if self.clock_error_ms.unsigned_abs() > EXPIRY_GRACE_MS {
@@ -324,13 +332,6 @@ impl Facts<'_> {
             Health::new(HealthState::ClockOff, format!("it is {error_s:.1} s {direction} the other servers"))
         } else if certificate_left_ms.is_some_and(|left| left < CERTIFICATE_LEFT_MS_MIN) {
             Health::new(HealthState::CertExpiring, format!("it is valid until {}", expiry()))
-        } else if self.is_filling {
-            Health::new(HealthState::Filling, "it serves, and gets its keys from the other servers")
-        } else if self.is_catching_up {
-            Health::new(
-                HealthState::Filling,
-                "it serves, and pulls a large collection. Stop no other server meanwhile",
-            )
         } else if let Some(reason) = self.largest.warning() {
             Health::new(HealthState::KeyNearlyFull, reason)
         } else {
@@ -397,11 +398,11 @@ mod tests {
             states.push(facts.judge().state);
         };
         then(&|facts, _| facts.largest.nearly_full = Some("1/retry".into()));
-        then(&|facts, _| facts.is_filling = true);
         then(&|facts, _| facts.now += 1);
         then(&|facts, _| facts.clock_error_ms = -501);
         let step = LongStepReport { id: 0, db: 16, age_ms: 5_000, script: String::new(), may_write: true };
         then(&|facts, _| facts.long_step = Some(step.clone()));
+        then(&|facts, _| facts.is_filling = true);
         then(&|facts, _| facts.other_db0 = Some(Db0::Atomic));
         then(&|facts, other| facts.tcp_blocked.push(other));
         then(&|facts, other| facts.overdue_witnesses.push(other));

@@ -100,10 +100,10 @@ impl HealthState {
     pub const REPORTED: &[Self] = &[
         Self::Ok,
         Self::KeyNearlyFull,
-        Self::Filling,
         Self::CertExpiring,
         Self::ClockOff,
         Self::LongStep,
+        Self::Filling,
         Self::Db0Differs,
         Self::TcpBlocked,
         Self::VoteWithheld,

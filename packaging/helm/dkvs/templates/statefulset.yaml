@@ -79,9 +79,10 @@ spec:
             httpGet: { path: /health, port: http, scheme: {{ $scheme }} }
             periodSeconds: 15
             timeoutSeconds: 15
-          # In an update, the other servers get 10 seconds to find this one before the next one stops.
+          # In an update, the other servers get 10 seconds to find this one before the next one stops. That
+          # also waits until this one has pulled the bundles and large collections that it has missed.
           readinessProbe:
-            httpGet: { path: /ready, port: http, scheme: {{ $scheme }} }
+            httpGet: { path: "/ready?filled", port: http, scheme: {{ $scheme }} }
             initialDelaySeconds: 10
             successThreshold: 3
             periodSeconds: 5

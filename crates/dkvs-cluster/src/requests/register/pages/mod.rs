@@ -7,6 +7,7 @@
 //! - [`serve`] runs reads, and answers requests for pages.
 //! - [`pull`] copies a tree from the other owners. It moves pages, never states.
 //! - [`catch_up`] brings an acceptor or a proposer to the newest tree, while changes go on.
+//! - [`missed`] finds the trees that a server lacks when it returns.
 //! - [`maintenance`] runs the sweeps, and watches the [`largest`] collection.
 //!
 //! docs/internals/decisions/0038 has the rules and their reasons.
@@ -16,6 +17,8 @@ mod serve;
 mod pull;
 
 pub(super) mod catch_up;
+
+pub(super) mod missed;
 
 mod maintenance;
 

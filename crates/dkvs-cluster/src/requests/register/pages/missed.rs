@@ -1,0 +1,104 @@
+//! Finds the large collections and bundles whose changes this server has missed, before a proposal shows that.
+//!
+//! An owner that lacks a tree gives no vote on it. If the next server stopped meanwhile, the key would have no majority
+//! until the pull has ended. So when a server starts, and when a peer returns, it asks for the peer's largest
+//! collections. It has those that it owns proposed again, until it holds each. Till then its health is `filling`.
+//! Anti-entropy finds the smaller ones.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::register::VALUE_LEN_MAX;
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_proto::message::register::{Settled, Voting};
+use futures::stream::{self, StreamExt};
+use tokio::time::sleep;
+
+use crate::requests::register::Registers;
+
+const TICK: Duration = Duration::from_millis(500);
+
+const PEERS_AT_ONCE: usize = 8;
+
+/// The pull of a shorter collection holds up no client.
+const LEN_MIN: u64 = VALUE_LEN_MAX as u64;
+
+/// What this server knows about its large collections.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Finding {
+    /// It has just started.
+    Unknown,
+    Behind,
+    UpToDate,
+}
+
+pub(in crate::requests::register) struct Missed(Cell<Finding>);
+
+impl Missed {
+    /// A server that votes already has only changed its ring.
+    pub(in crate::requests::register) fn new(voting: Voting) -> Self {
+        Self(Cell::new(if voting == Voting::Checking { Finding::Unknown } else { Finding::UpToDate }))
+    }
+}
+
+impl Registers {
+    /// Whether this server lacks a large collection, or has been pulling one for long.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.missed.0.get() == Finding::Behind || self.is_catching_up()
+    }
+
+    /// Whether this server votes, as operators are told. Its check lasts until it knows what it has missed.
+    pub(in crate::requests::register) fn reported_voting(&self) -> Voting {
+        let is_unknown = self.missed.0.get() == Finding::Unknown && self.may_miss_pages();
+        match self.owners.replica.voting() {
+            Voting::Yes if is_unknown => Voting::Checking,
+            voting => voting,
+        }
+    }
+
+    /// Runs until dropped.
+    pub(in crate::requests::register) async fn find_missed(self: &Rc<Self>) {
+        if !self.may_miss_pages() {
+            return;
+        }
+        let peers = &self.owners.peers;
+        let is_held =
+            |settled: &Option<Settled>| settled.as_ref().is_some_and(|it| it.holders.contains(&peers.me));
+        let mut asked = BTreeSet::new();
+        let mut doubtful = BTreeSet::new();
+        loop {
+            asked.retain(|server| peers.is_up(*server));
+            doubtful.extend(self.ask_for_large(&mut asked).await);
+            let names = Vec::from_iter(doubtful);
+            let settled = self.repropose(&names).await;
+            doubtful =
+                names.into_iter().zip(settled).filter(|(_, it)| !is_held(it)).map(|(name, _)| name).collect();
+            self.missed.0.set(if doubtful.is_empty() { Finding::UpToDate } else { Finding::Behind });
+            sleep(TICK).await;
+        }
+    }
+
+    fn may_miss_pages(&self) -> bool {
+        self.has_pages() && self.owners.peers.others().next().is_some()
+    }
+
+    /// The large collections that this server owns, as the peers that are not in `asked` list them.
+    async fn ask_for_large(&self, asked: &mut BTreeSet<ServerIndex>) -> Vec<Bytes> {
+        let peers = &self.owners.peers;
+        let due: Vec<_> =
+            peers.others().filter(|server| peers.is_up(*server) && !asked.contains(server)).collect();
+        let ask = async |server| (server, self.owners.largest_collections(server).await);
+        let mut answers = stream::iter(due).map(ask).buffer_unordered(PEERS_AT_ONCE);
+        let mut names = Vec::new();
+        while let Some((server, answer)) = answers.next().await {
+            let Some(sizes) = answer else { continue };
+            asked.insert(server);
+            let large = sizes.into_iter().filter(|size| size.len >= LEN_MIN).map(|size| size.name);
+            names.extend(large.filter(|name| self.own_group(name).is_ok()));
+        }
+        names
+    }
+}
