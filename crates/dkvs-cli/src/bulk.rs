@@ -35,14 +35,17 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
         BulkOp::Import { source: Source::Redis(url), check: true, tls, .. } => {
             check(url, &tls.into(), out).await
         }
-        BulkOp::Import { source: Source::Redis(url), db, yes, tls, .. } => {
+        BulkOp::Import { source: Source::Redis(url), db, yes, resume, tls, .. } => {
             let seed = RedisServer::new(url, &tls.into())?;
             let cluster = if db.is_some() {
                 Cluster::open_for_registers(common).await
             } else {
                 Cluster::open(common).await
             };
-            out.report(Box::pin(dkvs_bulk::import_redis(&cluster?.into(), &seed, *db, *yes)).await?)
+            let cluster = cluster?.into();
+            out.report(
+                Box::pin(dkvs_bulk::import_redis(&cluster, &seed, *db, *yes, resume.as_deref())).await?,
+            )
         }
         BulkOp::Import { source, .. } => {
             let input = if let Source::File(file) = source { Input::open(file)? } else { Input::stdin() };

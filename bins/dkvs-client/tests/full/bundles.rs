@@ -2,6 +2,8 @@
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
 use dkvs::register::Db0;
 use dkvs_tests::Plan;
@@ -9,6 +11,7 @@ use dkvs_tests::redis::RedisFrontEnd;
 
 use crate::common::bundles::{file, lone_server, string};
 use crate::common::cluster::{Cluster, client};
+use crate::redis::{DEADLINE, Redis};
 
 #[test]
 fn a_restore_replaces_whole_bundles_and_only_with_consent() {
@@ -158,4 +161,71 @@ fn a_cluster_without_bundles_is_saved_and_takes_no_key_of_a_backup_with_them() {
     // The client waits for the protocol until its timeout.
     cluster.run("--timeout 1s restore --yes newer").says(3, "cannot reach the databases 16 to 31");
     cluster.run("register get k").is(0, "OK v\n", "");
+}
+
+#[test]
+fn an_export_needs_no_temporary_file_and_shows_one_moment_after_a_long_pause_and_a_failover() {
+    /// Longer than a pin lasts, and than the sweep after that takes to begin.
+    const PAUSE: Duration = Duration::from_secs(16);
+    let mut cluster = Cluster::start();
+    let value = "x".repeat(3_000);
+    let lines = Vec::from_iter((0..3_000).map(|number| string(16, &format!("job:{number}"), &value)));
+    cluster.file("lines", file(&lines).as_bytes());
+    cluster.run_all(&["import lines"]);
+
+    let mut export = client(cluster.directory.path());
+    export.args(["export", "-"]).env("TMPDIR", "/nonexistent").stdout(Stdio::piped());
+    let mut export = export.spawn().expect("the client to start");
+    let lines = BufReader::new(export.stdout.take().expect("its stdout")).lines().map_while(Result::ok);
+    let mut keys = lines.filter(|line| line.contains(&value));
+    assert!(keys.next().is_some());
+    let delete_all = "EVAL \"for i = 0, 2999 do redis.call('DEL', 'job:' .. i) end return 1\" 0";
+    cluster.redis(&["SELECT 16", delete_all]);
+    sleep(PAUSE);
+    let first_owner = cluster.run("status --json").json()["bundles"][0]["owners"][0].clone();
+    cluster.stop(cluster.names.iter().position(|name| first_owner == name.to_string()).unwrap_or(0));
+    assert_eq!(keys.count(), 2_999);
+    assert!(export.wait().expect("the client to end").success());
+}
+
+#[test]
+fn an_import_that_was_killed_goes_on_without_reading_its_first_keys_again() {
+    let Some(redis) = Redis::start(&[]) else { return };
+    redis.eval("for i=1,20000 do redis.call('SET','key:'..i,i) redis.call('RPUSH','list',('x'):rep(60)) end");
+    redis.ask("SETRANGE long 99999 x");
+    let cluster = lone_server();
+    let import = format!("import --db 16 --resume progress {}", redis.url(0));
+    cluster.run_all(&[&import]);
+    // Without --yes, no run stores anything now.
+    cluster.redis(&["SELECT 16", "DEL key:1"]);
+
+    let progress = cluster.directory.path().join("progress");
+    assert!(!progress.exists());
+    let mut first =
+        client(cluster.directory.path()).args(import.split(' ')).spawn().expect("the client to start");
+    let deadline = Instant::now() + DEADLINE;
+    while !std::fs::read_to_string(progress.join("progress.json"))
+        .is_ok_and(|text| text.contains("\"start\""))
+    {
+        assert!(Instant::now() < deadline, "the import saves no progress");
+        sleep(Duration::from_millis(1));
+    }
+    first.kill().and_then(|()| first.wait()).expect("the client to end");
+    let second = cluster.run(&import);
+    second.says(4, "going on with progress");
+    second.says(4, "That would add 1 key, such as \"key:1\". Add --yes");
+
+    redis.ask("SET key:1 changed");
+    let third = cluster.run(&format!("{import} --yes --json")).json();
+    assert_eq!([&third["written"], &third["known"]], [1, 20_001]);
+    cluster.check_redis(&[
+        ("SELECT 16", "OK"),
+        ("GET key:1", "1"),
+        ("LLEN list", "20000"),
+        ("STRLEN long", "100000"),
+    ]);
+
+    cluster.run(&import).says(4, "That would overwrite 1 key");
+    cluster.run(&import.replace("--db 16", "--db 17")).says(0, "beginning anew");
+    cluster.run(&import.replace("--db 16", "--db 1")).is_usage_error("--resume is for a bundle");
 }

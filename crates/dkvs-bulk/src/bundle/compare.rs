@@ -7,6 +7,7 @@ use dkvs::{Bytes, WallMs};
 use dkvs_commands::transaction::KeyRecord;
 
 use super::{IncomingBundle, OutgoingBundle};
+use crate::error::Error;
 use crate::format::expiry_in_file;
 use crate::large::{Fetched, Fingerprint, Outgoing};
 
@@ -27,12 +28,11 @@ type SameExpiry = fn(Option<WallMs>, Option<WallMs>) -> bool;
 /// Passes each key of either bundle to `take`.
 pub(crate) async fn compare(
     wanted: &IncomingBundle,
-    found: &OutgoingBundle,
+    found_keys: &mut OutgoingBundle<'_>,
     is_same_expiry: SameExpiry,
     mut take: impl FnMut(Bytes, Difference),
-) -> io::Result<()> {
+) -> Result<(), Error> {
     let mut wanted_keys = wanted.keys()?;
-    let mut found_keys = found.keys()?;
     let mut wanted = None;
     let mut found = None;
     loop {

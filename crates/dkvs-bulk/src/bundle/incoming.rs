@@ -1,17 +1,20 @@
 //! Collects the keys of a bundle from a file or from Redis, and stores them in one step.
 //!
 //! Keys are sorted as entries of the directory. Until the upload, the revision of such an entry is the digest of its
-//! value, and the value begins with a tag: a flat value follows, or the number of a run with a large collection's
-//! entries.
+//! value, and the value begins with a tag: a short value follows, or else the place of the value in a second file. The
+//! sort holds an entry of each of its runs, so entries must be short.
 
 use std::cell::LazyCell;
+use std::fs::File;
 use std::io;
+use std::ops::Range;
 
 use dkvs::Bytes;
-use dkvs::register::{COLLECTION_LEN_MAX, Kind, Register, RegisterError, STRING_LEN_MAX, Value};
+use dkvs::register::{BUNDLE_LEN_MAX, Kind, Register, RegisterError, STRING_LEN_MAX, Value};
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
 use dkvs_core::register::state::NO_TIMEKEEPER;
+use serde::{Deserialize, Serialize};
 
 use super::{OutgoingBundle, unreadable_spool};
 use crate::cluster::Cluster;
@@ -20,8 +23,13 @@ use crate::large::{ImportedKey, Incoming, Keep, Pacer, Payload, Sorted, SortedRe
 use crate::terminal::key_text;
 use crate::{has_expired, now_ms};
 
-const FLAT_TAG: u8 = 1;
+const SHORT_TAG: u8 = 1;
+/// The second file has the entries of a large collection.
 const LARGE_TAG: u8 = 2;
+/// It has a flat value, as one entry.
+const LONG_TAG: u8 = 3;
+
+const SHORT_LEN_MAX: usize = 32 << 10;
 
 /// The least that the directory adds to a name and its value.
 const KEY_OVERHEAD_MIN: usize = 15;
@@ -31,12 +39,25 @@ pub(crate) struct BundleCollector {
     pub(crate) db: u8,
     keep: Keep,
     keys: Sorter,
-    /// A run for each large collection.
-    collections: Sorter,
+    /// Large collections and long values, one after the other.
+    values: Sorter,
+    totals: Totals,
+}
+
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+struct Totals {
     expired: u64,
     has_streams: bool,
     /// A lower bound of the bundle's bytes. The proposer checks the exact number.
     len_min: usize,
+}
+
+/// What a collector has in its two files.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Collected {
+    keys: Vec<Range<u64>>,
+    values: Vec<Range<u64>>,
+    totals: Totals,
 }
 
 /// All keys that a bundle is to have.
@@ -50,7 +71,7 @@ pub(crate) struct IncomingBundle {
     keep: Keep,
     keys: Sorted,
     expiries: Sorted,
-    collections: Sorted,
+    values: Sorted,
     has_streams: bool,
 }
 
@@ -69,10 +90,37 @@ pub(super) struct IncomingKey {
     pub(super) record: KeyRecord,
 }
 
+impl Collected {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Whether files of these lengths have all of it.
+    pub(crate) fn fits(&self, [keys_len, values_len]: [u64; 2]) -> bool {
+        self.keys.iter().all(|run| run.end <= keys_len) && self.values.iter().all(|run| run.end <= values_len)
+    }
+}
+
 impl BundleCollector {
     pub(crate) fn new(db: u8, keep: Keep) -> Self {
         let keys = Sorter::new(Some(EntryOrder::Directory));
-        Self { db, keep, keys, collections: Sorter::new(None), expired: 0, has_streams: false, len_min: 0 }
+        Self { db, keep, keys, values: Sorter::new(None), totals: Totals::default() }
+    }
+
+    /// Goes on after what these files have, in place of temporary ones.
+    pub(crate) fn in_files(db: u8, [keys, values]: &[File; 2], collected: Collected) -> io::Result<Self> {
+        Ok(Self {
+            db,
+            keep: Keep::Elements,
+            keys: Sorter::in_file(Some(EntryOrder::Directory), keys.try_clone()?, collected.keys)?,
+            values: Sorter::in_file(None, values.try_clone()?, collected.values)?,
+            totals: collected.totals,
+        })
+    }
+
+    /// Writes all keys so far to the files.
+    pub(crate) fn flush(&mut self) -> io::Result<Collected> {
+        Ok(Collected { keys: self.keys.flush()?, values: self.values.flush()?, totals: self.totals })
     }
 
     /// Servers do not look into an upload, so this checks what they would check in a command.
@@ -82,10 +130,10 @@ impl BundleCollector {
             return Err(format!("{} has more than a string's {STRING_LEN_MAX} bytes", key_text(&key)).into());
         }
         if has_expired(expires, now_ms()) {
-            self.expired += 1;
+            self.totals.expired += 1;
             return Ok(());
         }
-        self.has_streams |= kind == Kind::STREAM;
+        self.totals.has_streams |= kind == Kind::STREAM;
         let fingerprint = value.fingerprint(kind);
         // The tree of a list does not count the lengths of its elements. A stream has up to two for each.
         let count = usize::try_from(fingerprint.count).unwrap_or(0);
@@ -94,20 +142,23 @@ impl BundleCollector {
             Kind::STREAM => 2 * count,
             _ => 0,
         };
-        self.len_min += KEY_OVERHEAD_MIN + key.len() + value.len().saturating_sub(lengths * size_of::<u32>());
-        if self.len_min > COLLECTION_LEN_MAX {
+        self.totals.len_min +=
+            KEY_OVERHEAD_MIN + key.len() + value.len().saturating_sub(lengths * size_of::<u32>());
+        if self.totals.len_min as u64 > BUNDLE_LEN_MAX {
             return Err(InputError::Invalid(format!(
-                "the keys for database {} have more than a bundle's {COLLECTION_LEN_MAX} bytes: delete some, or use \
+                "the keys for database {} have more than a bundle's {BUNDLE_LEN_MAX} bytes: delete some, or use \
                  a database from 1 to 15",
                 self.db
             )));
         }
         let bytes = match value {
             _ if self.keep != Keep::Elements => Vec::new(),
-            Payload::Flat(bytes) => [&[FLAT_TAG], &bytes[..]].concat(),
-            Payload::Large(large) => {
-                [&[LARGE_TAG], &self.add_collection(&key, &large).await?.to_le_bytes()[..]].concat()
+            Payload::Flat(bytes) if bytes.len() <= SHORT_LEN_MAX => [&[SHORT_TAG], &bytes[..]].concat(),
+            Payload::Flat(bytes) => {
+                self.values.push(&bytes)?;
+                encode_place(LONG_TAG, self.values.end_run()?)
             }
+            Payload::Large(large) => encode_place(LARGE_TAG, self.add_collection(&key, &large).await?),
         };
         let value = Value { kind, bytes: bytes.into(), expires };
         let record = KeyRecord { value, revision: fingerprint.digest(), timekeeper: NO_TIMEKEEPER };
@@ -115,7 +166,7 @@ impl BundleCollector {
     }
 
     pub(crate) async fn finish(self) -> io::Result<IncomingBundle> {
-        let Self { db, keep, expired, has_streams, .. } = self;
+        let Self { db, keep, totals: Totals { expired, has_streams, .. }, .. } = self;
         let keys = self.keys.finish()?;
         let mut expiries = Sorter::new(Some(EntryOrder::Directory));
         let mut key_count = 0;
@@ -130,34 +181,24 @@ impl BundleCollector {
         }
         let repeated = reader.repeated;
         let expiries = expiries.finish()?;
-        let collections = self.collections.finish()?;
-        Ok(IncomingBundle {
-            db,
-            key_count,
-            expired,
-            repeated,
-            keep,
-            keys,
-            expiries,
-            collections,
-            has_streams,
-        })
+        let values = self.values.finish()?;
+        Ok(IncomingBundle { db, key_count, expired, repeated, keep, keys, expiries, values, has_streams })
     }
 
-    /// Returns the number of its run.
-    async fn add_collection(&mut self, key: &[u8], large: &Incoming) -> Result<usize, InputError> {
+    /// Returns its place.
+    async fn add_collection(&mut self, key: &[u8], large: &Incoming) -> Result<Range<u64>, InputError> {
         let mut pacer = Pacer::default();
         for entries in large.halves() {
             let mut reader = entries.reader()?;
             while let Some(entry) = reader.next()? {
                 pacer.passed(&entry).await;
-                self.collections.push(&entry)?;
+                self.values.push(&entry)?;
             }
             if reader.has_repeats {
                 return Err(format!("{} has a field or member twice", key_text(key)).into());
             }
         }
-        Ok(self.collections.end_run()?)
+        Ok(self.values.end_run()?)
     }
 }
 
@@ -171,7 +212,7 @@ impl IncomingBundle {
     pub(crate) async fn store(
         &self,
         cluster: &Cluster,
-        snapshot: Option<&OutgoingBundle>,
+        snapshot: Option<&OutgoingBundle<'_>>,
     ) -> Result<(), Error> {
         self.check_types(cluster).await?;
         let register = cluster.client.bundle(self.db);
@@ -205,10 +246,13 @@ impl IncomingBundle {
         while let Some(IncomingKey { name, mut record, .. }) = keys.next().await? {
             let tagged = std::mem::take(&mut record.value.bytes);
             match tagged.split_first() {
-                Some((&FLAT_TAG, flat)) => record.value.bytes = tagged.slice_ref(flat),
-                Some((&LARGE_TAG, run)) => {
-                    let run = run.first_chunk().ok_or_else(unreadable_spool)?;
-                    let mut elements = self.collections.reader_of_run(usize::from_le_bytes(*run))?;
+                Some((&SHORT_TAG, flat)) => record.value.bytes = tagged.slice_ref(flat),
+                Some((&LONG_TAG, place)) => {
+                    let flat = self.values.reader_of_run(decode_place(place)?)?.next()?;
+                    record.value.bytes = flat.ok_or_else(unreadable_spool)?.into();
+                }
+                Some((&LARGE_TAG, place)) => {
+                    let mut elements = self.values.reader_of_run(decode_place(place)?)?;
                     while let Some(entry) = elements.next()? {
                         upload.push_element(entry).await?;
                     }
@@ -250,4 +294,13 @@ impl<'a> IncomingKeys<'a> {
         }
         Ok(None)
     }
+}
+
+fn encode_place(tag: u8, Range { start, end }: Range<u64>) -> Vec<u8> {
+    [&[tag][..], &start.to_le_bytes(), &end.to_le_bytes()].concat()
+}
+
+fn decode_place(bytes: &[u8]) -> io::Result<Range<u64>> {
+    let ([start, end], []) = bytes.as_chunks() else { return Err(unreadable_spool()) };
+    Ok(u64::from_le_bytes(*start)..u64::from_le_bytes(*end))
 }

@@ -3,13 +3,14 @@
 //! ```text
 //!   a file, or Redis ──> incoming ──> sort, as the directory does ──> upload ──> one change stores the descriptor
 //!                                       └──> compare <──┐
-//!   the cluster ──> outgoing ──> a temporary file ──────┴──> the lines of an export
+//!   the cluster ──> outgoing ───────────────────────────┴──> the lines of an export
 //! ```
 //!
 //! In a file, each key has the same lines as a register. The keys of a bundle belong together, like the jobs of a
 //! queue and its counter. So no operation mixes two states of a bundle: it replaces all keys, or none.
 //!
-//! As with a [large collection](crate::large), no upload or download waits for a pipe, and each can begin anew.
+//! As with a [large collection](crate::large), no upload waits for a pipe, and each can begin anew. A download may
+//! wait, because a thread keeps its version pinned.
 
 mod outgoing;
 
@@ -20,7 +21,7 @@ mod lines;
 mod compare;
 
 pub(crate) use self::compare::{Difference, compare};
-pub(crate) use self::incoming::{BundleCollector, IncomingBundle};
+pub(crate) use self::incoming::{BundleCollector, Collected, IncomingBundle};
 pub(crate) use self::lines::BundleLines;
 pub(crate) use self::outgoing::OutgoingBundle;
 

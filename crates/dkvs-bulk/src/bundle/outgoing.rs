@@ -1,75 +1,58 @@
-//! Downloads one version of a bundle, to save it or to compare it.
+//! Reads one version of a bundle key by key, to save it or to compare it. Only a collection with pages passes through a
+//! temporary file.
 
-use std::io;
+use std::vec;
 
 use dkvs::Bytes;
 use dkvs::register::{Download, Kind};
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
+use tokio::sync::Mutex;
 
-use super::unreadable_spool;
 use crate::cluster::Cluster;
 use crate::error::Error;
-use crate::large::{Fetched, Outgoing, Pacer, Sorted, SortedReader, Sorter};
+use crate::large::{Fetched, Outgoing};
 
-/// The keys that a bundle had at one moment.
-pub(crate) struct OutgoingBundle {
+/// The keys that a bundle had at one moment, in the order of its directory.
+pub(crate) struct OutgoingBundle<'a> {
+    cluster: &'a Cluster,
     /// `None` if its register had no value.
     pub(super) version: Option<u64>,
-    /// As a [`Download`] gives them.
-    entries: Sorted,
-}
-
-/// Reads keys in the order of the directory.
-pub(crate) struct OutgoingKeys<'a> {
-    version: u64,
-    reader: SortedReader<'a>,
-    pacer: Pacer,
+    download: Option<Mutex<Download>>,
+    /// The rest of what the download has given last.
+    entries: vec::IntoIter<Bytes>,
 }
 
 pub(crate) struct OutgoingKey {
-    /// Keys sort by this, and then by name.
-    pub(super) order: u64,
+    /// Keys sort by this, and then by name. It has 52 bits.
+    pub(crate) order: u64,
     pub(crate) name: Bytes,
     pub(crate) value: Fetched<Outgoing>,
 }
 
-impl OutgoingBundle {
-    pub(crate) async fn download(cluster: &Cluster, db: u8) -> Result<Self, Error> {
+impl<'a> OutgoingBundle<'a> {
+    pub(crate) async fn open(cluster: &'a Cluster, db: u8) -> Result<Self, Error> {
         let register = cluster.client.bundle(db);
-        let download = async || -> Result<_, Error> {
-            let mut spool = Sorter::new(None);
-            let mut version = None;
-            if let Some(mut download) = Download::of(register.open().await?) {
-                version = Some(download.stored.version);
-                while let Some(entries) = download.next_entries().await? {
-                    entries.iter().try_for_each(|entry| spool.push(entry))?;
-                }
-            }
-            Ok(Self { version, entries: spool.finish()? })
-        };
-        Box::pin(cluster.retry(download)).await
+        let download = Download::of(Box::pin(cluster.retry(|| register.open())).await?);
+        Ok(Self {
+            cluster,
+            version: download.as_ref().map(|download| download.stored.version),
+            download: download.map(|download| Mutex::new(download.with_lasting_pins())),
+            entries: vec::IntoIter::default(),
+        })
     }
 
-    pub(crate) fn keys(&self) -> io::Result<OutgoingKeys<'_>> {
-        let reader = self.entries.reader()?;
-        Ok(OutgoingKeys { version: self.version.unwrap_or(0), reader, pacer: Pacer::default() })
-    }
-}
-
-impl OutgoingKeys<'_> {
-    pub(crate) async fn next(&mut self) -> io::Result<Option<OutgoingKey>> {
-        let Some(entry) = self.reader.next()? else { return Ok(None) };
-        self.pacer.passed(&entry).await;
-        let (name, record) = KeyRecord::decode(&entry).ok_or_else(unreadable_spool)?;
+    pub(crate) async fn next(&mut self) -> Result<Option<OutgoingKey>, Error> {
+        let Some(entry) = self.next_entry().await? else { return Ok(None) };
+        let (name, record) = KeyRecord::decode(&entry).ok_or_else(malformed)?;
         let element_count = Download::element_count(&record.value);
-        let mut stored = Download::versioned(record.value, self.version);
+        let mut stored = Download::versioned(record.value, self.version.unwrap_or(0));
         let value = match element_count {
             None => Fetched::Flat(stored),
             Some(count) if stored.kind == Kind::PAGED_STRING => {
                 let mut string = Vec::new();
                 for _ in 0..count {
-                    string.extend(self.next_element().await?);
+                    string.extend_from_slice(&self.next_entry().await?.ok_or_else(malformed)?);
                 }
                 stored.kind = Kind::STRING;
                 stored.value = string.into();
@@ -78,7 +61,7 @@ impl OutgoingKeys<'_> {
             Some(count) => {
                 let mut sorter = Outgoing::sorter(stored.kind);
                 for _ in 0..count {
-                    sorter.push(&self.next_element().await?)?;
+                    sorter.push(&self.next_entry().await?.ok_or_else(malformed)?)?;
                 }
                 Fetched::Large(Outgoing::new(stored, sorter)?)
             }
@@ -87,10 +70,18 @@ impl OutgoingKeys<'_> {
         Ok(Some(OutgoingKey { order, name: Bytes::copy_from_slice(name), value }))
     }
 
-    /// The next entry in the tree of the present key.
-    async fn next_element(&mut self) -> io::Result<Vec<u8>> {
-        let element = self.reader.next()?.ok_or_else(unreadable_spool)?;
-        self.pacer.passed(&element).await;
-        Ok(element)
+    /// The entry of a key, or of an element of the key before it.
+    async fn next_entry(&mut self) -> Result<Option<Bytes>, Error> {
+        let Some(download) = &self.download else { return Ok(None) };
+        while self.entries.len() == 0 {
+            let fetch = async || download.lock().await.next_entries().await;
+            let Some(entries) = Box::pin(self.cluster.retry(fetch)).await? else { break };
+            self.entries = entries.into_iter();
+        }
+        Ok(self.entries.next())
     }
+}
+
+fn malformed() -> Error {
+    Error::refusal("the pages of a bundle are malformed")
 }

@@ -362,10 +362,10 @@ async fn read_bundle(
     db: u8,
     mut take: impl FnMut(KeyLines, u64) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let bundle = OutgoingBundle::download(cluster, db).await.map_err(Error::of_registers)?;
-    let mut keys = bundle.keys()?;
-    while let Some(key) = keys.next().await? {
-        lines_of(db, &key.name, key.value, |read| take(read, 0)).await?;
+    let mut bundle = OutgoingBundle::open(cluster, db).await.map_err(Error::of_registers)?;
+    while let Some(key) = bundle.next().await.map_err(Error::of_registers)? {
+        let done = key.order / ((1 << 52) / PARTITIONS);
+        lines_of(db, &key.name, key.value, |read| take(read, done)).await?;
     }
     Ok(())
 }

@@ -186,7 +186,7 @@ pub(super) async fn add_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Res
     if saved.key_count == 0 {
         return Ok(0);
     }
-    let found = OutgoingBundle::download(cluster, db).await?;
+    let mut found = OutgoingBundle::open(cluster, db).await?;
     let mut added = 0;
     let mut has_others = false;
     let count = |_, difference| match difference {
@@ -194,7 +194,7 @@ pub(super) async fn add_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Res
         Difference::Missing => added += 1,
         Difference::Changed | Difference::Extra => has_others = true,
     };
-    compare(saved, &found, |saved, found| saved == found, count).await?;
+    compare(saved, &mut found, |saved, found| saved == found, count).await?;
     if has_others {
         return Err(Error::refusal(format!(
             "it has other keys or values, and a bundle is written only as a whole. To replace them, use 'restore \

@@ -1,13 +1,13 @@
 //! Tells whether two collections are equal, without holding either.
 
-use std::hash::{BuildHasher, Hash, RandomState};
-use std::sync::LazyLock;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::OnceLock;
 
 use dkvs::register::Kind;
 use dkvs_commands::{Element, StreamDecoder, StreamElement};
 
-/// Its key is random, so nobody can write a collection that a restore would take for that of its backup.
-static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+/// It is random, so nobody can write a collection that a restore would take for that of its backup.
+static SALT: OnceLock<u64> = OnceLock::new();
 
 /// The sum of the elements' hashes. Their order counts only in a list and in a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl Fingerprint {
 
     /// All of it in one number.
     pub(crate) fn digest(self) -> u64 {
-        HASHER.hash_one((self.kind.0, self.count, self.sum))
+        hash_of((self.kind.0, self.count, self.sum))
     }
 
     pub(super) fn add(&mut self, Element { name, value, score }: Element<'_>) {
@@ -55,7 +55,7 @@ impl Fingerprint {
     }
 
     fn add_hash_of(&mut self, element: impl Hash) {
-        self.sum = self.sum.wrapping_add(HASHER.hash_one(element));
+        self.sum = self.sum.wrapping_add(hash_of(element));
         self.count += 1;
     }
 }
@@ -67,7 +67,7 @@ impl Fingerprinter {
 
     pub(super) fn add_decoded(&mut self, element: &StreamElement) {
         if let StreamElement::Group { name, .. } = element {
-            self.group = HASHER.hash_one(name);
+            self.group = hash_of(name);
         }
         let is_of_group = matches!(element, StreamElement::Consumer { .. } | StreamElement::Pending { .. });
         self.fingerprint.add_hash_of((is_of_group.then_some(self.group), element));
@@ -86,4 +86,19 @@ impl Fingerprinter {
             }
         }
     }
+}
+
+pub(crate) fn salt() -> u64 {
+    *SALT.get_or_init(rand::random)
+}
+
+/// Makes this process's fingerprints comparable with those of an earlier one. Returns `false` if it is too late.
+pub(crate) fn adopt_salt(earlier: u64) -> bool {
+    *SALT.get_or_init(|| earlier) == earlier
+}
+
+fn hash_of(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (salt(), value).hash(&mut hasher);
+    hasher.finish()
 }

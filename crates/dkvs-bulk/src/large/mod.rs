@@ -21,7 +21,7 @@ mod fingerprint;
 
 mod sort;
 
-pub(crate) use self::fingerprint::Fingerprint;
+pub(crate) use self::fingerprint::{Fingerprint, adopt_salt, salt};
 pub(crate) use self::incoming::{Collector, ImportedKey, Incoming, Keep, Payload};
 pub(crate) use self::outgoing::{Fetched, Found, Outgoing, fetch, find};
 pub(crate) use self::sort::{Sorted, SortedReader, Sorter};

@@ -1,13 +1,16 @@
 //! An external merge sort of a tree's entries.
 //!
 //! Entries are sorted in memory in *runs*, which follow each other in one temporary file. A reader merges all runs at
-//! once, and holds a buffer and one entry of each. The limit of a collection keeps them below 200.
+//! once, and holds a buffer and one entry of each. The largest collection has 200, and the largest bundle 1,000.
 //!
 //! The file is in `TMPDIR` and has no name. So no other user can open it, and it ends with the process.
+//! Only an import that can be resumed brings a file of its own.
 
 use std::cell::RefCell;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
+use std::fmt::Debug;
+use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 
@@ -22,6 +25,10 @@ const IN_MEMORY_LEN_MAX: usize = 8 << 20;
 
 const BUFFER_LEN: usize = 64 << 10;
 
+trait Spool: Read + Write + Seek + Debug + Send {}
+
+impl<T: Read + Write + Seek + Debug + Send> Spool for T {}
+
 pub(crate) struct Sorter {
     /// Without one, the entries stay as they come.
     order: Option<EntryOrder>,
@@ -29,7 +36,7 @@ pub(crate) struct Sorter {
     /// The entries of the current run.
     bytes: Vec<u8>,
     places: Vec<Place>,
-    file: BufWriter<SpooledTempFile>,
+    file: BufWriter<Box<dyn Spool>>,
     runs: Vec<Range<u64>>,
 }
 
@@ -43,7 +50,7 @@ struct Place {
 #[derive(Debug)]
 pub(crate) struct Sorted {
     order: Option<EntryOrder>,
-    file: RefCell<SpooledTempFile>,
+    file: RefCell<Box<dyn Spool>>,
     runs: Vec<Range<u64>>,
 }
 
@@ -56,7 +63,7 @@ pub(crate) struct SortedReader<'a> {
 }
 
 struct Run<'a> {
-    file: &'a RefCell<SpooledTempFile>,
+    file: &'a RefCell<Box<dyn Spool>>,
     unread: Range<u64>,
 }
 
@@ -70,15 +77,23 @@ struct Head {
 
 impl Sorter {
     pub(crate) fn new(order: Option<EntryOrder>) -> Self {
-        let file = BufWriter::with_capacity(BUFFER_LEN, SpooledTempFile::new(IN_MEMORY_LEN_MAX));
-        Self {
-            order,
-            run_len_max: RUN_LEN_MAX,
-            bytes: Vec::new(),
-            places: Vec::new(),
-            file,
-            runs: Vec::new(),
-        }
+        Self::with_spool(order, Box::new(SpooledTempFile::new(IN_MEMORY_LEN_MAX)), Vec::new())
+    }
+
+    /// Goes on after the runs that [`flush`](Self::flush) has returned for this file.
+    pub(crate) fn in_file(
+        order: Option<EntryOrder>,
+        mut file: File,
+        runs: Vec<Range<u64>>,
+    ) -> io::Result<Self> {
+        file.set_len(runs.last().map_or(0, |run| run.end))?;
+        file.seek(SeekFrom::End(0))?;
+        Ok(Self::with_spool(order, Box::new(file), runs))
+    }
+
+    fn with_spool(order: Option<EntryOrder>, spool: Box<dyn Spool>, runs: Vec<Range<u64>>) -> Self {
+        let file = BufWriter::with_capacity(BUFFER_LEN, spool);
+        Self { order, run_len_max: RUN_LEN_MAX, bytes: Vec::new(), places: Vec::new(), file, runs }
     }
 
     pub(crate) fn push(&mut self, entry: &[u8]) -> io::Result<()> {
@@ -97,8 +112,14 @@ impl Sorter {
         Ok(Sorted { order: self.order, file: self.file.into_inner()?.into(), runs: self.runs })
     }
 
-    /// Returns the number of the run.
-    pub(crate) fn end_run(&mut self) -> io::Result<usize> {
+    /// Writes all entries to the file, and returns its runs.
+    pub(crate) fn flush(&mut self) -> io::Result<Vec<Range<u64>>> {
+        self.end_run()?;
+        Ok(self.runs.clone())
+    }
+
+    /// Returns where the entries since the last call are.
+    pub(crate) fn end_run(&mut self) -> io::Result<Range<u64>> {
         let name = |place: &Place| self.order.map(|order| order.name(&self.bytes[place.bytes.clone()]));
         self.places.sort_unstable_by(|a, b| a.key.cmp(&b.key).then_with(|| name(a).cmp(&name(b))));
         for place in self.places.drain(..) {
@@ -106,8 +127,13 @@ impl Sorter {
         }
         self.bytes.clear();
         let start = self.runs.last().map_or(0, |run| run.end);
-        self.runs.push(start..self.file.stream_position()?);
-        Ok(self.runs.len() - 1)
+        let run = start..self.file.stream_position()?;
+        match self.runs.last_mut() {
+            Some(last) if self.order.is_none() => last.end = run.end,
+            _ if run.is_empty() => {}
+            _ => self.runs.push(run.clone()),
+        }
+        Ok(run)
     }
 }
 
@@ -116,8 +142,8 @@ impl Sorted {
         self.merge(&self.runs)
     }
 
-    pub(crate) fn reader_of_run(&self, run: usize) -> io::Result<SortedReader<'_>> {
-        self.merge(self.runs.get(run..=run).ok_or(io::ErrorKind::InvalidData)?)
+    pub(crate) fn reader_of_run(&self, run: Range<u64>) -> io::Result<SortedReader<'_>> {
+        self.merge(&[run])
     }
 
     fn merge(&self, runs: &[Range<u64>]) -> io::Result<SortedReader<'_>> {
@@ -167,7 +193,9 @@ fn read_entry(from: &mut impl BufRead) -> io::Result<Option<Vec<u8>>> {
 
 impl Read for Run<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        let len = into.len().min(usize::try_from(self.unread.end - self.unread.start).unwrap_or(usize::MAX));
+        let len = into
+            .len()
+            .min(usize::try_from(self.unread.end.saturating_sub(self.unread.start)).unwrap_or(usize::MAX));
         let mut file = self.file.borrow_mut();
         file.seek(SeekFrom::Start(self.unread.start))?;
         file.read_exact(&mut into[..len])?;

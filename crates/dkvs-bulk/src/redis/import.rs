@@ -1,6 +1,7 @@
 //! Copies the keys of a Redis: all six types into registers or a bundle, or only strings into quorum keys.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Instant;
 
 use dkvs::Bytes;
@@ -15,11 +16,12 @@ use super::measure::{Measured, measure};
 use super::outcome::Outcome;
 use super::peer::failed;
 use super::read::{Wanted, read};
+use super::resume::{Resume, ScanPosition};
 use super::source::Source;
 use super::topology::Topology;
 use crate::bundle::{self, BundleCollector, Difference, IncomingBundle, OutgoingBundle};
 use crate::cluster::{Cluster, Pipeline};
-use crate::error::{Error, is_refusal, with_progress};
+use crate::error::{Error, InputError, is_refusal, with_progress};
 use crate::large::{ImportedKey, Keep};
 use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, note};
 use crate::{DB0_IS_QUORUM, Report};
@@ -42,6 +44,9 @@ struct Imported {
     /// The keys for a bundle wait here until all are read.
     #[serde(skip)]
     bundled: Option<BundleCollector>,
+    #[serde(skip)]
+    resume: Option<Resume>,
+    has_resumed: bool,
 }
 
 /// The keys of a bundle that an import would add, overwrite or delete.
@@ -52,21 +57,35 @@ struct Affected {
 }
 
 /// Copies into the database `db`, or without one into quorum keys. `may_replace` allows a bundle that has keys.
+/// With `resume_in`, an import into a bundle keeps its progress in that directory.
 pub async fn import_redis(
     cluster: &Cluster,
     seed: &RedisServer,
     db: Option<u8>,
     may_replace: bool,
+    resume_in: Option<&Path>,
 ) -> Result<Report<impl Serialize>, Error> {
     let into = Destination { cluster, db: database_for(cluster, db).await?, may_replace };
+    if resume_in.is_some() && into.bundle().is_none() {
+        return Err(Error::Usage(
+            "--resume is for a bundle, such as --db 16. Any other import goes on if you run it again".into(),
+        ));
+    }
     let mut imported = Imported::default();
+    let can_resume = into.bundle().is_none() || resume_in.is_some();
     let ended = tokio::select! {
-        ended = import(into, seed, &mut imported) => ended,
-        () = ctrl_c() => return Err(Error::Interrupted { can_resume: true }),
+        ended = import(into, seed, resume_in, &mut imported) => ended,
+        () = ctrl_c() => return Err(Error::Interrupted { can_resume }),
     };
     match (ended, imported.written + imported.known) {
         (Err(Error::Redis(reason)), keys @ 1..) => return Err(Error::Redis(with_progress(&reason, keys))),
         (ended, _) => ended?,
+    }
+    if let Some(resume) = imported.resume.take() {
+        if resume.has_resumed {
+            note(&format!("the first keys were read {}, and lack any changes since", resume.began()));
+        }
+        resume.remove();
     }
     imported.note_left_out();
     if imported.needs_registers {
@@ -112,14 +131,19 @@ async fn database_for(cluster: &Cluster, db: Option<u8>) -> Result<Option<u8>, E
     Ok(db)
 }
 
-async fn import(into: Destination<'_>, seed: &RedisServer, imported: &mut Imported) -> Result<(), Error> {
+async fn import(
+    into: Destination<'_>,
+    seed: &RedisServer,
+    resume_in: Option<&Path>,
+    imported: &mut Imported,
+) -> Result<(), Error> {
     let begun = Instant::now();
-    if let Some(db) = into.bundle() {
+    if into.bundle().is_some() {
         // A cluster without bundles should say so before all keys are read.
         into.cluster.require_bundles().await.map_err(Error::of_registers)?;
-        imported.bundled = Some(BundleCollector::new(db, Keep::Elements));
     }
     let topology = Topology::find(seed).await?;
+    let mut position = imported.begin_bundle(into.bundle(), resume_in, &topology, seed).await?;
     if topology.is_cluster() {
         let masters = counted(topology.servers() as u64, "master");
         note(&format!("this is a Redis Cluster: copying from {masters}"));
@@ -127,7 +151,7 @@ async fn import(into: Destination<'_>, seed: &RedisServer, imported: &mut Import
     let mut noted = BTreeSet::new();
     let mut field_expiries = 0;
     let mut evicted = 0;
-    for server in 0..topology.servers() {
+    for server in position.server..topology.servers() {
         let mut source = Source::new(topology.connect(server).await?).await?;
         for other in source.info.databases().filter(|database| *database != seed.url.database) {
             note(&format!("database {other} has keys, too: end the URL with /{other} to import them"));
@@ -139,8 +163,15 @@ async fn import(into: Destination<'_>, seed: &RedisServer, imported: &mut Import
         }
         field_expiries =
             source.info.hashes_with_field_expiries(seed.url.database).saturating_add(field_expiries);
-        Box::pin(copy(into, &mut source, imported)).await?;
-        evicted = source.finish().await?.saturating_add(evicted);
+        position.evicted_before = position.evicted_before.or(source.evicted_keys());
+        Box::pin(copy(into, &mut source, position, imported)).await?;
+        evicted = source.finish(position.evicted_before).await?.saturating_add(evicted);
+        position = ScanPosition { server: server + 1, ..ScanPosition::default() };
+        if evicted > 0 {
+            // No later run may go on from keys among which some are missing.
+            imported.resume.take().into_iter().for_each(Resume::remove);
+        }
+        imported.save_progress(position)?;
     }
     topology.check_slots().await?;
     if let Some(caveat) =
@@ -177,13 +208,18 @@ async fn import(into: Destination<'_>, seed: &RedisServer, imported: &mut Import
     Ok(())
 }
 
-/// Copies the keys of one Redis server.
-async fn copy(into: Destination<'_>, source: &mut Source, imported: &mut Imported) -> Result<(), Error> {
+/// Copies the keys of one Redis server, from this position on.
+async fn copy(
+    into: Destination<'_>,
+    source: &mut Source,
+    from: ScanPosition,
+    imported: &mut Imported,
+) -> Result<(), Error> {
     let keyspace = into.keyspace();
     let mut progress = Progress::new(source.retry(async |source| source.redis.size().await).await?);
     let mut pipeline = Pipeline::new(into.cluster);
-    let mut seen = 0;
-    let mut cursor = Some(0);
+    let mut seen = from.seen;
+    let mut cursor = Some(from.cursor);
     while let Some(keys) = source.next_page(&mut cursor).await? {
         seen += keys.len() as u64;
         let measured = source.retry(async |source| measure(source, &keys, keyspace).await).await?;
@@ -192,6 +228,9 @@ async fn copy(into: Destination<'_>, source: &mut Source, imported: &mut Importe
             let entries = imported.entries(batch, outcomes);
             source.keep_alive(imported.write(entries, into.db, &mut pipeline)).await?;
             progress.update(seen, || format!("{} keys", grouped(seen)));
+        }
+        if let Some(cursor) = cursor.filter(|_| imported.resume.as_ref().is_some_and(Resume::is_save_due)) {
+            imported.save_progress(ScanPosition { cursor, seen, ..from })?;
         }
     }
     Ok(())
@@ -214,6 +253,39 @@ impl Affected {
 }
 
 impl Imported {
+    /// Prepares to collect the keys of a bundle, if they are for one. Returns where the scan begins.
+    async fn begin_bundle(
+        &mut self,
+        bundle: Option<u8>,
+        resume_in: Option<&Path>,
+        topology: &Topology,
+        seed: &RedisServer,
+    ) -> Result<ScanPosition, Error> {
+        let Some((db, directory)) = bundle.zip(resume_in) else {
+            self.bundled = bundle.map(|db| BundleCollector::new(db, Keep::Elements));
+            return Ok(ScanPosition::default());
+        };
+        let (resume, collector) = Resume::open(directory, topology, &seed.url, db).await?;
+        if resume.has_resumed {
+            note(&format!(
+                "going on with {}, from an import that began {}. Remove it to begin anew",
+                directory.display(),
+                resume.began()
+            ));
+        }
+        self.has_resumed = resume.has_resumed;
+        self.bundled = Some(collector);
+        Ok(self.resume.insert(resume).position())
+    }
+
+    /// Once a key is left out, it saves no more. So the next run reads that key again.
+    fn save_progress(&mut self, position: ScanPosition) -> Result<(), Error> {
+        match (&mut self.resume, &mut self.bundled) {
+            (Some(resume), Some(collector)) if self.left_out.keys() == 0 => resume.save(position, collector),
+            _ => Ok(()),
+        }
+    }
+
     /// Counts the keys that do not fit, and divides the others into batches.
     fn batches(&mut self, keys: Vec<Measured>, into: Keyspace) -> Vec<Vec<Wanted>> {
         let mut batches = Vec::<Vec<_>>::new();
@@ -259,7 +331,10 @@ impl Imported {
     ) -> Result<(), Error> {
         if let Some(bundled) = &mut self.bundled {
             for entry in entries {
-                bundled.push(entry).await.map_err(|error| error.into_error(not_imported))?;
+                match (bundled.push(entry).await, &self.resume) {
+                    (Err(InputError::Spool(error)), Some(resume)) => return Err(resume.failure(error)),
+                    (pushed, _) => pushed.map_err(|error| error.into_error(not_imported))?,
+                }
             }
             return Ok(());
         }
@@ -278,7 +353,7 @@ impl Imported {
     }
 
     async fn replace_bundle(&mut self, wanted: &IncomingBundle, into: Destination<'_>) -> Result<(), Error> {
-        let found = OutgoingBundle::download(into.cluster, wanted.db).await?;
+        let mut found = OutgoingBundle::open(into.cluster, wanted.db).await?;
         let mut added = Affected::default();
         let mut changed = Affected::default();
         let mut extra = Affected::default();
@@ -288,7 +363,7 @@ impl Imported {
             Difference::Changed => changed.add(key),
             Difference::Extra => extra.add(key),
         };
-        bundle::compare(wanted, &found, is_same_time, count).await?;
+        bundle::compare(wanted, &mut found, is_same_time, count).await?;
         self.written += added.keys + changed.keys;
         self.deleted += extra.keys;
         let db = wanted.db;

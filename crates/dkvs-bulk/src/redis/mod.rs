@@ -20,6 +20,7 @@ mod import;
 mod caveats;
 mod destination;
 mod left_out;
+mod resume;
 mod topology;
 
 // The reads from one server.

@@ -142,13 +142,18 @@ impl Source {
         tokio::join!(work, ping).0
     }
 
-    /// Ends the scan, and returns the number of keys that Redis has evicted during it.
-    pub(super) async fn finish(mut self) -> Result<u64, Error> {
+    /// The count of keys that Redis had ever evicted when the scan began.
+    pub(super) fn evicted_keys(&self) -> Option<u64> {
+        self.info.number("evicted_keys")
+    }
+
+    /// Ends the scan, and returns the number of keys that Redis has evicted since it told the count `before`.
+    pub(super) async fn finish(mut self, before: Option<u64>) -> Result<u64, Error> {
         let now = self.retry(async |source| Info::of(&source.redis, "default").await).await?;
         if now.text("master_link_status") == Some("down") {
             return Err(self.redis.peer.failed(STALE));
         }
-        let evicted = now.number("evicted_keys").zip(self.info.number("evicted_keys"));
+        let evicted = now.number("evicted_keys").zip(before);
         Ok(evicted.map_or(0, |(now, before)| now.saturating_sub(before)))
     }
 

@@ -58,6 +58,11 @@ impl Topology {
         self.masters.as_ref().map_or(1, Vec::len)
     }
 
+    /// The slots of each master.
+    pub(super) fn slots(&self) -> Vec<Vec<(u32, u32)>> {
+        self.masters.iter().flatten().map(|master| master.slots.clone()).collect()
+    }
+
     /// Connects to one of them. A master must prove who it is, because a load balancer's address leads to any node.
     pub(super) async fn connect(&self, server: usize) -> Result<Redis, Error> {
         let Some(ours) = &self.masters else { return self.seed.connect().await };

@@ -90,7 +90,7 @@ impl Restore {
     /// Returns the tally with its keys, which count only if the whole bundle is written.
     async fn visit_bundle(&self, saved: &IncomingBundle, pass: Pass, before: &Tally) -> Result<Tally, Error> {
         saved.check_types(&self.cluster).await?;
-        let found = OutgoingBundle::download(&self.cluster, saved.db).await?;
+        let mut found = OutgoingBundle::open(&self.cluster, saved.db).await?;
         let mut tally = before.clone();
         tally.gone += saved.expired;
         let count = |key, difference| {
@@ -102,7 +102,7 @@ impl Restore {
             };
             tally.count(Name::new(Section::Registers(saved.db), key), effect);
         };
-        bundle::compare(saved, &found, |saved, found| saved == found, count).await?;
+        bundle::compare(saved, &mut found, |saved, found| saved == found, count).await?;
         match pass {
             _ if tally.changes() == before.changes() => {}
             Pass::Plan => {}

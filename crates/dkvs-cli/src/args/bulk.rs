@@ -87,7 +87,8 @@ From a running Redis or Valkey:
 
 After an interruption, run the same command again. Importing a line twice
 changes nothing: the import reads the keys that the cluster has already, and
-goes on with the others.
+goes on with the others. An import from Redis into a bundle goes on only if
+both runs have --resume.
 
 Examples:
   dkvs-client import all.jsonl
@@ -127,6 +128,9 @@ pub(crate) enum BulkOp {
         /// Let an import from Redis replace a bundle that has keys, and delete those that Redis lacks
         #[arg(long, conflicts_with = "check")]
         yes: bool,
+        /// Keep the progress of an import into a bundle in this directory, and go on from there
+        #[arg(long, value_name = "DIR", requires = "db", value_hint = ValueHint::DirPath)]
+        resume: Option<PathBuf>,
         /// Copy nothing, but tell whether the Redis would fit; exit status 4 if not
         #[arg(long, conflicts_with = "db")]
         check: bool,

@@ -215,7 +215,7 @@ pub(crate) enum InspectOp {
     Top,
     /// List the largest collections and bundles, or what fills a bundle
     ///
-    /// FULL is the share of their limit, 1 GiB. Servers keep an index, so this scans nothing.
+    /// FULL is the share of their limit: 1 GiB, or 32 GiB for a bundle. Servers keep an index, so this scans nothing.
     ///
     /// With --db, it reads all keys of that bundle, and lists the largest keys and prefixes. BYTES is the space that
     /// they take there, SHARE their part of the bundle, and VALUE the size of a key's value alone.

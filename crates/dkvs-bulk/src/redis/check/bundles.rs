@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, DATABASES, Kind};
+use dkvs::register::{BUNDLE_LEN_MAX, BUNDLES, DATABASES, Kind};
 
 use super::Database;
 use crate::redis::measure::Measured;
 
 /// A larger database would have too little space to grow.
-pub(super) const LEN_MAX: u64 = COLLECTION_LEN_MAX as u64 / 4 * 3;
+pub(super) const LEN_MAX: u64 = BUNDLE_LEN_MAX / 4 * 3;
 
 /// What the directory adds to a key with an expiry, besides a second copy of its name.
 const KEY_OVERHEAD: usize = 44;

@@ -96,7 +96,8 @@ impl Survey {
                 source.redis.select(number).await?;
                 survey.add_keys(&mut source, &mut needs).await?;
             }
-            survey.is_evicting |= source.finish().await? > 0;
+            let evicted_before = source.evicted_keys();
+            survey.is_evicting |= source.finish(evicted_before).await? > 0;
             survey.refused.extend(needs.refused(topology.connect(server).await?).await?);
         }
         topology.check_slots().await?;

@@ -79,7 +79,7 @@ impl Verdict {
         for number in survey.databases.keys() {
             if self.target(*number).is_none() {
                 self.obstacles.push(format!(
-                    "database {number} has keys, and DKVS has only 0 to 15, and 16 to 31 for up to 1 GiB each: import \
+                    "database {number} has keys, and DKVS has only 0 to 15, and 16 to 31 for up to 32 GiB each: import \
                      it with the --db of a free one, and change the application's setting"
                 ));
             }
@@ -126,7 +126,7 @@ impl Verdict {
         let commands = names(&classes.one_key);
         if !self.bundles.is_empty() || survey.databases.is_empty() {
             self.caveats.push(format!(
-                "{commands} may use several keys in one step, which needs a bundle: a database of up to 1 GiB that \
+                "{commands} may use several keys in one step, which needs a bundle: a database of up to 32 GiB that \
                  more servers do not make faster. If each use stays on one key, registers do too"
             ));
         }

@@ -13,6 +13,7 @@ use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::{DIRECTORY_LEVEL, Descriptor, Page, PageId};
 
 use super::Opened;
+use super::pin_keeper::PinKeeper;
 use super::reader::PageReader;
 use crate::error::Error;
 use crate::register::Versioned;
@@ -30,6 +31,7 @@ pub struct Download {
     reader: PageReader,
     read_at: WallMs,
     has_elements: bool,
+    pin_keeper: Option<PinKeeper>,
     /// What is left, in its order.
     pieces: VecDeque<Piece>,
 }
@@ -57,8 +59,17 @@ impl Download {
             reader,
             read_at,
             has_elements: true,
+            pin_keeper: None,
             pieces,
         })
+    }
+
+    /// Has a thread renew the pins at all owners. The download may then pause for any time, and outlasts an owner.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_lasting_pins(mut self) -> Self {
+        self.pin_keeper = self.reader.root.map(|root| PinKeeper::start(&self.reader.register, root));
+        self
     }
 
     /// Lets a bundle give only the entries of its keys.
@@ -82,7 +93,7 @@ impl Download {
     /// The next entries, one for each element or key. `None` after the last.
     ///
     /// # Errors
-    /// If no owner gives a page. The download cannot go on then.
+    /// If no owner gives a page. The next call asks for it again.
     pub async fn next_entries(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         while let Some(Piece::Subtree { .. }) = self.pieces.front() {
             self.fetch_window().await?;

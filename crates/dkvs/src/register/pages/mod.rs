@@ -5,7 +5,7 @@
 //! sweep away a tree that no register names, so long reads and uploads *pin* theirs, for ten seconds at a time.
 //!
 //! - [`reader`] fetches the pages that a command needs, or all of them.
-//! - [`download`] reads all entries in their order, and keeps none.
+//! - [`download`] reads all entries in their order, and keeps none. [`pin_keeper`] lets that take any time.
 //! - [`upload`] gives a tree to a register's owners, before one change stores its descriptor.
 //! - [`bundle_upload`] does that for all trees of a bundle.
 //! - [`largest`] lists the largest collections, and [`key_sizes`] the keys of a bundle.
@@ -14,6 +14,7 @@ pub(super) mod bundle_upload;
 pub(super) mod download;
 pub(super) mod key_sizes;
 pub(super) mod largest;
+mod pin_keeper;
 pub(crate) mod reader;
 pub(crate) mod upload;
 

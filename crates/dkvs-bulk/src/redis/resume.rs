@@ -1,0 +1,219 @@
+//! Lets an import into a bundle go on after an interruption. A bundle is stored in one step, so the cluster has no
+//! progress to go on from. It lies in a directory of the user's instead:
+//!
+//! ```text
+//!   keys, values     what has been read, as the sort of a bundle writes it
+//!   progress.json    how much of those files counts, and the cursor of the scan at that point
+//! ```
+//! A cursor means something only to the process that gave it. So the import begins anew if a Redis has restarted.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use dkvs::WallMs;
+use serde::{Deserialize, Serialize};
+
+use super::info::Info;
+use super::peer::failed;
+use super::topology::Topology;
+use super::url::RedisUrl;
+use crate::bundle::{BundleCollector, Collected};
+use crate::error::Error;
+use crate::large::{adopt_salt, salt};
+use crate::now_ms;
+use crate::terminal::{ago, note};
+
+const KEYS: &str = "keys";
+const VALUES: &str = "values";
+const PROGRESS: &str = "progress.json";
+
+/// Progress is saved whenever the run has lasted twice as long, but at least this often.
+const SAVE_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// The directory of an import that can be resumed.
+pub(super) struct Resume {
+    directory: PathBuf,
+    files: [File; 2],
+    saved: Saved,
+    /// Whether an earlier run has read some of the keys.
+    pub(super) has_resumed: bool,
+    opened: Instant,
+    next_save: Duration,
+}
+
+/// How far the scans of a Redis have come.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct ScanPosition {
+    /// The servers before this one are read whole.
+    pub(super) server: usize,
+    pub(super) cursor: u64,
+    /// The keys that its scan has found so far.
+    pub(super) seen: u64,
+    /// Its count of evicted keys when its scan began.
+    pub(super) evicted_before: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Saved {
+    identity: Identity,
+    started: WallMs,
+    salt: u64,
+    position: ScanPosition,
+    collected: Collected,
+}
+
+/// What has to be the same for a run to go on.
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+struct Identity {
+    release: String,
+    from_database: i64,
+    into_database: u8,
+    run_ids: Vec<String>,
+    slots: Vec<Vec<(u32, u32)>>,
+}
+
+impl Resume {
+    /// Returns the collector with the keys that earlier runs have read.
+    pub(super) async fn open(
+        directory: &Path,
+        topology: &Topology,
+        url: &RedisUrl,
+        db: u8,
+    ) -> Result<(Self, BundleCollector), Error> {
+        let identity = Identity::of(topology, url, db).await?;
+        let at_directory = |error| Error::File { path: directory.into(), error };
+        let files = open_files(directory).map_err(at_directory)?;
+        let earlier = read_saved(directory, &identity, &files).map_err(at_directory)?;
+        let has_resumed = earlier.is_some();
+        let saved = earlier.unwrap_or_else(|| Saved {
+            identity,
+            started: now_ms(),
+            salt: salt(),
+            position: ScanPosition::default(),
+            collected: Collected::default(),
+        });
+        let directory = directory.into();
+        let resume =
+            Self { directory, files, saved, has_resumed, opened: Instant::now(), next_save: Duration::ZERO };
+        // Progress that does not count must not outlast the bytes that it describes.
+        resume.write_saved().map_err(at_directory)?;
+        let collector = BundleCollector::in_files(db, &resume.files, resume.saved.collected.clone());
+        Ok((resume, collector.map_err(at_directory)?))
+    }
+
+    pub(super) fn position(&self) -> ScanPosition {
+        self.saved.position
+    }
+
+    /// When the first run began, in words.
+    pub(super) fn began(&self) -> String {
+        ago(now_ms().saturating_sub(self.saved.started))
+    }
+
+    pub(super) fn is_save_due(&self) -> bool {
+        self.opened.elapsed() >= self.next_save
+    }
+
+    /// The collector must have exactly the keys before this position.
+    pub(super) fn save(
+        &mut self,
+        position: ScanPosition,
+        collector: &mut BundleCollector,
+    ) -> Result<(), Error> {
+        let mut save = || {
+            self.saved.collected = collector.flush()?;
+            self.saved.position = position;
+            self.files.iter().try_for_each(File::sync_data)?;
+            self.write_saved()
+        };
+        save().map_err(|error| self.failure(error))?;
+        let elapsed = self.opened.elapsed();
+        self.next_save = elapsed + elapsed.min(SAVE_PAUSE_MAX);
+        Ok(())
+    }
+
+    /// An error of the files in the directory.
+    pub(super) fn failure(&self, error: io::Error) -> Error {
+        Error::File { path: self.directory.clone(), error }
+    }
+
+    /// Deletes its files, and the directory unless that has others.
+    pub(super) fn remove(self) {
+        for name in [PROGRESS, KEYS, VALUES] {
+            if let Err(error) = fs::remove_file(self.directory.join(name)) {
+                note(&format!("cannot remove {}: {error}", self.directory.join(name).display()));
+            }
+        }
+        let _may_have_others = fs::remove_dir(&self.directory);
+    }
+
+    fn write_saved(&self) -> io::Result<()> {
+        let mut file = tempfile::NamedTempFile::new_in(&self.directory)?;
+        file.write_all(&serde_json::to_vec(&self.saved)?)?;
+        file.as_file().sync_data()?;
+        file.persist(self.directory.join(PROGRESS))?;
+        File::open(&self.directory)?.sync_all()
+    }
+}
+
+impl Identity {
+    async fn of(topology: &Topology, url: &RedisUrl, db: u8) -> Result<Self, Error> {
+        let mut run_ids = Vec::new();
+        for server in 0..topology.servers() {
+            let info = Info::of(&topology.connect(server).await?, "server").await?;
+            let reason = "it does not tell its run_id, so a restart would go unnoticed. Allow INFO, or leave out --resume";
+            run_ids.push(info.text("run_id").ok_or_else(|| failed(url, reason))?.to_owned());
+        }
+        Ok(Self {
+            release: env!("CARGO_PKG_VERSION").into(),
+            from_database: url.database,
+            into_database: db,
+            run_ids,
+            slots: topology.slots(),
+        })
+    }
+}
+
+/// They hold all values, so only their owner may read them. It overwrites no file of another program.
+fn open_files(directory: &Path) -> io::Result<[File; 2]> {
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    let has_bytes = |name| fs::metadata(directory.join(name)).is_ok_and(|file| file.len() > 0);
+    let is_ours = || fs::read(directory.join(PROGRESS)).is_ok_and(|text| text.starts_with(b"{\"identity\":"));
+    if [PROGRESS, KEYS, VALUES].into_iter().any(has_bytes) && !is_ours() {
+        return Err(io::Error::other("it has files that no import has written: name an empty directory"));
+    }
+    let open = |name| {
+        OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(directory.join(name))
+    };
+    let keys = open(KEYS)?;
+    keys.try_lock().map_err(|_| io::Error::other("another import is using it"))?;
+    Ok([keys, open(VALUES)?])
+}
+
+/// The progress of an earlier run, if this one can go on from it. Otherwise it says why not.
+fn read_saved(directory: &Path, identity: &Identity, files: &[File; 2]) -> io::Result<Option<Saved>> {
+    let text = match fs::read(directory.join(PROGRESS)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text?,
+    };
+    let lens = [files[0].metadata()?.len(), files[1].metadata()?.len()];
+    let reason = match serde_json::from_slice::<Saved>(&text) {
+        Ok(saved) if saved.collected.is_empty() => return Ok(None),
+        Ok(saved) if saved.identity != *identity => {
+            "it is of another import or release, or Redis has restarted or moved slots since"
+        }
+        Ok(saved) if saved.collected.fits(lens) && adopt_salt(saved.salt) => return Ok(Some(saved)),
+        Ok(_) | Err(_) => "its files cannot be used",
+    };
+    note(&format!("beginning anew, and not from {}: {reason}", directory.display()));
+    Ok(None)
+}

@@ -1,0 +1,80 @@
+//! Keeps one version of a tree at all its owners, for a download of any length.
+//!
+//! A pin ends ten seconds after its last use. A download may pause for longer, as when its program blocks on a pipe. So
+//! a thread with a client of its own renews the pins. Since all owners have one, the download survives a failover.
+
+use std::thread;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs_core::register::partition_of;
+use dkvs_net::join::join_all;
+use dkvs_proto::message::client::ClientRequest;
+use dkvs_proto::message::pages::ReadPages;
+use dkvs_proto::page::PageId;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::client::Client;
+use crate::register::RegisterCore;
+
+/// A server that has just started begins to sweep after a little more than this.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
+
+/// The pins last until this is dropped.
+#[derive(Debug)]
+pub(super) struct PinKeeper {
+    _stop: oneshot::Sender<()>,
+}
+
+impl PinKeeper {
+    /// If the system refuses a thread, only the download's own requests renew a pin.
+    pub(super) fn start(register: &RegisterCore, root: PageId) -> Self {
+        let ring = register.client.ring();
+        let servers = Vec::from_iter(ring.servers().iter().map(|entry| entry.name.to_string())).join(",");
+        let config = register.client.config().clone();
+        let register = register.clone();
+        let renew = async move {
+            let client = loop {
+                match Client::connect_with(&servers, config.clone()).await {
+                    Ok(client) => break client,
+                    Err(_) => sleep(RENEWAL_PAUSE).await,
+                }
+            };
+            let register = RegisterCore { client: client.core, ..register };
+            loop {
+                // An owner that is down must not delay the others' renewals.
+                let _ = tokio::join!(timeout(RENEWAL_PAUSE, register.pin_at_all(root)), sleep(RENEWAL_PAUSE));
+            }
+        };
+        let (stop, stopped) = oneshot::channel();
+        let run = move || {
+            let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
+                return;
+            };
+            runtime.block_on(async {
+                tokio::select! {
+                    _ = stopped => {}
+                    () = renew => {}
+                }
+            });
+        };
+        if let Err(error) = thread::Builder::new().name("dkvs-pins".into()).spawn(run) {
+            tracing::debug!(%error, "cannot start the thread that renews the pins of a download");
+        }
+        Self { _stop: stop }
+    }
+}
+
+impl RegisterCore {
+    async fn pin_at_all(&self, root: PageId) {
+        let snapshot = self.client.snapshot();
+        let request =
+            ReadPages { name: self.name.clone(), pin: Some(root), ids: Vec::new(), prefetch: Bytes::new() };
+        let owners = snapshot.ring.group(partition_of(&self.name)).owners.iter();
+        join_all(
+            owners.map(|owner| self.call_owner(&snapshot, *owner, ClientRequest::ReadPages(request.clone()))),
+        )
+        .await;
+    }
+}
