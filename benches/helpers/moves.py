@@ -37,6 +37,7 @@ class Shape:
 SHAPES = {
     "keys": Shape(0, SHORT_LEN, "keys"),
     "registers": Shape(1, SHORT_LEN, "registers"),
+    "medium-keys": Shape(0, 1_000, "keys"),
     "long-keys": Shape(0, 10_000, "keys"),
     "long-registers": Shape(1, 10_000, "registers"),
 }
@@ -131,7 +132,8 @@ def kvrocks_seconds(keys: int, value_len: int) -> dict[str, float]:
 class Moves:
     """The jobs on one cluster. The last server is the one that loses its disk."""
 
-    def __init__(self, servers: list[Server], programs: Path, shape: Shape, keys: int) -> None:
+    def __init__(self, servers: list[Server], programs: Path, shape: Shape, keys: int, settings: str = "") -> None:
+        self.settings = settings
         self.servers = servers
         self.programs = programs
         self.shape = shape
@@ -144,7 +146,7 @@ class Moves:
     def empty_disk(self) -> None:
         self.servers[-1].kill()
         shutil.rmtree(self.servers[-1].data)
-        self.servers[-1].start(self.programs, "")
+        self.servers[-1].start(self.programs, self.settings)
         self.file.unlink(missing_ok=True)
 
     def refill(self) -> None:
