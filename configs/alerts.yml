@@ -168,13 +168,13 @@ groups:
             jobs. Remove elements, or spread them over several keys.
 
       - alert: DkvsBundleNearlyFull
-        expr: max by (db) (dkvs_bundle_bytes) >= 768 * 1024 * 1024
+        expr: max by (db) (dkvs_bundle_bytes) >= 24 * 1024 * 1024 * 1024
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "The bundle of Redis database {{ $labels.db }} has three quarters of its 1 GiB"
+          summary: "The bundle of Redis database {{ $labels.db }} has three quarters of its 32 GiB"
           description: >-
-            From 960 MiB on it refuses new work with OOM. 'dkvs-client largest --db {{ $labels.db }}' shows the keys and
+            From 30 GiB on it refuses new work with OOM. 'dkvs-client largest --db {{ $labels.db }}' shows the keys and
             prefixes that fill it, such as a queue's finished jobs or its stream of events. Delete or trim them, or
             move a program to another of the databases 16 to 31.
 

@@ -181,10 +181,10 @@ tests:
   - name: a bundle that is nearly full fires only its own alert
     interval: 1m
     input_series:
-      - { series: 'dkvs_collection_largest_bytes{server="a", key="16/16"}', values: '805306368x20' }
-      - { series: 'dkvs_bundle_bytes{server="a", db="16"}', values: '805306368x20' }
-      - { series: 'dkvs_bundle_bytes{server="b", db="16"}', values: '805306368x20' }
-      - { series: 'dkvs_bundle_bytes{server="a", db="17"}', values: '805306367x20' }
+      - { series: 'dkvs_collection_largest_bytes{server="a", key="16/16"}', values: '25769803776x20' }
+      - { series: 'dkvs_bundle_bytes{server="a", db="16"}', values: '25769803776x20' }
+      - { series: 'dkvs_bundle_bytes{server="b", db="16"}', values: '25769803776x20' }
+      - { series: 'dkvs_bundle_bytes{server="a", db="17"}', values: '25769803775x20' }
     promql_expr_test:
       - expr: count by (alertname, db) (ALERTS{alertname=~".*NearlyFull", alertstate="firing"})
         eval_time: 10m

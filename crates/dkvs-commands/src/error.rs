@@ -129,9 +129,9 @@ pub enum CommandError {
     NeedsAgreement,
     /// A bundle has no space for the change.
     #[error(
-        "OOM this database is full: it takes no new work beyond 960 MiB, and does not grow beyond 1 GiB. \
-         'dkvs-client largest' shows what fills it. Delete or trim those keys, or move some to another of the \
-         databases 16 to 31"
+        "OOM this database is full: it takes no new work beyond 15/16 of its limit, which is 32 GiB, or 1 GiB until all \
+         servers run release 0.5. 'dkvs-client largest' shows what fills it. Delete or trim those keys, or move some \
+         to another of the databases 16 to 31"
     )]
     BundleFull,
     /// The name of a key in a bundle is too long.

@@ -150,7 +150,7 @@ pub(crate) enum Db0Mode {
     Quorum,
     /// Registers, as in the databases 1 to 15
     Atomic,
-    /// Another name for database 16, where one step can change several keys. It holds up to 1 GiB
+    /// Another name for database 16, where one step can change several keys. It holds up to 32 GiB
     Bundle,
 }
 

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::pages::PageLimits;
-use dkvs_commands::transaction::{FetchedPages, RunPages, WorkingCopy};
+use dkvs_commands::pages::{PageLimits, TreeBuilder};
+use dkvs_commands::transaction::{FetchedPages, KeyRecord, RunPages, WorkingCopy, describe_bundle};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
-use dkvs_core::register::Value;
+use dkvs_core::membership::features::{Features, LARGE_BUNDLES_PROTOCOL};
+use dkvs_core::register::bundle::bundle_len_max;
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, Reading};
-use dkvs_proto::page::{Descriptor, PageIds};
+use dkvs_core::register::{Kind, Value};
+use dkvs_proto::page::{Child, Descriptor, Page, PageIds, key_of};
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::RngSeed;
@@ -35,7 +37,8 @@ impl Database {
         loop {
             let pages =
                 RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits)
-                    .with_paged_strings(true);
+                    .with_paged_strings(true)
+                    .with_bundle_len_max(bundle_len_max(Features(owner.protocol)));
             let mut bundle = WorkingCopy::of_bundle(owner.value.clone(), clock, &pages);
             bundle.purge()?;
             bundle.savepoint();
@@ -251,6 +254,55 @@ fn a_full_bundle_takes_no_new_work_but_lets_jobs_finish() {
     assert_eq!(attempt(&[("job", &beyond_reserve)]), Err(CommandError::BundleFull));
     assert_eq!(attempt(&[("wait", "LPOP 9"), ("job", "DEL")]), Ok(()));
     assert_eq!(attempt(&[("wait", &push)]), Ok(()));
+}
+
+/// A bundle of lists with 512 MiB each. Only their roots exist, and no test reads further.
+fn with_huge_lists(count: usize, protocol: u16) -> Database {
+    let mut ids = PageIds::new(1, u64::MAX);
+    let mut pages = Vec::new();
+    let mut entries = Vec::from_iter((0..count).map(|number| {
+        let leaf = Child { key: 0, id: ids.next(0), count: 1, len: 512 << 20 };
+        pages.push(Page::new(ids.next(1), &[leaf.encode()]));
+        let root = pages[number].as_child();
+        let bytes =
+            Descriptor { root, flat_len: root.len, insertions: 0, garbage: 0, generation: 0 }.encode();
+        let value = Value { kind: Kind::LIST, bytes, expires: None };
+        KeyRecord { value, revision: 1, timekeeper: 0 }.encode(format!("list:{number}").as_bytes())
+    }));
+    entries.sort_by_key(|entry| key_of(entry));
+    let mut directory = TreeBuilder::for_directory(ids, 1 << 20);
+    pages.extend(entries.into_iter().flat_map(|entry| directory.push(entry)).flatten());
+    let (root, batches) = directory.into_root().unwrap();
+    let pages =
+        pages.into_iter().chain(batches.into_iter().flatten()).map(|page| (page.id(), page)).collect();
+    let value = Some(describe_bundle(root, count as u64));
+    Database { owner: Owner { value, pages, protocol, ..Owner::default() }, ..Database::default() }
+}
+
+#[test]
+fn a_bundle_keeps_its_exact_size_from_32_gib_down_to_nothing() {
+    let mut database = with_huge_lists(64, LARGE_BUNDLES_PROTOCOL);
+    for left in (1..64).rev() {
+        assert_eq!(database.ask(&format!("list:{left}"), "DEL"), Reply::Integer(1));
+        assert_eq!(database.ask("list:0", "LLEN"), Reply::Integer(1));
+        let len = Descriptor::flat_len_of(database.owner.value.as_ref().unwrap());
+        assert_eq!((len >> 20, database.entries()), (left * 512, left));
+    }
+}
+
+#[test]
+fn the_limit_and_its_reserve_grow_once_all_servers_know_large_bundles() {
+    let attempt = |lists, protocol, line| {
+        with_huge_lists(lists, protocol).try_batch(|bundle| run(bundle, "key", line)).is_ok()
+    };
+    let lines = ["RPUSH job", "ZADD 1 job", "SET lock PX 9"];
+    for (lists, taken) in
+        [(59, [true; 3]), (60, [false, true, true]), (62, [false, false, true]), (64, [false; 3])]
+    {
+        assert_eq!(lines.map(|line| attempt(lists, LARGE_BUNDLES_PROTOCOL, line)), taken, "{lists} lists");
+    }
+    assert!(attempt(1, LARGE_BUNDLES_PROTOCOL - 1, lines[0]));
+    assert!(!attempt(2, LARGE_BUNDLES_PROTOCOL - 1, lines[2]));
 }
 
 #[test]

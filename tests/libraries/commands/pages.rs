@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dkvs_core::membership::features::Features;
 use dkvs_core::register::Value;
+use dkvs_core::register::bundle::bundle_len_max;
 use dkvs_proto::page::{Descriptor, Page, PageIds, reachable, total_len};
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -21,6 +23,8 @@ pub(super) struct Owner {
     pub(super) value: Option<Value>,
     pub(super) pages: PageMap,
     pub(super) limits: PageLimits,
+    /// That of the cluster, which sets the limit of a bundle.
+    pub(super) protocol: u16,
     pub(super) proposals: u64,
     /// The bytes of the last proposal's pages.
     pub(super) written: usize,
@@ -38,7 +42,8 @@ impl Owner {
         self.proposals += 1;
         let runner =
             Runner::new(&self.pages, self.limits, PageIds::new(self.proposals, 0), self.value.as_ref())
-                .with_paged_strings(true);
+                .with_paged_strings(true)
+                .with_bundle_len_max(bundle_len_max(Features(self.protocol)));
         let mut slot = Slot::new(self.value.take(), 0);
         let reply = if command.class() == Class::Read {
             runner.read(command, &mut slot)

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, RegisterStatus, Voting};
+use dkvs::register::{BUNDLES, RegisterStatus, Voting};
 use dkvs::{Client, Ring};
 use dkvs_bulk::terminal::grouped;
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
@@ -18,6 +18,7 @@ pub(super) struct BundleStatus {
     db: u8,
     keys: u64,
     bytes: u64,
+    bytes_max: u64,
     owners: Vec<String>,
 }
 
@@ -47,7 +48,8 @@ async fn ask(
     let bytes = report.state.filter(|state| state.kind.is_some())?.len;
     let keys = client.bundle_key_count(voter, db).await?;
     let owners = owners.into_iter().filter_map(|owner| ring.servers().get(owner));
-    Some(BundleStatus { db, keys, bytes, owners: owners.map(|entry| entry.name.to_string()).collect() })
+    let owners = owners.map(|entry| entry.name.to_string()).collect();
+    Some(BundleStatus { db, keys, bytes, bytes_max: client.bundle_len_max(), owners })
 }
 
 pub(super) fn write_table(bundles: &[BundleStatus], out: &mut Output<impl Write>) -> Result<(), Failure> {
@@ -55,8 +57,8 @@ pub(super) fn write_table(bundles: &[BundleStatus], out: &mut Output<impl Write>
         return Ok(());
     }
     let mut table = vec![["BUNDLE", "KEYS", "BYTES", "FULL", "OWNERS"].map(String::from).to_vec()];
-    for BundleStatus { db, keys, bytes, owners } in bundles {
-        let percent = bytes.saturating_mul(100) / COLLECTION_LEN_MAX as u64;
+    for BundleStatus { db, keys, bytes, bytes_max, owners } in bundles {
+        let percent = bytes.saturating_mul(100) / bytes_max;
         table.push(vec![
             db.to_string(),
             grouped(*keys),

@@ -5,8 +5,6 @@ use std::rc::Rc;
 
 use dkvs_core::membership::features::DATACENTERS_PROTOCOL;
 use dkvs_core::membership::view::{ChangeError, Layout, View};
-use dkvs_core::ring::Ring;
-use dkvs_core::ring::position::{PARTITIONS, Partition};
 use dkvs_core::ring::servers::{NameError, ServerName};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{AdminAnswer, Change};
@@ -15,7 +13,6 @@ use dkvs_proto::message::view::NameReport;
 use dkvs_replica::ReplicaError;
 use tokio::time::Instant;
 
-use super::disks::Standings;
 use super::{ANSWER_MAX, Membership, Undecided};
 
 impl Membership {
@@ -140,7 +137,7 @@ impl Membership {
         if next.has_datacenters() && !next.features().speaks(DATACENTERS_PROTOCOL) {
             return Err("datacenters need the same release on all servers: finish the upgrade first".into());
         }
-        check_space(view, &next, &standings)?;
+        self.check_space(view, &next, &standings).await?;
         self.check_voters(&next, &standings).await?;
         Ok(next)
     }
@@ -156,84 +153,4 @@ impl Membership {
 fn names(reports: &[NameReport]) -> Result<BTreeSet<ServerName>, String> {
     let name = |NameReport(name): &NameReport| name.parse().map_err(|error: NameError| error.to_string());
     reports.iter().map(name).collect()
-}
-
-/// Checks that each new server has disk space for its share of the data.
-fn check_space(view: &View, next: &View, standings: &Standings) -> Result<(), String> {
-    let ring = Ring::of(next).map_err(|error| error.to_string())?;
-    let new = ring.layouts().last().expect("a ring has a layout");
-    let all = estimate_stored(view, next, standings) / view.old.all_copies() as u128;
-    let has_nothing =
-        |name: &ServerName| view.old.servers.position(name).is_none() || next.lost.contains(name);
-    for entry in next.goal().servers.iter().filter(|entry| has_nothing(&entry.name)) {
-        let free = standings.get(&entry.name).and_then(|standing| standing.free);
-        let Some(server) = ring.servers().position(&entry.name) else { continue };
-        let Some(free) = free else { continue };
-        let owns = |partition: &Partition| new.owners(*partition, new.copies()).any(|owner| owner == server);
-        let part = Partition::all().filter(owns).count();
-        let coming = all * part as u128 / PARTITIONS as u128;
-        if coming > free.into() {
-            let name = &entry.name;
-            let free = free >> 20;
-            let coming = coming >> 20;
-            return Err(format!("{name} has room for {free} MiB, and {coming} MiB would come"));
-        }
-    }
-    Ok(())
-}
-
-/// The bytes of all copies in the old layout. A server that is down or has lost its disk is taken to hold as much for
-/// each of its virtual nodes as the others do.
-fn estimate_stored(view: &View, next: &View, standings: &Standings) -> u128 {
-    let mut all_nodes = 0;
-    let mut known_nodes = 0;
-    let mut known_bytes = 0;
-    for entry in view.old.servers.iter() {
-        all_nodes += u128::from(entry.nodes);
-        if let Some(standing) = standings.get(&entry.name)
-            && !next.lost.contains(&entry.name)
-        {
-            known_nodes += u128::from(entry.nodes);
-            known_bytes += u128::from(standing.bytes);
-        }
-    }
-    known_bytes * all_nodes / known_nodes.max(1)
-}
-
-#[cfg(test)]
-mod tests {
-    use dkvs_core::membership::view::{DiskId, FIRST_PROTOCOL};
-    use dkvs_core::ring::servers::parse;
-    use dkvs_proto::message::view::{Standing, ViewReport};
-
-    use super::*;
-
-    #[test]
-    fn a_new_server_needs_the_same_space_while_a_member_is_down() {
-        let layout = |text| Layout::new(parse(text, "test").unwrap());
-        let view = View::first(layout("a 1 64\nb 1 64\nc 1 64"));
-        let goal = layout("a 1 64\nb 1 64\nd 1 64");
-        let next = view.changed(goal, &BTreeSet::new(), BTreeMap::new()).unwrap();
-        let standing = |host, mib: u64, free_mib: u64| {
-            let standing = Standing {
-                view: ViewReport::from(&view),
-                disk: DiskId::from_bits(1),
-                entries: 0,
-                is_done: false,
-                left: 0,
-                protocol: FIRST_PROTOCOL,
-                bytes: mib << 20,
-                free: Some(free_mib << 20),
-            };
-            (ServerName::new(host, 1).unwrap(), standing)
-        };
-        for answering in [&["a", "b", "c"][..], &["a", "b"]] {
-            let check = |free_mib| {
-                let members = answering.iter().map(|&host| standing(host, 900, 0));
-                check_space(&view, &next, &members.chain([standing("d", 0, free_mib)]).collect())
-            };
-            assert_eq!(check(901), Ok(()));
-            assert_eq!(check(800), Err("d:1 has room for 800 MiB, and 900 MiB would come".into()));
-        }
-    }
 }

@@ -23,6 +23,8 @@ mod command;
 
 mod disks;
 
+mod space;
+
 mod gossip;
 
 mod hand_over;

@@ -14,11 +14,12 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::placement::copies_implied;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Lease;
-use dkvs_proto::message::Refusal;
+use dkvs_net::{CallOptions, Lease};
 use dkvs_proto::message::admin::LagReport;
-use dkvs_proto::message::client::OwnerAnswer;
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, OwnerAnswer};
+use dkvs_proto::message::pages::{CollectionSize, LARGEST_MAX};
 use dkvs_proto::message::replica::{Ask, Cause, DigestedEntry, Entry, ReplicaAnswer};
+use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Clock, Merged, Pacing, RecordKind, Replica, ReplicaError, WriteOptions, read_record};
 use futures::stream::{self, StreamExt};
@@ -30,6 +31,9 @@ use crate::shared::peers::{Peers, Transfer, another_question};
 
 /// Concurrent key loads per batch. They reach the disk as one group.
 const LOADS_AT_ONCE: usize = 32;
+
+/// How long a server may take to list its largest collections.
+const LISTING_MAX: Duration = Duration::from_secs(2);
 
 /// The result of a local merge, with the commit that must finish before it is acknowledged.
 pub(crate) type Merging = Result<Merged, ReplicaError>;
@@ -60,6 +64,18 @@ pub(crate) enum FetchedRecord {
 }
 
 impl Owners {
+    /// A server's largest collections and bundles. It is asked as by a client, which all releases answer.
+    pub(crate) async fn largest_collections(&self, server: ServerIndex) -> Option<Vec<CollectionSize>> {
+        if server == self.peers.me {
+            return self.replica.largest_collections(LARGEST_MAX).await.ok();
+        }
+        let address = self.peers.addresses.current(server).ok()?;
+        let request = Request::Client(ClientRequest::LargestCollections);
+        let options = CallOptions::until(Instant::now() + LISTING_MAX);
+        let answer = self.peers.endpoint.call(address, &request, options).await.ok()?;
+        if let Answer::Client(ClientAnswer::LargestCollections(sizes)) = answer { Some(sizes) } else { None }
+    }
+
     /// Has a server merge and commit a record. Returns the dots that a blind put's second event has to cover.
     pub(crate) async fn merge(
         &self,

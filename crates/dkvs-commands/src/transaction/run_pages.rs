@@ -48,6 +48,7 @@ pub struct RunPages {
     pub(super) ids: Option<PageIds>,
     pub(super) limits: PageLimits,
     pub(super) has_paged_strings: bool,
+    pub(super) bundle_len_max: usize,
     /// The pages that the run has read. Its page commit needs them again, whatever the cache evicts.
     read: RefCell<PageMap>,
     /// The rest of the budget, in bytes of pages. `None` once the run is over budget.
@@ -72,6 +73,7 @@ impl RunPages {
             ids,
             limits,
             has_paged_strings: false,
+            bundle_len_max: limits.collection_len_max,
             read: RefCell::default(),
             work_left: Cell::new(Some(usize::MAX)),
             run_limits: RunLimits::SHORT,
@@ -83,6 +85,13 @@ impl RunPages {
     #[must_use]
     pub fn with_paged_strings(self, are_known: bool) -> Self {
         Self { has_paged_strings: are_known, ..self }
+    }
+
+    /// Lets a bundle grow as large as the cluster allows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_bundle_len_max(self, len_max: u64) -> Self {
+        Self { bundle_len_max: self.limits.bundle_len_max(len_max), ..self }
     }
 
     /// Gives a run on an event loop a budget of work, in bytes of pages.

@@ -51,6 +51,14 @@ impl<'a> Runner<'a> {
         self
     }
 
+    /// Lets a bundle grow as large as the cluster allows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_bundle_len_max(mut self, len_max: u64) -> Self {
+        self.pager.bundle_len_max = self.pager.limits.bundle_len_max(len_max);
+        self
+    }
+
     /// Lowers the bytes of stored pages that a command may read, for a server with little memory.
     #[doc(hidden)]
     #[must_use]

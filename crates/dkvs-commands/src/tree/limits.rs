@@ -48,6 +48,19 @@ impl Default for PageLimits {
     }
 }
 
+impl PageLimits {
+    /// No bundle grows beyond this many bytes, in a cluster that allows `cluster_len_max`. A lowered limit of
+    /// collections holds for bundles too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bundle_len_max(self, cluster_len_max: u64) -> usize {
+        if self.collection_len_max < COLLECTION_LEN_MAX {
+            return self.collection_len_max;
+        }
+        usize::try_from(cluster_len_max).unwrap_or(usize::MAX)
+    }
+}
+
 /// How much one run may do. Each length is in bytes, and `usize::MAX` means no limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunLimits {

@@ -44,6 +44,7 @@ pub(crate) struct Pager<'a> {
     source: &'a dyn PageSource,
     pub(crate) limits: PageLimits,
     pub(crate) run_limits: RunLimits,
+    pub(crate) bundle_len_max: usize,
     /// A longer string gets pages. `None` while some server does not know such strings.
     pub(crate) flat_string_len_max: Option<usize>,
     pub(crate) ids: Cell<PageIds>,
@@ -68,6 +69,7 @@ impl<'a> Pager<'a> {
             source,
             limits,
             run_limits: RunLimits::SHORT,
+            bundle_len_max: limits.collection_len_max,
             flat_string_len_max: None,
             ids: Cell::new(ids),
             made: RefCell::default(),
@@ -92,9 +94,13 @@ impl<'a> Pager<'a> {
         let before = slot.clone();
         let reply = command(slot);
         self.is_stopped.set(false);
-        if collection_len(slot) > self.limits.collection_len_max.max(collection_len(&before)) {
-            let is_bundle = slot.value.as_ref().is_some_and(|value| value.kind == Kind::BUNDLE);
-            self.fail(if is_bundle { CommandError::BundleFull } else { CommandError::CollectionFull });
+        let (len_max, error) = if slot.value.as_ref().is_some_and(|value| value.kind == Kind::BUNDLE) {
+            (self.bundle_len_max, CommandError::BundleFull)
+        } else {
+            (self.limits.collection_len_max, CommandError::CollectionFull)
+        };
+        if collection_len(slot) > len_max.max(collection_len(&before)) {
+            self.fail(error);
         }
         let Err(fault) = self.check() else { return reply };
         *slot = before;

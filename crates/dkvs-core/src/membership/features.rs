@@ -91,6 +91,10 @@ pub const MEMORY_PROTOCOL: u16 = 18;
 #[doc(hidden)]
 pub const RUNS_PROTOCOL: u16 = 18;
 
+/// The protocol in which a bundle may be larger than a collection.
+#[doc(hidden)]
+pub const LARGE_BUNDLES_PROTOCOL: u16 = 18;
+
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
 #[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
 pub const THIRD_PROTOCOL: u16 = REGISTER_CLOCKS_PROTOCOL;

@@ -4,16 +4,19 @@
 //!   u32 0 | u8 layout version, 1 | the root, as a child | u32 flat length
 //!         | u64 insertions | u32 garbage | u32 generation
 //! ```
-//! A flat collection begins with the number of its elements, which is never 0.
+//! A flat collection begins with the number of its elements, which is never 0. With a wide root, the version is 2, and
+//! the flat length and the garbage are u64.
 
 use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
 
-use super::{CHILD_LEN, Child, PageId, number};
+use super::{CHILD_LEN, Child, PageId, WIDE_CHILD_LEN, is_wide, number, wide_len};
 use crate::read::Reader;
 
 const PREFIX: [u8; 5] = [0, 0, 0, 0, 1];
+const WIDE_PREFIX: [u8; 5] = [0, 0, 0, 0, 2];
 
+/// The length of each descriptor in a bundle's directory. No collection is wide.
 pub(super) const DESCRIPTOR_LEN: usize = PREFIX.len() + CHILD_LEN + 4 + 8 + 4 + 4;
 
 /// What Paxos decides about a large collection.
@@ -73,12 +76,18 @@ impl Descriptor {
 
     #[inline]
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader(bytes.strip_prefix(&PREFIX)?);
+        let (prefix, rest) = bytes.split_first_chunk()?;
+        let (root_len, read_len): (_, fn(&mut Reader<'_>) -> Option<usize>) = match *prefix {
+            PREFIX => (CHILD_LEN, |reader| Some(reader.u32()? as usize)),
+            WIDE_PREFIX => (WIDE_CHILD_LEN, |reader| wide_len(reader.u64()?)),
+            _ => return None,
+        };
+        let mut reader = Reader(rest);
         let descriptor = Self {
-            root: Child::decode(reader.bytes(CHILD_LEN)?)?,
-            flat_len: reader.u32()? as usize,
+            root: Child::decode(reader.bytes(root_len)?)?,
+            flat_len: read_len(&mut reader)?,
             insertions: reader.u64()?,
-            garbage: reader.u32()? as usize,
+            garbage: read_len(&mut reader)?,
             generation: reader.u32()?,
         };
         if !reader.0.is_empty() {
@@ -105,14 +114,17 @@ impl Descriptor {
     #[must_use]
     #[inline]
     pub fn encode(&self) -> Bytes {
-        let parts = [
-            &PREFIX[..],
-            &self.root.encode(),
-            &number(self.flat_len),
-            &self.insertions.to_be_bytes(),
-            &number(self.garbage),
-            &self.generation.to_be_bytes(),
-        ];
-        parts.concat().into()
+        let is_wide = is_wide(self.root.len);
+        let put_len = |bytes: &mut Vec<u8>, len: usize| {
+            if is_wide { bytes.extend((len as u64).to_be_bytes()) } else { bytes.extend(number(len)) }
+        };
+        let mut bytes = Vec::with_capacity(DESCRIPTOR_LEN);
+        bytes.extend(if is_wide { WIDE_PREFIX } else { PREFIX });
+        bytes.extend(self.root.encode());
+        put_len(&mut bytes, self.flat_len);
+        bytes.extend(self.insertions.to_be_bytes());
+        put_len(&mut bytes, self.garbage);
+        bytes.extend(self.generation.to_be_bytes());
+        bytes.into()
     }
 }

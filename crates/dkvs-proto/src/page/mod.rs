@@ -8,6 +8,7 @@
 //!   child   u64 key | u128 id | u32 leaf entries below it | u32 their bytes          an entry of an inner page
 //! ```
 //! Integers are big-endian. The *key* of an entry is its first eight bytes, and a child has the key of its first entry.
+//! A child with 4 GiB or more is *wide*: it has a u64 for its bytes. Only bundles grow so large, from protocol 18 on.
 //!
 //! The leaves of a bundle's directory have level 64, above any collection. An entry there whose ninth byte has
 //! [`LINK_FLAG`] ends in a descriptor, and that tree is a child of the leaf. So pulls, pins and sweeps see one tree.
@@ -32,6 +33,7 @@ const ID_LEN: usize = 16;
 const HEADER_LEN: usize = ID_LEN + 2;
 const CRC_LEN: usize = 4;
 const CHILD_LEN: usize = 8 + ID_LEN + 4 + 4;
+const WIDE_CHILD_LEN: usize = 8 + ID_LEN + 4 + 8;
 
 /// Bytes that a page adds to each entry.
 pub const ENTRY_OVERHEAD: usize = 4;
@@ -234,8 +236,8 @@ impl Page {
     /// Those of its children that belong to its own tree. A leaf has none.
     #[inline]
     pub fn subtrees(&self) -> impl Iterator<Item = Child> {
-        let data = if self.id().is_leaf() { &[] } else { self.data() };
-        data.as_chunks::<CHILD_LEN>().0.iter().filter_map(|entry| Child::decode(entry))
+        let count = if self.id().is_leaf() { 0 } else { self.count() };
+        self.entries().take(count).filter_map(Child::decode)
     }
 
     /// Its entry in a parent.
@@ -279,7 +281,9 @@ impl Child {
     #[must_use]
     #[inline]
     pub fn encode(self) -> Vec<u8> {
-        [&self.key.to_be_bytes()[..], &self.id.to_bytes(), &number(self.count), &number(self.len)].concat()
+        let len = (self.len as u64).to_be_bytes();
+        let len = if is_wide(self.len) { &len[..] } else { &len[4..] };
+        [&self.key.to_be_bytes()[..], &self.id.to_bytes(), &number(self.count), len].concat()
     }
 
     /// Undoes [`encode`](Self::encode).
@@ -293,7 +297,10 @@ impl Child {
             key: u64::from_be_bytes(*key),
             id: PageId::from_bytes(*id),
             count: u32::from_be_bytes(*count) as usize,
-            len: u32::from_be_bytes(len.try_into().ok()?) as usize,
+            len: match len.try_into() {
+                Ok(narrow) => u32::from_be_bytes(narrow) as usize,
+                Err(_) => wide_len(u64::from_be_bytes(len.try_into().ok()?)).filter(|len| is_wide(*len))?,
+            },
         })
     }
 }
@@ -324,6 +331,17 @@ fn has_link(entry: &[u8]) -> bool {
 
 fn link(entry: &[u8]) -> Option<Child> {
     Some(Descriptor::decode(entry.last_chunk::<DESCRIPTOR_LEN>()?)?.root)
+}
+
+#[inline]
+fn is_wide(len: usize) -> bool {
+    u32::try_from(len).is_err()
+}
+
+/// `None` for a length that no tree has, so that sums of lengths cannot overflow.
+#[inline]
+fn wide_len(len: u64) -> Option<usize> {
+    usize::try_from(len).ok().filter(|_| len < 1 << 44)
 }
 
 #[inline]

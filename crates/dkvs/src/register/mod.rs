@@ -52,10 +52,10 @@ pub use dkvs_commands::{Class, Command, Reply, Slot};
 pub use dkvs_commands::{Collection, CommandError};
 use dkvs_core::causal::hlc::WallMs;
 pub use dkvs_core::membership::view::{Db0, Features};
-pub use dkvs_core::register::bundle::BUNDLES;
 #[doc(hidden)]
 pub use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::bundle::is_bundle;
+pub use dkvs_core::register::bundle::{BUNDLE_LEN_MAX, BUNDLES};
 use dkvs_core::register::name_of;
 use dkvs_core::register::state::Condition;
 pub use dkvs_core::register::{

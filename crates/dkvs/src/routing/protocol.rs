@@ -11,6 +11,7 @@ use dkvs_core::membership::features::{
     BUNDLES_PROTOCOL, ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGE_COMMITS_PROTOCOL, PAGED_STRINGS_PROTOCOL,
     PAGES_PROTOCOL, REGISTERS_PROTOCOL,
 };
+use dkvs_core::register::bundle::bundle_len_max;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::client::core::ClientCore;
@@ -65,6 +66,10 @@ impl ClientCore {
 
     pub(crate) fn has_paged_strings(&self) -> bool {
         self.snapshot().ring.features().speaks(PAGED_STRINGS_PROTOCOL)
+    }
+
+    pub(crate) fn bundle_len_max(&self) -> u64 {
+        bundle_len_max(self.snapshot().ring.features())
     }
 
     /// Encodes a command that may be a read, in a form that all servers know.

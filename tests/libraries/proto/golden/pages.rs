@@ -8,7 +8,7 @@ use dkvs_proto::message::pages::{CollectionSize, Delta, ReadPages, WritePages};
 use dkvs_proto::message::register::{Action, Effect, Phase, RegisterAsk, Voted};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_proto::message::{Answer, Request};
-use dkvs_proto::page::{Descriptor, Page, PageIds};
+use dkvs_proto::page::{Child, Descriptor, Page, PageIds};
 
 use super::{Golden, replica_request};
 
@@ -43,6 +43,9 @@ pub(super) fn messages() -> Vec<Golden> {
 pub(super) fn layouts() -> Vec<Golden> {
     let descriptor =
         Descriptor { root: leaf().as_child(), flat_len: 15, insertions: 2, garbage: 3, generation: 4 };
+    let wide = Child { len: 5 << 30, ..leaf().as_child() };
+    let wide_page = Page::new(inner().id(), &[leaf().as_child().encode(), wide.encode()]);
+    let wide_descriptor = Descriptor { root: wide, flat_len: wide.len, ..descriptor };
     let accept = Phase::AcceptPages(None, "s".into(), Box::new(Delta { base: None, pages: vec![leaf()] }));
     let reserve = Action::ReserveStored { op: OpId { client: 1, sequence: 2 }, hold_ms: 100 };
     let reserve_long = Action::ReserveLong { op: OpId { client: 1, sequence: 2 }, hold_ms: 100 };
@@ -50,6 +53,8 @@ pub(super) fn layouts() -> Vec<Golden> {
         Golden::Bytes("page/leaf", leaf().bytes().to_vec()),
         Golden::Bytes("page/inner", inner().bytes().to_vec()),
         Golden::Bytes("page/descriptor", descriptor.encode().into()),
+        Golden::Bytes("page/wide", wide_page.bytes().to_vec()),
+        Golden::Bytes("page/wide_descriptor", wide_descriptor.encode().into()),
         Golden::Bytes("phase/accept_pages", codec::to_vec(&accept)),
         Golden::Bytes("voted/behind", codec::to_vec(&Voted::Behind)),
         Golden::Bytes("action/reserve_stored", codec::to_vec(&reserve)),

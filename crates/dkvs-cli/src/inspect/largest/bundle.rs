@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::io::Write;
 
 use dkvs::Client;
-use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Db0, KeySize, KeySizes};
+use dkvs::register::{BUNDLES, Db0, KeySize, KeySizes};
 use dkvs_bulk::terminal::{Progress, aligned, grouped, note, shell_word};
 use dkvs_commands::ReadableBytes;
 use serde_json::json;
@@ -18,6 +18,7 @@ use crate::output::{Format, Output};
 struct Contents {
     db: u8,
     len: u64,
+    len_max: u64,
     key_count: u64,
     /// The part of `len` that no live key has.
     expired_len: u64,
@@ -66,7 +67,8 @@ impl Contents {
             progress.update(live_len, || keys_text(key_count));
         }
         let expired_len = len.saturating_sub(live_len);
-        Ok(Self { db, len, key_count, expired_len, keys, prefixes: prefixes.largest(count) })
+        let len_max = client.bundle_len_max();
+        Ok(Self { db, len, len_max, key_count, expired_len, keys, prefixes: prefixes.largest(count) })
     }
 
     fn json(&self) -> serde_json::Value {
@@ -82,7 +84,7 @@ impl Contents {
             "ok": true,
             "db": self.db,
             "bytes": self.len,
-            "bytes_max": COLLECTION_LEN_MAX,
+            "bytes_max": self.len_max,
             "expired_bytes": self.expired_len,
             "key_count": self.key_count,
             "keys": Vec::from_iter(self.keys.iter().map(key)),
@@ -93,7 +95,7 @@ impl Contents {
     fn write(&self, out: &mut Output<impl Write>) -> Result<(), Failure> {
         let Self { db, len, .. } = *self;
         let keys = keys_text(self.key_count);
-        let full = percent(len, COLLECTION_LEN_MAX as u64);
+        let full = percent(len, self.len_max);
         out.text(format_args!("Database {db} has {keys} in {} bytes, and is {full} full.\n", grouped(len)))?;
 
         let key_row = |KeySize { key, kind, len, value_len }: &KeySize| {

@@ -21,10 +21,12 @@ pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>
     for server in &largest.unanswered {
         note(&format!("{server} has not answered, so the list may lack keys"));
     }
+    let len_max =
+        |kind: Kind| if kind == Kind::BUNDLE { client.bundle_len_max() } else { COLLECTION_LEN_MAX as u64 };
     if matches!(out.format(), Format::Json) {
         let json = |LargeCollection { db, key, kind, len, .. }: &LargeCollection| {
             let key = ReadableBytes(key);
-            json!({"db": db, "key": key, "type": kind.name(), "bytes": len})
+            json!({"db": db, "key": key, "type": kind.name(), "bytes": len, "bytes_max": len_max(*kind)})
         };
         let collections: Vec<_> = largest.collections.iter().map(json).collect();
         return out.json(&json!({"ok": true, "bytes_max": COLLECTION_LEN_MAX, "collections": collections}));
@@ -34,7 +36,7 @@ pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>
         return Ok(());
     }
     let row = |LargeCollection { db, key, kind, len, .. }: &LargeCollection| {
-        let full = percent(*len, COLLECTION_LEN_MAX as u64);
+        let full = percent(*len, len_max(*kind));
         let key = if *kind == Kind::BUNDLE { "(all keys)".into() } else { escaped(key) };
         vec![grouped(*len), full, db.to_string(), kind.name().into(), key]
     };

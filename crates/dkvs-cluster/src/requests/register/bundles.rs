@@ -1,7 +1,7 @@
 //! What a server knows of [bundles](dkvs_core::register::bundle): whether it may store them, and their sizes.
 
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
-use dkvs_core::register::bundle::{BUNDLES, bundle_key, is_bundle};
+use dkvs_core::register::bundle::{BUNDLES, bundle_key, bundle_len_max, is_bundle};
 use dkvs_core::register::name_of;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::RegisterCounts;
@@ -43,6 +43,10 @@ impl Registers {
             }
         }
         sizes
+    }
+
+    pub(super) fn bundle_len_max(&self) -> u64 {
+        bundle_len_max(self.owners.peers.ring.features())
     }
 
     /// Refuses a bundle while some server may be of a release that would take its pages for corrupt.

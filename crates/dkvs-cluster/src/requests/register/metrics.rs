@@ -195,7 +195,7 @@ impl Registers {
         let Totals { keys, tombstones, bytes } = replica.register_totals();
         let refused = (self.config.refused_commands)().into_iter();
         RegistersReport {
-            voting: replica.voting(),
+            voting: self.reported_voting(),
             registers: keys,
             tombstones,
             bytes,

@@ -84,6 +84,7 @@ use tokio_util::task::TaskTracker;
 use self::metrics::RegisterMetrics;
 use self::pages::catch_up::CatchUps;
 pub(crate) use self::pages::largest::Largest;
+use self::pages::missed::Missed;
 pub(crate) use self::queue::decode;
 use self::queue::{Queue, QueuedCommand, Request};
 use self::rollback::DiskCheck;
@@ -117,6 +118,7 @@ pub(crate) struct Registers {
     unsent: UnsentQuestions,
     disk_check: DiskCheck,
     catch_ups: CatchUps,
+    missed: Missed,
     start: Instant,
 }
 
@@ -134,6 +136,7 @@ impl Registers {
             outboxes: owners.peers.ring.servers().iter().map(|_| VoteOutbox::default()).collect(),
             disk_check: DiskCheck::new(&owners.peers.ring, &views.view()),
             catch_ups: CatchUps::new(config.repair_bytes_per_s_max),
+            missed: Missed::new(owners.replica.voting()),
             owners,
             views,
             config,
@@ -154,7 +157,7 @@ impl Registers {
     pub(crate) async fn run(self: Rc<Self>) {
         let others = async {
             self.confirm_disk().await;
-            tokio::join!(biased; self.tell_counter(), self.repair_corrupt(), self.sweep());
+            tokio::join!(biased; self.tell_counter(), self.find_missed(), self.repair_corrupt(), self.sweep());
         };
         tokio::join!(biased; self.publish_totals(), self.maintain_pages(), others);
     }

@@ -5,9 +5,9 @@
 //!
 //! | beyond | if it | because |
 //! |---|---|---|
-//! | 960 MiB | lengthens a list | most producers do that, and their workers may record a job only after its pop |
-//! | 992 MiB | lengthens a sorted set, adds to a stream, or makes a string or hash without an expiry | the other producers do that |
-//! | 1 GiB | grows the bundle at all | the proposer has this limit for each register |
+//! | 30 GiB | lengthens a list | most producers do that, and their workers may record a job only after its pop |
+//! | 31 GiB | lengthens a sorted set, adds to a stream, or makes a string or hash without an expiry | the other producers do that |
+//! | 32 GiB | grows the bundle at all | the proposer has this limit for each register |
 
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::message::register::Effect;
@@ -16,7 +16,6 @@ use dkvs_proto::page::Descriptor;
 use super::WorkingCopy;
 use crate::command::Command;
 use crate::error::CommandError;
-use crate::tree::PageLimits;
 
 /// Each of the two reserves is the limit divided by this.
 const RESERVE_DIVISOR: usize = 32;
@@ -36,8 +35,7 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    pub(super) fn new(len: usize, limits: PageLimits) -> Self {
-        let len_max = limits.collection_len_max;
+    pub(super) fn new(len: usize, len_max: usize) -> Self {
         let reserves_left = len_max.saturating_sub(len) / (len_max / RESERVE_DIVISOR).max(1);
         Self { reserves_left, adds_work: false, frees: false, len_before: 0, len_after: 0, has_set: false }
     }

@@ -130,6 +130,7 @@ impl<'a> WorkingCopy<'a> {
         let root = directory.map(|directory| directory.root);
         let totals = Totals { key_count: directory.map_or(0, |it| it.key_count()), ..Totals::default() };
         let limits = pages.map_or_else(PageLimits::default, |pages| pages.limits);
+        let len_max = pages.map_or(limits.collection_len_max, |pages| pages.bundle_len_max);
         Self {
             has_streams: true,
             procedure_limits: ProcedureLimits::NONE,
@@ -141,7 +142,7 @@ impl<'a> WorkingCopy<'a> {
             totals,
             transaction_number: 0,
             undo: Undo { totals, ..Undo::default() },
-            growth: Growth::new(root.map_or(0, |root| root.len), limits),
+            growth: Growth::new(root.map_or(0, |root| root.len), len_max),
             purge_debt: PurgeDebt::new(limits),
             has_run_xadd: false,
             command_count: 0,

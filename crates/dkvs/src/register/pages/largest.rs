@@ -55,6 +55,13 @@ impl<S: Socket> Client<S> {
     pub fn has_large_collections(&self) -> bool {
         self.core.has_pages()
     }
+
+    /// The bytes that a bundle of this cluster may have, as far as the client knows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bundle_len_max(&self) -> u64 {
+        self.core.bundle_len_max()
+    }
 }
 
 impl ClientCore {

@@ -51,7 +51,7 @@ const TRIES: usize = 3;
 #[derive(Debug)]
 pub struct PageReader {
     pub(super) register: RegisterCore,
-    root: Option<PageId>,
+    pub(super) root: Option<PageId>,
     fetched: FetchedPages,
     /// With so many bytes of pages it fetches no more.
     len_max: usize,
@@ -117,7 +117,9 @@ impl PageReader {
         let ids = if has_page_commits { Some(client.page_ids()) } else { None };
         let cache = self.memory().map(|memory| memory.cache.clone());
         let limits = self.memory().map_or_else(PageLimits::default, |memory| memory.limits);
-        RunPages::new(self.fetched.clone(), cache, ids, limits).with_paged_strings(client.has_paged_strings())
+        RunPages::new(self.fetched.clone(), cache, ids, limits)
+            .with_paged_strings(client.has_paged_strings())
+            .with_bundle_len_max(client.bundle_len_max())
     }
 
     pub(in crate::register) fn has_fetched(&self) -> bool {

@@ -1,8 +1,11 @@
-//! A server's largest collection, for its health and its metrics.
+//! A server's largest collection, for its health and its metrics. One that is nearly full comes before a larger bundle
+//! that is not.
 
-use dkvs_core::register::COLLECTION_LEN_MAX;
-use dkvs_core::register::bundle::is_bundle;
+use dkvs_core::register::bundle::{BUNDLES, is_bundle};
 use dkvs_proto::message::pages::CollectionSize;
+use dkvs_replica::ReplicaError;
+
+use crate::requests::register::Registers;
 
 /// Caps the bytes of a key that are shown, so that a report of health fits a datagram.
 const KEY_SHOWN_MAX: usize = 64;
@@ -10,25 +13,39 @@ const KEY_SHOWN_MAX: usize = 64;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Largest {
     pub(crate) len: u64,
+    len_max: usize,
     /// Its name as `DB/KEY`, if it has three quarters of the limit.
     pub(crate) nearly_full: Option<String>,
     /// Its database, if it is a bundle.
     pub(crate) bundle: Option<u8>,
 }
 
+impl Registers {
+    pub(super) async fn find_largest(&self) -> Result<Largest, ReplicaError> {
+        let limits = self.config.page_limits;
+        let bundle_len_max = limits.bundle_len_max(self.bundle_len_max());
+        let judge = |size: &CollectionSize| {
+            Largest::of(size, if is_bundle(&size.name) { bundle_len_max } else { limits.collection_len_max })
+        };
+        let sizes = self.owners.replica.largest_collections(BUNDLES.len() + 1).await?;
+        let largest = sizes.iter().map(judge).max_by_key(|it| (it.nearly_full.is_some(), it.len));
+        Ok(largest.unwrap_or_default())
+    }
+}
+
 impl Largest {
-    pub(super) fn of(CollectionSize { name, len, .. }: &CollectionSize, len_max: usize) -> Self {
+    fn of(CollectionSize { name, len, .. }: &CollectionSize, len_max: usize) -> Self {
         let is_nearly_full = *len >= len_max as u64 / 4 * 3;
         let bundle = name.first().copied().filter(|_| is_bundle(name));
         let name = if is_nearly_full { name.split_first() } else { None };
         let nearly_full = name.map(|(db, key)| format!("{db}/{}", percent_encoded(key)));
-        Self { len: *len, nearly_full, bundle }
+        Self { len: *len, len_max, nearly_full, bundle }
     }
 
     /// The reason for the server's health, if it is nearly full.
     pub(crate) fn warning(&self) -> Option<String> {
         let name = self.nearly_full.as_ref()?;
-        let size = format!("{} of {} MiB", self.len >> 20, COLLECTION_LEN_MAX >> 20);
+        let size = format!("{} of {} MiB", self.len >> 20, self.len_max >> 20);
         Some(match self.bundle {
             Some(db) => format!(
                 "the bundle of Redis database {db} has reached {size}. 'dkvs-client largest --db {db}' shows \
