@@ -119,6 +119,8 @@ async fn the_same_commands_give_the_figures_of_redis() {
     }
     let mut infos = Vec::new();
     for client in &mut clients {
+        // A bundle has a `maxmemory` of its own.
+        client.ask("SELECT 1").await;
         let client = tokio::sync::Mutex::new(client);
         let with_waiter = || async {
             Some(Info::of(*client.lock().await).await).filter(|info| info.number("blocked_clients") == 1)

@@ -336,6 +336,7 @@ fn requests() -> Vec<(Role, Request)> {
         AdminRequest::Activity,
         AdminRequest::DiskCapacity,
         AdminRequest::Memory,
+        AdminRequest::EvictionGoal(16),
         AdminRequest::Cluster.aware(),
         AdminRequest::Change(Change { epoch, goal: None, lost: Vec::new() }).aware(),
         AdminRequest::Recover { epoch, lost: Vec::new() }.aware(),
@@ -474,6 +475,7 @@ fn place(request: &Request) -> usize {
             AdminRequest::Activity => 67,
             AdminRequest::DiskCapacity => 68,
             AdminRequest::Memory => 76,
+            AdminRequest::EvictionGoal(_) => 82,
         },
         Request::Replica(request) => match request.ask {
             Ask::Merge { .. } => 12,
@@ -543,7 +545,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=81), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=82), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());

@@ -12,6 +12,7 @@ mod anti_entropy;
 mod bad_disks;
 mod barriers;
 mod browsing;
+mod bundle_eviction;
 mod bundle_expiry;
 mod bundle_owners;
 mod causality;

@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::register::PageMemory;
-use dkvs::{Client, WallMs};
+use dkvs::{Client, ClientConfig, WallMs};
 use dkvs_commands::tree::{PageLimits, StepLimits};
+use dkvs_core::eviction::Eviction;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::{name_of, partition_of};
 use dkvs_redis::Config;
@@ -17,7 +18,7 @@ use tokio::task::spawn_local;
 use tokio_util::sync::CancellationToken;
 
 use crate::register_stage::wall_ms;
-use crate::stage::{CALLER, CLIENT, address, index};
+use crate::stage::{CALLER, CLIENT, Stage, address, index, name};
 use dkvs_testkit::network::Port;
 
 const REPLY_LEN_MAX: usize = 1 << 16;
@@ -72,13 +73,27 @@ impl Redis {
             .await
     }
 
+    /// The front end in the process of a server. Its client has the letter in lower case.
+    pub(crate) async fn at(stage: &Stage, server: char, eviction: Eviction, limits: PageLimits) -> Self {
+        let client = stage.client_at(server.to_ascii_lowercase(), ClientConfig::default());
+        client.set_wall_clock(Arc::new(wall_ms));
+        client.link_locally(vec![(name(server), stage.server(server).local())]).await;
+        let config = Config { eviction, ..Config::default() };
+        config.inbox.watch(vec![stage.server(server).metrics()]);
+        let page_memory = Some(PageMemory::new(PAGE_CACHE_LEN, limits));
+        Self::with_config(&client, StoryMachine { page_memory, ..StoryMachine::default() }, config).await
+    }
+
     async fn on(client: &Client<Port>, machine: StoryMachine) -> Self {
+        Self::with_config(client, machine, Config { flush: true, ..Config::default() }).await
+    }
+
+    async fn with_config(client: &Client<Port>, machine: StoryMachine, mut config: Config) -> Self {
         client.refresh().await.unwrap();
         let (listener, mut accepted) = unbounded_channel();
         let connections = stream::poll_fn(move |cx| accepted.poll_recv(cx))
             .map(|theirs| Ok((Box::new(theirs) as Box<dyn ByteStream>, address(CALLER))))
             .boxed();
-        let mut config = Config { flush: true, ..Config::default() };
         config.connections_max = machine.connections_max.unwrap_or(config.connections_max);
         let stop = CancellationToken::new();
         spawn_local(serve(Arc::new(machine), address(CLIENT), connections, client.clone(), config, stop));

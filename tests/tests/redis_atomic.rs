@@ -211,7 +211,7 @@ async fn info_has_the_figures_that_dashboards_show() {
     let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
     assert_eq!(
         [field("keyspace_hits:"), field("keyspace_misses:"), field("maxmemory_human:")],
-        ["2", "1", "0B"]
+        ["2", "1", "1.00G"]
     );
     for (name, calls) in [("get", 3), ("set", 1), ("incr", 1), ("exec", 1)] {
         assert!(field(&format!("cmdstat_{name}:")).starts_with(&format!("calls={calls},usec=")), "{info}");

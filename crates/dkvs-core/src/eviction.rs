@@ -3,8 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
+
+use crate::causal::hlc::WallMs;
 use crate::membership::features::Db0;
-use crate::register::DATABASES;
+use crate::register::bundle::BUNDLES;
 
 /// Keys whose values may be deleted before they expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,34 +27,70 @@ pub struct Eviction {
     pub bytes_max: u64,
 }
 
+/// How far a bundle has to shrink. Its keys go in the order of their expiry, until either bound is reached.
+///
+/// Both bounds are absolute, so a goal evicts no more if several front ends pursue it, or one does so late.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EvictionGoal {
+    /// The bytes that the bundle may keep.
+    pub len_max: u64,
+    /// Keys that expire later stay, because other caches have values that go first.
+    pub expires_by: WallMs,
+}
+
 /// A text that names no cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a cache is quorum, or the number of a database from 0 to 15")]
+#[error("a cache is quorum, or the number of a database from 0 to 31")]
 pub struct CacheError;
 
 impl Eviction {
-    /// The caches by the kind of their keys: a database that remains has registers. A bundle is never a cache.
+    /// The caches by the kind of their keys: a database that remains has registers, or is a bundle.
     #[must_use]
     pub fn resolved(&self, db0: Db0) -> Vec<Cache> {
-        self.caches.iter().filter_map(|cache| cache.resolved(db0)).collect()
+        self.caches.iter().map(|cache| cache.resolved(db0)).collect()
+    }
+
+    /// Like [`resolved`](Self::resolved), for a server whose `redis_db0` is `setting`. While a new one is rolled out,
+    /// database 0 is left out, because it still holds keys that the operator did not mean as a cache.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_effect(&self, db0: Db0, setting: Option<Db0>) -> Vec<Cache> {
+        let is_settled = setting.is_none_or(|setting| setting == db0);
+        let caches = self.caches.iter().filter(|cache| is_settled || **cache != Cache::Database(0));
+        caches.map(|cache| cache.resolved(db0)).collect()
     }
 
     /// Whether Redis clients may lose values of this database.
     #[must_use]
     pub fn covers(&self, db: u8, db0: Db0) -> bool {
-        Cache::Database(db).resolved(db0).is_some_and(|cache| self.resolved(db0).contains(&cache))
+        self.resolved(db0).contains(&Cache::Database(db).resolved(db0))
+    }
+}
+
+impl EvictionGoal {
+    /// A size that any key with an expiry gives way to.
+    #[must_use]
+    pub const fn of_len(len_max: u64) -> Self {
+        Self { len_max, expires_by: WallMs::MAX }
+    }
+
+    /// Whether a bundle of `len` bytes loses its next key, which has this expiry.
+    #[must_use]
+    pub fn evicts(self, len: u64, expires: WallMs) -> bool {
+        len > self.len_max && expires <= self.expires_by
     }
 }
 
 impl Cache {
-    fn resolved(self, db0: Db0) -> Option<Self> {
+    fn resolved(self, db0: Db0) -> Self {
         if self != Self::Database(0) {
-            return Some(self);
+            return self;
         }
         match db0 {
-            Db0::Quorum => Some(Self::QuorumKeys),
-            Db0::Atomic => Some(self),
-            Db0::Bundle => None,
+            Db0::Quorum => Self::QuorumKeys,
+            Db0::Atomic => self,
+            Db0::Bundle => Self::Database(BUNDLES.start),
         }
     }
 }
@@ -63,7 +102,7 @@ impl FromStr for Cache {
         if text == "quorum" {
             return Ok(Self::QuorumKeys);
         }
-        text.parse().ok().filter(|db| *db < DATABASES).map(Self::Database).ok_or(CacheError)
+        text.parse().ok().filter(|db| *db < BUNDLES.end).map(Self::Database).ok_or(CacheError)
     }
 }
 

@@ -261,7 +261,7 @@ pub(crate) struct Flags {
     #[arg(long, value_enum, value_name = "LEVEL", help_heading = "Data")]
     pub(crate) durability: Option<DurabilityLevel>,
 
-    /// Treat these keys as a cache: quorum, or the number of a Redis database; can be repeated
+    /// Treat these keys as a cache: quorum, or the number of a Redis database, 0 to 31; can be repeated
     #[arg(long, value_name = "CACHE", value_delimiter = ',', help_heading = "Data")]
     #[arg(value_parser = |text: &str| text.parse().map(CacheName))]
     pub(crate) evict_from: Vec<CacheName>,

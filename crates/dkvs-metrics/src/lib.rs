@@ -178,6 +178,10 @@ pub trait Source: Debug + Send + Sync {
     fn key_figures(&self) -> KeyFigures {
         KeyFigures::default()
     }
+
+    /// Adds the keys that this front end has evicted from a bundle to a server's count.
+    #[doc(hidden)]
+    fn count_evicted(&self, _keys: u64) {}
 }
 
 /// A server's figures on expiry and eviction.

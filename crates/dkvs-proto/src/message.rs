@@ -196,6 +196,7 @@ impl Request {
                 | AdminRequest::Aware(AboutView::Ring)
                 | AdminRequest::DiskCapacity
                 | AdminRequest::Memory
+                | AdminRequest::EvictionGoal(_)
                 | AdminRequest::Lag,
             ) => false,
             Self::Admin(

@@ -34,9 +34,9 @@ pub struct Config {
     pub db0: Option<Db0>,
     /// Patterns of the quorum keys that take commands for counters and collections.
     pub merge_keys: Vec<String>,
-    /// The servers' caches, for `INFO` and `CONFIG GET`.
+    /// The servers' caches. The front end evicts from the bundles among them.
     pub eviction: Eviction,
-    /// Where the servers of this process count what they evict.
+    /// Where the servers of this process and the front end count what they evict.
     pub evicted_keys: Arc<AtomicU64>,
     /// The name by which Sentinel clients ask for the master.
     pub master_name: String,

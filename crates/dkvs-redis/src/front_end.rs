@@ -23,7 +23,7 @@ use crate::clients::Clients;
 use crate::command_stats::CommandStats;
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::keyspace::atomic::Registers;
+use crate::keyspace::atomic::{BundleSizes, Registers};
 use crate::keyspace::backpressure::Backpressure;
 use crate::keyspace::blocked::Blocked;
 use crate::keyspace::databases::Databases;
@@ -93,6 +93,7 @@ impl FrontEnd {
             backpressure.clone(),
             workers.clone(),
             cluster.page_memory().unwrap_or_else(machine::page_memory),
+            BundleSizes::new(&config),
         ));
         let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
         let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());

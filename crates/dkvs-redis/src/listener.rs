@@ -141,6 +141,7 @@ async fn run(
         following.databases.follow(&following.config.inbox, || drop(following.peers.follow_ring())).await;
     });
     background.spawn(front_end.registers.clone().purge_in_background());
+    background.spawn(front_end.registers.clone().evict_in_background());
     background.spawn(front_end.peers.clone().announce_abandoned());
     let threads = Threads::new(front_end.clone(), others);
     let mut probes = interval(PROBE_INTERVAL);

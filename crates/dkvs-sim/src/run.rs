@@ -535,6 +535,7 @@ fn shared(plan: Plan, ips: Vec<IpAddr>, trace: Arc<Trace>, recorder: Arc<Recorde
     recorder.with(|history| history.registers.is_scarce = plan.scarcity.is_some());
     recorder.with(|history| history.registers.has_blocking_pops = plan.watches);
     recorder.with(|history| history.registers.has_small_bundle = plan.redis.fills);
+    recorder.with(|history| history.registers.has_evicting_bundle = plan.redis.eviction.is_some());
     let members = usize::from(plan.members.unwrap_or(plan.servers));
     let first = ring_of(members, plan.datacenters.as_ref().filter(|plan| !plan.starts_unnamed));
     let part = |server: usize| ServerParts {

@@ -114,6 +114,7 @@ pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result
         }
         config.change_log_len_max = shared.plan.read_cache.change_log_len_max;
         config.page_limits = shared.plan.redis.page_limits.unwrap_or_default();
+        config.eviction = shared.plan.redis.eviction.clone().unwrap_or_default();
         if let Some(merging) = &shared.plan.merging {
             config.eviction = merging.eviction.clone();
             shared.recorder.with(|history| history.merging.evicts = !merging.eviction.caches.is_empty());

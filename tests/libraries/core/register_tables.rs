@@ -346,10 +346,12 @@ fn database_0_becomes_a_bundle_only_in_protocol_14_and_can_change_back() {
 }
 
 #[test]
-fn a_bundle_in_database_0_is_no_cache() {
+fn a_bundle_in_database_0_is_a_cache_under_both_its_numbers() {
     let eviction = Eviction { caches: vec![Cache::Database(0), Cache::Database(2)], bytes_max: 1 };
-    assert_eq!(eviction.resolved(Db0::Bundle), [Cache::Database(2)]);
-    assert_eq!([0, 2, 16].map(|db| eviction.covers(db, Db0::Bundle)), [false, true, false]);
+    assert_eq!(eviction.resolved(Db0::Bundle), [Cache::Database(16), Cache::Database(2)]);
+    assert_eq!([0, 2, 16, 17].map(|db| eviction.covers(db, Db0::Bundle)), [true, true, true, false]);
+    assert_eq!(eviction.in_effect(Db0::Bundle, Some(Db0::Atomic)), [Cache::Database(2)]);
+    assert_eq!(["31", "32"].map(|text| text.parse().ok()), [Some(Cache::Database(31)), None]);
 }
 
 #[test]

@@ -68,6 +68,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | AdminRequest::Activity
             | AdminRequest::DiskCapacity
             | AdminRequest::Memory
+            | AdminRequest::EvictionGoal(_)
             | AdminRequest::Explain { .. }
             | AdminRequest::Cluster
             | AdminRequest::Change(_)

@@ -159,6 +159,10 @@ impl Source for Metrics {
         }
     }
 
+    fn count_evicted(&self, keys: u64) {
+        self.eviction.evicted.fetch_add(keys, Ordering::Relaxed);
+    }
+
     fn health(&self) -> Option<Health> {
         Some(self.health.lock().health.clone())
     }

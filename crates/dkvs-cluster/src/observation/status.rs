@@ -71,6 +71,7 @@ impl Status {
             AdminRequest::Activity => self.activity.answer(&self.config).await,
             AdminRequest::DiskCapacity => AdminAnswer::DiskCapacity(self.owners.replica.disk_capacity()),
             AdminRequest::Memory => AdminAnswer::Memory(dkvs_metrics::memory::report()),
+            AdminRequest::EvictionGoal(db) => AdminAnswer::EvictionGoal(self.registers.eviction_goal(db)),
             AdminRequest::Ring => match self.owners.peers.exclusion.get() {
                 Some(why) if self.has_wrong_ring(why) => AdminAnswer::Refused(why.refusal()),
                 Some(_) | None if is_aware => AdminAnswer::ScopedRing(self.ring(), self.defaults()),

@@ -102,10 +102,12 @@ pub use self::page_commit::PageCommit;
 pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};
 pub use self::tree_transaction::{Changes, TreeTransaction};
-#[doc(hidden)]
-pub use self::working_copy::ProcedureLimits;
 pub use self::working_copy::WorkingCopy;
+#[doc(hidden)]
+pub use self::working_copy::{Evicted, ProcedureLimits};
 pub use crate::collections::bundle::describe_bundle;
 pub use crate::collections::bundle::entry::KeyRecord;
 #[doc(hidden)]
 pub use crate::collections::bundle::entry::order as key_order;
+#[doc(hidden)]
+pub use crate::collections::bundle::eviction::{ExpiryRun, expiry_runs, portions_added};

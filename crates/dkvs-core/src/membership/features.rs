@@ -95,6 +95,10 @@ pub const RUNS_PROTOCOL: u16 = 18;
 #[doc(hidden)]
 pub const LARGE_BUNDLES_PROTOCOL: u16 = 18;
 
+/// The protocol in which front ends ask the owners of a bundle how much of it to evict.
+#[doc(hidden)]
+pub const BUNDLE_EVICTION_PROTOCOL: u16 = 18;
+
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
 #[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
 pub const THIRD_PROTOCOL: u16 = REGISTER_CLOCKS_PROTOCOL;

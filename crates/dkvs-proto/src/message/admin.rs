@@ -1,6 +1,7 @@
 //! Admin requests: status, inspection and membership changes. Long answers are paginated.
 
 use bytes::Bytes;
+use dkvs_core::eviction::EvictionGoal;
 pub use dkvs_core::membership::failure_detector::Liveness;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
@@ -78,6 +79,9 @@ pub enum AdminRequest {
     DiskCapacity,
     /// The memory of the server's process. Needs protocol 18.
     Memory,
+    /// How far the bundle of this database has to shrink for the server's budget of eviction. Needs protocol 18.
+    #[doc(hidden)]
+    EvictionGoal(u8),
 }
 
 /// The requests that a cluster with datacenters refuses with [`NEEDS_DATACENTERS`] in their plain form. An older client
@@ -135,7 +139,8 @@ impl AdminRequest {
             | Self::Lag
             | Self::Activity
             | Self::DiskCapacity
-            | Self::Memory => self,
+            | Self::Memory
+            | Self::EvictionGoal(_) => self,
         }
     }
 
@@ -194,6 +199,9 @@ pub enum AdminAnswer {
     DiskCapacity(Option<u64>),
     /// The memory of its process; `None` if another program than `dkvs-server` runs it.
     Memory(Option<MemoryReport>),
+    /// Its goal for a bundle; `None` if no key of that has to go.
+    #[doc(hidden)]
+    EvictionGoal(Option<EvictionGoal>),
 }
 
 /// The memory of a process, which all its servers share.

@@ -61,6 +61,13 @@ impl Inbox {
         self.servers.get()?.first()?.requests()
     }
 
+    /// Adds to the evictions of the first of these servers.
+    pub(crate) fn count_evicted(&self, keys: u64) {
+        if let Some(server) = self.servers.get().and_then(|servers| servers.first()) {
+            server.count_evicted(keys);
+        }
+    }
+
     /// The figures of all these servers. Each has a budget of its own, so the fullest cache stands for all.
     pub(crate) fn key_figures(&self) -> KeyFigures {
         let mut all = KeyFigures::default();

@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use super::recent_writes::RecentWrites;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
+use crate::keyspace::RegisterName;
 use crate::keyspace::quorum::{Fetched, UpdateAction, Updated};
 use crate::lock;
 use crate::requests::{Change, QuorumChoice};
@@ -99,12 +100,23 @@ impl Caller {
 
     /// `maxmemory` and its policy, for the selected database.
     pub(crate) fn memory_policy(&self) -> (u64, &'static str) {
-        let eviction = &self.front_end.config.eviction;
-        if eviction.covers(self.db, self.front_end.cluster.redis_db0()) {
-            (eviction.bytes_max, "volatile-ttl")
-        } else {
-            (0, "noeviction")
+        let registers = &self.front_end.registers;
+        match (self.is_in_cache(), self.shared_register()) {
+            (true, None) => (self.front_end.config.eviction.bytes_max, "volatile-ttl"),
+            (true, Some(_)) => (registers.cache_len_max(), "volatile-ttl"),
+            (false, None) => (0, "noeviction"),
+            (false, Some(_)) => (registers.bundle_len_max(), "noeviction"),
         }
+    }
+
+    /// Whether `evict_from` names the selected database.
+    pub(crate) fn is_in_cache(&self) -> bool {
+        self.front_end.config.eviction.covers(self.db, self.front_end.cluster.redis_db0())
+    }
+
+    /// The register that all keys of the selected database share, if they do.
+    pub(crate) fn shared_register(&self) -> Option<RegisterName> {
+        self.front_end.databases.keyspace(self.db)?.shared_register()
     }
 
     pub(crate) fn note_register_change(&self) {

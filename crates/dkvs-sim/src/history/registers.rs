@@ -77,6 +77,8 @@ pub struct Registers {
     pub has_blocking_pops: bool,
     /// Whether the bundle is so small that it may be full.
     pub has_small_bundle: bool,
+    /// Whether the bundle is a cache, so that its keys may go before they expire.
+    pub has_evicting_bundle: bool,
     /// Whether limits are so small that calls may fail without any fault.
     pub is_scarce: bool,
     /// The disks before and after the audit.

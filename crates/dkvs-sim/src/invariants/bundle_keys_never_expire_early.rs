@@ -1,6 +1,6 @@
 //! A snapshot that has the receipt of a lease has its key too, until its time to live has passed since it was sent.
 //!
-//! Excused: as much of that time as [`cluster_time::shortening_ms`] allows.
+//! Excused: as much of that time as [`cluster_time::shortening_ms`] allows, and all of it in a cache.
 
 use super::Findings;
 use crate::checkers::bank::Bank;
@@ -9,6 +9,9 @@ use crate::checkers::evidence::Evidence;
 use crate::history::bank::Step;
 
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
+    if evidence.history.registers.has_evicting_bundle {
+        return;
+    }
     let bank = Bank::of(evidence.history);
     for (lease, step) in bank.changes() {
         let Step::Lease(token, ttl_ms) = step else { continue };

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use dkvs_commands::tree::{PageLimits, StepLimits};
+use dkvs_core::eviction::{Cache, Eviction};
 use dkvs_core::register::bundle::BUNDLES;
 use rand::RngExt;
 use rand::seq::SliceRandom;
@@ -34,6 +35,9 @@ const CONNECTIONS: u16 = 12;
 /// Part of the runs with a bank that fill their bundle, and part of those that flush it.
 const FILLED_BUNDLES: f64 = 0.4;
 const FLUSHED_BUNDLES: f64 = 0.3;
+
+/// Part of the runs with a bank and without a lock in which the bundle is a cache.
+const EVICTING_BUNDLES: f64 = 0.25;
 
 /// The capacity of a bundle that is filled. The bank alone takes a small part of it.
 const SMALL_BUNDLE_LEN: usize = 8 << 10;
@@ -121,6 +125,8 @@ pub struct RedisPlan {
     pub fills: bool,
     /// Whether clients flush the bundle. They then use only the bank.
     pub flushes: bool,
+    /// Set if the bundle is a cache.
+    pub eviction: Option<Eviction>,
     /// The timeout of some connections during the faults, after which they send their pops again. The front ends of
     /// such a run reach each other, and its last client sends a write again and again.
     pub short_timeout: Option<Duration>,
@@ -240,8 +246,14 @@ impl RedisPlan {
         if fills && let Some(limits) = &mut redis.page_limits {
             limits.collection_len_max = SMALL_BUNDLE_LEN;
         }
+        let cache = &mut seed::random(plan.seed, "bundle's eviction", 0);
+        // An eviction would free a lock early.
+        let evicts = cache.random_bool(EVICTING_BUNDLES) && redis.keys[0].1 != KeyUse::Lock;
+        // The bank alone exceeds the first budget, and a small bundle meets its own limit before the last.
+        let bytes_max = *pick(&[1, 2 << 10, 1 << 20], cache);
         Self {
             fills,
+            eviction: evicts.then(|| Eviction { caches: vec![Cache::Database(db)], bytes_max }),
             flushes: capacity.random_bool(FLUSHED_BUNDLES),
             keys: vec![(Name { db, ..name(0) }, redis.keys[0].1)],
             bundle: Some(Name::of_bundle(db)),

@@ -113,6 +113,7 @@ fn asks_for_own_data(request: &AdminRequest) -> bool {
         | AdminRequest::Aware(_)
         | AdminRequest::DiskCapacity
         | AdminRequest::Memory
+        | AdminRequest::EvictionGoal(_)
         | AdminRequest::RegisterCounts
         | AdminRequest::Change(_)
         | AdminRequest::Recover { .. }

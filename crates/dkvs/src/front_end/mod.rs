@@ -3,14 +3,15 @@
 //!
 //! A front end runs in a server's process. It [sets up](setup) its client, which reaches that server without the
 //! network ([`local`]). It runs [`commands`] on registers, and answers [`cached_reads`]. The Redis front end also
-//! copies [`large_values`], [renames](rename) registers, [`counts`] keys, and calls its [`peers`].
-//! `FLUSHDB`, restores and imports use [`write_run`].
+//! copies [`large_values`], [renames](rename) registers, [`counts`] keys, asks for the goals of [`eviction`], and
+//! calls its [`peers`]. `FLUSHDB`, restores and imports use [`write_run`].
 
 pub(crate) mod cache_metrics;
 mod cached_reads;
 mod cached_registers;
 mod commands;
 mod counts;
+mod eviction;
 mod large_values;
 mod local;
 mod peers;

@@ -46,4 +46,11 @@ impl PageMemory {
             bundle_roots: Arc::default(),
         }
     }
+
+    /// The sizes of the trees that transactions make.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn limits(&self) -> PageLimits {
+        self.limits
+    }
 }

@@ -1,5 +1,6 @@
 //! The messages about activity, disks, memory, long steps and abandoned writes that have test vectors.
 
+use dkvs_core::eviction::EvictionGoal;
 use dkvs_proto::message::activity::{ActivityReport, FrontEndActivity, KeySpace, KeyTraffic, SlowCommand};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, MemoryReport, MemorySource};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
@@ -37,6 +38,7 @@ pub(super) fn messages() -> Vec<Golden> {
     let ask = |name, ask| request(name, Request::Client(ClientRequest::FrontEnd(ask)));
     let tell = |name, told| answer(name, Answer::Client(ClientAnswer::FrontEnd(told)));
     let memory = MemoryReport::new(2, MemorySource::Cgroup, Some(3));
+    let goal = EvictionGoal { len_max: 2, expires_by: 3 };
     vec![
         ask("front_end_ask/long_steps", FrontEndAsk::LongSteps),
         ask("front_end_ask/kill_script", FrontEndAsk::KillScript(1)),
@@ -51,5 +53,7 @@ pub(super) fn messages() -> Vec<Golden> {
         answer("front_end_answer/activity", Answer::Client(ClientAnswer::FrontEnd(front_end))),
         request("admin_request/memory", Request::Admin(AdminRequest::Memory)),
         answer("admin_answer/memory", Answer::Admin(AdminAnswer::Memory(Some(memory)))),
+        request("admin_request/eviction_goal", Request::Admin(AdminRequest::EvictionGoal(17))),
+        answer("admin_answer/eviction_goal", Answer::Admin(AdminAnswer::EvictionGoal(Some(goal)))),
     ]
 }

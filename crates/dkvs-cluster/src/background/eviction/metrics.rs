@@ -11,7 +11,7 @@ pub(crate) struct EvictionMetrics {
     bytes_max: u64,
     pub(crate) bytes: AtomicU64,
     pub(crate) bytes_peak: AtomicU64,
-    pub(super) evicted: AtomicU64,
+    pub(crate) evicted: AtomicU64,
     /// Whether the values that cannot be evicted alone exceed the budget.
     is_stuck: AtomicBool,
 }

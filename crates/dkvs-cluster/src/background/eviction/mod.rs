@@ -8,10 +8,14 @@
 //! The owners of a key usually choose it at about the same time, and the first one that is up deletes it. The
 //! others do so only if it stays: that owner may have failed unnoticed, or be within its own budget.
 //!
+//! The keys of [`bundles`] share the budget and the order, but front ends delete them.
+//!
 //! # Invariants
 //! - Only values with an expiry go, and only those of the caches.
 //! - A delete replaces exactly what was chosen. A concurrent put stays, and readers see it alone: to them the delete is
 //!   an expiry. Of a key that merges, only new members stay, as after any other delete.
+
+mod bundles;
 
 pub(crate) mod metrics;
 
@@ -23,9 +27,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::eviction::Cache;
+use dkvs_core::register::bundle::BUNDLES;
 use dkvs_replica::{ReplicaError, Seen, Victim};
 use tokio::time::{Instant, sleep};
 
+use self::bundles::CacheBundle;
 use self::metrics::EvictionMetrics;
 use crate::config::ServerConfig;
 use crate::requests::coordinator::Coordinator;
@@ -39,7 +45,7 @@ const STUCK_PAUSE: Duration = Duration::from_secs(2);
 /// How long a value is left to its first owner.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(1);
 
-/// The most bytes that one pass chooses, and the deletes that it has under way.
+/// The most bytes that one pass chooses outside bundles, and the deletes that it has under way.
 const PASS_LEN_MAX: u64 = 16 << 20;
 const DELETES_MAX: usize = 512;
 
@@ -48,6 +54,13 @@ pub(crate) struct Evictor {
     pub(crate) coordinator: Rc<Coordinator>,
     pub(crate) registers: Rc<Registers>,
     pub(crate) metrics: Arc<EvictionMetrics>,
+}
+
+/// The caches that are in effect.
+struct Caches {
+    /// Those with a record for each key.
+    records: Vec<Cache>,
+    bundles: Vec<u8>,
 }
 
 /// Since when each value has been left to another owner.
@@ -63,38 +76,56 @@ impl Evictor {
                 // It has to keep up with the writers.
                 Ok(evicted_len) if evicted_len > PASS_LEN_MAX / 8 => continue,
                 Ok(_) => {}
-                Err(error) => tracing::debug!(%error, "cannot evict now"),
+                Err(error) => {
+                    tracing::debug!(%error, "cannot evict now");
+                    self.registers.set_eviction_goals(BTreeMap::new());
+                }
             }
             sleep(if self.metrics.is_stuck() { STUCK_PAUSE } else { PAUSE }).await;
         }
     }
 
-    /// The caches by the kind of their keys. While a new `redis_db0` is rolled out, database 0 is left out, because it
-    /// still holds keys that the operator did not mean as a cache.
-    fn caches(&self) -> Vec<Cache> {
+    fn caches(&self) -> Caches {
         let db0 = self.coordinator.owners.peers.ring.features().decode().redis_db0;
-        let mut eviction = self.config.eviction.clone();
-        if self.config.redis_db0.is_some_and(|own| own != db0) {
-            eviction.caches.retain(|cache| *cache != Cache::Database(0));
-        }
-        eviction.resolved(db0)
+        let mut records = self.config.eviction.in_effect(db0, self.config.redis_db0);
+        let bundles = BUNDLES.filter(|db| records.contains(&Cache::Database(*db))).collect();
+        records.retain(|cache| !matches!(cache, Cache::Database(db) if BUNDLES.contains(db)));
+        Caches { records, bundles }
+    }
+
+    /// Sets the goals of the bundles, and returns the other values that have to go.
+    async fn choose(&self, caches: &Caches) -> Result<Vec<Victim>, ReplicaError> {
+        let replica = &self.coordinator.owners.replica;
+        let bytes_max = self.config.eviction.bytes_max;
+        let record_bytes = replica.cache_bytes(&caches.records).await?;
+        let mut bundles = self.own_bundles(&caches.bundles).await;
+        let bundle_bytes: u64 = bundles.iter().map(CacheBundle::len).sum();
+        let excess = (record_bytes + bundle_bytes).saturating_sub(bytes_max);
+        let unknown_bytes = self.read_runs(&mut bundles, excess).await;
+        let excess = excess.saturating_sub(unknown_bytes);
+
+        let wanted = excess.min(PASS_LEN_MAX);
+        let has_majority = |name: &[u8]| self.registers.has_majority(name);
+        let mut victims = if wanted == 0 {
+            Vec::new()
+        } else {
+            replica.victims(&caches.records, wanted, &has_majority).await?
+        };
+        let shares = bundles::divide(excess, wanted, &mut victims, &bundles);
+        self.registers.set_eviction_goals(shares.goals);
+
+        let found = len_of(&victims) + shares.len;
+        // Other owners may have deleted some meanwhile.
+        let bytes = replica.cache_bytes(&caches.records).await? + bundle_bytes;
+        let stays_above = bytes.saturating_sub(found + unknown_bytes) > bytes_max;
+        // A fast writer can fill a pass of a stuck cache too, so that alone does not end the warning.
+        self.metrics.note(bytes, stays_above && (found < wanted || self.metrics.is_stuck()));
+        Ok(victims)
     }
 
     /// Returns about how many bytes it has evicted.
-    async fn pass(&self, caches: &[Cache], left: &mut LeftToOthers) -> Result<u64, ReplicaError> {
-        let replica = &self.coordinator.owners.replica;
-        let bytes_max = self.config.eviction.bytes_max;
-        let wanted = replica.cache_bytes(caches).await?.saturating_sub(bytes_max).min(PASS_LEN_MAX);
-        let has_majority = |name: &[u8]| self.registers.has_majority(name);
-        let mut victims =
-            if wanted == 0 { Vec::new() } else { replica.victims(caches, wanted, &has_majority).await? };
-        let found = len_of(&victims);
-        // Other owners may have deleted some meanwhile.
-        let bytes = replica.cache_bytes(caches).await?;
-        let stays_above = bytes.saturating_sub(found) > bytes_max;
-        // A fast writer can fill a pass of a stuck cache too, so that alone does not end the warning.
-        self.metrics.note(bytes, stays_above && (found < wanted || self.metrics.is_stuck()));
-
+    async fn pass(&self, caches: &Caches, left: &mut LeftToOthers) -> Result<u64, ReplicaError> {
+        let mut victims = self.choose(caches).await?;
         let left_before = std::mem::take(left);
         victims.retain(|victim| {
             let since = left_before.get(&victim.name).copied().unwrap_or_else(Instant::now);

@@ -1,10 +1,15 @@
-//! What a server knows of [bundles](dkvs_core::register::bundle): whether it may store them, and their sizes.
+//! What a server knows of [bundles](dkvs_core::register::bundle): whether it may store them, their sizes, and how far
+//! they have to shrink.
 
+use std::collections::BTreeMap;
+
+use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_core::register::bundle::{BUNDLES, bundle_key, bundle_len_max, is_bundle};
 use dkvs_core::register::name_of;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::RegisterCounts;
+use dkvs_proto::page::Descriptor;
 
 use super::Registers;
 
@@ -31,10 +36,7 @@ impl Registers {
     pub(super) async fn bundle_sizes(&self) -> Vec<BundleSize> {
         let mut sizes = Vec::new();
         for db in BUNDLES {
-            let name = name_of(db, &bundle_key(db));
-            if self.own_group(&name).is_ok()
-                && let Some(descriptor) = self.owners.replica.bundle_descriptor(&name).await
-            {
+            if let Some(descriptor) = self.own_bundle(db).await {
                 sizes.push(BundleSize {
                     db,
                     keys: descriptor.key_count(),
@@ -47,6 +49,22 @@ impl Registers {
 
     pub(super) fn bundle_len_max(&self) -> u64 {
         bundle_len_max(self.owners.peers.ring.features())
+    }
+
+    /// The descriptor of a bundle, if this server owns and holds it.
+    pub(crate) async fn own_bundle(&self, db: u8) -> Option<Descriptor> {
+        let name = name_of(db, &bundle_key(db));
+        self.own_group(&name).ok()?;
+        self.owners.replica.bundle_descriptor(&name).await
+    }
+
+    /// What the last pass of [eviction](crate::background::eviction) has left to the front ends.
+    pub(crate) fn eviction_goal(&self, db: u8) -> Option<EvictionGoal> {
+        self.eviction_goals.borrow().get(&db).copied()
+    }
+
+    pub(crate) fn set_eviction_goals(&self, goals: BTreeMap<u8, EvictionGoal>) {
+        self.eviction_goals.replace(goals);
     }
 
     /// Refuses a bundle while some server may be of a release that would take its pages for corrupt.

@@ -64,6 +64,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
+use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::membership::view::DiskId;
 use dkvs_core::register::DATABASES;
@@ -119,6 +120,8 @@ pub(crate) struct Registers {
     disk_check: DiskCheck,
     catch_ups: CatchUps,
     missed: Missed,
+    /// For the bundles that have to shrink, by database.
+    eviction_goals: RefCell<BTreeMap<u8, EvictionGoal>>,
     start: Instant,
 }
 
@@ -148,6 +151,7 @@ impl Registers {
             queues: RefCell::default(),
             batches: RefCell::default(),
             crossing: RefCell::default(),
+            eviction_goals: RefCell::default(),
             unsent: UnsentQuestions::default(),
             start: Instant::now(),
         }

@@ -17,7 +17,7 @@ use crate::tree::{PageLimits, Pager, Splice, Tree, build_from};
 
 /// Expired keys are removed in *portions*, because that reads them. One has as many keys as a page may have entries, or
 /// this many bytes.
-const PORTION_LEN: usize = 1 << 20;
+pub(super) const PORTION_LEN: usize = 1 << 20;
 
 pub(crate) struct Directory<'a> {
     pub(crate) tree: Tree<'a>,

@@ -12,6 +12,8 @@ pub(crate) mod entry;
 
 pub(crate) mod directory;
 
+pub(crate) mod eviction;
+
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::{Child, Descriptor};
 

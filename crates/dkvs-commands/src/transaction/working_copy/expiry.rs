@@ -1,6 +1,8 @@
-//! Removes the expired keys of a bundle. No server does that, so front ends purge them in their transactions.
+//! Removes the expired keys of a bundle, and evicts those that expire next. No server does that, so front ends purge
+//! them in their transactions.
 
 use bytes::Bytes;
+use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_proto::page::Descriptor;
 
@@ -16,6 +18,16 @@ const FRESH_MS: u64 = 3 * EXPIRY_GRACE_MS;
 
 /// Writers owe the purging of this many times what they add, so that a backlog shrinks.
 const DEBT_FACTOR: usize = 2;
+
+/// The result of [`WorkingCopy::evict`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Evicted {
+    /// The deleted keys that had not expired yet.
+    pub count: u64,
+    /// Whether further keys have to go.
+    pub has_more: bool,
+}
 
 /// What a run has written with an expiry, and so leaves for later purges.
 pub(super) struct PurgeDebt {
@@ -73,6 +85,25 @@ impl WorkingCopy<'_> {
         }
         self.purge_debt.is_caught_up = !has_more;
         Ok(has_more)
+    }
+
+    /// Deletes the keys that expire first, until the bundle meets all `goals`, and at most so many portions. It goes by
+    /// the directory, so only a purge may come before it in a run.
+    #[doc(hidden)]
+    pub fn evict(&mut self, goals: &[EvictionGoal], portions: usize) -> Result<Evicted, CommandError> {
+        let len = self.contents.root.map_or(0, |root| root.len) as u64;
+        if goals.iter().all(|goal| len <= goal.len_max) {
+            return Ok(Evicted::default());
+        }
+        let due = self.search(|directory| Ok(directory.first_to_evict(goals, portions)))?.unwrap_or_default();
+        let mut count = 0;
+        for name in &due.names {
+            if self.record(name)?.is_some() {
+                self.write(name, None)?;
+                count += 1;
+            }
+        }
+        Ok(Evicted { count, has_more: due.has_more && self.is_changed() })
     }
 
     /// The portions that should be purged after this run, beside its own, to keep pace with its writes.

@@ -34,6 +34,7 @@ use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor};
 
 use self::capacity::Growth;
+pub use self::expiry::Evicted;
 use self::expiry::PurgeDebt;
 pub use self::limits::ProcedureLimits;
 use super::bundle_prefetch::BundlePrefetch;

@@ -15,6 +15,7 @@ use crate::command_stats::KeyLookups;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
+use crate::keyspace::atomic::BundleLen;
 use crate::session::Caller;
 
 /// `INFO [section …]`
@@ -28,7 +29,11 @@ pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
             wanted.is_empty() || wanted.iter().any(is_wanted)
         };
         let mut info = String::new();
-        for (section, lines) in sections(&caller) {
+        let bundle_len = match caller.shared_register() {
+            Some(bundle) if wants("Memory") => Some(caller.front_end.registers.measure(&bundle).await),
+            Some(_) | None => None,
+        };
+        for (section, lines) in sections(&caller, bundle_len) {
             if wants(section) {
                 add(&mut info, section, &lines);
             }
@@ -56,7 +61,7 @@ fn add(info: &mut String, section: &str, lines: &str) {
 }
 
 /// All sections but `Commandstats` and `Keyspace`, each as space-separated fields.
-fn sections(caller: &Caller) -> [(&'static str, String); 9] {
+fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, String); 9] {
     let front_end = &caller.front_end;
     let (bytes_max, policy) = caller.memory_policy();
     let caches = Vec::from_iter(front_end.config.eviction.caches.iter().map(ToString::to_string)).join(",");
@@ -65,7 +70,7 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
     let topics = |kind| front_end.subscriptions.count(kind);
     let blocked = front_end.config.metrics.blocked.taken();
     let figures = front_end.config.inbox.key_figures();
-    let memory = memory_fields(bytes_max, figures);
+    let memory = memory_fields(bytes_max, limited_bytes(caller, bytes_max, figures, bundle_len));
     let expired = figures.expired_keys + front_end.registers.expired_keys.load(Ordering::Relaxed);
     let KeyLookups { hits, misses } = front_end.command_stats.lookups();
     let client = front_end.clients.all().into_iter().find(|client| client.id == caller.client_id);
@@ -123,18 +128,39 @@ fn sections(caller: &Caller) -> [(&'static str, String); 9] {
     ]
 }
 
-/// Each size in bytes and for people. Those of the process are 0 without `/proc`.
-///
-/// Monitors divide `used_memory` by `maxmemory`. So in a cache it is what the budget limits, and not the resident set.
-fn memory_fields(bytes_max: u64, figures: KeyFigures) -> String {
+/// `used_memory` and its peak.
+#[derive(Clone, Copy)]
+struct Used {
+    now: u64,
+    peak: u64,
+}
+
+/// The bytes that `bytes_max` limits, if it is a limit. Monitors divide `used_memory` by `maxmemory`.
+fn limited_bytes(
+    caller: &Caller,
+    bytes_max: u64,
+    figures: KeyFigures,
+    bundle_len: Option<BundleLen>,
+) -> Option<Used> {
+    let is_budget = caller.is_in_cache() && bytes_max == caller.front_end.config.eviction.bytes_max;
+    let caches = is_budget.then_some(Used { now: figures.cache_bytes, peak: figures.cache_bytes_peak });
+    let Some(BundleLen { last, peak }) = bundle_len else { return caches };
+    // The figures of a server that is no owner lack the bundle.
+    let caches = caches.unwrap_or(Used { now: 0, peak: 0 });
+    Some(Used { now: caches.now.max(last), peak: caches.peak.max(peak) })
+}
+
+/// Each size in bytes and for people. Those of the process are 0 without `/proc`. Without `limited` bytes,
+/// `used_memory` is the resident set.
+fn memory_fields(bytes_max: u64, limited: Option<Used>) -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
     let resident = bytes_in(&status, "VmRSS:");
-    let is_cache = bytes_max > 0;
+    let used = limited.unwrap_or_else(|| Used { now: resident, peak: bytes_in(&status, "VmHWM:") });
     let sizes = [
-        ("used_memory", if is_cache { figures.cache_bytes } else { resident }),
+        ("used_memory", used.now),
         ("used_memory_rss", resident),
-        ("used_memory_peak", if is_cache { figures.cache_bytes_peak } else { bytes_in(&status, "VmHWM:") }),
+        ("used_memory_peak", used.peak),
         ("total_system_memory", bytes_in(&machine, "MemTotal:")),
         ("maxmemory", bytes_max),
     ];

@@ -9,7 +9,7 @@
 //!
 //! A transaction that reaches a [limit](Failure::is_limit) is undone as a whole. Some limits apply to the whole write,
 //! so only the first transaction of a batch fails for one. Any other runs again, as the first of the next batch.
-//! The same holds for a bundle that is full while it has expired keys, which are then [purged](super::purge) first.
+//! The same holds for a bundle that is full while it has expired keys or is a cache. It is [purged](super::purge) first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +46,8 @@ pub(super) struct Batch {
     pub(super) older_len: usize,
     /// Whether it also deletes one portion of a bundle's expired keys.
     pub(super) purges: bool,
+    /// Whether the register is a bundle that [evicts](super::eviction).
+    pub(super) is_cache: bool,
     /// Whether all servers know streams.
     pub(super) has_streams: bool,
     /// Whether its first transaction runs again as a long step if it is oversized.
@@ -109,7 +111,7 @@ impl Batch {
                     return Ok(Ok(self.failed(failure.clone())));
                 }
                 copy.roll_back();
-                needs_purge = has_due_keys && failure.kind() == FailureKind::BundleFull;
+                needs_purge = (has_due_keys || self.is_cache) && failure.kind() == FailureKind::BundleFull;
                 if index > 0 && (failure.is_limit() || needs_purge) && !copy.has_missed() {
                     break;
                 }
@@ -233,6 +235,7 @@ mod tests {
             transactions,
             older_len,
             purges: false,
+            is_cache: false,
             has_streams: true,
             may_become_long: false,
             procedure_limits: procedure_limits::short(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{BlockingPop, Class, Command, Reply, StreamRead};
+use dkvs_core::eviction::EvictionGoal;
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::register::Effect;
 use tokio::sync::oneshot;
@@ -80,9 +81,10 @@ pub(crate) enum Job {
     },
     /// Deletes all keys of a bundle.
     Flush,
-    /// Deletes so many portions of a bundle's expired keys.
+    /// Deletes so many portions of a bundle's expired keys, and of those that the goals evict.
     Purge {
         portions: usize,
+        goals: Vec<EvictionGoal>,
     },
 }
 
@@ -164,6 +166,7 @@ pub(crate) enum Done {
     Streams(Vec<Reply>),
     Purged {
         has_more: bool,
+        evicted_count: u64,
     },
 }
 
@@ -347,7 +350,12 @@ impl Job {
                 copy.flush();
                 Ok((Done::Command(Reply::Ok), 0))
             }
-            Self::Purge { portions } => Ok((Done::Purged { has_more: copy.purge_portions(*portions)? }, 0)),
+            Self::Purge { portions, goals } => {
+                let has_more_expired = copy.purge_portions(*portions)?;
+                let evicted = copy.evict(goals, *portions)?;
+                let has_more = has_more_expired || evicted.has_more;
+                Ok((Done::Purged { has_more, evicted_count: evicted.count }, 0))
+            }
         }
     }
 }

@@ -33,6 +33,8 @@ mod kill_switch;
 
 mod purge;
 
+mod eviction;
+
 mod large;
 
 mod forecasts;
@@ -52,6 +54,7 @@ use dkvs_core::membership::features::{LONG_STEPS_PROTOCOL, STREAMS_PROTOCOL};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 use tokio::sync::Semaphore;
 
+pub(crate) use self::eviction::{BundleLen, BundleSizes};
 use self::forecasts::Forecasts;
 pub(crate) use self::jobs::{Done, Job, Procedure, Returned, Revisions, Watched};
 pub(crate) use self::long_steps::LongSteps;
@@ -87,6 +90,7 @@ pub(crate) struct Registers {
     forecasts: Arc<Mutex<Forecasts>>,
     followed: Arc<Followed>,
     page_memory: PageMemory,
+    bundle_sizes: Arc<BundleSizes>,
     /// The length of the values that recent transactions have found.
     transacted_len: LenEstimate,
     /// The expired keys of bundles that commits have deleted.
@@ -102,6 +106,7 @@ impl Registers {
         backpressure: Backpressure,
         workers: Arc<Workers>,
         page_memory: PageMemory,
+        bundle_sizes: Arc<BundleSizes>,
     ) -> Self {
         cluster.set_page_memory(page_memory.clone());
         Self {
@@ -115,6 +120,7 @@ impl Registers {
             forecasts: Arc::default(),
             followed: Arc::default(),
             page_memory,
+            bundle_sizes,
             transacted_len: LenEstimate::new(0),
             expired_keys: Arc::default(),
         }
@@ -130,7 +136,13 @@ impl Registers {
             forecasts,
             followed: self.followed.clone(),
             expired_keys: self.expired_keys.clone(),
-            ..Self::new(cluster, self.backpressure.clone(), workers, self.page_memory.clone())
+            ..Self::new(
+                cluster,
+                self.backpressure.clone(),
+                workers,
+                self.page_memory.clone(),
+                self.bundle_sizes.clone(),
+            )
         })
     }
 

@@ -24,7 +24,7 @@
 //! | the reply would be | and | next |
 //! |---|---|---|
 //! | a long step holds the register | the server is not stopping | wait |
-//! | the bundle is full | it may still have expired keys | purge |
+//! | the bundle is full | it may still have expired keys, or keys to evict | purge |
 
 use super::jobs::Outcome;
 use crate::failure::{Failure, FailureKind};
@@ -55,7 +55,7 @@ pub(super) enum Ended {
     /// Its outcomes hold: it has committed, or it has changed nothing. A transaction that was undone has its error.
     Decided {
         outcomes: Vec<Outcome>,
-        /// How many portions of expired keys to purge afterwards, to keep pace with what it has written.
+        /// How many portions to purge afterwards, to keep pace with what it has written.
         portions_owed: usize,
     },
     /// Another writer has changed the register since the snapshot, or the snapshot was a guess that lacked pages.
@@ -85,7 +85,7 @@ pub(super) enum Next {
     Separate { count: usize },
     /// Run the first transaction as a [long step](super::long_steps).
     BecomeLong,
-    /// Purge so many portions of expired keys, and then run the first transaction again.
+    /// Purge so many portions, and then run the first transaction again.
     Purge { portions: usize },
     /// Pause, and then run the first transaction again.
     Wait(WaitFor),

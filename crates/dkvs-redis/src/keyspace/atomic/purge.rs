@@ -9,6 +9,9 @@
 //! | before a refusal for a full bundle | until the transaction fits, or no key is due | wait |
 //! | in the [background](Registers::purge_in_background) | all that is due | take turns with it |
 //!
+//! In a bundle that is a cache, each purge also [evicts](super::eviction) the keys that expire next. A shared batch never
+//! does, so a reply cannot show an eviction that a full disk then refuses.
+//!
 //! A purge has its batch to itself. So its failure, as on a full disk, is no client's failure, and only ends the
 //! purging.
 
@@ -16,7 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::register::BUNDLES;
+use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
+use dkvs_core::ring::servers::ServerIndex;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::sleep;
@@ -28,7 +33,7 @@ use crate::failure::Failure;
 use crate::keyspace::RegisterName;
 
 /// The pause between two rounds of the background purge.
-const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
+pub(super) const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
 
 /// A bundle's first owner may be down, or have no front end. So one of the others looks after so many rounds.
 const ROUNDS_PER_TURN: usize = 12;
@@ -36,17 +41,32 @@ const ROUNDS_PER_TURN: usize = 12;
 type Purged = Result<Charged<Results>, Failure>;
 
 impl Registers {
-    /// Purges up to so many portions ahead of all in `queue`. Returns whether more can be purged.
-    pub(super) async fn purge_ahead(&self, queue: &mut Queue<'_>, portions: usize) -> bool {
+    /// Purges up to so many portions that a commit has left owing.
+    pub(super) async fn pay_debt(&self, queue: &mut Queue<'_>, portions: usize) {
+        if portions > 0 {
+            let goals = self.eviction_goals(&queue.name);
+            self.purge_ahead(queue, portions, &goals).await;
+        }
+    }
+
+    /// Purges up to so many portions for a transaction that does not fit. Returns whether more can be purged.
+    pub(super) async fn make_room(&self, queue: &mut Queue<'_>, portions: usize) -> bool {
+        // Nobody knows how much it needs, so a cache gives up whole portions.
+        let goal = self.evicts_from(&queue.name).then_some(EvictionGoal::of_len(0));
+        self.purge_ahead(queue, portions, goal.as_slice()).await
+    }
+
+    /// Purges ahead of all in `queue`. Returns whether more can be purged.
+    async fn purge_ahead(&self, queue: &mut Queue<'_>, portions: usize, goals: &[EvictionGoal]) -> bool {
         for done in (0..portions).step_by(PURGE_PORTIONS_MAX) {
-            let (purge, mut answer) = new_purge(PURGE_PORTIONS_MAX.min(portions - done));
+            let (purge, mut answer) = new_purge(PURGE_PORTIONS_MAX.min(portions - done), goals.to_vec());
             queue.waiting.push_front(purge);
             let mut purged = answer.try_recv();
             while matches!(purged, Err(TryRecvError::Empty)) {
                 self.advance_boxed(queue).await;
                 purged = answer.try_recv();
             }
-            if !purged.is_ok_and(has_left_more) {
+            if !purged.is_ok_and(|purged| self.finish_purge(purged)) {
                 return false;
             }
         }
@@ -68,26 +88,45 @@ impl Registers {
             sleep(BACKGROUND_PAUSE).await;
             let mut has_more = self.is_on_duty(db, round) && self.has_keys(db).await;
             while has_more {
-                let (purge, answer) = new_purge(PURGE_PORTIONS_MAX);
-                self.push(RegisterName::of_bundle(db), purge);
-                has_more = answer.await.is_ok_and(has_left_more);
+                has_more = self.purge_in_turn(&RegisterName::of_bundle(db)).await;
             }
         }
     }
 
+    /// Runs one purge behind the transactions that wait. Returns whether more can be purged.
+    pub(super) async fn purge_in_turn(self: &Arc<Self>, bundle: &RegisterName) -> bool {
+        let (purge, answer) = new_purge(PURGE_PORTIONS_MAX, self.eviction_goals(bundle));
+        self.push(bundle.clone(), purge);
+        answer.await.is_ok_and(|purged| self.finish_purge(purged))
+    }
+
+    /// Counts its evictions. Returns whether it has left more.
+    fn finish_purge(&self, purged: Purged) -> bool {
+        let purged =
+            purged.inspect_err(|failure| tracing::debug!(error = failure.text(), "cannot purge a bundle"));
+        let Ok((Some(results), _)) = purged else { return false };
+        let [Done::Purged { has_more, evicted_count }] = results[..] else { return false };
+        self.bundle_sizes.count_evicted(evicted_count);
+        has_more
+    }
+
     /// The front end of a bundle's first owner looks in each round. The others take turns, so that the cost is the same
     /// for any number of them.
-    fn is_on_duty(&self, db: u8, round: usize) -> bool {
+    pub(super) fn is_on_duty(&self, db: u8, round: usize) -> bool {
         let ring = self.cluster.ring();
         if !ring.features().speaks(BUNDLES_PROTOCOL) {
             return false;
         }
         let servers = ring.servers();
-        let own: Vec<_> =
-            self.cluster.own_servers().iter().filter_map(|name| servers.position(name)).collect();
+        let own = self.own_servers();
         let place = own.first().map_or(0, |server| server.as_usize());
         let has_turn = round % (ROUNDS_PER_TURN * servers.len()) + 1 == ROUNDS_PER_TURN * (place + 1);
         has_turn || self.cluster.bundle_owners(db).first().is_some_and(|owner| own.contains(owner))
+    }
+
+    pub(super) fn own_servers(&self) -> Vec<ServerIndex> {
+        let ring = self.cluster.ring();
+        self.cluster.own_servers().iter().filter_map(|name| ring.servers().position(name)).collect()
     }
 
     /// Asks a single owner, so that an unused bundle costs no read of a quorum.
@@ -101,9 +140,9 @@ impl Registers {
     }
 }
 
-fn new_purge(portions: usize) -> (QueuedTransaction, oneshot::Receiver<Purged>) {
+fn new_purge(portions: usize, goals: Vec<EvictionGoal>) -> (QueuedTransaction, oneshot::Receiver<Purged>) {
     let transaction =
-        Transaction { jobs: vec![Job::Purge { portions }], watched: None, must_be_known: false };
+        Transaction { jobs: vec![Job::Purge { portions, goals }], watched: None, must_be_known: false };
     let (caller, answer) = oneshot::channel();
     (
         QueuedTransaction {
@@ -114,10 +153,4 @@ fn new_purge(portions: usize) -> (QueuedTransaction, oneshot::Receiver<Purged>) 
         },
         answer,
     )
-}
-
-fn has_left_more(purged: Purged) -> bool {
-    let purged =
-        purged.inspect_err(|failure| tracing::debug!(error = failure.text(), "cannot purge a bundle"));
-    purged.is_ok_and(|(results, _)| matches!(results.as_deref(), Some([Done::Purged { has_more: true }])))
 }

@@ -30,7 +30,7 @@ pub(super) struct Queue<'a> {
     arrivals: &'a Arrivals,
 }
 
-/// How many portions of expired keys to [purge](super::purge) before a full bundle refuses the first transaction.
+/// How many portions to [purge](super::purge) before a full bundle refuses the first transaction.
 /// `None` once a purge has left nothing, so that the refusal stands.
 pub(super) struct PurgeBudget(Option<usize>);
 

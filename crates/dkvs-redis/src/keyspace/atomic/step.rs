@@ -19,6 +19,7 @@ use dkvs::register::{RegisterSnapshot, Transaction as RegisterTransaction};
 use dkvs::{Error, ErrorKind};
 use dkvs_commands::Reply;
 use dkvs_commands::transaction::Changes;
+use dkvs_proto::page::Descriptor;
 use tokio::time::Instant;
 
 use super::batch::{Batch, JOBS_MAX, Ran};
@@ -157,6 +158,7 @@ impl<'a> Step<'a> {
             snapshot,
             // Servers remove the expired keys that have registers of their own.
             purges: is_shared && queue.name.keyspace().shared_register().is_some(),
+            is_cache: self.registers.evicts_from(&queue.name),
             has_streams: self.registers.has_streams(),
             may_become_long: self.runner.retry_rules(self.registers, queue).can_become_long,
             procedure_limits: self.runner.procedure_limits(),
@@ -192,6 +194,7 @@ impl<'a> Step<'a> {
     /// Stores the result of a run, if the snapshot is still current.
     async fn commit(&mut self, queue: &mut Queue<'_>, batch: &Batch, ran: Ran) -> Ended {
         let mut outcomes = ran.outcomes;
+        let cache = ran.slot.value.as_ref().filter(|_| batch.is_cache).and_then(Descriptor::of);
         let sent = self.transaction.end(ran.slot, ran.changes).await;
         if ran.has_only_read && is_for_full_disk(&sent) {
             // Without a commit, the snapshot is too old for the latecomers.
@@ -214,7 +217,11 @@ impl<'a> Step<'a> {
                 let forecast = self.transaction.take_forecast();
                 let forecast = if ran.has_used_time { forecast.without_guess() } else { forecast };
                 lock(&self.registers.forecasts).put(&queue.name, forecast);
-                Ended::Decided { outcomes, portions_owed: ran.portions_owed }
+                let evictions_owed = cache.map_or(0, |after| {
+                    let before = batch.snapshot.slot.value.as_ref().and_then(Descriptor::of);
+                    self.registers.note_growth(&queue.name, before, after)
+                });
+                Ended::Decided { outcomes, portions_owed: ran.portions_owed.max(evictions_owed) }
             }
         }
     }

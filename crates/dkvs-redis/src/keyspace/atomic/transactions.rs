@@ -137,14 +137,14 @@ impl Registers {
         match self.run_step(queue).await {
             Next::Reply { outcomes, portions_owed } => {
                 self.answer(queue, outcomes);
-                self.purge_ahead(queue, portions_owed).await;
+                self.pay_debt(queue, portions_owed).await;
             }
             // The next step begins with a read.
             Next::Reread | Next::Restart => {}
             Next::Separate { count } => queue.set_size(count, StepSize::Alone),
             Next::BecomeLong => queue.set_size(1, StepSize::Long),
             Next::Purge { portions } => {
-                let has_more = self.purge_ahead(queue, portions).await;
+                let has_more = self.make_room(queue, portions).await;
                 queue.purge_budget = PurgeBudget::after(portions, has_more);
             }
             Next::Wait(WaitFor::LongStep) => {

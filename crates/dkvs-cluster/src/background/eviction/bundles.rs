@@ -1,0 +1,130 @@
+//! Gives the bundles their part of an eviction.
+//!
+//! Only front ends write a bundle. So a server merges the first expiries of its bundles with its other victims, and
+//! sets each bundle a [goal](EvictionGoal). The front ends ask for those, and delete the keys.
+
+use std::collections::BTreeMap;
+
+use dkvs_commands::transaction::{ExpiryRun, expiry_runs};
+use dkvs_commands::tree::PageSource;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::eviction::EvictionGoal;
+use dkvs_core::membership::features::BUNDLE_EVICTION_PROTOCOL;
+use dkvs_core::register::bundle::bundle_key;
+use dkvs_core::register::name_of;
+use dkvs_proto::page::Child;
+use dkvs_replica::Victim;
+
+use super::{Evictor, len_of};
+
+/// This server's copy of a bundle that is a cache.
+pub(super) struct CacheBundle {
+    db: u8,
+    root: Child,
+    /// Its first keys that can be evicted. `None` if this server cannot tell.
+    runs: Option<Vec<ExpiryRun>>,
+}
+
+/// What has to go from the bundles.
+#[derive(Default)]
+pub(super) struct BundleShares {
+    pub(super) goals: BTreeMap<u8, EvictionGoal>,
+    /// The bytes that those free.
+    pub(super) len: u64,
+}
+
+/// A victim, or a run of a bundle.
+struct Candidate<'a> {
+    expires: WallMs,
+    len: u64,
+    bundle: Option<&'a CacheBundle>,
+}
+
+impl Evictor {
+    /// Those of these bundles that this server holds. It reads no pages.
+    pub(super) async fn own_bundles(&self, databases: &[u8]) -> Vec<CacheBundle> {
+        let mut bundles = Vec::new();
+        for &db in databases {
+            if let Some(descriptor) = self.registers.own_bundle(db).await {
+                bundles.push(CacheBundle { db, root: descriptor.root, runs: None });
+            }
+        }
+        bundles
+    }
+
+    /// Finds the first `len` bytes that each bundle would lose. Returns the size of those that cannot tell, as while
+    /// this server catches up. They are left to their other owners, and no other cache pays for them.
+    pub(super) async fn read_runs(&self, bundles: &mut [CacheBundle], len: u64) -> u64 {
+        let mut unknown_len = 0;
+        for bundle in bundles {
+            bundle.runs = self.runs_of(bundle, len).await;
+            if bundle.runs.is_none() {
+                unknown_len += bundle.len();
+            }
+        }
+        unknown_len
+    }
+
+    async fn runs_of(&self, bundle: &CacheBundle, len: u64) -> Option<Vec<ExpiryRun>> {
+        let owners = &self.coordinator.owners;
+        if !owners.peers.ring.features().speaks(BUNDLE_EVICTION_PROTOCOL) {
+            return None;
+        }
+        let name = name_of(bundle.db, &bundle_key(bundle.db));
+        if len == 0 || !self.registers.has_majority(&name) {
+            return Some(Vec::new());
+        }
+        let root = bundle.root;
+        let prepare = || move |source: &dyn PageSource| expiry_runs(root, len, source);
+        let (read, _) = owners.replica.with_pages_and_permit(&name, usize::MAX, prepare).await.ok()?;
+        read.result
+    }
+}
+
+impl CacheBundle {
+    pub(super) fn len(&self) -> u64 {
+        self.root.len as u64
+    }
+}
+
+/// Divides `excess` bytes between the bundles and the `victims`, by expiry. It drops the victims that may stay.
+///
+/// If those have the `wanted` bytes, further ones may expire right after them. So no later key of a bundle goes either.
+pub(super) fn divide(
+    excess: u64,
+    wanted: u64,
+    victims: &mut Vec<Victim>,
+    bundles: &[CacheBundle],
+) -> BundleShares {
+    let mut candidates = Vec::new();
+    for &Victim { expires, len, .. } in &*victims {
+        candidates.push(Candidate { expires, len, bundle: None });
+    }
+    for bundle in bundles {
+        for &ExpiryRun { expires, len } in bundle.runs.iter().flatten() {
+            candidates.push(Candidate { expires, len, bundle: Some(bundle) });
+        }
+    }
+    candidates.sort_by_key(|candidate| candidate.expires);
+
+    let may_have_further = len_of(victims) >= wanted;
+    let mut shares = BundleShares::default();
+    let mut victim_count = 0;
+    let mut left = excess;
+    for Candidate { expires, len, bundle } in candidates {
+        if left == 0 || may_have_further && victim_count == victims.len() {
+            break;
+        }
+        let len = len.min(left);
+        left -= len;
+        if let Some(bundle) = bundle {
+            let goal = shares.goals.entry(bundle.db).or_insert(EvictionGoal::of_len(bundle.len()));
+            *goal = EvictionGoal { len_max: goal.len_max.saturating_sub(len), expires_by: expires };
+            shares.len += len;
+        } else {
+            victim_count += 1;
+        }
+    }
+    victims.truncate(victim_count);
+    shares
+}

@@ -1,0 +1,109 @@
+//! Finds the keys that a bundle loses if it is a cache: the first ones on its timeline of expiries.
+//!
+//! An owner only [estimates](expiry_runs) them, to weigh them against the values of its other caches. A front end then
+//! [lists](Directory::first_to_evict) and deletes them.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::eviction::EvictionGoal;
+use dkvs_proto::page::{Child, Descriptor, PageIds, key_of};
+
+use super::directory::{Directory, DueKeys, PORTION_LEN, portions_of};
+use super::entry::{KeyRecord, Timeline, order};
+use crate::tree::{PageLimits, PageSource, Pager};
+
+/// A run has the number of all keys before it, divided by this. So a million keys take about 200 runs.
+const RUN_DIVISOR: usize = 16;
+
+/// Consecutive keys on a bundle's timeline.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExpiryRun {
+    /// The expiry of its last key.
+    pub expires: WallMs,
+    /// Its bytes, if all its keys are as long as the last.
+    pub len: u64,
+}
+
+/// The first keys that expire in the directory below `root`, until they have about `len` bytes, or all of them. `None`
+/// if a page is missing or malformed.
+#[doc(hidden)]
+#[must_use]
+pub fn expiry_runs(root: Child, len: u64, source: &dyn PageSource) -> Option<Vec<ExpiryRun>> {
+    let pager = Pager::new(source, PageLimits::default(), PageIds::default());
+    let directory = Directory::new(root, &pager);
+    let timeline = directory.expiries();
+    let mut runs = Vec::new();
+    let mut found_len = 0;
+    let mut end = timeline.start;
+    while end < timeline.end && found_len < len {
+        let count = ((end - timeline.start) / RUN_DIVISOR).clamp(1, timeline.end - end);
+        end += count;
+        let last = directory.tree.entries(&(end - 1..end)).pop()?;
+        let run = ExpiryRun { expires: expiry_in(last), len: count as u64 * directory.freed_len(last)? };
+        found_len += run.len;
+        runs.push(run);
+    }
+    pager.check().ok().map(|()| runs)
+}
+
+/// The portions of keys that free as much as a commit has added to a bundle. They may all be of average length,
+/// however long its own are.
+#[doc(hidden)]
+#[must_use]
+pub fn portions_added(before: Option<Descriptor>, after: Descriptor, limits: PageLimits) -> usize {
+    let len = after.root.len.saturating_sub(before.map_or(0, |before| before.root.len));
+    let count = after.key_count().saturating_sub(before.map_or(0, |before| before.key_count()));
+    let average_len = (after.root.len as u64 / after.key_count().max(1)).max(1);
+    let count = count.max(len as u64 / average_len);
+    portions_of(usize::try_from(count).unwrap_or(usize::MAX), len, limits)
+}
+
+impl Directory<'_> {
+    /// The first portions of the keys that have to go for any of these goals.
+    pub(crate) fn first_to_evict(&self, goals: &[EvictionGoal], portions: usize) -> DueKeys {
+        let Child { len, count, .. } = self.tree.root;
+        let timeline = self.expiries();
+        let mut due = DueKeys::default();
+        if self.tree.pager.has_fault() {
+            return due;
+        }
+        let count_max = portions * self.tree.pager.limits.entries_max;
+        let mut freed_len = 0;
+        // One more entry tells whether further keys have to go.
+        for expiry in self.tree.entries(&(timeline.start..timeline.end.min(timeline.start + count_max + 1))) {
+            let left_len = (len as u64).saturating_sub(freed_len);
+            if !goals.iter().any(|goal| goal.evicts(left_len, expiry_in(expiry))) {
+                break;
+            }
+            if due.names.len() == count_max || freed_len > (portions * PORTION_LEN) as u64 {
+                due.has_more = true;
+                break;
+            }
+            due.names.push(Bytes::copy_from_slice(KeyRecord::name_in(expiry)));
+            // After a page miss, the average keeps the run from asking for many more pages than it needs.
+            freed_len += self.freed_len(expiry).unwrap_or((len / count.max(1)) as u64);
+        }
+        due
+    }
+
+    /// The positions of the expiries of all values.
+    fn expiries(&self) -> Range<usize> {
+        self.keys_end()..self.seek(Timeline::Placeholders.key(0))
+    }
+
+    /// The bytes that the bundle loses with the key of this entry of the timeline. `None` if a page is missing.
+    fn freed_len(&self, expiry: &[u8]) -> Option<u64> {
+        let name = KeyRecord::name_in(expiry);
+        let entry = self.find(order(name), name).1?;
+        let (_, record) = KeyRecord::decode(entry)?;
+        let tree_len = Descriptor::of(&record.value).map_or(0, |descriptor| descriptor.root.len);
+        Some((expiry.len() + entry.len() + tree_len) as u64)
+    }
+}
+
+fn expiry_in(entry: &[u8]) -> WallMs {
+    key_of(entry).saturating_sub(Timeline::Values.key(0))
+}

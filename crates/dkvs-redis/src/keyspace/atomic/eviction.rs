@@ -1,0 +1,191 @@
+//! Keeps the bundles that are caches within their size. The [purges](super::purge) delete the keys, and this file gives
+//! them their [goals](EvictionGoal):
+//!
+//! | goal | comes from | takes |
+//! |---|---|---|
+//! | the bundle alone fits the budget, and stays clear of its own limit | the settings | any key with an expiry |
+//! | all caches of an owner fit its budget | that owner, who is asked in each round | only keys that expire before the values of its other caches |
+//!
+//! A front end that has made a bundle grow pursues them itself, so eviction takes turns with the writes wherever they
+//! arrive. The front ends of the owners see to a bundle that nobody writes.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use dkvs::register::{BUNDLES, Db0};
+use dkvs_commands::transaction::portions_added;
+use dkvs_core::eviction::{Cache, Eviction, EvictionGoal};
+use dkvs_proto::page::Descriptor;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Registers;
+use super::purge::BACKGROUND_PAUSE;
+use crate::config::Config;
+use crate::keyspace::RegisterName;
+use crate::lock;
+use crate::peers::inbox::Inbox;
+
+/// The pause between two rounds, which is that between an owner's passes.
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// The first owner may be down, or have no front end. So the other owners look after so many rounds.
+const ROUNDS_PER_TAKEOVER: usize = 5;
+
+/// How long a round waits for an owner's goal.
+const ASKING_MAX: Duration = Duration::from_millis(400);
+
+/// After this time a round begins no further purge, because its goals are old.
+const ROUND_MAX: Duration = Duration::from_secs(1);
+
+/// Writers owe the eviction of this many times what they add, so that a backlog shrinks.
+const DEBT_FACTOR: usize = 2;
+
+/// How long `INFO` waits for the size of a bundle. Many clients send it first, so it must not wait out an outage.
+const MEASURING_MAX: Duration = Duration::from_millis(250);
+
+/// What all threads of a front end know of the sizes of the bundles.
+pub(crate) struct BundleSizes {
+    eviction: Eviction,
+    db0_setting: Option<Db0>,
+    evicted_keys: Arc<AtomicU64>,
+    inbox: Inbox,
+    states: [Mutex<BundleState>; BUNDLES.end as usize],
+}
+
+/// The bytes of a bundle, as `INFO` has found them.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct BundleLen {
+    pub(crate) last: u64,
+    pub(crate) peak: u64,
+}
+
+#[derive(Default)]
+struct BundleState {
+    /// Those of its owners, as of the last round.
+    goals: Vec<EvictionGoal>,
+    /// The size to which this front end has made it grow since that round.
+    grown_len: Option<u64>,
+    measured: BundleLen,
+}
+
+impl BundleSizes {
+    pub(crate) fn new(config: &Config) -> Arc<Self> {
+        Arc::new(Self {
+            eviction: config.eviction.clone(),
+            db0_setting: config.db0,
+            evicted_keys: config.evicted_keys.clone(),
+            inbox: config.inbox.clone(),
+            states: Default::default(),
+        })
+    }
+
+    pub(super) fn count_evicted(&self, keys: u64) {
+        self.evicted_keys.fetch_add(keys, Ordering::Relaxed);
+        self.inbox.count_evicted(keys);
+    }
+
+    fn state(&self, db: u8) -> MutexGuard<'_, BundleState> {
+        lock(&self.states[usize::from(db)])
+    }
+}
+
+impl Registers {
+    /// The size beyond which a bundle refuses to grow.
+    pub(crate) fn bundle_len_max(&self) -> u64 {
+        self.page_memory.limits().collection_len_max as u64
+    }
+
+    /// The size beyond which a bundle that is a cache evicts, whatever the other caches hold. Two thirds of its limit
+    /// keep it below the reserves for workers, and below the three quarters at which its owners call it nearly full.
+    pub(crate) fn cache_len_max(&self) -> u64 {
+        self.bundle_sizes.eviction.bytes_max.min(self.bundle_len_max() / 3 * 2)
+    }
+
+    /// Reads the size of a bundle. In an outage it is the last one that was read.
+    pub(crate) async fn measure(&self, bundle: &RegisterName) -> BundleLen {
+        let opened = timeout(MEASURING_MAX, bundle.register(&self.cluster, None).open()).await;
+        let measured = &mut self.bundle_sizes.state(bundle.db).measured;
+        if let Ok(Ok(opened)) = opened {
+            measured.last = len_of(opened.slot.value.as_ref().and_then(Descriptor::of));
+            measured.peak = measured.peak.max(measured.last);
+        }
+        *measured
+    }
+
+    /// Evicts from the bundles that are caches. It returns only if the settings name none.
+    pub(crate) async fn evict_in_background(self: Arc<Self>) {
+        // Database 0 may become a bundle later.
+        let bundles = BUNDLES.filter(|db| self.bundle_sizes.eviction.covers(*db, Db0::Bundle));
+        join_all(bundles.map(|db| self.keep_evicting(db))).await;
+    }
+
+    /// Whether a register is a bundle that is a cache.
+    pub(super) fn evicts_from(&self, name: &RegisterName) -> bool {
+        let BundleSizes { eviction, db0_setting, .. } = &*self.bundle_sizes;
+        !eviction.caches.is_empty()
+            && name.keyspace().shared_register().is_some()
+            && eviction.in_effect(self.cluster.redis_db0(), *db0_setting).contains(&Cache::Database(name.db))
+    }
+
+    /// The goals of a register's next purge. It has none unless it is a cache.
+    pub(super) fn eviction_goals(&self, name: &RegisterName) -> Vec<EvictionGoal> {
+        if !self.evicts_from(name) {
+            return Vec::new();
+        }
+        let mut goals = self.bundle_sizes.state(name.db).goals.clone();
+        goals.push(EvictionGoal::of_len(self.cache_len_max()));
+        goals
+    }
+
+    /// Notes a commit to a cache. Returns the portions to purge after it, to keep pace with what it has added.
+    pub(super) fn note_growth(
+        &self,
+        name: &RegisterName,
+        before: Option<Descriptor>,
+        after: Descriptor,
+    ) -> usize {
+        let len = len_of(Some(after));
+        if len <= len_of(before) {
+            return 0;
+        }
+        self.bundle_sizes.state(name.db).grown_len = Some(len);
+        let portions = portions_added(before, after, self.page_memory.limits());
+        // A small batch waits for nothing, because each turn of the background purge frees more than it adds.
+        if portions <= 1 || self.eviction_goals(name).iter().all(|goal| len <= goal.len_max) {
+            return 0;
+        }
+        DEBT_FACTOR * portions
+    }
+
+    async fn keep_evicting(self: &Arc<Self>, db: u8) {
+        let name = RegisterName::of_bundle(db);
+        for round in 0.. {
+            sleep(PAUSE).await;
+            let grown_len = self.bundle_sizes.state(db).grown_len.take();
+            let looks = self.evicts_from(&name) && (grown_len.is_some() || self.has_eviction_duty(db, round));
+            let goals = if looks { self.cluster.eviction_goals(db, ASKING_MAX).await } else { Vec::new() };
+            let mut has_more = !goals.is_empty() || grown_len > Some(self.cache_len_max());
+            self.bundle_sizes.state(db).goals = goals;
+            let began = Instant::now();
+            while has_more && began.elapsed() < ROUND_MAX {
+                has_more = self.purge_in_turn(&name).await;
+            }
+        }
+    }
+
+    /// Whether this front end looks at a bundle that it has not written.
+    fn has_eviction_duty(&self, db: u8, round: usize) -> bool {
+        let rounds_per_purge = usize::try_from(BACKGROUND_PAUSE.as_millis() / PAUSE.as_millis()).unwrap_or(1);
+        if self.is_on_duty(db, round / rounds_per_purge) {
+            return true;
+        }
+        round.is_multiple_of(ROUNDS_PER_TAKEOVER)
+            && self.own_servers().iter().any(|server| self.cluster.bundle_owners(db).contains(server))
+    }
+}
+
+fn len_of(bundle: Option<Descriptor>) -> u64 {
+    bundle.map_or(0, |bundle| bundle.root.len as u64)
+}

@@ -1,0 +1,29 @@
+//! Asks the owners of a bundle how much of it a front end has to evict.
+
+use std::time::Duration;
+
+use dkvs_core::eviction::EvictionGoal;
+use dkvs_core::membership::features::BUNDLE_EVICTION_PROTOCOL;
+use dkvs_net::Socket;
+use dkvs_net::join::join_all;
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
+use tokio::time::timeout;
+
+use crate::client::Client;
+
+impl<S: Socket> Client<S> {
+    /// The goals of those owners of a bundle that have one, and answer within `time_max`. Needs the role admin.
+    #[doc(hidden)]
+    pub async fn eviction_goals(&self, db: u8, time_max: Duration) -> Vec<EvictionGoal> {
+        let snapshot = &self.core.snapshot();
+        if !snapshot.ring.features().speaks(BUNDLE_EVICTION_PROTOCOL) {
+            return Vec::new();
+        }
+        let ask = |owner| async move {
+            let asking = self.core.ask_admin(snapshot, owner, AdminRequest::EvictionGoal(db));
+            let answer = timeout(time_max, asking).await;
+            if let Ok(Ok(AdminAnswer::EvictionGoal(goal))) = answer { goal } else { None }
+        };
+        join_all(self.bundle_owners(db).into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+}
