@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
+use dkvs::register::{ELEMENT_LEN_MAX, STRING_LEN_MAX};
 use dkvs::{ClientConfig, Operation, ServerName};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;
-use dkvs_tests::redis::RawClient;
+use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::tools::say;
-use dkvs_tests::{PATIENCE, eventually, free_ports};
+use dkvs_tests::{Cluster, PATIENCE, Plan, eventually, free_ports};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
@@ -139,4 +140,72 @@ async fn a_front_end_takes_values_from_its_own_server_and_digests_from_another()
     assert!(redis.ask("GET 7").await.contains(&value(7)));
     fleet.kill(&[1, 2]);
     assert!(redis.ask("GET 7").await.contains("CLUSTERDOWN"));
+}
+
+/// Like [`RawClient::check`], where `@` stands for `long` as a word, and in a reply. A tab stands for a space in a word.
+async fn check_long(redis: &mut RawClient, long: &str, table: &[(&str, &str)]) {
+    for (commands, expected) in table {
+        let mut reply = String::new();
+        for command in commands.split("; ") {
+            let encode = |word: &str| {
+                let word = if word == "@" { long } else { &word.replace('\t', " ") };
+                format!("${}\r\n{word}\r\n", word.len())
+            };
+            let words = Vec::from_iter(command.split(' ').map(encode));
+            redis.send(format!("*{}\r\n{}", words.len(), words.concat())).await;
+            reply = redis.reply().await;
+        }
+        assert!(reply == expected.replace('@', long), "{commands} gave {reply:.300}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_longest_elements_take_every_way() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    // A stream's entry also counts its field, and five bytes for each word.
+    let long = "e".repeat(ELEMENT_LEN_MAX - 11);
+    let everywhere = [
+        ("RPUSH l a @; LSET l 0 @; LINSERT l BEFORE @ @", "3"),
+        ("LINDEX l 1", "@"),
+        ("LMOVE l l LEFT RIGHT", "@"),
+        ("COPY l m; RENAME m n; LREM n 2 @; BLPOP n 0", "[n, @]"),
+        ("MULTI; RPOP l; RPUSH l @; EXEC", "[@, 3]"),
+        ("HSETNX h f @; HSET h g 1; HGET h f", "@"),
+        ("HDEL h g; HSCAN h 0 COUNT 1", "[0, [f, @]]"),
+        ("EVAL redis.call('HSET',KEYS[1],'g',ARGV[1])return\tredis.call('HGET',KEYS[1],'g') 1 h @", "@"),
+        ("SADD s @; SISMEMBER s @", "1"),
+        ("SPOP s", "@"),
+        ("ZADD z 1 @; ZINCRBY z 1 @; BZPOPMIN z 0", "[z, @, 2]"),
+        (
+            "XADD x 1-1 f @; XADD x 1-2 f @; XGROUP CREATE x g 0; XREADGROUP GROUP g c STREAMS x >",
+            "[[x, [[1-1, [f, @]]]]]",
+        ),
+        ("XAUTOCLAIM x g d 0 0", "[0-0, [[1-1, [f, @]]], []]"),
+        ("XRANGE x 1-2 +", "[[1-2, [f, @]]]"),
+    ];
+    check_long(&mut front_end.select(1).await, &long, &everywhere).await;
+    let bundle = &mut front_end.select(16).await;
+    check_long(bundle, &long, &everywhere).await;
+    let across = [
+        ("BLMOVE l o LEFT LEFT 0; LPOP o", "@"),
+        ("SADD s @; SMOVE s t @; SUNIONSTORE u s t; SMEMBERS u", "[@]"),
+    ];
+    check_long(bundle, &long, &across).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_longest_strings_take_every_way() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let long = "01234567".repeat(STRING_LEN_MAX / 8);
+    let table = [
+        ("SET a @; COPY a b; RENAME b c; GET c", "@"),
+        ("MULTI; DEL c; APPEND c @; GETDEL c; EXEC", "[1, 67108864, @]"),
+        ("EVAL redis.call('SET',KEYS[1],ARGV[1])return#redis.call('GET',KEYS[1]) 1 a @", "67108864"),
+        ("DEL a; SETBIT a 536870911 1; BITPOS a 1 -9000000", "536870911"),
+    ];
+    for db in [1, 16] {
+        check_long(&mut front_end.select(db).await, &long, &table).await;
+    }
 }

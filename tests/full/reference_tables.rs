@@ -228,22 +228,25 @@ async fn keys_and_values_end_at_their_limits() {
     let front_end = front_end(&cluster).await;
     assert_stated("a key,", "32,768 bytes");
     assert_stated("the value of a quorum key", "8 MiB");
-    assert_stated("a [string]", "8 MiB");
+    assert_stated("a [string]", "64 MiB");
     for db in [0, 1, 16] {
         let client = &mut front_end.select(db).await;
         assert_redis_limit(client, 32_768, |len| command("SET", [text(len), text(1)])).await;
-        assert_redis_limit(client, 8 * MIB, |len| command("SET long", [text(len)])).await;
     }
+    assert_redis_limit(&mut front_end.select(0).await, 8 * MIB, |len| command("SET long", [text(len)])).await;
 
-    assert_stated("an element of", "1 MiB");
+    assert_stated("an element of", "8 MiB");
     assert_stated("a counter", "signed 64-bit");
     for db in [1, 16] {
         let client = &mut front_end.select(db).await;
-        assert_redis_limit(client, MIB, |len| command("RPUSH list", [text(len)])).await;
-        assert_redis_limit(client, MIB, |len| command("SADD set", [text(len)])).await;
-        assert_redis_limit(client, MIB, |len| command("ZADD sorted 1", [text(len)])).await;
-        assert_redis_limit(client, MIB, |len| command("HSET hash f", [text(len - 1)])).await;
-        assert_redis_limit(client, 64 * MIB - 1, |bit| command(&format!("SETBIT long {bit} 1"), [])).await;
+        assert_redis_limit(client, 8 * MIB, |len| command("RPUSH list", [text(len)])).await;
+        assert_redis_limit(client, 8 * MIB, |len| command("SADD set", [text(len)])).await;
+        assert_redis_limit(client, 8 * MIB, |len| command("ZADD sorted 1", [text(len)])).await;
+        assert_redis_limit(client, 8 * MIB, |len| command("HSET hash f", [text(len - 1)])).await;
+        assert_redis_limit(client, 8 * MIB, |len| command("XADD log * f", [text(len - 11)])).await;
+        assert_redis_limit(client, 64 * MIB, |len| command(&format!("SETRANGE long {} x", len - 1), []))
+            .await;
+        assert_redis_limit(client, 512 * MIB - 1, |bit| command(&format!("SETBIT long {bit} 1"), [])).await;
         let largest = i64::MAX.to_string();
         client.check(&[(&format!("INCRBY count {largest}"), &largest), ("INCR count", "ERR…")]).await;
     }

@@ -128,7 +128,9 @@ fn a_server_that_returns_is_not_ready_before_it_holds_a_large_collection_that_no
         client.register(1, &key).set_collection(&list(12_000)).await.unwrap();
         sleep(LONG).await;
         stage.restart('C').await;
-        let votes = async || client.register_status(server).await.is_ok_and(|it| it.voting == Voting::Yes);
+        let votes = async || {
+            client.register_status(server).await.ok().flatten().is_some_and(|it| it.voting == Voting::Yes)
+        };
         while !(votes().await && client.status(server).await.is_ok() && stage.health('C') == "ok") {
             sleep(Duration::from_millis(5)).await;
         }

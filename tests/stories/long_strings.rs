@@ -84,8 +84,7 @@ fn no_string_gets_pages_while_one_server_is_too_old() {
         assert!(matches!(refused, Err(RegisterError::Rejected(CommandError::TooLong))));
         let mut redis = Redis::start(&client).await;
         for select in ["SELECT 1", "SELECT 16"] {
-            let too_long =
-                "-ERR string exceeds maximum allowed size (8 MiB, or 1 MiB for an element of a collection)";
+            let too_long = "-ERR string exceeds maximum allowed size (64 MiB, or 8 MiB until all servers speak protocol 18)";
             let table =
                 [(select, "+OK"), ("SETRANGE a 1048576 x", too_long), ("SETRANGE a 99999 x", ":100000")];
             check(&mut redis, &table).await;

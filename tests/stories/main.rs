@@ -34,6 +34,7 @@ mod listings;
 mod long_jobs;
 mod long_steps;
 mod long_strings;
+mod long_values;
 mod merging;
 mod neighbors;
 mod page_commits;

@@ -131,7 +131,7 @@ async fn a_rate_limit_is_exact_and_a_counter_keeps_its_value_after_an_error() {
     let requests = client.register(1, "requests:ada");
     assert!(matches!(requests.add(i64::MAX).await, Err(RegisterError::Rejected(CommandError::Overflow))));
     assert!(matches!(
-        requests.set(vec![0; (8 << 20) + 1]).await,
+        requests.set(vec![0; (64 << 20) + 1]).await,
         Err(RegisterError::Rejected(CommandError::TooLong))
     ));
     assert_eq!(requests.get().await.unwrap().unwrap().value, "150");

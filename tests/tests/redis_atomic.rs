@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::{Db0, STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs::register::{Db0, VALUE_LEN_MAX};
 use dkvs::{Client, ClientConfig};
 use dkvs_redis::Config;
 use dkvs_tests::processes::{Process, binary};
@@ -102,7 +102,7 @@ async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
         ("SET lock me; DELIFEQ lock you", "0"),
         ("DELIFEQ lock me", "1"),
         ("SETRANGE a 4096 x; LCS a a", "ERR Insufficient memory…"),
-        ("SETRANGE a 8388608 x", "ERR string exceeds maximum allowed size…"),
+        ("SETRANGE a 67108864 x", "ERR string exceeds maximum allowed size…"),
         ("SETRANGE a 1048575 x; RENAME a long; STRLEN long", "1048576"),
         (&format!("MGET{}", " long".repeat(257)), "ERR the values have more than…"),
         (&format!("MULTI; SETRANGE long 0 x; MGET{}; EXEC", " long".repeat(257)), "EXECABORT…"),
@@ -112,10 +112,6 @@ async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
         ("WAIT 2 0", "1"),
     ];
     client.check(&table).await;
-    let too_long = "v".repeat(STRING_LEN_MAX + 1);
-    let words = ["MSET", "b", "1", "c", &too_long].map(|word| format!("${}\r\n{word}\r\n", word.len()));
-    client.send(format!("*5\r\n{}", words.concat())).await;
-    assert!(client.reply().await.starts_with("ERR string exceeds maximum allowed size (8 MiB"));
     assert_eq!(client.ask("EXISTS b c").await, "0");
     assert_eq!(client.ask("GETDEL long").await.len(), VALUE_LEN_MAX);
 }
@@ -280,11 +276,11 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         ("SELECT 0; WATCH a b".into(), "WATCH/several_keys"),
         ("WATCH a; MULTI; SET b 1; EXEC".into(), "EXEC/several_keys"),
         ("FLUSHDB".into(), "FLUSHDB/flush_off"),
-        (format!("SET a {huge}"), "SET/limit"),
-        (format!("MULTI; GET a; SETEX a 9 {huge}; EXEC"), "SETEX/limit"),
+        ("SETRANGE a 67108864 x".into(), "SETRANGE/limit"),
+        (format!("MULTI; GET a; RPUSH a {huge}; EXEC"), "RPUSH/limit"),
         (format!("EVAL_RO return(redis.call('GET',KEYS[1])) 1 {key}"), "EVAL_RO/limit"),
         (format!("SELECT 0; PSETEX a 9 {huge}"), "PSETEX/limit"),
-        (format!("HSET h a {value}"), "HSET/limit"),
+        (format!("HSET h a {huge}"), "HSET/limit"),
         (format!("PUBLISH a {huge}"), "PUBLISH/limit"),
         (format!("SCRIPT LOAD {value}"), "SCRIPT LOAD/limit"),
         (format!("SET l {text}; LCS l l"), "LCS/limit"),

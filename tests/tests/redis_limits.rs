@@ -97,7 +97,7 @@ async fn a_command_may_have_megabytes_of_elements_but_no_longer_element() {
         let mut client = front_end.select(db).await;
         assert_eq!(last(&mut client, &format!("HSET k {a} 1 {b} 2 {c} 3")).await, "3");
         assert_eq!(last(&mut client, &format!("HMGET k {c} {a}")).await, "[3, 1]");
-        let refusal = last(&mut client, &format!("HSET k short 4 {a} {b}")).await;
+        let refusal = last(&mut client, &format!("HSET k short 4 {a} {}", b.repeat(13))).await;
         assert!(refusal.starts_with("ERR arguments exceed"), "{refusal}");
         assert_eq!(last(&mut client, &format!("HDEL k {a} {b}; HLEN k")).await, "1");
     }
@@ -111,9 +111,9 @@ async fn any_limit_undoes_a_script_even_under_pcall() {
     fill(&mut client, "large", QUEUES[1].1).await;
     let table = [
         ("large", "redis.pcall('ZUNION', 1, k)"),
-        ("small", "redis.pcall('RPUSH', k, ('y'):rep(2e6))"),
-        ("small", "redis.pcall('SET', k, ('y'):rep(9e6))"),
-        ("small", "redis.pcall('SETBIT', k, 1e8, 1)"),
+        ("small", "redis.pcall('RPUSH', k, ('y'):rep(9e6))"),
+        ("small", "redis.pcall('SETRANGE', k, 7e7, 'y')"),
+        ("small", "redis.pcall('SETBIT', k, 6e8, 1)"),
         ("small", "redis.call('SET', k, ('y'):rep(5000)) redis.pcall('LCS', k, k)"),
         ("small", "redis.pcall('PUBLISH', 'news', ('y'):rep(9e6))"),
         ("small", "redis.pcall('RPOPLPUSH', k, 'other')"),
@@ -143,10 +143,10 @@ async fn any_limit_discards_a_transaction() {
     let mut client = front_end.select(1).await;
     let long = |len: usize| "y".repeat(len);
     let table = [
-        format!("RPUSH k {}", long(2 << 20)),
-        format!("SET k {}", long(9 << 20)),
-        format!("SET other {}", long(9 << 20)),
-        "SETBIT k 99999999 1".into(),
+        format!("RPUSH k {}", long(9 << 20)),
+        format!("RPUSH other {}", long(9 << 20)),
+        "SETRANGE k 67108864 y".into(),
+        "SETBIT k 599999999 1".into(),
         format!("SET k {}; LCS k k", long(5_000)),
         format!("SADD k {}; SUNION{}", long(900_000), " k".repeat(40)),
         "EVAL repeat\tuntil(false) 1 k".into(),
@@ -205,12 +205,10 @@ async fn words_of_users_make_no_error_a_limit() {
 async fn a_value_that_is_too_long_keeps_mset_from_writing_any_key() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
-    for db in [0, 1] {
-        let mut client = front_end.select(db).await;
-        let reply = last(&mut client, &format!("MSET a 1 b {}", "y".repeat(9 << 20))).await;
-        assert!(reply.starts_with("ERR"), "{reply}");
-        assert_eq!(client.ask("EXISTS a b").await, "0");
-    }
+    let mut client = front_end.connect().await;
+    let reply = last(&mut client, &format!("MSET a 1 b {}", "y".repeat(9 << 20))).await;
+    assert!(reply.starts_with("ERR"), "{reply}");
+    assert_eq!(client.ask("EXISTS a b").await, "0");
 }
 
 #[tokio::test]
@@ -222,8 +220,8 @@ async fn an_error_names_its_limit_and_leaves_a_bundle_connected() {
     let mut client = front_end.select(16).await;
     let queues: String = (0..1_000).map(|number| format!(" {number}")).collect();
     for (command, limit) in [
-        ("SETRANGE a 8388608 x".to_owned(), "8 MiB"),
-        ("SETBIT a 67108864 1".to_owned(), "8 MiB"),
+        ("SETRANGE a 67108864 x".to_owned(), "64 MiB"),
+        ("SETBIT a 536870912 1".to_owned(), "64 MiB"),
         ("SETRANGE a 4500 x; LCS a a".to_owned(), "16 million"),
         (format!("BLPOP{queues} 0.01"), "redis_request_bytes_max"),
     ] {

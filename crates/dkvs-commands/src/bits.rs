@@ -81,8 +81,12 @@ impl BitCommand {
             (Operation::Count(_), None) => Ok(Reply::Integer(0)),
             (Operation::Find(bit, _), None) => Ok(Reply::Integer(-i64::from(*bit))),
             (Operation::Count(span), Some(string)) => {
-                let bytes = masked(&string, (*span)?.bits(string.len()), true, budget)?;
-                Ok(Reply::Integer(bytes.map(|(_, byte)| i64::from(byte.count_ones())).sum()))
+                let mut count = 0;
+                pass_masked(&string, (*span)?.bits(string.len()), true, budget, |_, byte| {
+                    count += i64::from(byte.count_ones());
+                    true
+                })?;
+                Ok(Reply::Integer(count))
             }
             (Operation::Find(bit, span), Some(string)) => find(&string, *bit, (*span)?, budget),
         }
@@ -142,28 +146,37 @@ fn find(
     budget: WorkBudget<'_>,
 ) -> Result<Reply, CommandError> {
     let bits = span.bits(string.len());
-    Ok(match masked(string, bits.clone(), bit, budget)?.find(|(_, byte)| *byte != 0) {
-        Some((first, byte)) => Reply::length(first + byte.leading_zeros() as usize),
+    let mut found = None;
+    pass_masked(string, bits.clone(), bit, budget, |first, byte| {
+        if byte != 0 {
+            found = Some(first + byte.leading_zeros() as usize);
+        }
+        byte == 0
+    })?;
+    Ok(match found {
+        Some(offset) => Reply::length(offset),
         None if !bit && span.last.is_none() && !bits.is_empty() => Reply::length(bits.end),
         None => Reply::Integer(-1),
     })
 }
 
-/// For each byte, the offset of its first bit, and ones for those of `bits` that equal `bit`.
-fn masked(
+/// Gives `visit` the offset of each byte's first bit, and ones for those of `bits` that equal `bit`. It ends when
+/// `visit` returns `false`.
+fn pass_masked(
     string: &StoredString<'_>,
     bits: Range<usize>,
     bit: bool,
     budget: WorkBudget<'_>,
-) -> Result<impl Iterator<Item = (usize, u8)> + use<>, CommandError> {
+    mut visit: impl FnMut(usize, u8) -> bool,
+) -> Result<(), CommandError> {
     budget.spend_bytes(bits.len() / 8)?;
-    let offsets = bits.start / 8..bits.end.div_ceil(8);
-    let bytes = string.read(offsets.clone())?;
-    Ok(offsets.enumerate().map(move |(index, offset)| {
-        let first = offset * 8;
-        let byte = if bit { bytes[index] } else { !bytes[index] };
-        let mask =
-            (u8::MAX >> bits.start.saturating_sub(first)) & (u8::MAX << (first + 8).saturating_sub(bits.end));
-        (first, byte & mask)
-    }))
+    string.pass(bits.start / 8..bits.end.div_ceil(8), |start, part| {
+        part.iter().zip(start..).all(|(&byte, offset)| {
+            let first = offset * 8;
+            let byte = if bit { byte } else { !byte };
+            let mask = (u8::MAX >> bits.start.saturating_sub(first))
+                & (u8::MAX << (first + 8).saturating_sub(bits.end));
+            visit(first, byte & mask)
+        })
+    })
 }

@@ -3,20 +3,22 @@
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::state::Reading;
-use dkvs_core::register::{Kind, STRING_LEN_MAX, VALUE_LEN_MAX, Value};
+use dkvs_core::register::{
+    ELEMENT_LEN_MAX, Kind, SHORT_STRING_LEN_MAX, STRING_LEN_MAX, VALUE_LEN_MAX, Value,
+};
 use dkvs_proto::codec;
 use dkvs_proto::page::Descriptor;
 use serde::{Deserialize, Serialize};
 
 use crate::bits::BitCommand;
 use crate::collections::{CollectionCommand, whole};
-use crate::error::{CommandError, LONG_STEP_LEN_MAX, ParseError};
+use crate::error::{CommandError, ParseError};
 use crate::items::Items;
 use crate::keys::KeyCommand;
 use crate::lock::LockCommand;
 use crate::reply::{Class, Reply};
 use crate::slot::{Slot, optional_value};
-use crate::stored_string::string_len_max;
+use crate::stored_string::check_string_write;
 use crate::strings::StringCommand;
 use crate::transaction::PageCommit;
 use crate::tree::{Pager, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX};
@@ -212,7 +214,17 @@ impl Command {
     /// Whether no register can hold that value, so that there is no use in sending the command.
     #[must_use]
     pub fn is_too_long(&self) -> bool {
-        self.carried_len() > if self.carries_string() { STRING_LEN_MAX } else { self.elements_len_max() }
+        if let Self::Collection(command) = self {
+            return command.is_too_long(ELEMENT_LEN_MAX);
+        }
+        self.carried_len() > if self.carries_string() { STRING_LEN_MAX } else { VALUE_LEN_MAX }
+    }
+
+    /// Whether it carries a string that no message takes. That needs a long step or an upload.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn carries_long_string(&self) -> bool {
+        self.carries_string() && self.carried_len() > SHORT_STRING_LEN_MAX
     }
 
     /// The value that it stores as a whole.
@@ -225,21 +237,19 @@ impl Command {
         matches!(self, Self::String(_)) || self.stored_value().is_some_and(|value| value.kind == Kind::STRING)
     }
 
-    /// The most that it may carry. Pages allow long strings, and long commits of transactions.
-    fn carried_len_max(&self, pager: Option<&Pager<'_>>) -> usize {
-        if self.carries_string() {
-            string_len_max(pager)
-        } else if pager.is_some() && (self.stored_value().is_some() || matches!(self, Self::Replay { .. })) {
-            UNPAGED_LEN_MAX
-        } else {
-            self.elements_len_max()
+    /// Fails if it carries too much. Pages allow long strings, and long commits of transactions.
+    fn check_carried(&self, pager: Option<&Pager<'_>>) -> Result<(), CommandError> {
+        // The limit of its proposal applies to a page commit, and a collection checks its elements.
+        if matches!(self, Self::Graft(_) | Self::Collection(_)) {
+            return Ok(());
         }
-    }
-
-    /// A long step takes commands with very many elements.
-    fn elements_len_max(&self) -> usize {
-        let is_long = matches!(self, Self::Collection(command) if command.has_long_arguments());
-        if is_long { LONG_STEP_LEN_MAX } else { VALUE_LEN_MAX }
+        let len = self.carried_len();
+        if self.carries_string() {
+            return check_string_write(len, len, pager);
+        }
+        let is_commit = self.stored_value().is_some() || matches!(self, Self::Replay { .. });
+        let len_max = if is_commit && pager.is_some() { UNPAGED_LEN_MAX } else { VALUE_LEN_MAX };
+        if len > len_max { Err(CommandError::TooLong) } else { Ok(()) }
     }
 
     /// Runs the command on `slot`, which holds a whole value. A [`Runner`](crate::pages::Runner) runs it on a
@@ -249,11 +259,12 @@ impl Command {
     }
 
     pub(crate) fn run_with(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Reply {
+        if let Err(error) = self.check_carried(pager) {
+            return Reply::Error(error);
+        }
         let value = slot.value.as_ref();
         let reply = match self {
-            // The limit of its proposal applies to it, and not that of a value.
             Self::Graft(page_commit) => page_commit.run(slot, pager),
-            _ if self.carried_len() > self.carried_len_max(pager) => Err(CommandError::TooLong),
             Self::Fetch => whole(value, pager).map(Reply::Whole),
             Self::FetchTimed => whole(value, pager).map(|value| Reply::Timed(value, slot.now)),
             Self::FetchStored => Ok(Reply::Timed(value.cloned(), slot.now)),
@@ -339,7 +350,7 @@ fn add(
     ttl_ms: Option<u64>,
 ) -> Result<Reply, CommandError> {
     let before =
-        slot.string(pager)?.map_or(Some(0), |text| integer(&text)).ok_or(CommandError::NotInteger)?;
+        slot.number_text(pager)?.map_or(Some(0), |text| integer(&text)).ok_or(CommandError::NotInteger)?;
     let sum = before.checked_add(by).ok_or(CommandError::Overflow)?;
     let expires = slot.expires().or(ttl_ms.map(|ttl_ms| slot.after(ttl_ms)));
     slot.replace(Some(Value { expires, ..Value::string(Bytes::from(sum.to_string())) }));

@@ -90,9 +90,10 @@ pub enum CommandError {
         "ERR collection exceeds maximum allowed size (1 GiB): remove elements, or spread them over several keys"
     )]
     CollectionFull,
-    /// The arguments of a command on a collection are longer than a value may be.
+    /// An argument of a command on a collection is longer than an element may be.
     #[error(
-        "ERR arguments exceed maximum allowed size (1 MiB for an element or a stream's entry): send shorter ones"
+        "ERR arguments exceed maximum allowed size (8 MiB for an element or a stream's entry; 1 MiB until all servers \
+         speak protocol 18, and for the name of a group or consumer): send shorter ones"
     )]
     ArgumentsTooLong,
     /// One command or transaction would write too much.
@@ -110,7 +111,8 @@ pub enum CommandError {
     /// A reply with elements of a large collection would be too long.
     #[error(
         "ERR reply exceeds maximum allowed size (256 MiB, or less on a server with little memory; 64 MiB below \
-         protocol 17, or for a key that merges): ask for a range or a smaller COUNT, or use HSCAN, SSCAN or ZSCAN"
+         protocol 17, or for a key that merges): ask for a range or a smaller COUNT, or use HSCAN, SSCAN, ZSCAN or \
+         GETRANGE"
     )]
     LongReplyTooLong,
     /// The command needs a large collection as one value.

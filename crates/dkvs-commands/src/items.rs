@@ -15,7 +15,7 @@ use std::fmt::Display;
 use std::ops::Deref;
 
 use bytes::Bytes;
-use dkvs_core::register::VALUE_LEN_MAX;
+use dkvs_core::register::ELEMENT_LEN_MAX;
 use dkvs_proto::wire;
 use serde::{Deserialize, Serialize};
 
@@ -90,7 +90,8 @@ impl Items {
     pub(crate) fn arguments<'a>(items: impl IntoIterator<Item = Item<'a>>) -> Result<Self, CommandError> {
         let mut writer = ItemWriter::new(LONG_STEP_LEN_MAX);
         for item in items {
-            if matches!(item, Item::Bulk(word) if word.len() > VALUE_LEN_MAX) || writer.push(item).is_err() {
+            if matches!(item, Item::Bulk(word) if word.len() > ELEMENT_LEN_MAX) || writer.push(item).is_err()
+            {
                 return Err(CommandError::ArgumentsTooLong);
             }
         }

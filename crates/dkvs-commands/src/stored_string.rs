@@ -11,17 +11,21 @@
 //! | a register | 1 MiB | it has no neighbors, most are read and written whole, and every client knows the flat form |
 //!
 //! No command shortens a string, so it keeps its pages until it is replaced.
+//!
+//! A server neither takes nor gives more than 8 MiB of a string in one command. A client reads the pages of a longer
+//! one, and writes it in a long step or as an upload.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use dkvs_core::register::{Kind, STRING_LEN_MAX, VALUE_LEN_MAX, Value};
+use dkvs_core::register::{Kind, SHORT_STRING_LEN_MAX, STRING_LEN_MAX, VALUE_LEN_MAX, Value};
 use dkvs_proto::page::Descriptor;
 
 use crate::error::CommandError;
+use crate::float::TEXT_LEN_MAX;
 use crate::slot::Slot;
-use crate::tree::{PageLimits, Pager, Splice, Tree, build};
+use crate::tree::{PageLimits, Pager, Route, Splice, Tree, build};
 use crate::work::WorkBudget;
 
 /// The length of new chunks. Each descriptor tells its own, so the small limits of tests give short ones.
@@ -47,6 +51,12 @@ impl Slot {
     /// All bytes of the value, if it is a string.
     pub(crate) fn string(&self, pager: Option<&Pager<'_>>) -> Result<Option<Bytes>, CommandError> {
         StoredString::of(self.value.as_ref(), pager)?.map(|string| string.whole()).transpose()
+    }
+
+    /// Like [`string`](Self::string), but it ends as soon as it is too long for a number.
+    pub(crate) fn number_text(&self, pager: Option<&Pager<'_>>) -> Result<Option<Bytes>, CommandError> {
+        let string = StoredString::of(self.value.as_ref(), pager)?;
+        string.map(|string| string.read(0..string.len().min(TEXT_LEN_MAX + 1))).transpose()
     }
 }
 
@@ -84,11 +94,55 @@ impl<'a> StoredString<'a> {
         let bytes = match self {
             _ if range.is_empty() => return Ok(Bytes::new()),
             Self::Flat(bytes) => bytes,
-            Self::Paged(descriptor, tree) => return read_chunks(tree, descriptor.chunk_len(), range),
+            Self::Paged(_, tree) => return self.join(range, tree.pager),
         };
         // A slice keeps the whole value in memory, so a small part is copied.
         let is_small = range.len() < bytes.len() / 2;
         Ok(if is_small { Bytes::copy_from_slice(&bytes[range]) } else { bytes.slice(range) })
+    }
+
+    /// Gives `visit` the parts of a range with their offsets, until it returns `false`. It keeps no pages.
+    pub(crate) fn pass(
+        &self,
+        range: Range<usize>,
+        mut visit: impl FnMut(usize, &[u8]) -> bool,
+    ) -> Result<(), CommandError> {
+        let tree = match self {
+            _ if range.is_empty() => return Ok(()),
+            Self::Flat(bytes) => {
+                visit(range.start, &bytes[range]);
+                return Ok(());
+            }
+            Self::Paged(_, tree) => tree,
+        };
+        let chunk_len = self.chunk_len();
+        let positions = range.start / chunk_len..range.end.div_ceil(chunk_len);
+        let mut is_malformed = false;
+        tree.pass(&Route::Forward(positions), &mut |position, chunk| {
+            let offset = position * chunk_len;
+            let start = range.start.saturating_sub(offset);
+            let part = chunk.get(start..chunk_len.min(range.end - offset));
+            is_malformed = part.is_none();
+            part.is_some_and(|part| visit(offset + start, part))
+        })?;
+        if is_malformed { Err(CommandError::Malformed) } else { Ok(()) }
+    }
+
+    /// A range of a string with pages, in one piece.
+    fn join(&self, range: Range<usize>, pager: &Pager<'_>) -> Result<Bytes, CommandError> {
+        let len = range.len();
+        if len > pager.reply_len_max().max(SHORT_STRING_LEN_MAX) {
+            return Err(CommandError::reply_beyond(pager.reply_len_max()));
+        }
+        WorkBudget(Some(pager)).spend_copy(len)?;
+        let mut bytes = Vec::new();
+        self.pass(range, |_, part| {
+            // Most runs that miss a page never get here.
+            bytes.reserve_exact(len.saturating_sub(bytes.len()));
+            bytes.extend_from_slice(part);
+            true
+        })?;
+        Ok(bytes.into())
     }
 
     fn chunk_len(&self) -> usize {
@@ -133,10 +187,7 @@ impl<'a> StringDraft<'a> {
         if len <= self.len {
             return Ok(());
         }
-        let is_paged = matches!(self.stored, StoredString::Paged(..));
-        if len > if is_paged { STRING_LEN_MAX } else { string_len_max(self.pager) } {
-            return Err(CommandError::TooLong);
-        }
+        check_string_write(len, len - self.len, self.pager)?;
         WorkBudget(self.pager).spend_copy(len - self.len)?;
         let chunk_len = self.stored.chunk_len();
         let positions = self.len / chunk_len..len.div_ceil(chunk_len);
@@ -174,7 +225,7 @@ impl<'a> StringDraft<'a> {
         let count = tree.root.count;
         let removed = self.written.range(..count).map(|(position, _)| *position..position + 1).collect();
         let added = self.written.into_iter().map(|(position, chunk)| (position.min(count), chunk)).collect();
-        let root = Splice { removed, added }.apply(&tree, tree.pager.run_limits.string_change_len_max)?;
+        let root = Splice { removed, added }.apply(&tree, tree.pager.run_limits.change_len_max)?;
         let root = root.ok_or(CommandError::Malformed)?;
         let bytes = Descriptor { root, flat_len: root.len, ..descriptor }.encode();
         Ok(Value { kind: Kind::PAGED_STRING, bytes, expires })
@@ -200,12 +251,23 @@ pub(crate) fn flat_string_len_max(limits: PageLimits, is_in_bundle: bool) -> usi
     limits.flat_len_max.saturating_mul(factor).min(VALUE_LEN_MAX)
 }
 
-/// The longest string that a command may make.
-pub(crate) fn string_len_max(pager: Option<&Pager<'_>>) -> usize {
-    if pager.is_some_and(|pager| pager.flat_string_len_max.is_some()) {
-        STRING_LEN_MAX
+/// Fails unless a string may have `len` bytes, and this run may write `written_len` of them.
+pub(crate) fn check_string_write(
+    len: usize,
+    written_len: usize,
+    pager: Option<&Pager<'_>>,
+) -> Result<(), CommandError> {
+    let len_max = match pager {
+        Some(pager) if pager.has_long_values => STRING_LEN_MAX,
+        Some(pager) if pager.flat_string_len_max.is_some() => SHORT_STRING_LEN_MAX,
+        Some(_) | None => VALUE_LEN_MAX,
+    };
+    if len > len_max {
+        Err(CommandError::TooLong)
+    } else if written_len > WorkBudget(pager).run_limits().string_write_len_max {
+        Err(CommandError::ChangeTooLarge)
     } else {
-        VALUE_LEN_MAX
+        Ok(())
     }
 }
 
@@ -227,17 +289,4 @@ fn describes_string(descriptor: &Descriptor) -> bool {
     let Descriptor { root, flat_len, .. } = *descriptor;
     let chunk_len = descriptor.chunk_len();
     flat_len <= STRING_LEN_MAX && chunk_len >= CHUNK_LEN_MIN && root.count == flat_len.div_ceil(chunk_len)
-}
-
-fn read_chunks(tree: &Tree<'_>, chunk_len: usize, range: Range<usize>) -> Result<Bytes, CommandError> {
-    WorkBudget(Some(tree.pager)).spend_copy(range.len())?;
-    let chunks = tree.entries(&(range.start / chunk_len..range.end.div_ceil(chunk_len)));
-    tree.pager.check()?;
-    let mut bytes = Vec::with_capacity(range.len());
-    for chunk in chunks {
-        let start = (range.start + bytes.len()) % chunk_len;
-        let end = chunk_len.min(start + range.len() - bytes.len());
-        bytes.extend_from_slice(chunk.get(start..end).ok_or(CommandError::Malformed)?);
-    }
-    Ok(bytes.into())
 }

@@ -175,7 +175,7 @@ impl StringCommand {
                 Ok(Reply::Bulk(part.transpose()?.unwrap_or_default()))
             }
             Self::AddFloat(by) => {
-                let sum = Bytes::from(float::add(slot.string(pager)?.as_deref().unwrap_or(b"0"), by)?);
+                let sum = Bytes::from(float::add(slot.number_text(pager)?.as_deref().unwrap_or(b"0"), by)?);
                 slot.rewrite(sum.clone());
                 Ok(Reply::Bulk(sum))
             }

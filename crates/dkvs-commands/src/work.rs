@@ -3,6 +3,8 @@
 //! The unit is a byte of cached pages. The pager counts the pages that are read and made. A command pays here for all
 //! that those do not show: arguments, counts, patterns, sorting and flat values. It pays first, and stops if refused.
 
+use dkvs_core::register::{ELEMENT_LEN_MAX, VALUE_LEN_MAX};
+
 use crate::error::CommandError;
 use crate::tree::{Pager, RunLimits};
 
@@ -16,6 +18,11 @@ pub(crate) struct WorkBudget<'a>(pub(crate) Option<&'a Pager<'a>>);
 impl<'a> WorkBudget<'a> {
     pub(crate) fn run_limits(self) -> &'a RunLimits {
         self.0.map_or(&RunLimits::SHORT, |pager| &pager.run_limits)
+    }
+
+    /// The longest element that a command may add.
+    pub(crate) fn element_len_max(self) -> usize {
+        if self.0.is_some_and(|pager| pager.has_long_values) { ELEMENT_LEN_MAX } else { VALUE_LEN_MAX }
     }
 
     /// Pays for going through so many bytes.

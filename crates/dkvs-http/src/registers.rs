@@ -395,6 +395,11 @@ fn rejected(error: &CommandError) -> Early {
             "rejected",
             "the collection has more than 1 MiB: read it with a Redis client, or with 'dkvs-client register get'",
         ),
+        CommandError::LongReplyTooLong => (
+            StatusCode::CONFLICT,
+            "rejected",
+            "the string is too long for this server's memory: read it with 'dkvs-client register get'",
+        ),
         // Only Redis commands cause these.
         CommandError::NotFloat | CommandError::NotFinite | CommandError::ExpireTime(_) | _ => {
             return usage(&error.to_string());

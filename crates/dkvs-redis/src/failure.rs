@@ -148,7 +148,8 @@ impl Failure {
 
     /// The refusal of a long value. Redis's text names a setting that is far higher here.
     pub(crate) fn value_too_long() -> Self {
-        let text = "ERR string exceeds maximum allowed size (8 MiB, or 1 MiB for an element of a collection)";
+        let text =
+            "ERR string exceeds maximum allowed size (64 MiB, or 8 MiB until all servers speak protocol 18)";
         Self::of(FailureKind::Refused(RefusalReason::Limit), text)
     }
 

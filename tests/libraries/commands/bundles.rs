@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::pages::{PageLimits, TreeBuilder};
 use dkvs_commands::transaction::{FetchedPages, KeyRecord, RunPages, WorkingCopy, describe_bundle};
+use dkvs_commands::tree::{PageLimits, TreeBuilder};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::membership::features::{Features, LARGE_BUNDLES_PROTOCOL};
 use dkvs_core::register::bundle::bundle_len_max;

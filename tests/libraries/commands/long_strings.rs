@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dkvs_commands::pages::PageLimits;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
-use dkvs_core::register::{Kind, STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs_core::register::{Kind, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_proto::page::Descriptor;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -79,7 +79,7 @@ proptest! {
 #[test]
 fn a_register_keeps_its_string_flat_up_to_1_mib_and_has_pages_up_to_8() {
     let mut owner = Owner::default();
-    for (len, kind) in [(VALUE_LEN_MAX, Kind::STRING), (STRING_LEN_MAX, Kind::PAGED_STRING)] {
+    for (len, kind) in [(VALUE_LEN_MAX, Kind::STRING), (SHORT_STRING_LEN_MAX, Kind::PAGED_STRING)] {
         owner.ask(&format!("SETRANGE {} x", len - 1));
         let value = owner.value.as_ref().unwrap();
         assert_eq!((Descriptor::flat_len_of(value), value.kind), (len, kind));
@@ -92,7 +92,7 @@ fn a_register_keeps_its_string_flat_up_to_1_mib_and_has_pages_up_to_8() {
 #[test]
 fn a_command_on_a_part_of_a_long_string_reads_and_writes_one_path() {
     let mut owner = Owner::default();
-    owner.ask(&format!("SETRANGE {} x", STRING_LEN_MAX - 9));
+    owner.ask(&format!("SETRANGE {} x", SHORT_STRING_LEN_MAX - 9));
     let lines =
         ["SETBIT 33333333 1", "GETBIT 33333333", "GETRANGE 7000000 7000099", "APPEND x", "BITCOUNT -9 -1"];
     let on_the_key = ["STRLEN", "TYPE", "PEXPIRE 9", "PTTL"];

@@ -30,7 +30,7 @@ fn a_lock_has_one_holder_and_its_tokens_grow() {
     cluster.run(&release).is(5, "FAIL\n", "conflict: the register has no value; nothing was changed\n");
     assert!(version(&cluster.run_with_stdin("register set --if-absent -- lock -", b"\0\xff")) > token);
     assert_eq!(cluster.run("register get --raw lock").stdout, b"\0\xff");
-    cluster.file("long", &vec![0; (8 << 20) + 1]);
-    cluster.run("register set lock @long").is_usage_error("at most 8388608 bytes");
+    cluster.file("long", &vec![0; (64 << 20) + 1]);
+    cluster.run("register set lock @long").is_usage_error("at most 67108864 bytes");
     assert_eq!(cluster.run("register delete --json lock").json()["existed"], true);
 }

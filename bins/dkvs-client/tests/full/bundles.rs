@@ -76,7 +76,7 @@ fn a_faulty_file_stores_no_part_of_a_bundle() {
         (file(&[a()]).replace("{\"dkvs_export_end\":true}\n", ""), "cut off"),
         (file(&[a(), string(16, "b", "1"), a()]), "database 16 has the key a twice"),
         (file(&[a(), string(17, "a", "1"), string(16, "b", "1")]), "line 4: database 16 is a bundle"),
-        (file(&[a(), string(16, "b", &"x".repeat((8 << 20) + 1))]), "line 3: b has more than"),
+        (file(&[a(), string(16, "b", &"x".repeat((64 << 20) + 1))]), "line 3: b has more than"),
         (file(&[a(), string(16, &"k".repeat(70_000), "1")]), "line 3: "),
     ] {
         cluster.file("faulty", text.as_bytes());

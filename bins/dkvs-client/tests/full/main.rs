@@ -18,6 +18,7 @@ mod endings;
 mod inspection;
 mod kinds;
 mod large_collections;
+mod long_values;
 mod operations;
 mod registers;
 mod restore;

@@ -88,13 +88,13 @@ fn with_a_database_strings_become_registers() {
     let Some(redis) = Redis::start(&[]) else { return };
     let cluster = Cluster::start();
     // Two spaces make an empty key.
-    for command in ["SET visits 41", "SET lock me EX 3600", "SET  blank", "SETRANGE long 8388608 x"] {
+    for command in ["SET visits 41", "SET lock me EX 3600", "SET  blank", "SETRANGE long 67108864 x"] {
         redis.ask(command);
     }
     let import = format!("import --db 4 {}", redis.url(0));
     let first = cluster.run(&import);
     assert!(first.code == 4 && first.text().starts_with("FAIL 3 keys in "), "{first:?}");
-    assert!(first.stderr.contains("whose values have more than 8388608 bytes: long\n"), "{first:?}");
+    assert!(first.stderr.contains("whose values have more than 67108864 bytes: long\n"), "{first:?}");
     assert!(first.stderr.ends_with("\n1 key was not imported\n"), "{first:?}");
     cluster.run("keys --count").is(0, "0\n", "");
     cluster.run("register add --db 4 visits").is(0, "OK 42\n", "");
@@ -154,11 +154,11 @@ fn large_collections_are_copied_and_giant_elements_are_named_without_being_downl
         let bytes = stats.lines().find_map(|line| line.strip_prefix("total_net_output_bytes:")?.parse().ok());
         bytes.unwrap_or(u64::MAX)
     };
-    redis.eval("redis.call('HSET','giant','a',string.rep('x',2e7))");
+    redis.eval("redis.call('HSET','giant','a',string.rep('x',4e7))");
     let import = |login: &str| {
         let ran = cluster.run(&format!("import --json --db 1 redis://{login}@127.0.0.1:{}", redis.port));
         assert_eq!(ran.code, 4, "{ran:?}");
-        ran.json()["left_out"]["which have an element of more than 1048576 bytes"]["keys"].clone()
+        ran.json()["left_out"]["which have an element of more than 8388608 bytes"]["keys"].clone()
     };
     assert_eq!(import(":secret"), 1);
     assert!(sent() < 5_000_000, "{}", sent());
@@ -167,7 +167,7 @@ fn large_collections_are_copied_and_giant_elements_are_named_without_being_downl
     redis.ask("DEL giant");
     redis.eval("for i=1,2000 do redis.call('RPUSH','packed',string.rep('x',1e4)) end");
     redis.eval(
-        "redis.call('RPUSH','full',string.rep('x',2^20)) redis.call('RPUSH','over',string.rep('x',2^20+1))",
+        "redis.call('RPUSH','full',string.rep('x',2^23)) redis.call('RPUSH','over',string.rep('x',2^23+1))",
     );
     redis.ask("ACL SETUSER ann on >pass ~* +@read +@connection +multi +exec -memory");
     assert_eq!([import("ann:pass"), import(":secret")], [1, 1]);
@@ -177,7 +177,7 @@ fn large_collections_are_copied_and_giant_elements_are_named_without_being_downl
         .unwrap()
         .iter()
         .map(|size| format!("{} {}", size["key"], size["bytes"]));
-    assert_eq!(Vec::from_iter(sizes), ["\"packed\" 20008004", "\"full\" 1048584"]);
+    assert_eq!(Vec::from_iter(sizes), ["\"packed\" 20008004", "\"full\" 8388616"]);
 }
 
 #[test]

@@ -58,14 +58,14 @@ fn a_redis_that_fits_is_told_the_next_command() {
 #[test]
 fn each_obstacle_is_named_and_fails_the_check() {
     let Some(redis) = Redis::start(&["--databases", "64"]) else { return };
-    for command in ["-n 1 XADD log * a 1", "-n 2 SETRANGE long 8388608 x", "-n 3 SET a 1", "-n 40 SET far 1"]
+    for command in ["-n 1 XADD log * a 1", "-n 2 SETRANGE long 67108864 x", "-n 3 SET a 1", "-n 40 SET far 1"]
     {
         redis.ask(command);
     }
     redis.ask("PFADD visitors ada");
     let all = check(&redis, ":secret", "");
     for part in [
-        "in database 2, 1 keys, whose values have more than 8388608 bytes: long\n",
+        "in database 2, 1 keys, whose values have more than 67108864 bytes: long\n",
         "do not work (unknown to DKVS):\n    PFADD (1)\n",
         "This Redis does not fit:\n  - 1 key cannot be copied\n  - database 40 has keys",
     ] {

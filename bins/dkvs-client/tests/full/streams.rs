@@ -1,6 +1,6 @@
 //! Backups, restores and imports of streams.
 
-use dkvs::register::VALUE_LEN_MAX;
+use dkvs::register::{ELEMENT_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_tests::Plan;
 use dkvs_tests::redis::RedisFrontEnd;
 use serde_json::{Value, json};
@@ -75,7 +75,7 @@ fn a_stream_that_no_command_could_make_is_refused() {
         (with(r#"["b",""]"#, ""), "has no field"),
         (with(r#""b""#, "7"), "bytes must be a string"),
         (with("active", "idle"), "unknown field `idle`"),
-        (file(1, &entry(VALUE_LEN_MAX - 9)), "more than 1048576 bytes"),
+        (file(1, &entry(ELEMENT_LEN_MAX - 9)), "more than 8388608 bytes"),
     ] {
         cluster.file("bad", &content);
         cluster.run("verify bad").says(4, reason);

@@ -48,6 +48,7 @@ pub(crate) struct BundleCollector {
 struct Totals {
     expired: u64,
     has_streams: bool,
+    has_long_values: bool,
     /// A lower bound of the bundle's bytes. The proposer checks the exact number.
     len_min: usize,
 }
@@ -73,6 +74,7 @@ pub(crate) struct IncomingBundle {
     expiries: Sorted,
     values: Sorted,
     has_streams: bool,
+    has_long_values: bool,
 }
 
 /// Reads each key once, in the order of the directory.
@@ -134,6 +136,7 @@ impl BundleCollector {
             return Ok(());
         }
         self.totals.has_streams |= kind == Kind::STREAM;
+        self.totals.has_long_values |= value.needs_long_values();
         let fingerprint = value.fingerprint(kind);
         // The tree of a list does not count the lengths of its elements. A stream has up to two for each.
         let count = usize::try_from(fingerprint.count).unwrap_or(0);
@@ -166,7 +169,7 @@ impl BundleCollector {
     }
 
     pub(crate) async fn finish(self) -> io::Result<IncomingBundle> {
-        let Self { db, keep, totals: Totals { expired, has_streams, .. }, .. } = self;
+        let Self { db, keep, totals: Totals { expired, has_streams, has_long_values, .. }, .. } = self;
         let keys = self.keys.finish()?;
         let mut expiries = Sorter::new(Some(EntryOrder::Directory));
         let mut key_count = 0;
@@ -182,7 +185,18 @@ impl BundleCollector {
         let repeated = reader.repeated;
         let expiries = expiries.finish()?;
         let values = self.values.finish()?;
-        Ok(IncomingBundle { db, key_count, expired, repeated, keep, keys, expiries, values, has_streams })
+        Ok(IncomingBundle {
+            db,
+            key_count,
+            expired,
+            repeated,
+            keep,
+            keys,
+            expiries,
+            values,
+            has_streams,
+            has_long_values,
+        })
     }
 
     /// Returns its place.
@@ -205,7 +219,10 @@ impl BundleCollector {
 impl IncomingBundle {
     /// Fails if the cluster is too old for one of its values.
     pub(crate) async fn check_types(&self, cluster: &Cluster) -> Result<(), Error> {
-        if self.has_streams { cluster.require_streams().await } else { Ok(()) }
+        if self.has_streams {
+            cluster.require_streams().await?;
+        }
+        if self.has_long_values { cluster.require_long_values().await } else { Ok(()) }
     }
 
     /// Replaces all keys of the bundle. With a `snapshot`, it fails if the bundle has changed since that was read.
@@ -268,6 +285,7 @@ impl IncomingBundle {
         Ok(upload.finish().await?)
     }
 
+    /// `number` is what follows a tag.
     fn explained(&self, error: RegisterError) -> Error {
         let RegisterError::Conflict { .. } = error else { return error.into() };
         Error::refusal(format!(

@@ -8,9 +8,9 @@ mod write;
 
 use std::time::{Duration, Instant};
 
-use dkvs::register::{BUNDLES, STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs::register::{BUNDLES, Features};
 use dkvs::{Bytes, Client, Durability, Got};
-use dkvs_core::membership::features::{BUNDLES_PROTOCOL, PAGED_STRINGS_PROTOCOL, STREAMS_PROTOCOL};
+use dkvs_core::membership::features::{BUNDLES_PROTOCOL, LONG_VALUES_PROTOCOL, STREAMS_PROTOCOL};
 use tokio::time::sleep;
 
 pub(crate) use self::listing::ListedKeys;
@@ -78,13 +78,9 @@ impl Cluster {
         self.client.ring().features().speaks(STREAMS_PROTOCOL)
     }
 
-    /// The longest string in a register or a bundle. The view must be fresh.
-    pub(crate) fn string_len_max(&self) -> usize {
-        if self.client.ring().features().speaks(PAGED_STRINGS_PROTOCOL) {
-            STRING_LEN_MAX
-        } else {
-            VALUE_LEN_MAX
-        }
+    /// The view must be fresh.
+    pub(crate) fn features(&self) -> Features {
+        self.client.ring().features()
     }
 
     /// Waits a moment for a new cluster, and fails if it still cannot have bundles.
@@ -97,16 +93,25 @@ impl Cluster {
 
     /// Fails if the cluster cannot have streams. An older server would store one, but could not read it.
     pub(crate) async fn require_streams(&self) -> Result<(), Error> {
-        if !self.supports_streams() {
+        self.require(STREAMS_PROTOCOL, "streams").await
+    }
+
+    /// Fails if the cluster has the lower limits of an older release. Servers do not look into an upload.
+    pub(crate) async fn require_long_values(&self) -> Result<(), Error> {
+        self.require(LONG_VALUES_PROTOCOL, "strings above 8 MiB and elements above 1 MiB").await
+    }
+
+    async fn require(&self, protocol: u16, features: &str) -> Result<(), Error> {
+        if !self.features().speaks(protocol) {
             // The read of any register waits for a new cluster, and brings the view up to date.
             let register = self.client.register(1, Bytes::new());
             self.retry(|| register.open()).await?;
         }
-        if self.supports_streams() {
+        if self.features().speaks(protocol) {
             return Ok(());
         }
         Err(Error::refusal(format!(
-            "streams need protocol {STREAMS_PROTOCOL}: upgrade all servers, and let any membership change end"
+            "{features} need protocol {protocol}: upgrade all servers, and let any membership change end"
         )))
     }
 }

@@ -53,7 +53,8 @@ pub struct Export {
 enum FirstRead {
     /// `None` if the key was deleted since its page was read.
     Whole(Option<KeyLines>),
-    /// A collection above 1 MiB, with its database. To bound the memory, these are read one at a time.
+    /// A collection above 1 MiB or a string above 8 MiB, with its database. To bound the memory, these are read one at
+    /// a time.
     Large(u8, Bytes),
 }
 
@@ -325,8 +326,8 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<FirstRead
         return Ok(FirstRead::Whole(KeyLines::of_key(&key, &got)));
     };
     let register = cluster.client.register(db, key.clone());
-    let get = async || match register.get().await {
-        Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => Ok(None),
+    let get = async || match register.get_short().await {
+        Err(RegisterError::Rejected(CommandError::TooLongToFetch | CommandError::ReplyTooLong)) => Ok(None),
         got => got.map(Some),
     };
     let got = cluster.retry(get).await.map_err(|error| error.at_key(Some(db), &key))?;

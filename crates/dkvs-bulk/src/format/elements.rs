@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use dkvs::register::{Collection, Kind, VALUE_LEN_MAX};
+use dkvs::register::{Collection, ELEMENT_LEN_MAX, Kind};
 use dkvs_commands::StreamElement;
 use serde::Deserialize;
 use serde_json::Value as Json;
@@ -34,7 +34,7 @@ pub(super) fn encode(kind: Kind, elements: &Json) -> Result<Bytes, String> {
         }
         _ => return Err(format!("a {} has no \"elements\"", kind.name())),
     };
-    let too_long = |_| format!("the {} has more than {VALUE_LEN_MAX} bytes in one element", kind.name());
+    let too_long = |_| format!("the {} has more than {ELEMENT_LEN_MAX} bytes in one element", kind.name());
     collection.encode_large().map_err(too_long)
 }
 
@@ -111,7 +111,7 @@ mod tests {
             (Kind::HASH, json!({"a": "1"}), "must be an array"),
             (Kind::LIST, json!(["a", 7]), "element 2: bytes must be a string"),
             (Kind::LIST, json!([{"base64": "?"}]), "element 1: \"base64\": "),
-            (Kind::LIST, json!(["x".repeat(VALUE_LEN_MAX + 1)]), "the list has more than"),
+            (Kind::LIST, json!(["x".repeat(ELEMENT_LEN_MAX + 1)]), "the list has more than"),
             (Kind::SET, json!(["a", {"base64": "YQ=="}]), "\"a\" twice"),
             (Kind::HASH, json!([["a", "1"], ["a", "2"]]), "\"a\" twice"),
             (Kind::HASH, json!(["a", "1"]), "[FIELD, VALUE]"),

@@ -3,13 +3,16 @@
 //! A line may have 256 MiB, from a gzip of 250 kB. Parsed JSON takes up to a hundred times its text, and serde's errors
 //! quote whole strings. So one pass, which allocates nothing, first refuses lines that no export has.
 
-use dkvs::register::VALUE_LEN_MAX;
+use dkvs::register::{ELEMENT_LEN_MAX, VALUE_LEN_MAX};
 
 /// Commas, brackets and braces. An element of a collection takes 4 bytes of a register or more, and has two of these.
 const MARKS_MAX: usize = VALUE_LEN_MAX / 2 + 1_024;
 
+/// The same in a line with an entry of a stream, which may consist of short fields.
+const STREAM_MARKS_MAX: usize = MARKS_MAX + ELEMENT_LEN_MAX / 2;
+
 /// A string other than a value. JSON may write a byte of an element as `\u0000`.
-const STRING_LEN_MAX: usize = 6 * VALUE_LEN_MAX;
+const STRING_LEN_MAX: usize = 6 * ELEMENT_LEN_MAX;
 
 /// An error keeps so many characters of its start, and as many of its end.
 const QUOTED_MAX: usize = 300;
@@ -21,6 +24,7 @@ pub(super) fn check(line: &[u8]) -> Result<(), String> {
     }
     let mut rest = line;
     let mut marks = 0;
+    let mut marks_max = MARKS_MAX;
     let mut field = &b""[..];
     while let Some((&byte, after)) = rest.split_first() {
         rest = after;
@@ -32,10 +36,13 @@ pub(super) fn check(line: &[u8]) -> Result<(), String> {
             let is_field = after.trim_ascii_start().starts_with(b":");
             rest = after;
             field = if is_field { string } else { b"" };
+            if field == b"fields" {
+                marks_max = STREAM_MARKS_MAX;
+            }
         } else if matches!(byte, b',' | b'[' | b'{') {
             marks += 1;
             field = b"";
-            if marks > MARKS_MAX {
+            if marks > marks_max {
                 return Err("it has more elements or siblings than any key can have".into());
             }
         }
@@ -109,5 +116,7 @@ mod tests {
         let list = r#"{"db":1,"key":"a","type":"list","elements":["#;
         assert!(read(list, r#"{"base64":""},"#, VALUE_LEN_MAX / 4 - 8, r#"""]}"#).is_ok());
         assert!(read(r#"{"key":"a","value" : ""#, r#",\"["#, 2 * VALUE_LEN_MAX, r#""}"#).is_ok());
+        let entry = r#"{"db":1,"key":"a","type":"stream","elements":[{"entry":{"id":"1-0","fields":["#;
+        assert!(read(entry, r#"["",""],"#, MARKS_MAX / 3, r#"["",""]]}}]}"#).is_ok());
     }
 }

@@ -159,6 +159,9 @@ async fn add_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Res
     if kind == Kind::STREAM {
         cluster.require_streams().await?;
     }
+    if value.needs_long_values() {
+        cluster.require_long_values().await?;
+    }
     let register = cluster.client.register(db, key.clone());
     // The condition would fail only after the upload.
     if matches!(value, Payload::Large(_)) && cluster.retry(|| fetch(&register)).await?.is_some() {

@@ -3,7 +3,7 @@
 //! A file or a Redis gives [elements](StreamElement). They become records, which are sorted and stored like the entries
 //! of any other collection. Servers do not look into such a value, so all checks are here.
 
-use dkvs::register::Kind;
+use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::{Element, StreamElement, StreamEncoder};
 
 use super::fingerprint::Fingerprinter;
@@ -15,6 +15,8 @@ pub(crate) struct StreamCollector {
     encoder: StreamEncoder,
     hasher: Fingerprinter,
     records: Collector,
+    /// Whether an entry has more than 1 MiB.
+    has_long_entry: bool,
 }
 
 impl StreamCollector {
@@ -23,6 +25,7 @@ impl StreamCollector {
             encoder: StreamEncoder::default(),
             hasher: Fingerprinter::new(Kind::STREAM),
             records: Collector::new(Kind::STREAM, keep),
+            has_long_entry: false,
         }
     }
 
@@ -35,6 +38,12 @@ impl StreamCollector {
         for record in self.encoder.encode(element).map_err(|reason| reason.to_string())? {
             self.records.push(Element { name: &record, ..Element::default() })?;
         }
+        if let StreamElement::Entry { fields, .. } = element {
+            let lens = fields
+                .iter()
+                .map(|(field, value)| field.0.len() + value.0.len() + 2 * StreamElement::WORD_OVERHEAD);
+            self.has_long_entry |= lens.sum::<usize>() > VALUE_LEN_MAX;
+        }
         self.hasher.add_decoded(element);
         Ok(())
     }
@@ -43,7 +52,8 @@ impl StreamCollector {
         self.encoder.finish().map_err(|reason| reason.to_string())?;
         let mut value = self.records.finish()?.expect("a whole stream has the record of its counters");
         if let Payload::Large(large) = &mut value {
-            // That of the records would depend on their layout.
+            // Those of the records would depend on their layout.
+            large.has_long_element = self.has_long_entry;
             large.fingerprint = self.hasher.fingerprint;
         }
         Ok(value)

@@ -1,6 +1,6 @@
 //! Where the keys of a Redis go: the limits there, and the write that replaces a value unless it is equal.
 
-use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Kind, STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, ELEMENT_LEN_MAX, Kind, STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs::{Bytes, ClientConfig, RunChange, RunOutcome, WallMs};
 
 use crate::cluster::{Cluster, KeyJob, put, put_in_run, set, set_in_run};
@@ -15,7 +15,7 @@ const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keyspace {
     Quorum,
-    Registers { string_len_max: usize, collection_len_max: usize, has_streams: bool },
+    Registers { string_len_max: usize, element_len_max: usize, collection_len_max: usize, has_streams: bool },
 }
 
 /// The quorum keys of a cluster, or one of its databases.
@@ -37,6 +37,7 @@ impl Keyspace {
     /// Those of this release.
     pub(super) const REGISTERS: Self = Self::Registers {
         string_len_max: STRING_LEN_MAX,
+        element_len_max: ELEMENT_LEN_MAX,
         collection_len_max: COLLECTION_LEN_MAX,
         has_streams: true,
     };
@@ -62,6 +63,18 @@ impl Keyspace {
         format!("whose values have more than {} bytes", self.value_len_max(kind))
     }
 
+    pub(super) fn element_len_max(self) -> usize {
+        match self {
+            Self::Quorum => VALUE_LEN_MAX,
+            Self::Registers { element_len_max, .. } => element_len_max,
+        }
+    }
+
+    /// The reason for a collection with an element that is too long.
+    pub(super) fn long_element(self) -> String {
+        format!("which have an element of more than {} bytes", self.element_len_max())
+    }
+
     /// The reason why no key can have this name, if there is one.
     pub(super) fn misfit_of_name(self, key: &[u8]) -> Option<String> {
         let names = match self {
@@ -84,12 +97,14 @@ impl Destination<'_> {
         match self.db {
             None => Keyspace::Quorum,
             Some(_) if self.cluster.client.has_large_collections() => Keyspace::Registers {
-                string_len_max: self.cluster.string_len_max(),
+                string_len_max: self.cluster.features().string_len_max(),
+                element_len_max: self.cluster.features().element_len_max(),
                 collection_len_max: COLLECTION_LEN_MAX,
                 has_streams: self.cluster.supports_streams(),
             },
             Some(_) => Keyspace::Registers {
                 string_len_max: VALUE_LEN_MAX,
+                element_len_max: VALUE_LEN_MAX,
                 collection_len_max: VALUE_LEN_MAX,
                 has_streams: false,
             },

@@ -12,8 +12,8 @@ const NAMES_SHOWN: usize = 3;
 /// The reason for a key that had another type when it was read than when it was measured.
 pub(super) const CHANGED: &str = "whose type changed during the import";
 
-/// The reason for a collection with an element that is longer than a register allows.
-pub(super) const LONG_ELEMENT: &str = "which have an element of more than 1048576 bytes";
+/// The reason for a stream with such a name.
+pub(super) const LONG_NAME: &str = "which have a group or consumer with a name of more than 1048576 bytes";
 
 /// The reason for a stream in a cluster of an older release.
 pub(super) const NO_STREAMS: &str = "which are streams, and need an upgrade of all servers";

@@ -13,7 +13,7 @@ use dkvs_resp::Reply;
 use super::budget::Budget;
 use super::connection::Redis;
 use super::destination::Keyspace;
-use super::left_out::{LONG_ELEMENT, NO_MEMORY, NO_STREAMS};
+use super::left_out::{NO_MEMORY, NO_STREAMS};
 use super::pieces::{FRAMING_LEN, Pieces, Walk};
 use super::replies::Replies;
 use super::source::Source;
@@ -99,7 +99,7 @@ impl Measured {
         let is_too_long =
             if kind == Kind::STRING { self.len > into.value_len_max(kind) } else { self.is_too_long };
         if self.has_long_element {
-            Err(LONG_ELEMENT.into())
+            Err(into.long_element())
         } else if is_too_long {
             Err(into.too_long(kind))
         } else if self.lacks_memory {
@@ -117,8 +117,8 @@ impl Measured {
     }
 
     /// Begins a walk through it, with what measuring has shown.
-    pub(super) fn pieces(&self, kind: Kind) -> Pieces {
-        Pieces::new(self.key.clone(), kind, self.len / self.elements.max(1), self.element_len)
+    pub(super) fn pieces(&self, kind: Kind, into: Keyspace) -> Pieces {
+        Pieces::new(self.key.clone(), kind, into, self.len / self.elements.max(1), self.element_len)
     }
 
     /// The `COUNT` that gets all pending entries of a stream, also if they have become some more.
@@ -249,11 +249,12 @@ async fn settle_by_memory<'a>(
         // The memory of a stream is no sign of its length: Redis reports about 1 kB for each pending entry.
         if kind != Kind::STREAM {
             found.is_too_long |= found.len > LONG_MEMORY * len_max + count * BOOKKEEPING_MAX;
-            found.has_long_element = found.len > count.max(1).saturating_mul(LONG_MEMORY * VALUE_LEN_MAX);
+            found.has_long_element =
+                found.len > count.max(1).saturating_mul(LONG_MEMORY * into.element_len_max());
             found.check_memory(budget);
         }
         if !found.is_settled() && memory.is_none_or(|memory| memory > short) {
-            let mut pieces = Pieces::new(found.key.clone(), kind, found.element_len, 0);
+            let mut pieces = Pieces::new(found.key.clone(), kind, into, found.element_len, 0);
             let is_told = count <= SUMMED_MAX && short > 0;
             pieces.unseen_len = memory.filter(|_| is_told).unwrap_or(usize::MAX);
             unsure.push(Probe { found, kind, pieces });

@@ -9,6 +9,7 @@ use dkvs::register::Kind;
 use dkvs_commands::{Element, EntryId, StreamElement};
 
 use super::budget::Budget;
+use super::destination::Keyspace;
 use super::replies::Replies;
 use super::source::Source;
 use super::stream::{ReceivedEntry, read_entry};
@@ -17,7 +18,7 @@ use crate::error::Error;
 /// About the most that the protocol adds to an element, with the digits of a score.
 pub(super) const FRAMING_LEN: usize = 48;
 
-/// The length of unseen elements in a row that must not evict keys. The limit of 1 MiB would make most pieces tiny.
+/// The length of unseen elements in a row that must not evict keys. The limit of an element would make most pieces tiny.
 const ELEMENT_LEN_FEARED: usize = 128 << 10;
 
 /// A piece of a scan has capacity for so many of the longest element, because they may meet by chance.
@@ -33,6 +34,7 @@ const PIECE_MAX: usize = 1_024;
 pub(super) struct Pieces {
     key: Bytes,
     kind: Kind,
+    element_len_max: usize,
     cursor: usize,
     /// The cursor of a stream.
     next_id: EntryId,
@@ -67,10 +69,17 @@ pub(super) enum Received<'a> {
 
 impl Pieces {
     /// `longest_len` is 0 unless an earlier walk has told it.
-    pub(super) fn new(key: Bytes, kind: Kind, element_len: usize, longest_len: usize) -> Self {
+    pub(super) fn new(
+        key: Bytes,
+        kind: Kind,
+        into: Keyspace,
+        element_len: usize,
+        longest_len: usize,
+    ) -> Self {
         Self {
             key,
             kind,
+            element_len_max: into.element_len_max(),
             cursor: 0,
             next_id: EntryId::default(),
             count: PIECE_FIRST,
@@ -182,11 +191,12 @@ impl Pieces {
             return Err(peer.bad_reply());
         }
         let kind = self.kind;
+        let len_max = self.element_len_max;
         let add = |element: Element<'_>| {
             self.add(element.flat_len(kind));
             take(Received::Element(element))
         };
-        let skipped_len = replies.elements(kind, words, add).await?;
+        let skipped_len = replies.elements(kind, words, len_max, add).await?;
         if skipped_len > 0 {
             self.add(skipped_len);
             self.has_long_element = true;
@@ -205,7 +215,7 @@ impl Pieces {
         for _ in 0..count {
             let entry = read_entry(replies).await?;
             self.add(entry.len.saturating_add(StreamElement::ENTRY_OVERHEAD));
-            self.has_long_element |= entry.is_too_long();
+            self.has_long_element |= entry.len > self.element_len_max;
             next_id = entry.id.successor();
             take(Received::Entry(entry))?;
         }

@@ -14,7 +14,7 @@ use dkvs_commands::Element;
 use dkvs_resp::Reply;
 
 use super::destination::Keyspace;
-use super::left_out::{CHANGED, LONG_ELEMENT};
+use super::left_out::CHANGED;
 use super::measure::Measured;
 use super::outcome::Outcome;
 use super::peer::{Peer, error_in};
@@ -202,11 +202,12 @@ async fn collection(
         if elements.flat_len() > len_max { Ok(()) } else { Ok(elements.push(element)?) }
     };
     let words = replies.array_of(key).await?;
-    let has_long_element = replies.elements(kind, words.unwrap_or(0), take).await? > 0;
+    let has_long_element =
+        replies.elements(kind, words.unwrap_or(0), into.element_len_max(), take).await? > 0;
     Ok(match words {
         Some(0) => Outcome::Gone,
         None => Outcome::Misfit(CHANGED.into()),
-        Some(_) if has_long_element => Outcome::Misfit(LONG_ELEMENT.into()),
+        Some(_) if has_long_element => Outcome::Misfit(into.long_element()),
         Some(_) => collected(elements, kind, into)?.ok_or_else(|| replies.peer.bad_reply())?,
     })
 }
@@ -279,11 +280,11 @@ async fn collection_in_pieces(
         Received::Element(element) => Ok(elements.push(element)?),
         Received::Entry(_) => unreachable!("only streams have entries"),
     };
-    let mut pieces = found.pieces(kind);
+    let mut pieces = found.pieces(kind, into);
     pieces.read_all(source, into.value_len_max(kind), take).await?;
     Ok(match pieces.state {
         Walk::Replaced => Outcome::Misfit(CHANGED.into()),
-        _ if pieces.has_long_element => Outcome::Misfit(LONG_ELEMENT.into()),
+        _ if pieces.has_long_element => Outcome::Misfit(into.long_element()),
         Walk::Unfinished | Walk::Ended => collected(elements, kind, into)?.unwrap_or(Outcome::Torn),
     })
 }
@@ -295,7 +296,7 @@ async fn stream_in_pieces(source: &Source, found: &Measured, into: Keyspace) -> 
         Received::Entry(entry) => stream.push_entry(entry),
         Received::Element(_) => unreachable!("streams have only entries"),
     };
-    let mut pieces = found.pieces(Kind::STREAM);
+    let mut pieces = found.pieces(Kind::STREAM, into);
     pieces.read_all(source, into.value_len_max(Kind::STREAM), take).await?;
     let count = found.pending_asked().to_string();
     let command: Vec<&[u8]> = vec![b"XINFO", b"STREAM", &found.key, b"FULL", b"COUNT", count.as_bytes()];

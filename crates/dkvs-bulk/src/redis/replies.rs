@@ -3,7 +3,7 @@
 //! Only a single reply shows a collection at one moment, and it may have a gigabyte. So a caller can take the elements
 //! of an array one at a time.
 
-use dkvs::register::{Kind, VALUE_LEN_MAX};
+use dkvs::register::{ELEMENT_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs_commands::Element;
 use dkvs_resp::Reply;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, copy_buf, sink};
@@ -105,12 +105,13 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// Passes the elements in an array of so many `words` to `take`. It skips those that are too long, and returns
-    /// their flat length.
+    /// Passes the elements in an array of so many `words` to `take`. It skips those of more than `len_max` bytes, and
+    /// returns their flat length.
     pub(super) async fn elements(
         &mut self,
         kind: Kind,
         words: usize,
+        len_max: usize,
         mut take: impl FnMut(Element<'_>) -> Result<(), Error>,
     ) -> Result<usize, Error> {
         let width = if matches!(kind, Kind::HASH | Kind::SORTED_SET) { 2 } else { 1 };
@@ -131,7 +132,7 @@ impl<'a> Replies<'a> {
                 let score = str::from_utf8(&second).ok().and_then(|text| text.parse::<f64>().ok());
                 element.score = score.filter(|score| !score.is_nan()).ok_or_else(|| self.peer.bad_reply())?;
             }
-            if len > VALUE_LEN_MAX {
+            if len > len_max {
                 skipped_len += Element::default().flat_len(kind) + len;
             } else {
                 take(element)?;
@@ -182,7 +183,7 @@ impl<'a> Replies<'a> {
     pub(super) async fn word(&mut self, into: &mut Vec<u8>) -> Result<usize, Error> {
         let ReplyStart::Bulk(len) = self.start().await? else { return Err(self.peer.bad_reply()) };
         into.clear();
-        let read = if len > VALUE_LEN_MAX {
+        let read = if len > ELEMENT_LEN_MAX {
             copy_buf(&mut (&mut self.reader).take(len as u64), &mut sink()).await.map(drop)
         } else {
             into.resize(len, 0);
@@ -233,7 +234,7 @@ mod tests {
         let stream = async |mut bytes: &[u8]| {
             let mut replies = Replies::new(&peer, &mut bytes);
             let words = replies.array_of(b"k").await?.unwrap();
-            replies.elements(Kind::SORTED_SET, words, |_| Ok(())).await
+            replies.elements(Kind::SORTED_SET, words, ELEMENT_LEN_MAX, |_| Ok(())).await
         };
         for len in 0..=reply.len() {
             let is_whole = len == reply.len();

@@ -3,12 +3,12 @@
 //! Only that reply has the entries, the groups and the pending entries of one moment. Its maps have gained fields with
 //! the releases of Redis. So unknown fields are skipped, and those that an older release lacks get a default.
 
-use dkvs::register::{Kind, VALUE_LEN_MAX};
+use dkvs::register::{ELEMENT_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs_commands::{EntryId, ReadableBuf, StreamElement};
 
 use super::destination::Keyspace;
 use super::from_reply::FromReply;
-use super::left_out::{CHANGED, LONG_ELEMENT};
+use super::left_out::{CHANGED, LONG_NAME};
 use super::outcome::Outcome;
 use super::peer::error_in;
 use super::replies::{Replies, ReplyStart};
@@ -59,17 +59,11 @@ pub(super) async fn read_entry(replies: &mut Replies<'_>) -> Result<ReceivedEntr
         let mut value = Vec::new();
         let len = replies.word(&mut field).await? + replies.word(&mut value).await?;
         entry.len += len + 2 * StreamElement::WORD_OVERHEAD;
-        if !entry.is_too_long() {
+        if entry.len <= ELEMENT_LEN_MAX {
             entry.fields.push((ReadableBuf(field), ReadableBuf(value)));
         }
     }
     Ok(entry)
-}
-
-impl ReceivedEntry {
-    pub(super) fn is_too_long(&self) -> bool {
-        self.len > VALUE_LEN_MAX
-    }
 }
 
 impl StreamReader {
@@ -80,8 +74,8 @@ impl StreamReader {
 
     pub(super) fn push_entry(&mut self, entry: ReceivedEntry) -> Result<(), Error> {
         self.entries += 1;
-        if entry.is_too_long() {
-            self.misfit = Some(LONG_ELEMENT.into());
+        if entry.len > self.into.element_len_max() {
+            self.misfit = Some(self.into.long_element());
         }
         self.push(&StreamElement::Entry { id: entry.id, fields: entry.fields })
     }
@@ -214,7 +208,7 @@ impl StreamReader {
     async fn name(&mut self, replies: &mut Replies<'_>) -> Result<ReadableBuf, Error> {
         let mut name = Vec::new();
         if replies.word(&mut name).await? > VALUE_LEN_MAX {
-            self.misfit = Some(LONG_ELEMENT.into());
+            self.misfit = Some(LONG_NAME.into());
         }
         Ok(ReadableBuf(name))
     }

@@ -170,6 +170,9 @@ impl Visit<'_> {
         if saved.as_ref().is_some_and(|saved| saved.kind == Kind::STREAM) {
             cluster.require_streams().await?;
         }
+        if saved.as_ref().is_some_and(|saved| saved.value.needs_long_values()) {
+            cluster.require_long_values().await?;
+        }
         let wanted = saved.as_ref().map(|saved| (saved.kind, &saved.value));
         let found = if self.may_exist { cluster.retry(|| find(&register, wanted)).await? } else { None };
         self.len += found.as_ref().map_or(0, |found| found.stored.value.len());

@@ -73,8 +73,8 @@ From a running Redis or Valkey:
   With --db, strings, hashes, lists, sets, sorted sets and streams become
   registers, with their expiries. A stream keeps its groups, consumers and
   pending entries.
-  Other types, strings over 8 MiB and collections over 1 GiB are named, and the
-  exit status is then 4.
+  Other types, strings over 64 MiB and collections over 1 GiB are named, and
+  the exit status is then 4.
   Without --db, strings become the keys of put and get, and all other keys are
   only named.
   The value in Redis replaces the one in the cluster. A second run does not

@@ -59,7 +59,7 @@ pub(crate) enum RegisterCommand {
         /// The register to write, up to 32768 bytes
         #[arg(value_parser = bytes())]
         key: Bytes,
-        /// TEXT, @FILE, - for stdin, or @@TEXT for a text that starts with @; up to 8 MiB
+        /// TEXT, @FILE, - for stdin, or @@TEXT for a text that starts with @; up to 64 MiB
         #[arg(value_parser = OsStringValueParser::new().map(ValueArg::read))]
         value: ValueArg,
         /// Let the value expire after this time: 500ms, 30s, 5m, 1h, 7d, or seconds without a unit

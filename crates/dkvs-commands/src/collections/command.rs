@@ -15,7 +15,7 @@ use super::streams::StreamCommand;
 use super::table::Table;
 use super::whole::whole;
 use crate::command::Command;
-use crate::error::{CommandError, ParseError};
+use crate::error::{CommandError, LONG_STEP_LEN_MAX, ParseError};
 use crate::reply::{Class, Reply};
 use crate::slot::Slot;
 use crate::tree::Pager;
@@ -124,24 +124,49 @@ impl CollectionCommand {
         self.for_stream().is_some_and(StreamCommand::needs_time)
     }
 
-    /// Whether it has so many elements that no message takes it. Only a long step can run it then.
+    /// Whether its arguments are so long that no message takes it. Only a long step can run it then.
     pub(crate) fn has_long_arguments(&self) -> bool {
-        self.has_elements_beyond(VALUE_LEN_MAX)
+        self.carried_len() > VALUE_LEN_MAX
     }
 
-    /// Whether it takes any number of elements, and these have more than `len_max` bytes.
-    fn has_elements_beyond(&self, len_max: usize) -> bool {
-        let takes_many = matches!(
-            &*self.operation,
-            Operation::Hash(HashCommand::GetMany(_) | HashCommand::Set { .. } | HashCommand::Delete(_))
-                | Operation::List(ListCommand::Push { .. })
-                | Operation::Set(SetCommand::HasMany(_) | SetCommand::Add(_) | SetCommand::Remove(_))
-                | Operation::SortedSet(
-                    SortedSetCommand::Scores(_) | SortedSetCommand::Add(..) | SortedSetCommand::Remove(_)
-                )
-                | Operation::Stream(StreamCommand::Delete(_) | StreamCommand::Acknowledge(..))
-        );
-        takes_many && self.carried_len() > len_max
+    /// Whether an argument is longer than an element may be. The names in a stream keep the limit of a flat value.
+    pub(crate) fn is_too_long(&self, element_len_max: usize) -> bool {
+        let len = self.carried_len();
+        match &*self.operation {
+            _ if len <= VALUE_LEN_MAX => false,
+            Operation::Hash(
+                HashCommand::GetMany(items)
+                | HashCommand::Set { pairs: items, .. }
+                | HashCommand::Delete(items),
+            )
+            | Operation::List(ListCommand::Push { elements: items, .. })
+            | Operation::Set(
+                SetCommand::HasMany(items) | SetCommand::Add(items) | SetCommand::Remove(items),
+            )
+            | Operation::SortedSet(
+                SortedSetCommand::Scores(items)
+                | SortedSetCommand::Add(items, _)
+                | SortedSetCommand::Remove(items),
+            ) => len > LONG_STEP_LEN_MAX || items.words().any(|word| word.len() > element_len_max),
+            Operation::List(ListCommand::Insert { pivot, element, .. }) => {
+                pivot.len().max(element.len()) > element_len_max
+            }
+            // A range has a member at each end.
+            Operation::SortedSet(
+                SortedSetCommand::Count(_)
+                | SortedSetCommand::Range(_)
+                | SortedSetCommand::RemoveRange(_)
+                | SortedSetCommand::KeepRange(_),
+            ) => len > 2 * element_len_max,
+            Operation::Hash(_) | Operation::List(_) | Operation::Set(_) | Operation::SortedSet(_) => {
+                len > element_len_max
+            }
+            Operation::Stream(StreamCommand::Add(addition)) => addition.entry_len() > element_len_max,
+            Operation::Stream(StreamCommand::Delete(_) | StreamCommand::Acknowledge(..)) => {
+                len > LONG_STEP_LEN_MAX
+            }
+            Operation::Stream(_) | Operation::Sort(_) | Operation::Store(..) => true,
+        }
     }
 
     pub(crate) fn class(&self) -> Class {
@@ -173,10 +198,13 @@ impl CollectionCommand {
     pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
         let seed = self.seed;
         let budget = WorkBudget(pager);
-        if self.has_elements_beyond(budget.run_limits().arguments_len_max) {
+        let carried_len = self.carried_len();
+        if self.is_too_long(budget.element_len_max()) {
+            return Err(CommandError::ArgumentsTooLong);
+        } else if carried_len > budget.run_limits().arguments_len_max {
             return Err(CommandError::ChangeTooLarge);
         }
-        budget.spend_bytes(self.carried_len())?;
+        budget.spend_bytes(carried_len)?;
         if let Some(value) = &slot.value
             && self.passes_flat_value()
         {

@@ -101,9 +101,10 @@ impl Draft<'_> {
     }
 
     fn write(&mut self, edit: TableEdit<'_>) -> Result<(), CommandError> {
+        let len_max = self.budget.element_len_max();
         // A stream's record is longer than the entry in it.
         let is_too_long =
-            |(_, element): &(usize, Element<'_>)| element.name.len() + element.value.len() > VALUE_LEN_MAX;
+            |(_, element): &(usize, Element<'_>)| element.name.len() + element.value.len() > len_max;
         if self.table.kind() != Kind::STREAM && edit.added.iter().any(is_too_long) {
             return Err(CommandError::ArgumentsTooLong);
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
+use dkvs_core::register::{COLLECTION_LEN_MAX, ELEMENT_LEN_MAX, Kind, VALUE_LEN_MAX};
 
 use super::flat::{Element, Flat, set_order};
 use crate::error::CommandError;
@@ -66,15 +66,18 @@ impl Collection {
     /// Like [`encode`](Self::encode), up to the largest collection that a register holds.
     ///
     /// # Errors
-    /// As for `encode`, with a limit of 1 GiB, and of 1 MiB for each element.
+    /// As for `encode`, with a limit of 1 GiB, and of 8 MiB for each element.
     pub fn encode_large(&self) -> Result<Bytes, CommandError> {
-        if self.longest_element() > VALUE_LEN_MAX {
+        if self.longest_element() > ELEMENT_LEN_MAX {
             return Err(CommandError::TooLong);
         }
         self.encode_within(COLLECTION_LEN_MAX)
     }
 
-    fn longest_element(&self) -> usize {
+    /// The bytes of its longest element, with its field.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn longest_element(&self) -> usize {
         let longest = match self {
             Self::Hash(fields) => fields.iter().map(|(name, value)| name.len() + value.len()).max(),
             Self::List(elements) | Self::Set(elements) => elements.iter().map(Bytes::len).max(),

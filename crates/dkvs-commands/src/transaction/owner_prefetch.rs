@@ -13,7 +13,9 @@ use crate::tree::{PageLimits, PageSource, Pager};
 /// Runs the commands of a [`Miss`](super::Miss) and drops their results. `source` sees which pages they read.
 pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {
     let Ok(Prefetch { snapshot, commands }) = codec::decode(encoded) else { return };
-    let pager = Pager::new(source, PageLimits::default(), PageIds::default());
+    let mut pager = Pager::new(source, PageLimits::default(), PageIds::default());
+    // No result is stored, so only the client's run has to keep the limits of an older cluster.
+    pager.has_long_values = true;
     if let Some(bundle) =
         snapshot.as_ref().filter(|snapshot| snapshot.kind == Kind::BUNDLE).and_then(Descriptor::of)
     {

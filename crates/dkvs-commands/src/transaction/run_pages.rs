@@ -49,6 +49,7 @@ pub struct RunPages {
     pub(super) limits: PageLimits,
     pub(super) has_paged_strings: bool,
     pub(super) bundle_len_max: usize,
+    pub(super) has_long_values: bool,
     /// The pages that the run has read. Its page commit needs them again, whatever the cache evicts.
     read: RefCell<PageMap>,
     /// The rest of the budget, in bytes of pages. `None` once the run is over budget.
@@ -74,6 +75,7 @@ impl RunPages {
             limits,
             has_paged_strings: false,
             bundle_len_max: limits.collection_len_max,
+            has_long_values: false,
             read: RefCell::default(),
             work_left: Cell::new(Some(usize::MAX)),
             run_limits: RunLimits::SHORT,
@@ -92,6 +94,13 @@ impl RunPages {
     #[must_use]
     pub fn with_bundle_len_max(self, len_max: u64) -> Self {
         Self { bundle_len_max: self.limits.bundle_len_max(len_max), ..self }
+    }
+
+    /// Allows strings above 8 MiB and elements above 1 MiB, if all servers know those.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_long_values(self, are_known: bool) -> Self {
+        Self { has_long_values: are_known, ..self }
     }
 
     /// Gives a run on an event loop a budget of work, in bytes of pages.

@@ -19,7 +19,7 @@ use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::items::ITEMS_LEN_MAX;
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::stored_string::{flat_string_len_max, paginate_string};
+use crate::stored_string::{check_string_write, flat_string_len_max, paginate_string};
 use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, PageSource, Pager};
 
 /// A sweep is due when the garbage has this many bytes, and half as many as the collection.
@@ -59,6 +59,14 @@ impl<'a> Runner<'a> {
         self
     }
 
+    /// Lets strings grow beyond 8 MiB, if all servers know those.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_long_values(mut self, are_known: bool) -> Self {
+        self.pager.has_long_values = are_known;
+        self
+    }
+
     /// Lowers the bytes of stored pages that a command may read, for a server with little memory.
     #[doc(hidden)]
     #[must_use]
@@ -73,9 +81,16 @@ impl<'a> Runner<'a> {
         Self::new(source, PageLimits::default(), PageIds::default(), None)
     }
 
-    /// Runs a command that changes nothing. A reply with more than 2 MiB of elements is left to the client.
+    /// Runs a command that changes nothing. A reply with more than 2 MiB of elements, or 8 MiB of a string, is left to
+    /// the client.
     pub fn read(&self, command: &Command, slot: &mut Slot) -> Reply {
-        self.pager.guard(slot, ITEMS_LEN_MAX, |slot| command.run_with(slot, Some(&self.pager)))
+        let reply = self.pager.guard(slot, ITEMS_LEN_MAX, |slot| command.run_with(slot, Some(&self.pager)));
+        // A front end expects a short reply to `HGET` and its kin, so it has set no memory aside.
+        let is_long_element = matches!(
+            (command, &reply),
+            (Command::Collection(_), Reply::Bulk(element)) if element.len() > ITEMS_LEN_MAX
+        );
+        if is_long_element { Reply::Error(CommandError::ReplyTooLong) } else { reply }
     }
 
     /// Runs a change. If that stores a descriptor, the caller must have its whole tree.
@@ -159,8 +174,11 @@ impl<'a> Runner<'a> {
 pub(super) fn paginate_if_long(value: &mut Value, pager: &Pager<'_>) -> Result<(), CommandError> {
     let len = value.bytes.len();
     if value.kind == Kind::STRING {
-        let is_long = pager.flat_string_len_max.is_some_and(|len_max| len > len_max);
-        return if is_long { paginate_string(value, pager) } else { Ok(()) };
+        if pager.flat_string_len_max.is_none_or(|len_max| len <= len_max) {
+            return Ok(());
+        }
+        check_string_write(len, len, Some(pager))?;
+        return paginate_string(value, pager);
     }
     if len <= pager.limits.flat_len_max || Descriptor::of(value).is_some() {
         return Ok(());

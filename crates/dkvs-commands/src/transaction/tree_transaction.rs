@@ -128,6 +128,7 @@ impl<'a> TreeTransaction<'a> {
         let pager = pages.map(|pages| {
             let mut pager = Pager::new(pages.source(), pages.limits, pages.ids.unwrap_or_default());
             pager.run_limits = pages.run_limits;
+            pager.has_long_values = pages.has_long_values;
             pager
         });
         Self { pager, pages, ..Self::default() }
@@ -233,7 +234,7 @@ impl<'a> TreeTransaction<'a> {
                 let page_commit = PageCommit::of(snapshot, value, pager.made.take(), &read);
                 Changes { page_commit: page_commit.map(Box::new), ..Changes::default() }
             }
-            Delivery::Uploaded => Changes { is_uploaded: true, ..Changes::default() },
+            Delivery::Uploaded => Changes::uploaded(),
         })
     }
 
@@ -293,6 +294,13 @@ impl<'a> TreeTransaction<'a> {
 }
 
 impl Changes {
+    /// Those of a run whose caller has uploaded the whole new tree.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn uploaded() -> Self {
+        Self { is_uploaded: true, ..Self::default() }
+    }
+
     /// The command that commits a run which has ended with this slot.
     #[must_use]
     pub fn into_commit(self, slot: &Slot) -> Command {

@@ -3,7 +3,7 @@
 //! A short and a [long](super::long_run) run execute the same code. They differ in their [`RunLimits`], and in their
 //! [source of pages](super::PageSource).
 
-use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, STRING_LEN_MAX, VALUE_LEN_MAX, Value};
+use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX, Value};
 use dkvs_proto::page::Descriptor;
 
 use crate::error::LONG_REPLY_LEN_MAX;
@@ -67,7 +67,7 @@ pub(crate) struct RunLimits {
     /// The commands of one transaction. A front end sets it to `StepLimits::short_commands_max` if a long step may
     /// follow.
     pub(crate) commands_max: usize,
-    /// The arguments of a command that takes many elements.
+    /// The arguments of a command on a collection.
     pub(crate) arguments_len_max: usize,
     /// The stored pages that one command reads.
     pub(crate) read_len_max: usize,
@@ -78,8 +78,8 @@ pub(crate) struct RunLimits {
     pub(crate) change_len_max: usize,
     /// The new pages of a change that shrinks a sorted set or a bundle.
     pub(crate) shrinking_len_max: usize,
-    /// The new pages of a change to a string.
-    pub(crate) string_change_len_max: usize,
+    /// What one command writes to a string, with the zeros before it.
+    pub(crate) string_write_len_max: usize,
     /// A collection that a command has written, before it gets pages.
     pub(crate) unpaged_len_max: usize,
 
@@ -107,7 +107,7 @@ impl RunLimits {
         pass_len_max: READ_LEN_MAX,
         change_len_max: CHANGE_LEN_MAX,
         shrinking_len_max: SHRINKING_LEN_MAX,
-        string_change_len_max: 2 * STRING_LEN_MAX,
+        string_write_len_max: SHORT_STRING_LEN_MAX,
         unpaged_len_max: UNPAGED_LEN_MAX,
         reply_len_max: LONG_REPLY_LEN_MAX,
         sources_len_max: SOURCES_LEN_MAX,

@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use dkvs_core::register::SHORT_STRING_LEN_MAX;
 use dkvs_proto::message::pages::PAGES_LEN_MAX;
 use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Page, PageId, total_len};
@@ -145,7 +146,7 @@ impl LongRun {
             pass_len_max: usize::MAX,
             change_len_max: usize::MAX,
             shrinking_len_max: usize::MAX,
-            string_change_len_max: usize::MAX,
+            string_write_len_max: self.value_len_max.max(SHORT_STRING_LEN_MAX),
             unpaged_len_max: usize::MAX,
             reply_len_max: self.value_len_max,
             sources_len_max: self.value_len_max,

@@ -47,6 +47,8 @@ pub(crate) struct Pager<'a> {
     pub(crate) bundle_len_max: usize,
     /// A longer string gets pages. `None` while some server does not know such strings.
     pub(crate) flat_string_len_max: Option<usize>,
+    /// Whether all servers know strings above 8 MiB, and elements above 1 MiB.
+    pub(crate) has_long_values: bool,
     pub(crate) ids: Cell<PageIds>,
     /// The new pages. None of them is stored yet.
     pub(crate) made: RefCell<PageMap>,
@@ -71,6 +73,7 @@ impl<'a> Pager<'a> {
             run_limits: RunLimits::SHORT,
             bundle_len_max: limits.collection_len_max,
             flat_string_len_max: None,
+            has_long_values: false,
             ids: Cell::new(ids),
             made: RefCell::default(),
             made_len: Cell::new(0),

@@ -17,6 +17,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::register::{ELEMENT_LEN_MAX, SHORT_STRING_LEN_MAX, STRING_LEN_MAX, VALUE_LEN_MAX};
+
 /// The protocol of the first release.
 pub const FIRST_PROTOCOL: u16 = 1;
 
@@ -98,6 +100,10 @@ pub const LARGE_BUNDLES_PROTOCOL: u16 = 18;
 /// The protocol in which front ends ask the owners of a bundle how much of it to evict.
 #[doc(hidden)]
 pub const BUNDLE_EVICTION_PROTOCOL: u16 = 18;
+
+/// The protocol with strings above 8 MiB, and elements above 1 MiB.
+#[doc(hidden)]
+pub const LONG_VALUES_PROTOCOL: u16 = 18;
 
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
 #[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
@@ -232,6 +238,26 @@ impl Features {
     #[must_use]
     pub fn has_registers(self) -> bool {
         self.speaks(REGISTERS_PROTOCOL)
+    }
+
+    /// The longest string in a register or a bundle, in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn string_len_max(self) -> usize {
+        if self.speaks(LONG_VALUES_PROTOCOL) {
+            STRING_LEN_MAX
+        } else if self.speaks(PAGED_STRINGS_PROTOCOL) {
+            SHORT_STRING_LEN_MAX
+        } else {
+            VALUE_LEN_MAX
+        }
+    }
+
+    /// The longest element of a collection there, in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn element_len_max(self) -> usize {
+        if self.speaks(LONG_VALUES_PROTOCOL) { ELEMENT_LEN_MAX } else { VALUE_LEN_MAX }
     }
 
     /// See [`ClusterSettings::redis_db0`].

@@ -57,8 +57,17 @@ pub const DATABASES: u8 = 16;
 /// Longest value without pages, and longest collection that is read as a whole, in bytes.
 pub const VALUE_LEN_MAX: usize = 1 << 20;
 
-/// Longest string, in bytes. Below protocol 17 it is [`VALUE_LEN_MAX`].
-pub const STRING_LEN_MAX: usize = 8 << 20;
+/// Longest string, in bytes. It is 8 MiB with protocol 17, and [`VALUE_LEN_MAX`] below that.
+pub const STRING_LEN_MAX: usize = 64 << 20;
+
+/// Longest string that travels in one message, in bytes. Clients upload and fetch the pages of a longer one.
+#[doc(hidden)]
+pub const SHORT_STRING_LEN_MAX: usize = 8 << 20;
+
+/// Longest element of a collection with its field, or entry of a stream, in bytes. Below protocol 18 it is
+/// [`VALUE_LEN_MAX`].
+#[doc(hidden)]
+pub const ELEMENT_LEN_MAX: usize = 8 << 20;
 
 /// Largest hash, list, set or sorted set, in bytes of its flat encoding.
 pub const COLLECTION_LEN_MAX: usize = 1 << 30;

@@ -136,6 +136,11 @@ fn read_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) ->
 fn write_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Result<Running, Failure> {
     // A bad key must not fail the command halfway. A register's key may be empty.
     check_keys(steps.iter().map(|step| &step.key).filter(|key| !key.is_empty()))?;
+    // Nor must a string that an older cluster refuses.
+    let has_long_string = steps.iter().any(|step| step.command.carries_long_string());
+    if has_long_string && keyspace != Keyspace::Quorum && !caller.front_end.registers.has_long_values() {
+        return Err(Failure::value_too_long());
+    }
     start(async move {
         let write = |Step { key, command, .. }| {
             let written = run_step(&caller, keyspace, key.clone(), command);

@@ -18,7 +18,7 @@ use crate::reply_budget::values_len_max;
 /// Few, because the reply of each may be long.
 const REGISTERS_AT_ONCE: usize = 16;
 
-/// A step that meets a limit is repeated with these counts. No entry has over 1 MiB, so 16 fit the reply of one stream.
+/// A step that meets a limit is repeated with these counts. Even the longest entry fits a reply alone.
 const SMALLER_COUNTS: [usize; 4] = [10_000, 500, 16, 1];
 
 /// A delivery that has changed so many bytes leaves its further streams to another step. That is about what the longest

@@ -8,7 +8,7 @@ use dkvs_commands::{Collection, Command, CommandError, Reply};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
 use dkvs_core::register::state::{Condition, Stamp};
-use dkvs_core::register::{Kind, Value};
+use dkvs_core::register::{Kind, STRING_LEN_MAX, VALUE_LEN_MAX, Value};
 use dkvs_net::Socket;
 use dkvs_proto::message::register::Action;
 use futures::future::BoxFuture;
@@ -36,6 +36,8 @@ struct ChangeCore {
     expires: Option<WallMs>,
     above: u64,
     id: Option<OperationId>,
+    /// Whether a new collection has an element above 1 MiB. Servers do not look into an upload.
+    has_long_element: bool,
 }
 
 /// A change that was done.
@@ -58,7 +60,7 @@ enum RegisterEdit {
 }
 
 impl<S: Socket> Register<S> {
-    /// Replaces the value and its expiry.
+    /// Replaces the value and its expiry. A string above 8 MiB is uploaded first, with the timeout for each step.
     pub fn set<V>(&self, value: impl IntoBytes<V>) -> Change<S, ()> {
         self.set_encoded(Kind::STRING, value.into_bytes())
     }
@@ -68,7 +70,11 @@ impl<S: Socket> Register<S> {
     /// each step, and still replaces the value at once.
     pub fn set_collection(&self, collection: &Collection) -> Change<S, ()> {
         match collection.encode_large() {
-            Ok(bytes) => self.set_encoded(collection.kind(), bytes),
+            Ok(bytes) => {
+                let mut change = self.set_encoded(collection.kind(), bytes);
+                change.core.has_long_element = collection.longest_element() > VALUE_LEN_MAX;
+                change
+            }
             Err(error) => self.edit(RegisterEdit::Rejected(error), drop),
         }
     }
@@ -98,6 +104,7 @@ impl<S: Socket> Register<S> {
             expires: None,
             above: 0,
             id: None,
+            has_long_element: false,
         };
         Change { core, result, socket: PhantomData }
     }
@@ -203,14 +210,25 @@ impl ChangeCore {
         error
     }
 
+    /// Replaces a value that no message takes by the descriptor of its uploaded pages.
+    async fn upload(&self, value: &mut Value) -> Result<(), RegisterError> {
+        let RegisterCore { client, timeout, .. } = &self.register;
+        if value.kind == Kind::STRING && value.bytes.len() > STRING_LEN_MAX {
+            return Err(RegisterError::Rejected(CommandError::TooLong));
+        }
+        if value.kind == Kind::STRING || self.has_long_element {
+            client.with_long_values(Instant::now() + *timeout).await?;
+        }
+        self.register.upload_value(value).await
+    }
+
     fn send(self) -> BoxFuture<'static, Result<Changed<i64>, RegisterError>> {
         Box::pin(async move {
             let mut command = self.command()?;
-            if command.is_too_long()
+            if (command.is_too_long() || command.carries_long_string())
                 && let Command::Store { value: Some(value), .. } = &mut command
-                && value.kind != Kind::STRING
             {
-                Box::pin(self.register.upload_value(value)).await.map_err(|error| self.unless_sent(error))?;
+                Box::pin(self.upload(value)).await.map_err(|error| self.unless_sent(error))?;
             }
             let decided = self.register.change(&command, self.condition, self.id, self.above).await?;
             if decided.is_conflict() {

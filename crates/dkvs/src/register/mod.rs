@@ -61,6 +61,8 @@ use dkvs_core::register::state::Condition;
 pub use dkvs_core::register::{
     Ballot, COLLECTION_LEN_MAX, DATABASES, Kind, Round, STRING_LEN_MAX, VALUE_LEN_MAX, Value,
 };
+#[doc(hidden)]
+pub use dkvs_core::register::{ELEMENT_LEN_MAX, SHORT_STRING_LEN_MAX};
 use dkvs_net::{Port, Socket};
 pub use dkvs_proto::message::refused::RefusalReason;
 pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
@@ -130,6 +132,14 @@ impl Versioned {
     fn of(version: u64, reply: Reply) -> Result<Option<Self>, Error> {
         let Reply::Whole(value) = reply else { return Err(unexpected(&reply)) };
         Ok(value.map(|value| Self::new(value, version)))
+    }
+
+    /// Like [`of`](Self::of), but an error in the reply is a rejection.
+    fn of_fetch(read: Changed<Reply>) -> Result<Option<Self>, RegisterError> {
+        if let Reply::Error(error) = read.result {
+            return Err(RegisterError::Rejected(error));
+        }
+        Ok(Self::of(read.version, read.result)?)
     }
 
     /// The elements of a hash, list, set or sorted set. `None` for any other type. Read a stream with a Redis client.
@@ -219,13 +229,19 @@ impl<S: Socket> Register<S> {
         self
     }
 
-    /// Reads the value.
+    /// Reads the value. A string above 8 MiB comes in steps, and the timeout applies to each.
     ///
     /// # Errors
     /// [`RegisterError::Failed`] without a majority of the owners. A collection above 1 MiB is
     /// [rejected](RegisterError::Rejected): [`get_large`](Self::get_large) reads it.
     pub async fn get(&self) -> Result<Option<Versioned>, RegisterError> {
         self.core.get().await
+    }
+
+    /// Like [`get`](Self::get), but it rejects a string above 8 MiB with [`CommandError::ReplyTooLong`].
+    #[doc(hidden)]
+    pub async fn get_short(&self) -> Result<Option<Versioned>, RegisterError> {
+        Versioned::of_fetch(self.core.run(&Command::Fetch).await?)
     }
 
     /// The version of the value or of its deletion. It is 0 if there was none, or its tombstone was collected.
@@ -240,11 +256,9 @@ impl<S: Socket> Register<S> {
 impl RegisterCore {
     fn get(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
         Box::pin(async move {
-            let Changed { version, result: reply } = self.read_with_cache(&Command::Fetch).await?;
-            if let Reply::Error(error) = reply {
-                return Err(RegisterError::Rejected(error));
-            }
-            Ok(Versioned::of(version, reply)?)
+            let read = self.read_with_cache(&Command::Fetch).await?;
+            let is_long = matches!(read.result, Reply::Error(CommandError::ReplyTooLong));
+            Versioned::of_fetch(if is_long { self.fetch_long().await? } else { read })
         })
     }
 

@@ -9,15 +9,19 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::LenEstimate;
+use dkvs_metrics::memory::{self, Share};
 use dkvs_net::{CallError, Extension, Packer};
 use dkvs_proto::message::register::{Held, Order, Outcome};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::Instant;
 
 use super::page_memory::PageMemory;
 use super::usual_time::UsualTime;
 use crate::read::coalesce::Coalescer;
 use crate::routing::snapshot::Snapshot;
+
+/// How many strings above 8 MiB a client reads at a time, with ample memory.
+const LONG_FETCHES_MAX: usize = 4;
 
 pub(crate) struct Shared {
     /// Reads share a batch if their commands and timeouts are equal. Each has its deadline.
@@ -30,6 +34,7 @@ pub(crate) struct Shared {
     pub(super) numbers: Arc<Mutex<Numbers>>,
     pub(crate) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
     pub(crate) page_memory: OnceLock<PageMemory>,
+    pub(super) long_fetches: Semaphore,
 }
 
 /// The end of a direct read, with the owner that has run the command. After an error the proposer has to read.
@@ -93,6 +98,7 @@ impl Default for Shared {
             numbers: Arc::default(),
             wall_clock: OnceLock::new(),
             page_memory: OnceLock::new(),
+            long_fetches: Semaphore::new(memory::scaled(LONG_FETCHES_MAX, Share::LargeReader)),
         }
     }
 }

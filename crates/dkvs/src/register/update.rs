@@ -5,7 +5,7 @@ use std::future::ready;
 use bytes::Bytes;
 use dkvs_commands::transaction::{Changes, RunPages};
 use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
-use dkvs_core::register::{STRING_LEN_MAX, VALUE_LEN_MAX, Value};
+use dkvs_core::register::{SHORT_STRING_LEN_MAX, Value};
 use dkvs_net::Socket;
 
 use super::transaction::Transaction;
@@ -28,7 +28,7 @@ impl<S: Socket> Register<S> {
             }
             let before = if let Reply::Bulk(bytes) = &found { Some(bytes) } else { None };
             let after = change(before);
-            let len_max = if self.core.client.has_paged_strings() { STRING_LEN_MAX } else { VALUE_LEN_MAX };
+            let len_max = self.core.client.snapshot().ring.features().string_len_max();
             if after.as_ref().is_some_and(|after| after.len() > len_max) {
                 return Err(CommandError::TooLong);
             }
@@ -47,7 +47,14 @@ impl<S: Socket> Register<S> {
             let Some(found) = transaction.run(get).await? else { continue };
             let mut slot = snapshot.slot;
             let result = update(&mut slot, found);
-            if let Some(version) = transaction.end(slot, Changes::default()).await? {
+            let changes = match &mut slot.value {
+                Some(value) if value.bytes.len() > SHORT_STRING_LEN_MAX => {
+                    Box::pin(self.core.upload_value(value)).await?;
+                    Changes::uploaded()
+                }
+                Some(_) | None => Changes::default(),
+            };
+            if let Some(version) = transaction.end(slot, changes).await? {
                 return Ok(Changed { version, result: result.map_err(RegisterError::Rejected)? });
             }
         }

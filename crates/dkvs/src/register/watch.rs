@@ -77,8 +77,13 @@ impl RegisterCore {
     }
 
     pub(crate) async fn read_state(&self, command: Bytes) -> Result<RegisterState, Error> {
-        let Decided { version, reply, .. } = self.read_since(Instant::now(), command).await?;
-        Ok(RegisterState { version, reply })
+        let Decided { version, reply, .. } = self.read_since(Instant::now(), command.clone()).await?;
+        let state = RegisterState { version, reply };
+        if !state.is_too_long() || command != Command::Fetch.encode() {
+            return Ok(state);
+        }
+        let read = self.fetch_long().await?;
+        Ok(RegisterState { version: read.version, reply: read.result.encode() })
     }
 }
 

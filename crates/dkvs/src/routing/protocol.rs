@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::Command;
 use dkvs_core::membership::features::{
-    BUNDLES_PROTOCOL, ITEMS_PROTOCOL, MERGING_PROTOCOL, PAGE_COMMITS_PROTOCOL, PAGED_STRINGS_PROTOCOL,
-    PAGES_PROTOCOL, REGISTERS_PROTOCOL,
+    BUNDLES_PROTOCOL, ITEMS_PROTOCOL, LONG_VALUES_PROTOCOL, MERGING_PROTOCOL, PAGE_COMMITS_PROTOCOL,
+    PAGED_STRINGS_PROTOCOL, PAGES_PROTOCOL, REGISTERS_PROTOCOL,
 };
 use dkvs_core::register::bundle::bundle_len_max;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -50,6 +50,13 @@ impl ClientCore {
         self.speaking(BUNDLES_PROTOCOL, "the databases 16 to 31", deadline).await
     }
 
+    /// Fails unless the cluster has strings above 8 MiB, and elements above 1 MiB.
+    pub(crate) async fn with_long_values(&self, deadline: Instant) -> Result<(), Error> {
+        // A new cluster gets all features at once.
+        self.with_registers(self.allow_for_start(deadline)).await?;
+        self.with_protocol(LONG_VALUES_PROTOCOL, "strings above 8 MiB and elements above 1 MiB").await
+    }
+
     /// Unlike the functions above, it asks only once and does not wait.
     pub(crate) async fn with_protocol(&self, protocol: u16, features: &str) -> Result<(), Error> {
         let is_spoken = || self.snapshot().ring.features().speaks(protocol);
@@ -70,6 +77,10 @@ impl ClientCore {
 
     pub(crate) fn bundle_len_max(&self) -> u64 {
         bundle_len_max(self.snapshot().ring.features())
+    }
+
+    pub(crate) fn has_long_values(&self) -> bool {
+        self.snapshot().ring.features().speaks(LONG_VALUES_PROTOCOL)
     }
 
     /// Encodes a command that may be a read, in a form that all servers know.

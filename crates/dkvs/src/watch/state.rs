@@ -1,6 +1,7 @@
 //! A watched key's state, and how an owner's notice relates to it.
 
 use bytes::Bytes;
+use dkvs_commands::{CommandError, Reply};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::context;
@@ -27,6 +28,13 @@ pub(crate) struct RegisterState {
     pub(crate) version: u64,
     /// Encoded.
     pub(crate) reply: Bytes,
+}
+
+impl RegisterState {
+    /// Whether the owner has left the reply to the client, as for a string above 8 MiB.
+    pub(crate) fn is_too_long(&self) -> bool {
+        self.reply == Reply::Error(CommandError::ReplyTooLong).encode()
+    }
 }
 
 impl KeyState {
@@ -92,7 +100,8 @@ impl State {
             }
             (Self::Register(own), Notice::Register(held)) if !held.reply.is_empty() => {
                 let next = RegisterState { version: held.version, reply: held.reply.clone() };
-                if own.version > 0 && next.version > own.version { Some(Self::Register(next)) } else { None }
+                let is_later = own.version > 0 && next.version > own.version;
+                if is_later && !next.is_too_long() { Some(Self::Register(next)) } else { None }
             }
             _ => None,
         }

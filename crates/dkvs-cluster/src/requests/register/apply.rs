@@ -67,7 +67,8 @@ impl Registers {
         self.owners.replica.with_pages_now(name, INLINE_LEN_MAX * COMMANDS_MAX / 2, |source| {
             let runner = Runner::new(source, self.config.page_limits, ids, proposal.state.value.as_ref())
                 .with_paged_strings(self.has_paged_strings())
-                .with_bundle_len_max(self.bundle_len_max());
+                .with_bundle_len_max(self.bundle_len_max())
+                .with_long_values(self.has_long_values());
             AppliedBatch::of(jobs, proposal, clock, Some(runner))
         })
     }
@@ -92,11 +93,13 @@ impl Registers {
                 let ids = PageIds::new(clock.now, self.views.random());
                 let limits = self.config.page_limits;
                 let has_paged_strings = self.has_paged_strings();
+                let has_long_values = self.has_long_values();
                 let bundle_len_max = self.bundle_len_max();
                 move |source: &dyn PageSource| {
                     let runner = Runner::new(source, limits, ids, proposal.state.value.as_ref())
                         .with_paged_strings(has_paged_strings)
                         .with_bundle_len_max(bundle_len_max)
+                        .with_long_values(has_long_values)
                         .with_read_len_max(memory::share(Share::LongCommands));
                     AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, clock, Some(runner))
                 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::register::{Kind, VALUE_LEN_MAX};
+use dkvs_core::register::{ELEMENT_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs_proto::page::key_of;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
@@ -49,7 +49,7 @@ pub enum InvalidStream {
     Order,
     #[error("an entry has no field")]
     NoField,
-    #[error("an entry or a name has more than {VALUE_LEN_MAX} bytes")]
+    #[error("an entry has more than {ELEMENT_LEN_MAX} bytes, or a name more than {VALUE_LEN_MAX}")]
     LongElement,
     #[error("a consumer or a pending entry has no group before it")]
     NoGroup,
@@ -293,7 +293,7 @@ fn encode_entry(id: StreamId, fields: &[(ReadableBuf, ReadableBuf)]) -> Result<V
         return Err(InvalidStream::NoField);
     }
     let words = fields.iter().flat_map(|(field, value)| [Item::Bulk(&field.0), Item::Bulk(&value.0)]);
-    let words = Items::pack_within(words, VALUE_LEN_MAX).map_err(|_| InvalidStream::LongElement)?;
+    let words = Items::pack_within(words, ELEMENT_LEN_MAX).map_err(|_| InvalidStream::LongElement)?;
     Ok([&Section::STREAM.by_id(id)[..], &words.bytes()[..]].concat())
 }
 

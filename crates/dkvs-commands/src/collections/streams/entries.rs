@@ -74,6 +74,11 @@ impl Addition {
         Ok(Self { id, fields: Items::of_words(&words[1..])?, trim, needs_stream })
     }
 
+    /// The bytes of the entry, as its limit counts them.
+    pub(in crate::collections) fn entry_len(&self) -> usize {
+        self.fields.bytes().len()
+    }
+
     pub(super) fn needs_time(&self) -> bool {
         self.id == NewId::Now
     }

@@ -48,9 +48,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs::Client;
-use dkvs::register::{Changed, PageMemory, STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs::register::{Changed, PageMemory, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
-use dkvs_core::membership::features::{LONG_STEPS_PROTOCOL, STREAMS_PROTOCOL};
+use dkvs_core::membership::features::{LONG_STEPS_PROTOCOL, LONG_VALUES_PROTOCOL, STREAMS_PROTOCOL};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 use tokio::sync::Semaphore;
 
@@ -154,7 +154,8 @@ impl Registers {
     ) -> Result<Charged<Reply>, Failure> {
         // Older owners cannot decode such a command. A transaction waits for a new cluster, and refuses it otherwise.
         let is_too_new = command.is_for_streams() && !self.has_streams();
-        let is_direct = command.class() != Class::Long || command.is_too_long();
+        let fits_message = command.class() != Class::Long && !command.carries_long_string();
+        let is_direct = fits_message || command.is_too_long();
         if name.keyspace().owners_run_commands() && is_direct && !is_too_new {
             let ran = self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
             if !self.needs_transaction(&ran) {
@@ -204,6 +205,10 @@ impl Registers {
         self.cluster.ring().features().speaks(LONG_STEPS_PROTOCOL)
     }
 
+    pub(crate) fn has_long_values(&self) -> bool {
+        self.cluster.ring().features().speaks(LONG_VALUES_PROTOCOL)
+    }
+
     fn has_streams(&self) -> bool {
         self.cluster.ring().features().speaks(STREAMS_PROTOCOL)
     }
@@ -222,12 +227,12 @@ impl Registers {
     }
 }
 
-/// What such a read counts as at most, however long its value is.
+/// What such a read counts as at most, however long its value is. A longer reply is a [long read](large).
 fn read_len_max(command: &Command) -> usize {
     if let Command::String(StringCommand::GetRange(start @ 0.., end @ 0..)) = command {
-        return usize::try_from(end - start).unwrap_or(0).min(STRING_LEN_MAX);
+        return usize::try_from(end - start).unwrap_or(0).min(SHORT_STRING_LEN_MAX);
     }
-    if matches!(command, Command::Collection(_)) { VALUE_LEN_MAX } else { STRING_LEN_MAX }
+    if matches!(command, Command::Collection(_)) { VALUE_LEN_MAX } else { SHORT_STRING_LEN_MAX }
 }
 
 /// Whether the reply to a read may be as long as the value.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{KeyRecord, describe_bundle, paginate};
 use dkvs_commands::tree::{PageLimits, TreeBuilder};
-use dkvs_core::register::{Kind, VALUE_LEN_MAX};
+use dkvs_core::register::Kind;
 use dkvs_proto::message::pages::PAGES_LEN_MAX;
 use dkvs_proto::page::{Page, PageId};
 
@@ -58,7 +58,8 @@ impl BundleUpload {
     pub async fn push_key(&mut self, name: &[u8], mut record: KeyRecord) -> Result<(), Error> {
         let value = &mut record.value;
         let may_have_pages = value.kind != Kind::STRING || self.client.has_paged_strings();
-        if !may_have_pages && value.bytes.len() > VALUE_LEN_MAX {
+        let string_len_max = self.client.snapshot().ring.features().string_len_max();
+        if value.kind == Kind::STRING && value.bytes.len() > string_len_max {
             return Err(rejected(CommandError::TooLong));
         }
         if let Some((descriptor, batches)) = self.collection.take().and_then(|tree| tree.finish(value.kind)) {

@@ -23,13 +23,18 @@ use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
+use dkvs_core::register::{Kind, Value};
+use dkvs_metrics::memory::{self, Share};
 use dkvs_net::Socket;
 use dkvs_proto::page::Descriptor;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
+use self::download::Download;
 use self::reader::PageReader;
-use super::{Changed, Register, RegisterCore, RegisterError, RegisterSnapshot, Versioned, unexpected};
+use super::{
+    Changed, Register, RegisterCore, RegisterError, RegisterSnapshot, Versioned, rejected, unexpected,
+};
 use crate::error::Error;
 
 /// A register's value as it is stored, with a reader for its pages.
@@ -137,6 +142,25 @@ impl RegisterCore {
         }
     }
 
+    /// Makes the reply to [`Command::Fetch`] for a string that is too long for a server's reply.
+    pub(super) fn fetch_long(&self) -> BoxFuture<'_, Result<Changed<Reply>, Error>> {
+        Box::pin(async move {
+            let _permit = self.client.registers().long_fetches.acquire().await;
+            loop {
+                let is_string = |download: &Download| download.stored.kind == Kind::PAGED_STRING;
+                if let Some(download) = Download::of(self.open().await?).filter(is_string) {
+                    return join_chunks(download).await;
+                }
+                // Another value has replaced the string.
+                let decided = self.read(&Command::Fetch).await?;
+                let result = decided.reply()?;
+                if result != Reply::Error(CommandError::ReplyTooLong) {
+                    return Ok(Changed { version: decided.version, result });
+                }
+            }
+        })
+    }
+
     fn get_large(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
         Box::pin(async move {
             match self.get().await {
@@ -149,4 +173,22 @@ impl RegisterCore {
             Ok(Some(Versioned::new(value, version)))
         })
     }
+}
+
+/// Downloads a string with pages. A front end on a small server refuses one beyond its share of the memory.
+async fn join_chunks(mut download: Download) -> Result<Changed<Reply>, Error> {
+    let Versioned { version, expires, .. } = download.stored;
+    if download.flat_len > memory::share(Share::StepValue) {
+        return Ok(Changed { version, result: Reply::Error(CommandError::LongReplyTooLong) });
+    }
+    let mut bytes = Vec::with_capacity(download.flat_len);
+    while let Some(chunks) = download.next_entries().await? {
+        for chunk in chunks {
+            bytes.extend_from_slice(&chunk);
+        }
+    }
+    if bytes.len() != download.flat_len {
+        return Err(rejected(CommandError::Malformed));
+    }
+    Ok(Changed { version, result: Reply::Whole(Some(Value { expires, ..Value::string(bytes) })) })
 }

@@ -9,7 +9,7 @@ use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{FetchedPages, Miss, RunPages, younger_pages};
 use dkvs_commands::tree::{PageLimits, PageMap};
 use dkvs_core::membership::features::PAGE_COMMITS_PROTOCOL;
-use dkvs_core::register::{Kind, Value, partition_of};
+use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Permit;
 use dkvs_metrics::memory::{self, Share};
@@ -55,6 +55,8 @@ pub struct PageReader {
     fetched: FetchedPages,
     /// With so many bytes of pages it fetches no more.
     len_max: usize,
+    /// The memory that it takes before its first fetch. Otherwise any number of readers could each hold a long element.
+    advance_len: usize,
     large_permit: Option<OwnedSemaphorePermit>,
     shares: Vec<Permit>,
     began: Instant,
@@ -70,6 +72,7 @@ impl PageReader {
             root: Descriptor::root_of(value),
             fetched: FetchedPages::default(),
             len_max: memory::share(Share::LargeReader),
+            advance_len: value.and_then(long_element_len).unwrap_or(0),
             large_permit: None,
             shares: Vec::new(),
             began: Instant::now(),
@@ -120,6 +123,7 @@ impl PageReader {
         RunPages::new(self.fetched.clone(), cache, ids, limits)
             .with_paged_strings(client.has_paged_strings())
             .with_bundle_len_max(client.bundle_len_max())
+            .with_long_values(client.has_long_values())
     }
 
     pub(in crate::register) fn has_fetched(&self) -> bool {
@@ -170,11 +174,15 @@ impl PageReader {
         if self.fetched.len >= self.len_max {
             return Err(rejected(CommandError::ReadTooLarge));
         }
+        let advance_len = std::mem::take(&mut self.advance_len);
+        if advance_len > 0 {
+            self.await_memory(self.fetched.len + advance_len, advance_len).await?;
+        }
         let mut pages = self.ask(ids, prefetch).await?;
         pages.retain(|page| !self.fetched.pages.contains_key(&page.id()));
         let added_len = total_len(&pages);
         self.keep(pages);
-        self.await_memory(added_len).await
+        self.await_memory(self.fetched.len, added_len.saturating_sub(advance_len)).await
     }
 
     /// If this is a busy bundle, fetches the pages that other front ends have just written. The run will probably need
@@ -212,7 +220,7 @@ impl PageReader {
         Ok(all)
     }
 
-    /// At least one of these pages.
+    /// At least one of these pages. Without ids, it only renews the pin.
     pub(in crate::register) async fn ask(
         &mut self,
         ids: &[PageId],
@@ -232,7 +240,9 @@ impl PageReader {
                     .call_owner(&snapshot, owner, ClientRequest::ReadPages(request.clone()))
                     .await
                 {
-                    Ok(ClientAnswer::Pages(pages)) if pages.iter().any(|page| ids.contains(&page.id())) => {
+                    Ok(ClientAnswer::Pages(pages))
+                        if ids.is_empty() || pages.iter().any(|page| ids.contains(&page.id())) =>
+                    {
                         self.source = Some(snapshot.name(owner));
                         return Ok(pages);
                     }
@@ -251,7 +261,9 @@ impl PageReader {
 
     pub(in crate::register) async fn renew_pin(&mut self) -> Result<(), Error> {
         let Some(root) = self.root else { return Ok(()) };
-        self.ask(&[root], Bytes::new()).await.map(drop)
+        // A collection's only leaf may be one long element.
+        let ids = if root.level() == 0 { &[][..] } else { &[root] };
+        self.ask(ids, Bytes::new()).await.map(drop)
     }
 
     fn keep(&mut self, pages: Vec<Page>) {
@@ -264,13 +276,14 @@ impl PageReader {
         Arc::make_mut(&mut self.fetched.pages).extend(pages.into_iter().map(|page| (page.id(), page)));
     }
 
-    async fn await_memory(&mut self, added_len: usize) -> Result<(), Error> {
-        if self.fetched.len <= FREE_LEN_MAX || self.large_permit.is_some() {
+    /// Waits until it may keep `len` bytes, of which `added_len` are new.
+    async fn await_memory(&mut self, len: usize, added_len: usize) -> Result<(), Error> {
+        if len <= FREE_LEN_MAX || self.large_permit.is_some() {
             return Ok(());
         }
         let Some(memory) = self.memory().cloned() else { return Ok(()) };
         // A large reader leaves the shared memory to others, unless the permit is taken: its holder may be slow.
-        if (self.fetched.len <= SMALL_LEN_MAX || memory.large_permit.available_permits() == 0)
+        if (len <= SMALL_LEN_MAX || memory.large_permit.available_permits() == 0)
             && let Some(share) = memory.shared_budget.try_take(added_len)
         {
             self.shares.push(share);
@@ -303,6 +316,13 @@ impl PageReader {
         }
         owners
     }
+}
+
+/// The mean length of a collection's elements, if that is more than a flat value may have.
+fn long_element_len(value: &Value) -> Option<usize> {
+    // A bundle has one transaction at a time.
+    let root = Descriptor::of(value).filter(|_| value.kind != Kind::BUNDLE)?.root;
+    root.len.checked_div(root.count).filter(|len| *len > VALUE_LEN_MAX)
 }
 
 impl RegisterCore {

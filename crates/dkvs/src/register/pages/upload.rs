@@ -189,7 +189,7 @@ impl Receivers {
 }
 
 impl RegisterCore {
-    /// Uploads a flat collection, and replaces it by its descriptor.
+    /// Uploads a flat collection or string, and replaces it by its descriptor.
     pub(in crate::register) async fn upload_value(&self, value: &mut Value) -> Result<(), RegisterError> {
         let ids = self.new_page_ids().await?;
         let (root, pages) = paginate(value, ids).map_err(RegisterError::Rejected)?;

@@ -53,10 +53,8 @@ impl Registers {
     /// Whether this server votes, as operators are told. Its check lasts until it knows what it has missed.
     pub(in crate::requests::register) fn reported_voting(&self) -> Voting {
         let is_unknown = self.missed.0.get() == Finding::Unknown && self.may_miss_pages();
-        match self.owners.replica.voting() {
-            Voting::Yes if is_unknown => Voting::Checking,
-            voting => voting,
-        }
+        let voting = self.owners.replica.voting();
+        if voting == Voting::Yes && is_unknown { Voting::Checking } else { voting }
     }
 
     /// Runs until dropped.

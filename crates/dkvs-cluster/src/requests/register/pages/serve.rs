@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs_commands::transaction::{Runner, prefetch};
 use dkvs_commands::tree::{PageMap, PageSource};
 use dkvs_commands::{Command, Slot};
-use dkvs_core::membership::features::{PAGED_STRINGS_PROTOCOL, PAGES_PROTOCOL};
+use dkvs_core::membership::features::{LONG_VALUES_PROTOCOL, PAGED_STRINGS_PROTOCOL, PAGES_PROTOCOL};
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::{IDS_MAX, PAGES_LEN_MAX, ReadPages, WritePages};
@@ -51,6 +51,11 @@ impl Registers {
     /// Whether all servers know strings with pages.
     pub(in crate::requests::register) fn has_paged_strings(&self) -> bool {
         self.owners.peers.ring.features().speaks(PAGED_STRINGS_PROTOCOL)
+    }
+
+    /// Whether all servers know strings above 8 MiB.
+    pub(in crate::requests::register) fn has_long_values(&self) -> bool {
+        self.owners.peers.ring.features().speaks(LONG_VALUES_PROTOCOL)
     }
 
     /// The encoded reply to a read. `None` if that would hold up the event loop.
