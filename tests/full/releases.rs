@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dkvs::register::{RegisterError, Voting};
 use dkvs::{Bytes, Client, ClientConfig, ServerIndex};
-use dkvs_core::membership::features::{ACTIVITY_PROTOCOL, MERGING_PROTOCOL};
+use dkvs_core::membership::features::{ACTIVITY_PROTOCOL, LONG_STEPS_PROTOCOL, MERGING_PROTOCOL};
 use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::Port;
 use dkvs_proto::PROTOCOL;
@@ -306,6 +306,47 @@ async fn a_cluster_with_bundles_and_streams_is_upgraded_under_load_and_then_has_
         ("EXISTS job:0 job:299 delayed", "0"),
         (LONG_STRING, "2000001"),
         ("GETRANGE result 10000 10003", "last"),
+    ];
+    bundle.check(&table).await;
+}
+
+#[tokio::test]
+async fn a_cluster_with_a_bundle_is_upgraded_under_load_and_only_then_has_the_larger_sizes() {
+    // The front end then sets the clocks to the present.
+    const NOW_MS: i64 = 1_799_136_220_000;
+    const LONG_STRING: &str = "SETRANGE result 9000000 !";
+    const LONG_ELEMENT: &str = "EVAL \"return redis.call('RPUSH', 'results', string.rep('x', 2e6))\" 0";
+    let mut cluster = golden_cluster::<LONG_STEPS_PROTOCOL>("cluster-10", NOW_MS).await;
+    let client = golden_client(&cluster, LONG_STEPS_PROTOCOL).await;
+    let redis = RedisFrontEnd::open(&cluster).await;
+    let mut bundle = redis.select(16).await;
+    let table = [
+        ("CONFIG GET maxmemory", "[maxmemory, 1073741824]"),
+        (LONG_STRING, "ERR string exceeds…"),
+        (LONG_ELEMENT, "ERR arguments exceed…"),
+    ];
+    bundle.check(&table).await;
+
+    let mut load = Load::default();
+    load.add_bundle(redis.select(16).await);
+    let mut reader = redis.select(16).await;
+    load.add("golden".into(), async move |_| {
+        let table = [
+            ("XPENDING events workers", "[5, 1-1, 5-1, [[ada, 5]]]"),
+            ("GETRANGE result -4 -1", "last"),
+            ("ZRANK delayed job:299", "299"),
+            ("GET session", "ada"),
+        ];
+        reader.check(&table).await;
+    });
+    load.during(upgrade_one_at_a_time(&mut cluster, &client, LONG_STEPS_PROTOCOL)).await;
+
+    let table = [
+        ("HGET job:299 name", "mail"),
+        (LONG_STRING, "9000001"),
+        ("GETRANGE result 10000 10003", "last"),
+        (LONG_ELEMENT, "1"),
+        ("CONFIG GET maxmemory", "[maxmemory, 34359738368]"),
     ];
     bundle.check(&table).await;
 }
