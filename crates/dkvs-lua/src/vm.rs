@@ -67,7 +67,9 @@ impl Vm {
             Ok(function) => {
                 self.state.settings.set(Settings::new(script.sha(), host.random()));
                 self.meter().limit_memory(host.memory_bytes_max());
-                self.lua.set_memory_limit(MEMORY_BYTES_MAX.min(host.memory_bytes_max()))?;
+                // In a long step, the arguments themselves raise the limit.
+                let bytes_max = if host.renews_limits() { usize::MAX } else { MEMORY_BYTES_MAX };
+                self.lua.set_memory_limit(bytes_max.min(host.memory_bytes_max()))?;
                 self.set_strings("KEYS", keys)?;
                 self.set_strings("ARGV", arguments)?;
                 self.execute(&function, version, host)
