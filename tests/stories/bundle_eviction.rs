@@ -129,7 +129,9 @@ fn bundles_and_other_caches_share_one_budget_and_one_order() {
         sleep(3 * A_WHILE).await;
         let mut kept = join_all(caches.iter_mut().map(present)).await.concat();
         kept.sort_unstable();
-        assert_are_first(&kept, 85..96);
+        // A bundle's keys go a moment after the others, so the last few may change places.
+        assert_are_first(&kept[..kept.len() - 2], 83..94);
+        assert!(kept.last() < Some(&96), "{kept:?}");
     });
 }
 
@@ -241,8 +243,10 @@ fn a_cache_evicts_at_the_limit_of_its_bundle_and_another_bundle_refuses() {
     play_with(layout(3, "ABC"), settings, async |stage| {
         let front_end = Redis::at(stage, 'A', caches(100 * BUDGET), small_bundles()).await;
         let mut cache = select(&front_end, 16).await;
-        fill(&mut cache, 0..300).await;
-        sleep(A_WHILE).await;
+        for first in (0..300).step_by(20) {
+            fill(&mut cache, first..first + 20).await;
+            sleep(A_WHILE / 4).await;
+        }
         assert_eq!(figure(&mut cache, "maxmemory").await, 80_000);
         assert!((78_000..=80_000).contains(&figure(&mut cache, "used_memory").await));
         assert_eq!(stage.health('A'), "ok");

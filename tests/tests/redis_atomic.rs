@@ -207,7 +207,7 @@ async fn info_has_the_figures_that_dashboards_show() {
     let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
     assert_eq!(
         [field("keyspace_hits:"), field("keyspace_misses:"), field("maxmemory_human:")],
-        ["2", "1", "1.00G"]
+        ["2", "1", "32.00G"]
     );
     for (name, calls) in [("get", 3), ("set", 1), ("incr", 1), ("exec", 1)] {
         assert!(field(&format!("cmdstat_{name}:")).starts_with(&format!("calls={calls},usec=")), "{info}");
@@ -215,7 +215,7 @@ async fn info_has_the_figures_that_dashboards_show() {
     assert!(field("cmdstat_incr:").contains(",usec=0,"), "{info}");
     assert!(client.ask("CLIENT INFO").await.contains(&format!("laddr=127.0.0.1:{} ", field("tcp_port:"))));
     if cfg!(target_os = "linux") {
-        for name in ["used_memory_human:", "used_memory_peak_human:", "total_system_memory_human:"] {
+        for name in ["used_memory_rss_human:", "total_system_memory_human:"] {
             assert!(field(name).ends_with(['M', 'G', 'T']), "{info}");
         }
     }

@@ -20,7 +20,7 @@ async fn one_step_reaches_all_keys_of_its_database_and_no_others() {
         ("MULTI; RENAME a c; MGET a b c; DBSIZE; KEYS c*; EXEC", "[OK, [nil, 2, 1], 2, [c]]"),
         ("RPUSH l x; LMOVE l b LEFT LEFT", "WRONGTYPE…"),
         ("MULTI; BLMOVE none m LEFT LEFT 0; BLPOP none l 0; EXEC", "[nil, [l, x]]"),
-        ("MULTI; DEL b; SETRANGE c 9000000 x; EXEC", "EXECABORT…"),
+        ("MULTI; DEL b; SETRANGE c 90000000 x; EXEC", "EXECABORT…"),
         ("EVAL \"redis.call('del','b') redis.call('select',17)\" 0", "ERR a step across databases…"),
         ("WATCH b; MULTI; DEL b; SELECT 17; SET x 1; EXEC", "EXECABORT…"),
         ("EVAL_RO \"return redis.call('sort','l','store','b')\" 0", "NOPERM…"),

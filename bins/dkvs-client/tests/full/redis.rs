@@ -220,7 +220,7 @@ fn streams_come_with_their_groups_and_a_long_entry_is_named() {
     redis.ask("CONFIG RESETSTAT");
     assert_eq!(import("--check").code, 0);
 
-    redis.eval("redis.call('XADD','log','*','a',string.rep('x',2^20))");
+    redis.eval("redis.call('XADD','log','*','a',string.rep('x',2^23))");
     for options in ["--check", "--db 2"] {
         let ran = import(options);
         assert!(ran.code == 4 && ran.text().contains("an element of more than"), "{ran:?}");

@@ -285,7 +285,6 @@ impl IncomingBundle {
         Ok(upload.finish().await?)
     }
 
-    /// `number` is what follows a tag.
     fn explained(&self, error: RegisterError) -> Error {
         let RegisterError::Conflict { .. } = error else { return error.into() };
         Error::refusal(format!(
