@@ -25,7 +25,7 @@ SMALL_KEYS = 100_000
 FILL_BATCH = 2_000
 FILL_CONNECTIONS = 2
 # A server's disk may take this many times the bundle. The backup and the restore's sort take it once each.
-DISK_FACTOR = 3
+DISK_FACTOR = 2
 
 
 def fill(server: Server, database: int, keys: int) -> None:
