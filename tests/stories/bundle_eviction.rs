@@ -136,6 +136,21 @@ fn bundles_and_other_caches_share_one_budget_and_one_order() {
 }
 
 #[test]
+fn a_bundle_with_a_few_long_values_does_not_cost_another_cache_its_later_keys() {
+    play("ABC", async |stage| {
+        let front_end = front_end(stage, 'A').await;
+        let mut registers = select(&front_end, 1).await;
+        fill(&mut registers, 0..60).await;
+        let set = "redis.call('SET', i, string.rep('x', i % 199 == 0 and 20000 or 1), 'EX', 1000 + i)";
+        let script = format!("EVAL \"for i = 1, 600 do {set} end return 1\" 0");
+        assert_eq!(select(&front_end, 16).await.ask(&script).await, ":1");
+        sleep(3 * A_WHILE).await;
+        assert_eq!(present(&mut registers).await.len(), 60);
+        assert!(figure(&mut registers, "used_memory").await <= BUDGET);
+    });
+}
+
+#[test]
 fn a_bundle_that_nobody_writes_gives_way_to_later_values_also_without_its_first_owner() {
     play("ABC", async |stage| {
         let owners = Vec::from_iter(bundle_owners(&stage.register_client(), 16).chars());

@@ -12,7 +12,7 @@ use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::membership::features::BUNDLE_EVICTION_PROTOCOL;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::name_of;
-use dkvs_proto::page::Child;
+use dkvs_proto::page::Descriptor;
 use dkvs_replica::Victim;
 
 use super::{Evictor, len_of};
@@ -20,7 +20,7 @@ use super::{Evictor, len_of};
 /// This server's copy of a bundle that is a cache.
 pub(super) struct CacheBundle {
     db: u8,
-    root: Child,
+    descriptor: Descriptor,
     /// Its first keys that can be evicted. `None` if this server cannot tell.
     runs: Option<Vec<ExpiryRun>>,
 }
@@ -46,7 +46,7 @@ impl Evictor {
         let mut bundles = Vec::new();
         for &db in databases {
             if let Some(descriptor) = self.registers.own_bundle(db).await {
-                bundles.push(CacheBundle { db, root: descriptor.root, runs: None });
+                bundles.push(CacheBundle { db, descriptor, runs: None });
             }
         }
         bundles
@@ -74,8 +74,8 @@ impl Evictor {
         if len == 0 || !self.registers.has_majority(&name) {
             return Some(Vec::new());
         }
-        let root = bundle.root;
-        let prepare = || move |source: &dyn PageSource| expiry_runs(root, len, source);
+        let descriptor = bundle.descriptor;
+        let prepare = || move |source: &dyn PageSource| expiry_runs(descriptor, len, source);
         let (read, _) = owners.replica.with_pages_and_permit(&name, usize::MAX, prepare).await.ok()?;
         read.result
     }
@@ -83,7 +83,7 @@ impl Evictor {
 
 impl CacheBundle {
     pub(super) fn len(&self) -> u64 {
-        self.root.len as u64
+        self.descriptor.root.len as u64
     }
 }
 

@@ -23,17 +23,18 @@ const RUN_DIVISOR: usize = 16;
 pub struct ExpiryRun {
     /// The expiry of its last key.
     pub expires: WallMs,
-    /// Its bytes, if all its keys are as long as the last.
+    /// An estimate of its bytes. One that is too high only slows eviction, but one that is too low costs other caches.
     pub len: u64,
 }
 
-/// The first keys that expire in the directory below `root`, until they have about `len` bytes, or all of them. `None`
+/// The first keys that expire in a bundle, until they have about `len` bytes, or all of them. `None`
 /// if a page is missing or malformed.
 #[doc(hidden)]
 #[must_use]
-pub fn expiry_runs(root: Child, len: u64, source: &dyn PageSource) -> Option<Vec<ExpiryRun>> {
+pub fn expiry_runs(bundle: Descriptor, len: u64, source: &dyn PageSource) -> Option<Vec<ExpiryRun>> {
     let pager = Pager::new(source, PageLimits::default(), PageIds::default());
-    let directory = Directory::new(root, &pager);
+    let directory = Directory::new(bundle.root, &pager);
+    let average_len = bundle.root.len as u64 / bundle.key_count().max(1);
     let timeline = directory.expiries();
     let mut runs = Vec::new();
     let mut found_len = 0;
@@ -42,7 +43,10 @@ pub fn expiry_runs(root: Child, len: u64, source: &dyn PageSource) -> Option<Vec
         let count = ((end - timeline.start) / RUN_DIVISOR).clamp(1, timeline.end - end);
         end += count;
         let last = directory.tree.entries(&(end - 1..end)).pop()?;
-        let run = ExpiryRun { expires: expiry_in(last), len: count as u64 * directory.freed_len(last)? };
+        let last_len = directory.freed_len(last)?;
+        // A few long values may have most of the bytes, and the last key is seldom one of them.
+        let others_len = (count as u64 - 1) * last_len.max(average_len);
+        let run = ExpiryRun { expires: expiry_in(last), len: last_len + others_len };
         found_len += run.len;
         runs.push(run);
     }
