@@ -18,6 +18,9 @@ use dkvs_net::join::join_all_local;
 use super::Membership;
 use super::disks::Standings;
 
+/// A bundle takes this many times its bytes on a disk, with its replaced pages and the store's reserve.
+const BUNDLE_DISK_FACTOR: u64 = 3;
+
 /// The bytes of each bundle, by the name of its register.
 type BundleLens = BTreeMap<Bytes, u64>;
 
@@ -69,14 +72,14 @@ fn check_space(view: &View, next: &View, standings: &Standings, bundles: &Bundle
         let gains = |partition: Partition| owns(&partition) && !has_owned(partition);
         let gained: Vec<_> = bundles.iter().filter(|(bundle, _)| gains(partition_of(bundle))).collect();
         let part = if has_nothing(name) { Partition::all().filter(owns).count() } else { 0 };
-        let bundled: u128 = gained.iter().map(|(_, len)| u128::from(**len)).sum();
+        let bundled: u128 = gained.iter().map(|(_, len)| u128::from(**len * BUNDLE_DISK_FACTOR)).sum();
         let coming = spread * part as u128 / PARTITIONS as u128 + bundled;
         if coming > free.into() {
             let mut reason =
                 format!("{name} has room for {} MiB, and {} MiB would come", free >> 20, coming >> 20);
             if let Some((bundle, len)) = gained.iter().max_by_key(|(_, len)| len) {
-                reason +=
-                    &format!(", of which {} MiB are the bundle of Redis database {}", *len >> 20, bundle[0]);
+                let mib = (*len * BUNDLE_DISK_FACTOR) >> 20;
+                reason += &format!(", of which the bundle of Redis database {} needs {mib} MiB", bundle[0]);
             }
             return Err(reason);
         }
@@ -166,9 +169,9 @@ mod tests {
             let standings = members.chain([standing(&view, heir, 0, free_mib)]).collect();
             check_space(&view, &next, &standings, &[(bundle.clone(), 9_000 << 20)].into())
         };
-        assert_eq!(check(9_000), Ok(()));
+        assert_eq!(check(27_000), Ok(()));
         let reason =
-            "8999 MiB, and 9000 MiB would come, of which 9000 MiB are the bundle of Redis database 16";
-        assert_eq!(check(8_999), Err(format!("{heir}:1 has room for {reason}")));
+            "26999 MiB, and 27000 MiB would come, of which the bundle of Redis database 16 needs 27000 MiB";
+        assert_eq!(check(26_999), Err(format!("{heir}:1 has room for {reason}")));
     }
 }
