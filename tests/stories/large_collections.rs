@@ -139,6 +139,29 @@ fn a_server_that_returns_is_not_ready_before_it_holds_a_large_collection_that_no
 }
 
 #[test]
+fn a_server_that_was_cut_off_is_unsure_or_filling_until_it_holds_what_it_has_missed() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let key = key_of("ABC");
+        let server = index(&stage.ring('A').await, 'C');
+        stage.link('C', "AB", Link::Cut);
+        stage.link('C', &CLIENT.to_string(), Link::Cut);
+        client.register(1, &key).set_collection(&list(12_000)).await.unwrap();
+        sleep(LONG).await;
+        stage.link('C', &format!("AB{CLIENT}"), Link::Whole);
+        let is_ready = async || {
+            let status = client.status(server).await;
+            let sees_peers =
+                status.is_ok_and(|it| it.peers.iter().all(|peer| peer.liveness != Liveness::Down));
+            sees_peers && !stage.server('C').metrics().is_unsure() && stage.health('C') == "ok"
+        };
+        while !is_ready().await {
+            sleep(Duration::from_millis(5)).await;
+        }
+        assert!(stage.held('C', &key) == stage.held('A', &key));
+    });
+}
+
+#[test]
 fn an_owner_that_only_catches_up_is_not_said_to_have_a_bad_disk() {
     let slow_pulls = |config: &mut dkvs_cluster::ServerConfig| config.repair_bytes_per_s_max = 10_000;
     play_with(layout(3, "ABC"), slow_pulls, async |stage| {

@@ -71,6 +71,9 @@ pub(crate) async fn ready(
         let status = front_end.client.status(name).await;
         require(name, &**source, HealthState::is_ready)?;
         if needs_data {
+            if source.is_unsure() {
+                return Err(format!("{name} has yet to learn what it has missed"));
+            }
             require(name, &**source, |state| state != HealthState::Filling)?;
         }
         let status = status.map_err(|error| error.to_string())?;

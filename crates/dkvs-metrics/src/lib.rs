@@ -182,6 +182,12 @@ pub trait Source: Debug + Send + Sync {
     /// Adds the keys that this front end has evicted from a bundle to a server's count.
     #[doc(hidden)]
     fn count_evicted(&self, _keys: u64) {}
+
+    /// Whether a server that has returned has yet to learn what it has missed.
+    #[doc(hidden)]
+    fn is_unsure(&self) -> bool {
+        false
+    }
 }
 
 /// A server's figures on expiry and eviction.

@@ -71,6 +71,8 @@ pub(crate) struct Findings {
     pub(crate) health: Health,
     pub(crate) certificate_expires: Option<WallMs>,
     pub(crate) lags: Vec<LagReport>,
+    /// Whether it does not know yet if it is `filling`.
+    pub(crate) is_unsure: bool,
     /// Servers that answered by UDP and not by TCP when they were last probed.
     tcp_blocked: BTreeSet<ServerName>,
     /// The oldest long step of the Redis front end, if it is overdue.
@@ -193,6 +195,7 @@ impl Monitor {
             let mut findings = self.published.lock();
             findings.certificate_expires = facts.certificate_expires;
             findings.lags = self.owners.lag();
+            findings.is_unsure = self.registers.is_unsure();
             std::mem::replace(&mut findings.health, health.clone()).state
         };
         if health.state != before {

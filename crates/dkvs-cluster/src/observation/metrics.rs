@@ -163,6 +163,10 @@ impl Source for Metrics {
         self.eviction.evicted.fetch_add(keys, Ordering::Relaxed);
     }
 
+    fn is_unsure(&self) -> bool {
+        self.health.lock().is_unsure
+    }
+
     fn health(&self) -> Option<Health> {
         Some(self.health.lock().health.clone())
     }

@@ -1,7 +1,7 @@
 //! Finds the large collections and bundles whose changes this server has missed, before a proposal shows that.
 //!
 //! An owner that lacks a tree gives no vote on it. If the next server stopped meanwhile, the key would have no majority
-//! until the pull has ended. So when a server starts, and when a peer returns, it asks for the peer's largest
+//! until the pull has ended. So when a server starts or has stood still, and when a peer returns, it asks for the peer's largest
 //! collections. It has those that it owns proposed again, until it holds each. Till then its health is `filling`.
 //! Anti-entropy finds the smaller ones.
 
@@ -15,11 +15,14 @@ use dkvs_core::register::VALUE_LEN_MAX;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::register::{Settled, Voting};
 use futures::stream::{self, StreamExt};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::requests::register::Registers;
 
 const TICK: Duration = Duration::from_millis(500);
+
+/// A pause that lasts this long shows that the process has stood still.
+const STALL_MIN: Duration = Duration::from_secs(2);
 
 const PEERS_AT_ONCE: usize = 8;
 
@@ -29,32 +32,48 @@ const LEN_MIN: u64 = VALUE_LEN_MAX as u64;
 /// What this server knows about its large collections.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Finding {
-    /// It has just started.
+    /// It has just started, or come back.
     Unknown,
     Behind,
     UpToDate,
 }
 
-pub(in crate::requests::register) struct Missed(Cell<Finding>);
+pub(in crate::requests::register) struct Missed {
+    finding: Cell<Finding>,
+    /// Set between two rounds.
+    pause: Cell<Option<Pause>>,
+}
+
+#[derive(Clone, Copy)]
+struct Pause {
+    since: Instant,
+    /// Whether all peers seemed down in the last round.
+    was_alone: bool,
+}
 
 impl Missed {
     /// A server that votes already has only changed its ring.
     pub(in crate::requests::register) fn new(voting: Voting) -> Self {
-        Self(Cell::new(if voting == Voting::Checking { Finding::Unknown } else { Finding::UpToDate }))
+        let finding = if voting == Voting::Checking { Finding::Unknown } else { Finding::UpToDate };
+        Self { finding: Cell::new(finding), pause: Cell::new(None) }
     }
 }
 
 impl Registers {
     /// Whether this server lacks a large collection, or has been pulling one for long.
     pub(crate) fn is_behind(&self) -> bool {
-        self.missed.0.get() == Finding::Behind || self.is_catching_up()
+        self.missed.finding.get() == Finding::Behind || self.is_catching_up()
+    }
+
+    /// Whether this server has yet to ask its peers what it has missed.
+    pub(crate) fn is_unsure(&self) -> bool {
+        (self.missed.finding.get() == Finding::Unknown || self.has_come_back()) && self.may_miss_pages()
     }
 
     /// Whether this server votes, as operators are told. Its check lasts until it knows what it has missed.
     pub(in crate::requests::register) fn reported_voting(&self) -> Voting {
-        let is_unknown = self.missed.0.get() == Finding::Unknown && self.may_miss_pages();
         let voting = self.owners.replica.voting();
-        if voting == Voting::Yes && is_unknown { Voting::Checking } else { voting }
+        if voting == Voting::Yes && self.is_unsure() { Voting::Checking } else { voting }
     }
 
     /// Runs until dropped.
@@ -74,9 +93,26 @@ impl Registers {
             let settled = self.repropose(&names).await;
             doubtful =
                 names.into_iter().zip(settled).filter(|(_, it)| !is_held(it)).map(|(name, _)| name).collect();
-            self.missed.0.set(if doubtful.is_empty() { Finding::UpToDate } else { Finding::Behind });
+            self.missed.finding.set(if doubtful.is_empty() { Finding::UpToDate } else { Finding::Behind });
+            self.missed.pause.set(Some(Pause { since: Instant::now(), was_alone: self.is_alone() }));
             sleep(TICK).await;
+            if self.has_come_back() {
+                self.missed.finding.set(Finding::Unknown);
+                asked.clear();
+            }
+            self.missed.pause.set(None);
         }
+    }
+
+    /// Whether it has stood still since its last round, or was cut off then and is no more.
+    fn has_come_back(&self) -> bool {
+        let Some(Pause { since, was_alone }) = self.missed.pause.get() else { return false };
+        since.elapsed() >= STALL_MIN || was_alone && !self.is_alone()
+    }
+
+    fn is_alone(&self) -> bool {
+        let peers = &self.owners.peers;
+        !peers.others().any(|server| peers.is_up(server))
     }
 
     fn may_miss_pages(&self) -> bool {
