@@ -96,11 +96,6 @@ impl Collected {
     pub(crate) fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
-
-    /// Whether files of these lengths have all of it.
-    pub(crate) fn fits(&self, [keys_len, values_len]: [u64; 2]) -> bool {
-        self.keys.iter().all(|run| run.end <= keys_len) && self.values.iter().all(|run| run.end <= values_len)
-    }
 }
 
 impl BundleCollector {

@@ -381,6 +381,8 @@ impl Imported {
         let effects = Vec::from_iter(effects.into_iter().flatten());
         let is_in_use = self.known + changed.keys + extra.keys > 0;
         if is_in_use && !effects.is_empty() && !into.may_replace {
+            // The run with --yes may come much later, as the last import, and must read all keys again.
+            self.resume.take().into_iter().for_each(Resume::remove);
             return refuse(format!(
                 "database {db} is a bundle, which an import replaces as a whole. That would {}. Add --yes if you \
                  are sure",

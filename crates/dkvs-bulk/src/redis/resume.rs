@@ -3,13 +3,14 @@
 //!
 //! ```text
 //!   keys, values     what has been read, as the sort of a bundle writes it
-//!   progress.json    how much of those files counts, and the cursor of the scan at that point
+//!   progress.json    how much of those files counts, its checksums, and the cursor of the scan at that point
 //! ```
 //! A cursor means something only to the process that gave it. So the import begins anew if a Redis has restarted.
+//! It also does if the progress is old, or if Redis has lost most of its keys since.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -32,6 +33,11 @@ const PROGRESS: &str = "progress.json";
 
 /// Progress is saved whenever the run has lasted twice as long, but at least this often.
 const SAVE_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// An older progress is more likely a leftover than an interruption.
+const IDLE_MS_MAX: u64 = 3_600_000;
+
+const CHECKSUM_BUFFER_LEN: usize = 1 << 20;
 
 /// The directory of an import that can be resumed.
 pub(super) struct Resume {
@@ -60,9 +66,20 @@ pub(super) struct ScanPosition {
 struct Saved {
     identity: Identity,
     started: WallMs,
+    saved_at: WallMs,
+    /// The keys that Redis had when the first run began.
+    source_keys: u64,
     salt: u64,
     position: ScanPosition,
     collected: Collected,
+    checksums: [Checksum; 2],
+}
+
+/// The CRC-32 of the first bytes of a file.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Checksum {
+    len: u64,
+    crc: u32,
 }
 
 /// What has to be the same for a run to go on.
@@ -84,16 +101,23 @@ impl Resume {
         db: u8,
     ) -> Result<(Self, BundleCollector), Error> {
         let identity = Identity::of(topology, url, db).await?;
+        let mut source_keys = 0;
+        for server in 0..topology.servers() {
+            source_keys += topology.connect(server).await?.size().await?.unwrap_or(0);
+        }
         let at_directory = |error| Error::File { path: directory.into(), error };
         let files = open_files(directory).map_err(at_directory)?;
-        let earlier = read_saved(directory, &identity, &files).map_err(at_directory)?;
+        let earlier = read_saved(directory, &identity, source_keys, &files).map_err(at_directory)?;
         let has_resumed = earlier.is_some();
         let saved = earlier.unwrap_or_else(|| Saved {
             identity,
             started: now_ms(),
+            saved_at: now_ms(),
+            source_keys,
             salt: salt(),
             position: ScanPosition::default(),
             collected: Collected::default(),
+            checksums: Default::default(),
         });
         let directory = directory.into();
         let resume =
@@ -126,7 +150,11 @@ impl Resume {
         let mut save = || {
             self.saved.collected = collector.flush()?;
             self.saved.position = position;
-            self.files.iter().try_for_each(File::sync_data)?;
+            self.saved.saved_at = now_ms();
+            for (file, checksum) in self.files.iter().zip(&mut self.saved.checksums) {
+                file.sync_data()?;
+                *checksum = checksum.extended(file, file.metadata()?.len())?;
+            }
             self.write_saved()
         };
         save().map_err(|error| self.failure(error))?;
@@ -159,6 +187,25 @@ impl Resume {
     }
 }
 
+impl Checksum {
+    /// That of the file's first `len` bytes. It reads only those that it does not cover yet.
+    fn extended(self, file: &File, len: u64) -> io::Result<Self> {
+        let mut hasher = crc32fast::Hasher::new_with_initial(self.crc);
+        let mut buffer = vec![0; CHECKSUM_BUFFER_LEN];
+        for offset in (self.len..len).step_by(CHECKSUM_BUFFER_LEN) {
+            let part =
+                &mut buffer[..usize::try_from(len - offset).unwrap_or(usize::MAX).min(CHECKSUM_BUFFER_LEN)];
+            file.read_exact_at(part, offset)?;
+            hasher.update(part);
+        }
+        Ok(Self { len, crc: hasher.finalize() })
+    }
+
+    fn fits(self, file: &File) -> bool {
+        Self::default().extended(file, self.len).is_ok_and(|found| found == self)
+    }
+}
+
 impl Identity {
     async fn of(topology: &Topology, url: &RedisUrl, db: u8) -> Result<Self, Error> {
         let mut run_ids = Vec::new();
@@ -179,6 +226,9 @@ impl Identity {
 
 /// They hold all values, so only their owner may read them. It overwrites no file of another program.
 fn open_files(directory: &Path) -> io::Result<[File; 2]> {
+    if directory.is_file() {
+        return Err(io::Error::other("it is a file, and --resume needs a directory"));
+    }
     DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
     let has_bytes = |name| fs::metadata(directory.join(name)).is_ok_and(|file| file.len() > 0);
     let is_ours = || fs::read(directory.join(PROGRESS)).is_ok_and(|text| text.starts_with(b"{\"identity\":"));
@@ -200,18 +250,33 @@ fn open_files(directory: &Path) -> io::Result<[File; 2]> {
 }
 
 /// The progress of an earlier run, if this one can go on from it. Otherwise it says why not.
-fn read_saved(directory: &Path, identity: &Identity, files: &[File; 2]) -> io::Result<Option<Saved>> {
+fn read_saved(
+    directory: &Path,
+    identity: &Identity,
+    source_keys: u64,
+    files: &[File; 2],
+) -> io::Result<Option<Saved>> {
     let text = match fs::read(directory.join(PROGRESS)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text?,
     };
-    let lens = [files[0].metadata()?.len(), files[1].metadata()?.len()];
+    let databases = |identity: &Identity| (identity.from_database, identity.into_database);
+    let is_intact =
+        |saved: &Saved| saved.checksums.iter().zip(files).all(|(checksum, file)| checksum.fits(file));
     let reason = match serde_json::from_slice::<Saved>(&text) {
         Ok(saved) if saved.collected.is_empty() => return Ok(None),
-        Ok(saved) if saved.identity != *identity => {
-            "it is of another import or release, or Redis has restarted or moved slots since"
+        Ok(saved) if databases(&saved.identity) != databases(identity) => {
+            let (from, into) = databases(&saved.identity);
+            return Err(io::Error::other(format!(
+                "it has the progress of an import from database {from} into {into}: check the URL and --db, or remove it"
+            )));
         }
-        Ok(saved) if saved.collected.fits(lens) && adopt_salt(saved.salt) => return Ok(Some(saved)),
+        Ok(saved) if saved.identity != *identity => {
+            "it is of another Redis or release, or Redis has restarted or moved slots since"
+        }
+        Ok(saved) if now_ms().saturating_sub(saved.saved_at) > IDLE_MS_MAX => "it is more than an hour old",
+        Ok(saved) if source_keys < saved.source_keys / 2 => "Redis has lost most of its keys since",
+        Ok(saved) if is_intact(&saved) && adopt_salt(saved.salt) => return Ok(Some(saved)),
         Ok(_) | Err(_) => "its files cannot be used",
     };
     note(&format!("beginning anew, and not from {}: {reason}", directory.display()));
