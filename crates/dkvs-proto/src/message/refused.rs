@@ -48,8 +48,8 @@ impl RefusalReason {
                 "let the program select database 16 (any of 16 to 31), or start all servers with --redis-db0 bundle"
             }
             Self::Limit => {
-                "a script ran too long, or something was too large, such as a string above 64 MiB, a collection \
-                 near 1 GiB or a bundle near 32 GiB. That key keeps its old value"
+                "a script ran too long, or something was too large, such as an element or message above 8 MiB, \
+                 a string above 64 MiB, a collection near 1 GiB or a bundle near 32 GiB. That key keeps its old value"
             }
             Self::FlushOff => "no key was deleted. To allow that, set redis_flush = true on all servers",
             Self::Unsupported => "DKVS lacks that command or option, so this part of the program needs Redis",
