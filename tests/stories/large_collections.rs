@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::Register;
 use dkvs::register::{Collection, Command, CommandError, Reply};
+use dkvs::{Liveness, Register};
 use dkvs_commands::pages::{TreeTransaction, paginate};
 use dkvs_core::membership::features::ITEMS_PROTOCOL;
 use dkvs_core::register::state::State;
@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use crate::register_disks::damage;
 use crate::register_stage::{play, round, wall_ms};
-use crate::stage::{A_MOMENT, LONG, Stage, index, key_of, layout, play_with};
+use crate::stage::{A_MOMENT, CLIENT, LONG, Stage, index, key_of, layout, play_with};
 
 /// A list with ten elements in a page.
 fn list(len: usize) -> Collection {

@@ -194,38 +194,50 @@ fn an_import_that_was_killed_goes_on_without_reading_its_first_keys_again() {
     redis.eval("for i=1,20000 do redis.call('SET','key:'..i,i) redis.call('RPUSH','list',('x'):rep(60)) end");
     redis.ask("SETRANGE long 99999 x");
     let cluster = lone_server();
-    let import = format!("import --db 16 --resume progress {}", redis.url(0));
-    cluster.run_all(&[&import]);
-    // Without --yes, no run stores anything now.
-    cluster.redis(&["SELECT 16", "DEL key:1"]);
-
     let progress = cluster.directory.path().join("progress");
-    assert!(!progress.exists());
-    let mut first =
-        client(cluster.directory.path()).args(import.split(' ')).spawn().expect("the client to start");
-    let deadline = Instant::now() + DEADLINE;
-    while !std::fs::read_to_string(progress.join("progress.json"))
-        .is_ok_and(|text| text.contains("\"start\""))
-    {
-        assert!(Instant::now() < deadline, "the import saves no progress");
-        sleep(Duration::from_millis(1));
-    }
-    first.kill().and_then(|()| first.wait()).expect("the client to end");
-    let second = cluster.run(&import);
-    second.says(4, "going on with progress");
-    second.says(4, "That would add 1 key, such as \"key:1\". Add --yes");
+    let import = format!("import --db 16 --resume {} {}", progress.display(), redis.url(0));
+    // This one refuses the bundle, so a run leaves its progress even if it ends before it is killed.
+    let small =
+        Cluster::start_configured(1, 1, Vec::new(), |config| config.page_limits.collection_len_max = 1_000);
+    let interrupt = || {
+        let mut run =
+            client(small.directory.path()).args(import.split(' ')).spawn().expect("the client to start");
+        let deadline = Instant::now() + DEADLINE;
+        while !std::fs::read_to_string(progress.join("progress.json"))
+            .is_ok_and(|text| text.contains("\"start\""))
+        {
+            assert!(Instant::now() < deadline, "the import saves no progress");
+            sleep(Duration::from_millis(1));
+        }
+        run.kill().and_then(|()| run.wait()).expect("the client to end");
+    };
 
-    redis.ask("SET key:1 changed");
-    let third = cluster.run(&format!("{import} --yes --json")).json();
-    assert_eq!([&third["written"], &third["known"]], [1, 20_001]);
-    cluster.check_redis(&[
-        ("SELECT 16", "OK"),
-        ("GET key:1", "1"),
+    interrupt();
+    cluster.run(&import.replace("--db 16", "--db 17")).says(4, "an import from database 0 into 16");
+    cluster.run(&import).says(0, "going on with");
+    assert!(!progress.exists());
+    let table = [
+        ("SELECT 16; DBSIZE", "20002"),
         ("LLEN list", "20000"),
         ("STRLEN long", "100000"),
-    ]);
+        ("DEL key:1", "1"),
+    ];
+    cluster.check_redis(&table);
 
-    cluster.run(&import).says(4, "That would overwrite 1 key");
-    cluster.run(&import.replace("--db 16", "--db 17")).says(0, "beginning anew");
+    interrupt();
+    cluster.run(&import).says(4, "That would add 1 key, such as \"key:1\". Add --yes");
+    redis.ask("SET key:1 changed");
+    cluster.run_all(&[&format!("{import} --yes")]);
+    cluster.check_redis(&[("SELECT 16; GET key:1", "changed")]);
+
+    interrupt();
+    let mut keys = std::fs::read(progress.join("keys")).unwrap();
+    keys[20] ^= 1;
+    std::fs::write(progress.join("keys"), keys).unwrap();
+    cluster.run(&import).says(0, "its files cannot be used");
+
+    interrupt();
+    redis.ask("FLUSHDB");
+    cluster.run(&format!("{import} --yes")).says(4, "the database in Redis is empty");
     cluster.run(&import.replace("--db 16", "--db 1")).is_usage_error("--resume is for a bundle");
 }
