@@ -5,9 +5,9 @@
 //!
 //! A level of a large tree may have more pages than the memory has marks. It then keeps its lowest ids, up to a
 //! *horizon*. At the horizon, the sweep marks the next ones by reading the parents again. It needs no list of those,
-//! because all that are still stored are kept.
+//! because all that are still stored are kept. It only lists the pages that have no parent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dkvs_proto::page::{Page, PageId};
 
@@ -17,6 +17,8 @@ pub(super) struct Marks {
     pub(super) passed: Option<PageId>,
     /// The root of the held tree, which follows the changes.
     pub(super) root: Option<PageId>,
+    /// The roots that later trees build on. A sweep may not visit new pages, so only these lead it to their old children.
+    pub(super) bases: BTreeSet<PageId>,
     levels: BTreeMap<u8, Level>,
     /// Most marks in a level.
     pub(super) count_max: usize,
@@ -52,6 +54,7 @@ impl Marks {
         Self {
             passed: None,
             root,
+            bases: root.into_iter().collect(),
             levels: BTreeMap::new(),
             count_max: usize::MAX,
             leaves_garbage: false,
@@ -75,7 +78,7 @@ impl Marks {
 
     /// Marks the pages that need no parent.
     pub(super) fn keep_roots(&mut self, pinned: Vec<PageId>) {
-        self.keep(self.root, KeptAs::Reachable);
+        self.keep(self.bases.clone().into_iter().chain(self.root), KeptAs::Reachable);
         self.keep(pinned, KeptAs::Pinned);
     }
 

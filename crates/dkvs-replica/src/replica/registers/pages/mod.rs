@@ -136,10 +136,11 @@ impl<T: Store> Replica<T> {
     ) {
         let was = Accepted::descriptor_in(before);
         let is = Accepted::descriptor_in(after);
+        let base = delta.and_then(|delta| delta.base);
+        let is_descendant =
+            was.zip(is).is_some_and(|(was, is)| was.root == is.root || base == Some(was.root.id));
         let needs_sweep = match (was, is) {
             (Some(was), Some(is)) => {
-                let is_descendant =
-                    was.root == is.root || delta.is_some_and(|delta| delta.base == Some(was.root.id));
                 // A full disk cannot wait until the garbage is worth a sweep.
                 let needs_space = self.was_full.get() && was.root != is.root;
                 !is_descendant || was.generation != is.generation || needs_space
@@ -154,6 +155,10 @@ impl<T: Store> Replica<T> {
         if let Some(marks) = state.registers.pages.sweep_of(name) {
             let mut marks = marks.borrow_mut();
             marks.root = is.map(|is| is.root.id);
+            if !is_descendant && let Some(is) = is {
+                // Only a pin has kept that tree so far, and it may end now.
+                marks.bases.insert(base.unwrap_or(is.root.id));
+            }
             marks.is_overtaken |= was.is_some_and(|was| is.is_none_or(|is| is.generation != was.generation));
         }
         if was.map(size_class) != is.map(size_class) {
