@@ -1,4 +1,4 @@
-//! Commands that count and find the bits of a string. Bit 0 is the highest of the first byte.
+//! Commands that set, count and find the bits of a string. Bit 0 is the highest of the first byte.
 
 use std::ops::Range;
 
@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::bitfields::{Access, Accesses};
 use crate::error::{CommandError, ParseError};
+use crate::hyperloglog::{HyperLogLog, Raise};
 use crate::items::Item;
 use crate::reply::{Class, Reply};
 use crate::slot::Slot;
@@ -27,6 +28,8 @@ enum Operation {
     Fields(Accesses),
     Count(Result<Span, CommandError>),
     Find(bool, Result<Span, CommandError>),
+    /// A change of a HyperLogLog. Needs protocol 18.
+    Raise(Box<Raise>),
 }
 
 /// The first and last byte or bit. Negative offsets count from the end.
@@ -38,6 +41,20 @@ struct Span {
 }
 
 impl BitCommand {
+    /// Merges a HyperLogLog into that of the key. Replies `OK`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn merge(union: &HyperLogLog) -> Self {
+        Self(Operation::Raise(Box::new(Raise::of_union(union))))
+    }
+
+    /// Whether it changes a HyperLogLog.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_for_hyperloglog(&self) -> bool {
+        matches!(self.0, Operation::Raise(_))
+    }
+
     pub(crate) fn parse(name: &str, arguments: &[Bytes]) -> Result<Self, ParseError> {
         Ok(Self(match (name, arguments) {
             ("getbit", [offset]) => Operation::One(Access::of_bit(offset, None)?),
@@ -45,6 +62,7 @@ impl BitCommand {
             ("bitfield" | "bitfield_ro", _) => {
                 Operation::Fields(Accesses::parse(arguments, name == "bitfield")?)
             }
+            ("pfadd", _) => Operation::Raise(Box::new(Raise::of_elements(arguments))),
             ("bitcount", _) => Operation::Count(Span::of_count(arguments)),
             ("bitpos", [bit, span @ ..]) => match number(bit)? {
                 bit @ (0 | 1) => Operation::Find(bit == 1, Span::of_search(span)),
@@ -60,11 +78,16 @@ impl BitCommand {
             Operation::One(access) => Access::class(&[*access]),
             Operation::Fields(accesses) => Access::class(&accesses.0),
             Operation::Count(_) | Operation::Find(..) => Class::Read,
+            Operation::Raise(_) => Class::Short,
         }
     }
 
     pub(crate) fn carried_len(&self) -> usize {
-        if let Operation::Fields(accesses) = &self.0 { size_of_val(&accesses.0[..]) } else { 0 }
+        match &self.0 {
+            Operation::Fields(accesses) => size_of_val(&accesses.0[..]),
+            Operation::Raise(raise) => raise.carried_len(),
+            Operation::One(_) | Operation::Count(_) | Operation::Find(..) => 0,
+        }
     }
 
     pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
@@ -78,6 +101,7 @@ impl BitCommand {
                 let results = Access::run_all(&accesses.0, slot, pager)?;
                 Reply::array(results.into_iter().map(|result| result.map_or(Item::Nil, Item::Integer)))
             }
+            (Operation::Raise(raise), _) => raise.run(slot, pager),
             (Operation::Count(_), None) => Ok(Reply::Integer(0)),
             (Operation::Find(bit, _), None) => Ok(Reply::Integer(-i64::from(*bit))),
             (Operation::Count(span), Some(string)) => {

@@ -142,6 +142,12 @@ pub enum CommandError {
     /// A fault that only streams have.
     #[error(transparent)]
     Stream(#[from] StreamError),
+    /// The string does not begin like a HyperLogLog.
+    #[error("WRONGTYPE Key is not a valid HyperLogLog string value.")]
+    NotHyperLogLog,
+    /// It does, but its cells make no sense.
+    #[error("INVALIDOBJ Corrupted HLL object detected")]
+    DamagedHyperLogLog,
 }
 
 /// Why a command has left a stream unchanged.
@@ -284,6 +290,8 @@ impl CommandError {
             | Self::WeightNotFloat
             | Self::NegativeLimit
             | Self::NotSortable
+            | Self::NotHyperLogLog
+            | Self::DamagedHyperLogLog
             | Self::NeedsAgreement => None,
         }
     }

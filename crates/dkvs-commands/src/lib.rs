@@ -23,10 +23,13 @@ mod slot;
 mod bitfields;
 mod bits;
 mod collections;
+mod hyperloglog;
 mod keys;
 mod lock;
 mod stored_string;
 mod strings;
+
+mod events;
 
 mod merging;
 
@@ -61,7 +64,11 @@ pub use double::{Double, double_text};
 #[doc(hidden)]
 pub use error::SEVERAL_KEYS_CURE;
 pub use error::{CommandError, ParseError, StreamError, TimedCommand};
+#[doc(hidden)]
+pub use events::{Event, EventFlags};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
+#[doc(hidden)]
+pub use hyperloglog::HyperLogLog;
 pub use items::{Item, Items};
 pub use keys::KeyCommand;
 #[doc(hidden)]

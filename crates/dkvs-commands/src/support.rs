@@ -22,9 +22,7 @@ pub enum Support {
 const RECORD: &str = include_str!("support.txt");
 
 /// Commands that the front end does not know, for a reason.
-const LACKING: &str = "\
-no step reaches two databases: move
-DKVS has no client-side caching: client|caching";
+const LACKING: &str = "no step reaches two databases: move";
 
 impl Support {
     /// Its words in the record.

@@ -275,7 +275,7 @@ fn with_huge_lists(count: usize, protocol: u16) -> Database {
     let (root, batches) = directory.into_root().unwrap();
     let pages =
         pages.into_iter().chain(batches.into_iter().flatten()).map(|page| (page.id(), page)).collect();
-    let value = Some(describe_bundle(root, count as u64));
+    let value = Some(describe_bundle(root, count as u64, dkvs_commands::EventFlags::default()));
     Database { owner: Owner { value, pages, protocol, ..Owner::default() }, ..Database::default() }
 }
 

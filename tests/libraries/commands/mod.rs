@@ -6,6 +6,7 @@ mod bundles;
 mod collections;
 mod comparisons;
 mod costs;
+mod hyperloglogs;
 mod long_strings;
 mod merging;
 mod page_commits;

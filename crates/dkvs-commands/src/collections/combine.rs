@@ -11,6 +11,7 @@ use super::shown::Shown;
 use super::table::Table;
 use crate::double;
 use crate::error::CommandError;
+use crate::events::Event;
 use crate::items::{ITEMS_LEN_MAX, Item, Items};
 use crate::reply::{Reply, Shape};
 use crate::slot::Slot;
@@ -56,6 +57,16 @@ enum Aggregate {
 }
 
 impl Combination {
+    /// The event of a command that stores it.
+    pub(crate) fn event(&self) -> Event {
+        let (for_sets, for_sorted_sets) = match self.operator {
+            Operator::Union => ("sunionstore", "zunionstore"),
+            Operator::Intersection => ("sinterstore", "zinterstore"),
+            Operator::Difference => ("sdiffstore", "zdiffstore"),
+        };
+        if self.has_scores { Event::of('z', for_sorted_sets) } else { Event::of('s', for_sets) }
+    }
+
     /// Reads the options that follow the `sources` keys of the named command.
     pub(super) fn parse(name: &str, sources: usize, options: &[Bytes]) -> Self {
         let operator = match name {

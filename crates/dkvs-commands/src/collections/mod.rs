@@ -7,6 +7,7 @@
 //! Collections build on the [tree](crate::tree), and [transactions](crate::transaction) build on them.
 
 pub(crate) mod command;
+mod events;
 pub(crate) mod several_keys;
 
 mod hashes;

@@ -52,6 +52,15 @@ impl Selection {
         Self::parse([min, max], &[], Some((by, false)), false)
     }
 
+    /// What its bounds are.
+    pub(super) fn by(&self) -> By {
+        match self.bounds {
+            Bounds::Ranks(..) => By::Rank,
+            Bounds::Cuts(Cut::Score { .. }, _) => By::Score,
+            Bounds::Cuts(..) => By::Lex,
+        }
+    }
+
     /// `form` is what the command's name says of the unit and of reversal. Without it, options say so.
     pub(super) fn parse(
         [from, to]: [&Bytes; 2],

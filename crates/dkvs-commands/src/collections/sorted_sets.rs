@@ -56,6 +56,10 @@ pub(crate) struct Flags {
 }
 
 impl Flags {
+    pub(super) fn is_increment(self) -> bool {
+        self.incr
+    }
+
     /// Whether the new scores do not depend on the old ones.
     pub(super) fn only_sets(self) -> bool {
         Self { ch: false, ..self } == Self::default()

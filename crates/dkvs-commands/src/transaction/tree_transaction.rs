@@ -18,6 +18,7 @@ use super::run_source::{Delivery, RunSource};
 use super::runner::paginate_if_long;
 use crate::command::Command;
 use crate::error::CommandError;
+use crate::events::Event;
 use crate::reply::Reply;
 use crate::slot::Slot;
 use crate::stored_string::flat_string_len_max;
@@ -146,6 +147,10 @@ impl<'a> TreeTransaction<'a> {
 
     pub(super) fn source(&self) -> Option<&'a dyn RunSource> {
         self.pages.map(RunPages::source)
+    }
+
+    pub(super) fn stream_event(&self) -> Option<Event> {
+        self.pager.as_ref()?.stream_event.get()
     }
 
     pub(super) fn limits(&self) -> &'a RunLimits {

@@ -13,6 +13,7 @@ use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds, reachable};
 use super::limits::{CHANGE_LEN_MAX, PageLimits, RunLimits};
 use super::source::{PageLookup, PageMap, PageSource};
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
+use crate::events::Event;
 use crate::reply::Reply;
 use crate::slot::Slot;
 
@@ -56,6 +57,8 @@ pub(crate) struct Pager<'a> {
     pub(crate) missing: RefCell<BTreeSet<PageId>>,
     /// A position in the first leaf that was missing.
     pub(crate) first_missed_leaf: Cell<Option<usize>>,
+    /// The event that the last command on a stream has caused on the side.
+    pub(crate) stream_event: Cell<Option<Event>>,
     /// The first fault of the present command.
     fault: Cell<Option<Fault>>,
     /// Whether the command has met a limit. Unlike one that only lacks pages, it then has no reason to go on.
@@ -79,6 +82,7 @@ impl<'a> Pager<'a> {
             made_len: Cell::new(0),
             missing: RefCell::default(),
             first_missed_leaf: Cell::new(None),
+            stream_event: Cell::new(None),
             fault: Cell::new(None),
             is_stopped: Cell::new(false),
             read_len_left: Cell::new(usize::MAX),

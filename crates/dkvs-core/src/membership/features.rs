@@ -105,6 +105,10 @@ pub const BUNDLE_EVICTION_PROTOCOL: u16 = 18;
 #[doc(hidden)]
 pub const LONG_VALUES_PROTOCOL: u16 = 18;
 
+/// The protocol in which owners run `PFADD`, and a bundle's descriptor has the flags of keyspace notifications.
+#[doc(hidden)]
+pub const NOTIFICATIONS_PROTOCOL: u16 = 18;
+
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
 #[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
 pub const THIRD_PROTOCOL: u16 = REGISTER_CLOCKS_PROTOCOL;

@@ -19,6 +19,9 @@ const WIDE_PREFIX: [u8; 5] = [0, 0, 0, 0, 2];
 /// The length of each descriptor in a bundle's directory. No collection is wide.
 pub(super) const DESCRIPTOR_LEN: usize = PREFIX.len() + CHILD_LEN + 4 + 8 + 4 + 4;
 
+/// A bundle's number of keys takes the lowest bits of its `insertions`, and its flags for events the others.
+const KEY_COUNT_BITS: u32 = 48;
+
 /// What Paxos decides about a large collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Descriptor {
@@ -27,7 +30,7 @@ pub struct Descriptor {
     /// The bytes that the collection would have as one value. Limits and totals count these.
     pub flat_len: usize,
     /// How many fields a hash has ever gained. Each field keeps its number, which orders the replies. A bundle
-    /// stores its number of keys in these bytes, and a string the length of its chunks.
+    /// stores its number of keys and its flags for events in these bytes, and a string the length of its chunks.
     pub insertions: u64,
     /// About how many bytes of pages were replaced in this generation.
     pub garbage: usize,
@@ -47,7 +50,21 @@ impl Descriptor {
     #[doc(hidden)]
     #[must_use]
     pub fn key_count(&self) -> u64 {
-        self.insertions
+        self.insertions % (1 << KEY_COUNT_BITS)
+    }
+
+    /// The flags of `notify-keyspace-events`, if it describes a bundle.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn event_bits(&self) -> u16 {
+        u16::try_from(self.insertions >> KEY_COUNT_BITS).unwrap_or(0)
+    }
+
+    /// Gives a bundle other flags. Any but 0 need protocol 18.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_event_bits(self, bits: u16) -> Self {
+        Self { insertions: u64::from(bits) << KEY_COUNT_BITS | self.key_count(), ..self }
     }
 
     /// The descriptor of a long string, whose tree has chunks of this length.

@@ -19,6 +19,12 @@ const KIND_BITS: u8 = 0x3f;
 /// The kind of an entry without a value, which `WATCH` has made so that an absent key has a revision.
 const PLACEHOLDER: Kind = Kind(0);
 
+/// The revision of an absent key without a placeholder.
+pub(crate) const ABSENT_REVISION: u64 = 0;
+
+/// The name of the placeholder that keeps a bundle with flags for events from being empty.
+pub(crate) const ANCHOR_NAME: &[u8] = b"\0anchor";
+
 /// A key of a bundle, without its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRecord {
@@ -41,6 +47,17 @@ impl KeyRecord {
     pub(crate) fn placeholder(revision: u64, expires: WallMs) -> Self {
         let value = Value { kind: PLACEHOLDER, bytes: Bytes::new(), expires: Some(expires) };
         Self { value, revision, timekeeper: 0 }
+    }
+
+    pub(crate) fn anchor() -> Self {
+        let value = Value { kind: PLACEHOLDER, bytes: Bytes::new(), expires: None };
+        Self { value, revision: 1, timekeeper: 0 }
+    }
+
+    /// The only entry of a bundle that has flags for events, and no keys.
+    #[must_use]
+    pub fn anchor_entry() -> Vec<u8> {
+        Self::anchor().encode(ANCHOR_NAME)
     }
 
     /// Whether it only holds a revision, so that commands find no key.

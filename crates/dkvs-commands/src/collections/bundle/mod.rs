@@ -17,8 +17,11 @@ pub(crate) mod eviction;
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::{Child, Descriptor};
 
+use crate::events::EventFlags;
+
 /// The value of a bundle's register, whose directory has this root and so many keys.
 #[must_use]
-pub fn describe_bundle(root: Child, key_count: u64) -> Value {
-    Value { kind: Kind::BUNDLE, bytes: Descriptor::for_bundle(root, key_count).encode(), expires: None }
+pub fn describe_bundle(root: Child, key_count: u64, flags: EventFlags) -> Value {
+    let descriptor = Descriptor::for_bundle(root, key_count).with_event_bits(flags.bits());
+    Value { kind: Kind::BUNDLE, bytes: descriptor.encode(), expires: None }
 }

@@ -17,6 +17,7 @@ use super::stream::Stream;
 use super::trim::Trim;
 use crate::collections::draft::Draft;
 use crate::error::{CommandError, ParseError};
+use crate::events::Event;
 use crate::items::Word;
 use crate::reply::{Class, Reply};
 
@@ -116,9 +117,38 @@ impl StreamCommand {
         draft: &mut Draft<'_>,
         now: WallMs,
     ) -> Result<Reply, CommandError> {
-        let mut stream = Stream { records: Records::of(draft)?, now };
+        let mut stream = Stream { records: Records::of(draft)?, now, event: None };
         let reply = self.run_on(&mut stream)?;
+        if let Some(pager) = draft.budget.0 {
+            pager.stream_event.set(stream.event);
+        }
         stream.records.apply(draft).map(|()| reply)
+    }
+
+    /// The event of a run that has changed the stream. The run itself may add [another](Stream::event).
+    pub(in crate::collections) fn event(&self) -> Option<Event> {
+        let name = match self {
+            Self::Add(_) => "xadd",
+            Self::Trim(_) => "xtrim",
+            Self::Delete(_) => "xdel",
+            Self::SetId(_) => "xsetid",
+            Self::Group(_, GroupChange::Create { .. }) => "xgroup-create",
+            Self::Group(_, GroupChange::SetId(_)) => "xgroup-setid",
+            Self::Group(_, GroupChange::Destroy) => "xgroup-destroy",
+            Self::Group(_, GroupChange::DeleteConsumer(_)) => "xgroup-delconsumer",
+            Self::Group(_, GroupChange::CreateConsumer(_))
+            | Self::Deliver(..)
+            | Self::Acknowledge(..)
+            | Self::Claim(..)
+            | Self::AutoClaim(..)
+            | Self::CountAfter(_)
+            | Self::Backlog(_)
+            | Self::LastId
+            | Self::Range(_)
+            | Self::Info(_)
+            | Self::Pending(..) => return None,
+        };
+        Some(Event::of('t', name))
     }
 
     fn run_on(&self, stream: &mut Stream<'_>) -> Result<Reply, CommandError> {

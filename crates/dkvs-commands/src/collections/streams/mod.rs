@@ -46,4 +46,5 @@ mod elements;
 
 pub(super) use self::command::StreamCommand;
 pub use self::elements::{EntryId, InvalidStream, StreamDecoder, StreamElement, StreamEncoder};
+pub(super) use self::groups::GroupChange;
 pub use self::read::StreamRead;

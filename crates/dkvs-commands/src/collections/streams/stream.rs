@@ -8,12 +8,15 @@ use super::id::{IdRange, StreamId};
 use super::layout::{COUNTERS_ADDRESS, Consumer, Counters, Group, Pending, Section, split_id};
 use super::records::Records;
 use crate::error::{CommandError, StreamError};
+use crate::events::Event;
 use crate::items::ItemWriter;
 
 /// As in its [`Records`], reads do not see the command's own changes.
 pub(super) struct Stream<'a> {
     pub(super) records: Records<'a>,
     pub(super) now: WallMs,
+    /// What the command has done on the side: it has trimmed the stream, or made a consumer.
+    pub(super) event: Option<Event>,
 }
 
 /// Entries.
@@ -98,7 +101,10 @@ impl<'a> Stream<'a> {
     ) -> Result<Consumer<'n>, CommandError> {
         let (section, active) = match self.consumer(group, name)? {
             Some(known) => (known.section, known.active),
-            None => (self.new_section(group.section, name)?, None),
+            None => {
+                self.event = Some(Event::of('t', "xgroup-createconsumer"));
+                (self.new_section(group.section, name)?, None)
+            }
         };
         let consumer = Consumer { section, name, seen: self.now, active };
         self.put_consumer(group, consumer).map(|()| consumer)

@@ -9,6 +9,7 @@ use super::id::{IdRange, StreamId};
 use super::records::{first, last};
 use super::stream::Stream;
 use crate::error::{CommandError, ParseError};
+use crate::events::Event;
 use crate::reply::Reply;
 use crate::words::{is, not_negative};
 
@@ -72,6 +73,7 @@ impl Trim {
         let entries = stream.entries(IdRange::ALL)?;
         let count = self.count(stream, &entries, Some(new))?;
         stream.records.cut(first(&entries, count));
+        stream.event = (count > 0).then_some(Event::of('t', "xtrim"));
         Ok(count <= entries.len())
     }
 

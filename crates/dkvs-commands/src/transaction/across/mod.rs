@@ -20,6 +20,7 @@ use crate::collections::sets::SetCommand;
 use crate::collections::several_keys::KeysCommand;
 use crate::collections::sorted_sets::SortedSetCommand;
 use crate::error::{CommandError, ParseError};
+use crate::events::Event;
 use crate::items::{Item, Items};
 use crate::reply::Reply;
 use crate::slot::Slot;
@@ -58,7 +59,7 @@ impl WorkingCopy<'_> {
                 let combined =
                     combination.value(values.iter().map(Option::as_ref), self.limits().result_len_max);
                 let (value, count) = combined.map_err(beyond_change)?;
-                self.store(key, value)?;
+                self.store(key, value, combination.event())?;
                 Reply::length(count)
             }
             pop @ (Operation::List(_)
@@ -97,12 +98,15 @@ impl WorkingCopy<'_> {
         if self.has(source)? {
             target_check?;
         }
-        let popped = self.step(source, Operation::List(ListCommand::Pop(from, None)))?;
-        if let Reply::Bulk(element) = &popped {
+        let pop = |copy: &mut Self| copy.step(source, Operation::List(ListCommand::Pop(from, None)));
+        let push = |copy: &mut Self, popped: &Reply| {
+            let Reply::Bulk(element) = popped else { return Ok(()) };
             let elements = Items::arguments([Item::Bulk(element)])?;
-            self.step(target, Operation::List(ListCommand::Push { end: to, elements, needs_list: false }))?;
-        }
-        Ok(popped)
+            copy.step(target, Operation::List(ListCommand::Push { end: to, elements, needs_list: false }))
+                .map(drop)
+        };
+        // Redis tells of the push first.
+        self.noting_in_reverse(pop, push)
     }
 
     fn move_member(&mut self, source: &Bytes, target: &Bytes, member: &[u8]) -> Result<Reply, ParseError> {
@@ -138,7 +142,8 @@ impl WorkingCopy<'_> {
                 Ok(Reply::length(positions.len()))
             })
         })?;
-        self.store(target, bytes.map(|bytes| Value { kind, bytes, expires: None }))?;
+        let value = bytes.map(|bytes| Value { kind, bytes, expires: None });
+        self.store(target, value, Event::of('z', "zrangestore"))?;
         Ok(count.unwrap_or(Reply::Integer(0)))
     }
 

@@ -9,6 +9,7 @@ use crate::collections::sort::{OtherKeys, Sort, score};
 use crate::collections::table::Table;
 use crate::command::Command;
 use crate::error::{CommandError, ParseError};
+use crate::events::Event;
 use crate::items::{BULK_OVERHEAD, Item, Items};
 use crate::reply::{Reply, Shape};
 use crate::transaction::WorkingCopy;
@@ -71,7 +72,8 @@ impl<'a> SortAcross<'a> {
         let elements = results.iter().map(|result| Element::named(result.as_deref().unwrap_or_default()));
         let bytes =
             Flat::encode(Kind::LIST, elements, bundle.limits().result_len_max).map_err(beyond_change)?;
-        bundle.store(target, bytes.map(|bytes| Value { kind: Kind::LIST, bytes, expires: None }))?;
+        let value = bytes.map(|bytes| Value { kind: Kind::LIST, bytes, expires: None });
+        bundle.store(target, value, Event::of('l', "sortstore"))?;
         Ok(Reply::length(results.len()))
     }
 

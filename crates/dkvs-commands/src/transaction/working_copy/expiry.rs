@@ -10,6 +10,7 @@ use super::WorkingCopy;
 use crate::collections::bundle::directory::{Directory, portions_of};
 use crate::collections::bundle::entry::{KeyRecord, Timeline};
 use crate::error::CommandError;
+use crate::events::Event;
 use crate::tree::PageLimits;
 
 /// This long after an expiry, each server has ended the value: that covers its grace, a clock that is behind, and the
@@ -100,6 +101,7 @@ impl WorkingCopy<'_> {
         for name in &due.names {
             if self.record(name)?.is_some() {
                 self.write(name, None)?;
+                self.note_event(Event::EVICTED, name);
                 count += 1;
             }
         }

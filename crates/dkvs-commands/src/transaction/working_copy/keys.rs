@@ -5,16 +5,14 @@ use dkvs_core::register::Value;
 use dkvs_proto::page::Descriptor;
 
 use super::WorkingCopy;
-use crate::collections::bundle::entry::KeyRecord;
+use crate::collections::bundle::entry::{ABSENT_REVISION, KeyRecord};
 use crate::error::CommandError;
+use crate::events::Event;
 use crate::transaction::runner::paginate_if_long;
 use crate::tree::{Pager, copy};
 
 /// The watch of an absent key lasts at least this long. Its placeholder gets twice the time, so that few watches write.
 const ABSENT_WATCH_MS: u64 = 60_000;
-
-/// The revision of an absent key without a placeholder.
-const ABSENT_REVISION: u64 = 0;
 
 impl WorkingCopy<'_> {
     /// The revision that a key keeps until its next write. An absent key gets a placeholder for that.
@@ -59,7 +57,11 @@ impl WorkingCopy<'_> {
             return Ok(());
         };
         self.write(from, None)?;
-        self.write(to, Some(KeyRecord { revision: self.tree.unique_number(), ..record }))
+        self.write(to, Some(KeyRecord { revision: self.tree.unique_number(), ..record }))?;
+        self.note_event(Event::NEW, to);
+        self.note_event(Event::of('g', "rename_from"), from);
+        self.note_event(Event::of('g', "rename_to"), to);
+        Ok(())
     }
 
     /// Copies a key's value to another key, if it has one.
@@ -67,22 +69,33 @@ impl WorkingCopy<'_> {
         self.begin_command()?;
         let source = self.record(from)?;
         let Some((copy, source)) = self.inspect(from, with_new_pages)?.zip(source) else { return Ok(()) };
-        self.store(to, Some(copy))?;
+        if self.has(to)? {
+            // Redis deletes the old value first, without an event.
+            self.note_event(Event::NEW, to);
+        }
+        self.store(to, Some(copy), Event::of('g', "copy_to"))?;
         if let Some(record) = self.contents.touched.get_mut(to).and_then(|key| key.record.as_mut()) {
             record.timekeeper = source.timekeeper;
         }
         Ok(())
     }
 
-    /// Replaces or deletes a key's value. A flat collection may have any length.
-    pub fn store(&mut self, name: &Bytes, mut value: Option<Value>) -> Result<(), CommandError> {
+    /// Replaces or deletes a key's value. A flat collection may have any length. `event` is that of a replacement.
+    pub fn store(
+        &mut self,
+        name: &Bytes,
+        mut value: Option<Value>,
+        event: Event,
+    ) -> Result<(), CommandError> {
         if !self.has(name)? && value.is_none() {
             return Ok(());
         }
         if let Some(value) = &mut value {
             self.tree.attempt(None, |pager| paginate_if_long(value, pager))?;
         }
+        let event = if value.is_some() { event } else { Event::DELETED };
         self.set(name, value)?;
+        self.note_event(event, name);
         self.drop_replaced_pages()
     }
 
@@ -91,6 +104,7 @@ impl WorkingCopy<'_> {
         // A bundle without keys stays as it is, so the watches on its placeholders go on.
         if self.totals.key_count > 0 {
             self.growth.note_flush(self.contents.root.map_or(0, |root| root.len));
+            self.note_flush();
             self.replace_contents(None);
             self.totals.key_count = 0;
             self.totals.is_changed = true;

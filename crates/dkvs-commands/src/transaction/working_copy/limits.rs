@@ -20,6 +20,8 @@ pub struct ProcedureLimits {
     pub bitop_len_max: usize,
     /// The bytes of all messages that a script publishes.
     pub messages_len_max: usize,
+    /// The bytes of a run's events and other notes.
+    pub journal_len_max: usize,
     /// The memory of a script, in bytes.
     pub script_memory_max: usize,
     /// Whether a script's work on data earns it further instructions and memory.
@@ -31,6 +33,7 @@ impl ProcedureLimits {
         listed_keys_max: usize::MAX,
         bitop_len_max: usize::MAX,
         messages_len_max: usize::MAX,
+        journal_len_max: usize::MAX,
         script_memory_max: usize::MAX,
         renews_script_limits: false,
     };

@@ -7,6 +7,7 @@ use super::{Contents, WorkingCopy};
 use crate::collections::bundle::directory::{self, Directory};
 use crate::collections::bundle::entry::KeyRecord;
 use crate::error::CommandError;
+use crate::events::Event;
 
 impl WorkingCopy<'_> {
     /// Touches a key, and deletes it if it has expired.
@@ -20,6 +21,7 @@ impl WorkingCopy<'_> {
             Some(record) if self.is_bundle && !record.is_placeholder() && self.has_expired(&record) => {
                 self.write(name, None)?;
                 self.totals.expired_count += 1;
+                self.note_event(Event::EXPIRED, name);
                 Ok(None)
             }
             record => Ok(record),

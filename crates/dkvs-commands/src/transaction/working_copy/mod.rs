@@ -26,6 +26,10 @@ mod effect;
 
 mod limits;
 
+mod journal;
+
+mod event_flags;
+
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
@@ -36,6 +40,8 @@ use dkvs_proto::page::{Child, Descriptor};
 use self::capacity::Growth;
 pub use self::expiry::Evicted;
 use self::expiry::PurgeDebt;
+use self::journal::{Journal, JournalSize};
+pub use self::journal::{Note, Sighting};
 pub use self::limits::ProcedureLimits;
 use super::bundle_prefetch::BundlePrefetch;
 use super::miss::Miss;
@@ -47,6 +53,7 @@ use crate::collections::bundle::directory::{TouchedKey, TouchedKeys};
 use crate::collections::bundle::entry::KeyRecord;
 use crate::command::Command;
 use crate::error::{CommandError, StreamError};
+use crate::events::{Event, EventFlags};
 use crate::reply::Reply;
 use crate::slot::Slot;
 use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager};
@@ -73,6 +80,7 @@ pub struct WorkingCopy<'a> {
     undo: Undo,
     growth: Growth,
     purge_debt: PurgeDebt,
+    journal: Journal,
     /// Since the last savepoint.
     has_run_xadd: bool,
     command_count: usize,
@@ -95,6 +103,7 @@ struct Totals {
     written_len: usize,
     /// The keys that were deleted because they had expired.
     expired_count: u64,
+    event_flags: EventFlags,
     is_changed: bool,
 }
 
@@ -103,6 +112,7 @@ struct Totals {
 struct Undo {
     totals: Totals,
     tree_savepoint: usize,
+    journal_size: JournalSize,
     /// The keys that were written since, as they were before.
     keys: Vec<(Bytes, TouchedKey)>,
     /// The first contents that were replaced as a whole. Later writes need no record.
@@ -129,7 +139,11 @@ impl<'a> WorkingCopy<'a> {
     fn new(is_bundle: bool, snapshot: Option<Value>, clock: Reading, pages: Option<&'a RunPages>) -> Self {
         let directory = snapshot.as_ref().filter(|_| is_bundle).and_then(Descriptor::of);
         let root = directory.map(|directory| directory.root);
-        let totals = Totals { key_count: directory.map_or(0, |it| it.key_count()), ..Totals::default() };
+        let totals = Totals {
+            key_count: directory.map_or(0, |directory| directory.key_count()),
+            event_flags: EventFlags::from_bits(directory.map_or(0, |directory| directory.event_bits())),
+            ..Totals::default()
+        };
         let limits = pages.map_or_else(PageLimits::default, |pages| pages.limits);
         let len_max = pages.map_or(limits.collection_len_max, |pages| pages.bundle_len_max);
         Self {
@@ -145,6 +159,7 @@ impl<'a> WorkingCopy<'a> {
             undo: Undo { totals, ..Undo::default() },
             growth: Growth::new(root.map_or(0, |root| root.len), len_max),
             purge_debt: PurgeDebt::new(limits),
+            journal: Journal::default(),
             has_run_xadd: false,
             command_count: 0,
             prefetch: BundlePrefetch::default(),
@@ -161,7 +176,12 @@ impl<'a> WorkingCopy<'a> {
     /// Begins a transaction.
     pub fn savepoint(&mut self) {
         self.transaction_number += 1;
-        self.undo = Undo { totals: self.totals, tree_savepoint: self.tree.savepoint(), ..Undo::default() };
+        self.undo = Undo {
+            totals: self.totals,
+            tree_savepoint: self.tree.savepoint(),
+            journal_size: self.journal.size(),
+            ..Undo::default()
+        };
         self.growth.reset();
         self.has_run_xadd = false;
         self.command_count = 0;
@@ -170,13 +190,14 @@ impl<'a> WorkingCopy<'a> {
 
     /// Undoes the present transaction.
     pub fn roll_back(&mut self) {
-        let Undo { totals, tree_savepoint, keys, contents } = std::mem::take(&mut self.undo);
+        let Undo { totals, tree_savepoint, journal_size, keys, contents } = std::mem::take(&mut self.undo);
         if let Some(contents) = contents {
             self.contents = contents;
         }
         self.contents.touched.extend(keys);
         self.totals = totals;
         self.tree.roll_back(tree_savepoint);
+        self.journal.roll_back(journal_size);
         self.savepoint();
     }
 
@@ -237,7 +258,7 @@ impl<'a> WorkingCopy<'a> {
         if let Some(upload_effect) = self.tree.source().and_then(RunSource::upload_effect) {
             upload_effect.set(self.effect().unwrap_or(Effect::Removal));
         }
-        let written = self.write_directory();
+        let written = self.write_last_directory();
         if self.has_missed() {
             return Err(self.into_miss());
         }
@@ -263,12 +284,22 @@ impl<'a> WorkingCopy<'a> {
         let name = if self.is_bundle { name } else { &ONLY_KEY };
         let mut slot = Slot::new(self.value(name)?, self.clock.now);
         let reply = self.tree.run(command, &mut slot);
+        if !self.totals.event_flags.is_empty() && slot.value.is_some() && !matches!(reply, Reply::Error(_)) {
+            // Only a write has events.
+            slot.is_changed |= matches!(command, Command::Collection(it) if it.always_has_event());
+        }
         if self.tree.has_last_missed() || !self.contents.touched.contains_key(name) {
             // The command or the lookup of its key has missed a page, so the reply is made up.
             self.prefetch.offer_command(name, command);
         } else if slot.is_changed {
             self.growth.note_change(command);
-            self.set(name, slot.value)?;
+            if self.totals.event_flags.is_empty() {
+                self.set(name, slot.value)?;
+            } else {
+                let events = command.events(slot.value.as_ref(), self.tree.stream_event());
+                self.set(name, slot.value)?;
+                events.into_iter().flatten().for_each(|event| self.note_event(event, name));
+            }
         }
         if let Reply::Error(error) = reply { Err(error) } else { Ok(reply) }
     }
@@ -293,15 +324,20 @@ impl<'a> WorkingCopy<'a> {
         let before = self.contents.touched.get(name).and_then(|key| key.record.as_ref());
         let before = before.filter(|record| !record.is_placeholder());
         self.growth.note(before.map(|record| &record.value), value.as_ref());
+        let is_new = before.is_none() && value.is_some();
         let record = value.map(|value| {
             let kept = before.filter(|before| before.value.expires == value.expires);
             let timekeeper = kept.map_or(self.clock.timekeeper, |before| before.timekeeper);
             KeyRecord { value, revision: self.tree.unique_number(), timekeeper }
         });
+        if is_new {
+            self.note_event(Event::NEW, name);
+        }
         self.write(name, record)
     }
 
     fn write(&mut self, name: &Bytes, record: Option<KeyRecord>) -> Result<(), CommandError> {
+        self.note_write(name, record.as_ref());
         // Only a run with a page miss writes a key that it could not look up.
         let Some(key) = self.contents.touched.get_mut(name) else { return Ok(()) };
         let len = |record: &Option<KeyRecord>| record.as_ref().map_or(0, |record| record.len_max(name));
@@ -365,7 +401,9 @@ impl<'a> WorkingCopy<'a> {
             return Ok((Slot::new(self.snapshot, self.clock.now), Changes::default()));
         }
         let value = if self.is_bundle {
-            self.contents.root.map(|root| describe_bundle(root, self.totals.key_count))
+            self.contents
+                .root
+                .map(|root| describe_bundle(root, self.totals.key_count, self.totals.event_flags))
         } else {
             self.contents.touched[&ONLY_KEY].value().cloned()
         };

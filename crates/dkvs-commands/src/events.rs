@@ -1,0 +1,148 @@
+//! The events of keyspace notifications, and the flags that choose among them. Both have the names of Redis.
+
+use std::fmt::{self, Write};
+
+use dkvs_core::register::Value;
+use dkvs_proto::page::Descriptor;
+
+use crate::command::Command;
+use crate::expiry::Lifetime;
+use crate::keys::KeyCommand;
+use crate::strings::StringCommand;
+
+/// The letters of `notify-keyspace-events`, in the order of their bits. Disks hold those, so it never changes.
+const LETTERS: &str = "g$lshzxetdnKE";
+
+/// The letter `A` stands for those before `n`.
+const ALL_CLASSES: &str = "g$lshzxetd";
+
+/// Set if the client that has set the flags knows the bundle as database 0.
+const DB0_BIT: u16 = 1 << 15;
+
+/// What has happened to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Event {
+    /// The letter of the flag that chooses it.
+    class: char,
+    /// The name that subscribers get.
+    pub name: &'static str,
+}
+
+/// The value of `notify-keyspace-events`. A bundle's descriptor holds it, so each transaction has it for free.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EventFlags(u16);
+
+/// The events of one command on one key, in their order.
+pub(crate) type Events = [Option<Event>; 2];
+
+impl Event {
+    /// A string was replaced.
+    pub const SET: Self = Self::of('$', "set");
+    pub(crate) const NEW: Self = Self::of('n', "new");
+    pub(crate) const DELETED: Self = Self::of('g', "del");
+    pub(crate) const EXPIRED: Self = Self::of('x', "expired");
+    pub(crate) const EVICTED: Self = Self::of('e', "evicted");
+    const TTL_SET: Self = Self::of('g', "expire");
+    const TTL_REMOVED: Self = Self::of('g', "persist");
+
+    pub(crate) const fn of(class: char, name: &'static str) -> Self {
+        Self { class, name }
+    }
+}
+
+impl EventFlags {
+    /// `None` if a letter is unknown. `db` is the database as the client has named it.
+    #[must_use]
+    pub fn parse(text: &[u8], db: u8) -> Option<Self> {
+        let mut bits = 0;
+        for letter in str::from_utf8(text).ok()?.replace('A', ALL_CLASSES).chars() {
+            bits |= 1 << LETTERS.find(letter)?;
+        }
+        Some(Self(if db == 0 && bits != 0 { bits | DB0_BIT } else { bits }))
+    }
+
+    /// The flags of a bundle whose register has this value.
+    #[must_use]
+    pub fn of(bundle: Option<&Value>) -> Self {
+        bundle.and_then(Descriptor::of).map_or(Self(0), |descriptor| Self::from_bits(descriptor.event_bits()))
+    }
+
+    /// Whether no flag is set.
+    #[must_use]
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
+    /// Whether the flag with this letter is set.
+    #[must_use]
+    pub fn has(self, letter: char) -> bool {
+        LETTERS.find(letter).is_some_and(|bit| self.0 & 1 << bit != 0)
+    }
+
+    /// The database in the names of the channels of this bundle.
+    #[must_use]
+    pub fn channel_db(self, bundle: u8) -> u8 {
+        if self.0 & DB0_BIT == 0 { bundle } else { 0 }
+    }
+
+    pub(crate) fn from_bits(bits: u16) -> Self {
+        Self(bits)
+    }
+
+    pub(crate) fn bits(self) -> u16 {
+        self.0
+    }
+
+    pub(crate) fn publishes(self, event: Event) -> bool {
+        !self.is_empty() && self.has(event.class) && (self.has('K') || self.has('E'))
+    }
+}
+
+impl fmt::Display for EventFlags {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut letters = LETTERS;
+        if ALL_CLASSES.chars().all(|letter| self.has(letter)) {
+            formatter.write_char('A')?;
+            letters = &LETTERS[ALL_CLASSES.len()..];
+        }
+        letters.chars().filter(|letter| self.has(*letter)).try_for_each(|letter| formatter.write_char(letter))
+    }
+}
+
+impl Command {
+    /// The events of a run that has changed its key, and left this value. Only the run knows the `stream_event`.
+    pub(crate) fn events(&self, after: Option<&Value>, stream_event: Option<Event>) -> Events {
+        let deleted = if after.is_none() { Some(Event::DELETED) } else { None };
+        let event = match self {
+            Self::Collection(command) => {
+                let [first, second] = command.events(stream_event);
+                return [first, second.or(deleted)];
+            }
+            _ if after.is_none() => Event::DELETED,
+            Self::String(StringCommand::Set { lifetime: Lifetime::Until(_), .. }) => {
+                return [Some(Event::SET), Some(Event::TTL_SET)];
+            }
+            Self::Key(KeyCommand::Expire(..))
+            | Self::String(StringCommand::GetEx(Ok(Lifetime::Until(_)))) => Event::TTL_SET,
+            Self::Key(_) | Self::String(StringCommand::GetEx(_)) => Event::TTL_REMOVED,
+            Self::Add { .. } => Event::of('$', "incrby"),
+            Self::String(StringCommand::AddFloat(_)) => Event::of('$', "incrbyfloat"),
+            Self::String(StringCommand::Append(_)) => Event::of('$', "append"),
+            Self::String(StringCommand::SetRange(..)) => Event::of('$', "setrange"),
+            Self::Bits(command) if command.is_for_hyperloglog() => Event::of('$', "pfadd"),
+            Self::Bits(_) => Event::of('$', "setbit"),
+            Self::String(_) | Self::Store { .. } | Self::Create(_) => Event::SET,
+            // Redis clients cannot send these, or they only read.
+            Self::Lock(_)
+            | Self::Replay { .. }
+            | Self::Graft(_)
+            | Self::Fetch
+            | Self::FetchShort(_)
+            | Self::FetchTimed
+            | Self::FetchStored
+            | Self::FetchState(_)
+            | Self::FetchClocked => return [None; 2],
+        };
+        [Some(event), None]
+    }
+}

@@ -1,0 +1,45 @@
+//! Keeps a bundle's [`EventFlags`] in its descriptor.
+//!
+//! Only a tree has a descriptor. So a bundle that has flags, and would have no entry, keeps an *anchor*: a placeholder
+//! that never expires. A key with the anchor's name may take its place.
+
+use bytes::Bytes;
+
+use super::WorkingCopy;
+use crate::collections::bundle::entry::{ANCHOR_NAME, KeyRecord};
+use crate::error::CommandError;
+use crate::events::EventFlags;
+
+impl WorkingCopy<'_> {
+    /// `CONFIG SET notify-keyspace-events`. All servers must know such descriptors.
+    ///
+    /// # Errors
+    /// At a limit.
+    #[doc(hidden)]
+    pub fn set_event_flags(&mut self, flags: EventFlags) -> Result<(), CommandError> {
+        if flags == self.totals.event_flags {
+            return Ok(());
+        }
+        self.totals.event_flags = flags;
+        self.write_anchor()
+    }
+
+    /// Like [`write_directory`](Self::write_directory), but a bundle with flags does not end up without one.
+    pub(super) fn write_last_directory(&mut self) -> Result<(), CommandError> {
+        self.write_directory()?;
+        if self.contents.root.is_none() && !self.totals.event_flags.is_empty() && !self.has_missed() {
+            self.write_anchor()?;
+            self.write_directory()?;
+        }
+        Ok(())
+    }
+
+    /// Gives the directory a new root in any case, since a commit needs one.
+    fn write_anchor(&mut self) -> Result<(), CommandError> {
+        let name = Bytes::from_static(ANCHOR_NAME);
+        let anchor = KeyRecord::anchor();
+        let other = self.record(&name)?.filter(|record| *record != anchor);
+        let is_needed = !self.totals.event_flags.is_empty();
+        self.write(&name, other.or(is_needed.then_some(anchor)))
+    }
+}
