@@ -11,8 +11,8 @@ use std::ops::Range;
 
 use dkvs::Bytes;
 use dkvs::register::{BUNDLE_LEN_MAX, Kind, Register, RegisterError, STRING_LEN_MAX, Value};
-use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
+use dkvs_commands::{EntryOrder, EventFlags};
 use dkvs_core::register::state::NO_TIMEKEEPER;
 use serde::{Deserialize, Serialize};
 
@@ -232,11 +232,13 @@ impl IncomingBundle {
         // An id has its time, and an upload may take longer than servers remember ids.
         let id = LazyCell::new(|| cluster.client.operation_id());
         let write = async || {
-            if self.key_count == 0 {
+            // They are a setting, and no data, so they stay as they are.
+            let flags = EventFlags::of(register.open().await?.slot.value.as_ref());
+            if self.key_count == 0 && flags.is_empty() {
                 assert!(snapshot.is_none(), "only an operation that may delete keys empties a bundle");
                 return Ok(register.delete().id(*id).await.map(drop)?);
             }
-            let set = register.set_encoded(Kind::BUNDLE, self.upload(&register).await?).id(*id);
+            let set = register.set_encoded(Kind::BUNDLE, self.upload(&register, flags).await?).id(*id);
             let set = match version {
                 Some(Some(version)) => set.if_version(version),
                 Some(None) => set.if_absent(),
@@ -251,7 +253,7 @@ impl IncomingBundle {
         IncomingKeys::of(&self.keys)
     }
 
-    async fn upload(&self, register: &Register) -> Result<Bytes, Error> {
+    async fn upload(&self, register: &Register, flags: EventFlags) -> Result<Bytes, Error> {
         assert_eq!(self.keep, Keep::Elements, "an upload needs the values");
         let mut upload = register.begin_bundle_upload().await?;
         let mut keys = self.keys()?;
@@ -277,7 +279,7 @@ impl IncomingBundle {
         while let Some(entry) = expiries.next()? {
             upload.push_expiry(entry).await?;
         }
-        Ok(upload.finish().await?)
+        Ok(upload.finish(flags).await?)
     }
 
     fn explained(&self, error: RegisterError) -> Error {

@@ -34,9 +34,13 @@ pub(super) fn of_server(source: &Source) -> Vec<String> {
         caveats
             .push(format!("Redis has {}, and DKVS has no FCALL: use EVAL", counted(functions, "function")));
     }
-    if settings.get("notify-keyspace-events").is_some_and(|events| events.contains(['K', 'E'])) {
-        caveats
-            .push("Redis sends keyspace notifications (notify-keyspace-events), and DKVS sends none".into());
+    if let Some(events) = settings.get("notify-keyspace-events").filter(|events| events.contains(['K', 'E']))
+    {
+        let flags = String::from_iter(events.chars().filter(|flag| flag.is_ascii_graphic() && *flag != 'm'));
+        caveats.push(format!(
+            "an import copies no settings. For keyspace notifications, select a bundle such as database 16, and send \
+             CONFIG SET notify-keyspace-events {flags}"
+        ));
     }
     caveats
 }

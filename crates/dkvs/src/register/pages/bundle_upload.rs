@@ -3,9 +3,9 @@
 //! All these trees share one pin, so each request keeps everything that was uploaded so far.
 
 use bytes::Bytes;
-use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{KeyRecord, describe_bundle, paginate};
 use dkvs_commands::tree::{PageLimits, TreeBuilder};
+use dkvs_commands::{CommandError, EventFlags};
 use dkvs_core::register::Kind;
 use dkvs_proto::message::pages::PAGES_LEN_MAX;
 use dkvs_proto::page::{Page, PageId};
@@ -81,12 +81,16 @@ impl BundleUpload {
         self.add(batches).await
     }
 
-    /// Returns the descriptor, which a change may store within ten seconds. It needs at least one key.
-    pub async fn finish(mut self) -> Result<Bytes, Error> {
+    /// Returns the descriptor, which a change may store within ten seconds. It needs a key, or some flags.
+    pub async fn finish(mut self, flags: EventFlags) -> Result<Bytes, Error> {
+        if self.keys == 0 && !flags.is_empty() {
+            let batches = self.directory.push(KeyRecord::anchor_entry());
+            self.add(batches).await?;
+        }
         self.flush().await?;
         let (root, batches) = self.directory.into_root().ok_or_else(|| rejected(CommandError::Malformed))?;
         self.receivers.write_last(self.pin, root.id, batches).await?;
-        Ok(describe_bundle(root, self.keys).bytes)
+        Ok(describe_bundle(root, self.keys, flags).bytes)
     }
 
     /// Children must come before their parents.
