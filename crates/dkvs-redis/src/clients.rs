@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::address::Address;
+use crate::invalidations::Invalidations;
 use crate::lock;
 
 /// The user name of a client without a credential.
@@ -21,8 +22,12 @@ pub(crate) const DEFAULT_USER: &str = "default";
 /// Time allowed for a client to finish a partial request, to read its replies, or to authenticate.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-#[derive(Default)]
+/// Ids begin below this, so that they fit 32 bits for long.
+const FIRST_ID_END: u64 = 1 << 30;
+
 pub(crate) struct Clients {
+    /// The ids follow this one.
+    id_base: u64,
     open: Mutex<Open>,
     accepted: AtomicU64,
     rejected: AtomicU64,
@@ -50,6 +55,7 @@ pub(crate) struct Client {
     pub(crate) closed: CancellationToken,
     /// Cancelled when a new client takes its place.
     pub(crate) displaced: CancellationToken,
+    pub(crate) invalidations: Invalidations,
     about: Mutex<About>,
 }
 
@@ -73,6 +79,8 @@ pub(crate) struct About {
     pub(crate) queued: Option<usize>,
     /// The numbers of channels, patterns and shard channels.
     pub(crate) subscriptions: [usize; 3],
+    /// While it tracks, the id of the connection that gets its invalidations, or else 0.
+    pub(crate) redirect: Option<u64>,
     pub(crate) state: Activity,
     /// When `state` was last set.
     pub(crate) changed: Instant,
@@ -90,6 +98,12 @@ pub(crate) enum Activity {
 }
 
 impl Clients {
+    /// With a `random` number, the ids of different front ends hardly ever meet.
+    pub(crate) fn new(random: u64) -> Self {
+        let (open, accepted, rejected) = Default::default();
+        Self { id_base: random % FIRST_ID_END, open, accepted, rejected }
+    }
+
     /// Adds a connection. `None` if `max` clients are there already.
     pub(crate) fn add(
         &self,
@@ -103,7 +117,7 @@ impl Clients {
             self.rejected.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        let id = self.accepted.fetch_add(1, Ordering::Relaxed) + 1;
+        let id = self.id_base + self.accepted.fetch_add(1, Ordering::Relaxed) + 1;
         let now = Instant::now();
         let about = About {
             credential: None,
@@ -116,6 +130,7 @@ impl Clients {
             request_len: 0,
             queued: None,
             subscriptions: [0; 3],
+            redirect: None,
             state: Activity::Idle,
             changed: now,
         };
@@ -127,6 +142,7 @@ impl Clients {
             since: now,
             closed: CancellationToken::new(),
             displaced: CancellationToken::new(),
+            invalidations: Invalidations::default(),
             about: Mutex::new(about),
         });
         open.present.insert(id, client.clone());
@@ -151,6 +167,10 @@ impl Clients {
     /// The clients that have not left.
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
         lock(&self.open).present.values().cloned().collect()
+    }
+
+    pub(crate) fn find(&self, id: u64) -> Option<Arc<Client>> {
+        lock(&self.open).present.get(&id).cloned()
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -223,6 +243,16 @@ impl About {
         self.subscriptions != [0; 3]
     }
 
+    /// Whether the client can tell a message that it has not asked for from a reply.
+    pub(crate) fn takes_pushes(&self) -> bool {
+        self.version == 3 || self.is_subscriber()
+    }
+
+    /// Its [`redirect`](Self::redirect), as Redis reports it.
+    pub(crate) fn redirect_number(&self) -> i64 {
+        self.redirect.map_or(-1, u64::cast_signed)
+    }
+
     /// The name of the client's credential.
     pub(crate) fn user(&self) -> &str {
         self.credential.as_ref().map_or(DEFAULT_USER, Credential::name)
@@ -251,8 +281,10 @@ impl Client {
         let age = since.elapsed().as_secs();
         let idle = changed.elapsed().as_secs();
         let [sub, psub, ssub] = about.subscriptions;
-        let flags = if about.is_subscriber() { "P" } else { "N" };
-        let (flags, multi) = queued.map_or((flags, "-1".into()), |queued| ("x", queued.to_string()));
+        let marks = [(about.is_subscriber(), 'P'), (queued.is_some(), 'x'), (about.redirect.is_some(), 't')];
+        let flags = String::from_iter(marks.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
+        let flags = if flags.is_empty() { "N" } else { &flags };
+        let multi = queued.map_or("-1".into(), |queued| queued.to_string());
         let mut line =
             format!("id={id} addr={address} laddr={local} fd=0 name={} ", String::from_utf8_lossy(name));
         // Writing to a string does not fail.
@@ -260,8 +292,9 @@ impl Client {
             line,
             "age={age} idle={idle} flags={flags} db={db} sub={sub} psub={psub} ssub={ssub} multi={multi} \
              qbuf={request_len} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 \
-             events=r cmd={command} user={} redir=-1 resp={version} lib-name={} lib-ver={}",
+             events=r cmd={command} user={} redir={} resp={version} lib-name={} lib-ver={}",
             about.user(),
+            about.redirect_number(),
             String::from_utf8_lossy(library),
             String::from_utf8_lossy(library_version),
         );

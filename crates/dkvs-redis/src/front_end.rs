@@ -23,7 +23,7 @@ use crate::clients::Clients;
 use crate::command_stats::CommandStats;
 use crate::config::Config;
 use crate::failure::Failure;
-use crate::keyspace::atomic::{BundleSizes, Registers};
+use crate::keyspace::atomic::{Audience, BundleSizes, Registers};
 use crate::keyspace::backpressure::Backpressure;
 use crate::keyspace::blocked::Blocked;
 use crate::keyspace::databases::Databases;
@@ -35,6 +35,7 @@ use crate::peers::drain::Drain;
 use crate::pubsub::Subscriptions;
 use crate::request_budget::RequestBudget;
 use crate::slow_log::SlowLog;
+use crate::tracking::Tracking;
 
 /// How long an operation may take at servers that are slow, but not silent.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
@@ -53,6 +54,7 @@ pub(crate) struct FrontEnd {
     pub(crate) scripts: Arc<ScriptCache>,
     pub(crate) workers: Arc<Workers>,
     pub(crate) subscriptions: Arc<Subscriptions>,
+    pub(crate) tracking: Arc<Tracking>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) drain: Arc<Drain>,
     pub(crate) slow_log: Arc<SlowLog>,
@@ -88,15 +90,19 @@ impl FrontEnd {
         let backpressure = Backpressure::new(cluster.timeout(), budget.clone());
         let quorum_client = Arc::new(QuorumClient::new(cluster.clone(), backpressure.clone()));
         let workers = Arc::<Workers>::default();
+        let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
+        let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());
+        let tracking = Tracking::new();
+        let publisher = peers.clone();
+        let publish = Arc::new(move |message| publisher.broadcast(message));
         let registers = Arc::new(Registers::new(
             cluster.clone(),
             backpressure.clone(),
             workers.clone(),
             cluster.page_memory().unwrap_or_else(machine::page_memory),
             BundleSizes::new(&config),
+            Audience { tracking: tracking.clone(), publish },
         ));
-        let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
-        let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());
         let reads = Reads::new(quorum_client.clone(), budget.clone());
         Self {
             writes: Writes::new(quorum_client.clone(), reads.clone(), cluster.value_len_max()),
@@ -111,6 +117,7 @@ impl FrontEnd {
             scripts: Arc::default(),
             workers,
             subscriptions,
+            tracking,
             peers,
             drain: Arc::default(),
             slow_log: Arc::new(SlowLog::new()),
@@ -122,7 +129,7 @@ impl FrontEnd {
             request_bytes: RequestBudget::new(config.request_bytes_max),
             waiter_bytes,
             config,
-            clients: Arc::default(),
+            clients: Arc::new(Clients::new(machine::random())),
             started: Instant::now(),
             closed_by_outage: Arc::default(),
             dropped_writes: Arc::default(),
@@ -202,7 +209,12 @@ impl FrontEnd {
     /// Looks whether clients would be better off elsewhere. Returns whether all connections must close now.
     pub(crate) fn follow_drain(&self) -> bool {
         let must_close = self.drain.follow(self.peers.drain_reason(), Instant::now());
-        self.config.metrics.set_draining(self.drain.reason().is_some());
+        let is_draining = self.drain.reason().is_some();
+        self.config.metrics.set_draining(is_draining);
+        if is_draining && self.tracking.entry_count() > 0 {
+            let tracking = self.tracking.clone();
+            tokio::spawn(async move { tracking.invalidate_all().await });
+        }
         must_close
     }
 

@@ -24,6 +24,7 @@ mod config;
 mod connection;
 mod failure;
 mod front_end;
+mod invalidations;
 mod keyspace;
 mod listener;
 mod machine;
@@ -39,6 +40,7 @@ mod session;
 mod slow_log;
 #[doc(hidden)]
 pub mod testing;
+mod tracking;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -142,6 +142,8 @@ async fn run(
     });
     background.spawn(front_end.registers.clone().purge_in_background());
     background.spawn(front_end.registers.clone().evict_in_background());
+    background.spawn(front_end.registers.clone().follow_tracked_keys());
+    background.spawn(front_end.tracking.clone().run());
     background.spawn(front_end.peers.clone().announce_abandoned());
     let threads = Threads::new(front_end.clone(), others);
     let mut probes = interval(PROBE_INTERVAL);

@@ -17,6 +17,7 @@ pub(crate) fn short() -> ProcedureLimits {
         listed_keys_max: SHORT_STEP_KEYS_MAX,
         bitop_len_max: 64 << 20,
         messages_len_max: MESSAGE_LEN_MAX,
+        journal_len_max: memory::share(Share::Messages),
         script_memory_max: script_bytes_max(),
         renews_script_limits: false,
     }
@@ -28,6 +29,7 @@ pub(crate) fn long() -> ProcedureLimits {
         bitop_len_max: usize::MAX,
         // A long step may publish as much as may wait for another server.
         messages_len_max: memory::share(Share::Messages).max(MESSAGE_LEN_MAX),
+        journal_len_max: memory::share(Share::Messages),
         script_memory_max: memory::share(Share::StepScript),
         renews_script_limits: true,
     }

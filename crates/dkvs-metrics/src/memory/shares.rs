@@ -66,6 +66,8 @@ pub enum Share {
     Scripts,
     /// Subscriptions, and the queues of blocked clients.
     Waiters,
+    /// Client-side caching. Half is for the tracked keys, and half for invalidations that wait for clients.
+    Tracking,
     /// Published messages that wait for another server.
     Messages,
     /// The pages and keys of a long step.
@@ -121,6 +123,7 @@ impl Share {
             Self::Readers => (FrontEnds, [8, 16, 64, 128, 256]),
             Self::Scripts => (FrontEnds, [24, 32, 192, 768, 1_024]),
             Self::Waiters => (FrontEnds, [8, 16, 64, 192, 512]),
+            Self::Tracking => (FrontEnds, [6, 16, 64, 256, 256]),
             Self::Messages => (FrontEnds, [4, 8, 32, 64, 64]),
             Self::StepPages => (LongStep, [40, 48, 96, 500, 500]),
             Self::StepScript => (LongStep, [64, 96, 160, 1_024, 1_024]),
@@ -194,7 +197,7 @@ mod tests {
     const ALL: [Share; StepValue as usize + 1] = [
         Records, Indexes, Unflushed, Uncommitted, Copies, Streams, Gets, Backlog, Watches, TombstoneGc, ShortCommands,
         LongCommands, PageCache, ReadCaches, Requests, Replies, HttpValues, LargeReader, Readers, Scripts, Waiters,
-        Messages, StepPages, StepScript, StepValue,
+        Tracking, Messages, StepPages, StepScript, StepValue,
     ];
 
     fn alone(mib: u64) -> Memory {

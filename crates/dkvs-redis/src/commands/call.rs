@@ -64,10 +64,14 @@ impl Procedure for Call {
 
 /// Runs a command whose keys are all in `copy`.
 pub(crate) fn call(spec: &Spec, words: &[Bytes], context: CallContext, copy: &mut WorkingCopy<'_>) -> Answer {
-    if let Some(handler) = spec.in_bundle.filter(|_| copy.is_bundle()) {
-        return handler(copy, words, context);
+    let answer = match spec.in_bundle.filter(|_| copy.is_bundle()) {
+        Some(handler) => handler(copy, words, context),
+        None => run_plan(spec.planner().ok_or(ParseError::Unknown)?(words)?, context.seed, copy),
+    };
+    if copy.tracks_reads() && !spec.may_write(words) {
+        spec.all_keys(words).try_for_each(|key| copy.note_read(key))?;
     }
-    run_plan(spec.planner().ok_or(ParseError::Unknown)?(words)?, context.seed, copy)
+    answer
 }
 
 pub(crate) fn run_plan(plan: Plan, seed: u64, copy: &mut WorkingCopy<'_>) -> Answer {

@@ -65,7 +65,12 @@ impl RegisterJob {
         let Self { register, job, finish } = self;
         caller.note_register_change();
         let front_end = caller.front_end.clone();
-        let transaction = front_end.registers.run_pipelined(register, job, Some(caller.client_id));
+        let transaction = front_end.registers.run_pipelined(
+            register,
+            job,
+            Some(caller.client_id),
+            caller.tracked_read.clone(),
+        );
         Box::pin(async move {
             let (done, _charge) = transaction.await?;
             reply_of(&front_end, done, finish).await

@@ -346,6 +346,11 @@ impl Spec {
         if keys.is_empty() { None } else { Some(keys) }
     }
 
+    /// The keys in the arguments, wherever they stand.
+    pub(crate) fn all_keys<'a>(&self, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        self.keys.of(arguments).chain(self.movable_keys(arguments).unwrap_or_default())
+    }
+
     #[cfg(test)]
     pub(crate) fn support(&self) -> Support {
         self.support.unwrap_or(if self.needs_register() { Support::Atomic } else { Support::Everywhere })

@@ -17,6 +17,7 @@ use dkvs_resp::Reply;
 use futures::poll;
 use tokio::time::{Instant, sleep};
 
+use super::tracked::NO_COMMAND;
 use super::{Connection, End};
 use crate::commands::handlers::streams::reply_to;
 use crate::commands::handlers::values::with_key;
@@ -117,7 +118,9 @@ impl Connection {
                 Ok(popped.map(|popped| popped.filter(ends).map(Box::new).map(Found::Elements)))
             }
             BlockingCommand::Read(read) => {
-                let replies = self.attend(stream_reads::try_read(&front_end.registers, keyspace, read)).await;
+                let tracked = self.session.caller.tracked_read.clone();
+                let reading = stream_reads::try_read(&front_end.registers, keyspace, read, tracked.as_ref());
+                let replies = self.attend(reading).await;
                 Ok(replies.map(|replies| replies.map(Found::Entries)))
             }
         }
@@ -155,11 +158,18 @@ impl Connection {
                 self.input = BytesMut::new();
             }
             let time_left = timeout.saturating_sub(begun.elapsed());
+            let client = self.session.client.clone();
             let woken = tokio::select! {
                 biased;
                 () = self.until_gone() => return Err(End::Closed),
                 woken = waiter.woken(), if !time_left.is_zero() => woken,
                 () = sleep(time_left) => return Ok(Ok(None)),
+                () = client.invalidations.until_any() => {
+                    // The next try tracks its keys anew, so no invalidation has to wait for the reply.
+                    Box::pin(self.deliver_invalidations(NO_COMMAND)).await?;
+                    Box::pin(self.write()).await?;
+                    continue;
+                }
             };
             let tried = match woken {
                 Ok(key) => Box::pin(self.try_once(blocking, Some(key))).await?,
@@ -179,6 +189,12 @@ impl Connection {
         took: Duration,
     ) -> Result<(), End> {
         let is_pop = matches!(command, BlockingCommand::Pop(_));
+        if self.may_track() {
+            let may_write = spec.may_write(&[]);
+            let read = self.session.caller.tracked_read.as_ref().filter(|_| !may_write);
+            self.track_keys(command.keys().iter(), may_write, self.session.caller.db, read);
+            self.deliver_invalidations(self.command_number()).await?;
+        }
         let answer = self.answer_of(command, &mut tried).await;
         self.count_answer(spec, &[], &answer, took);
         self.answer_to(spec.name, answer).await?;
@@ -223,6 +239,13 @@ impl BlockingCommand {
         } else {
             let pop = BlockingPop::parse(&arguments[0], &arguments[1..])?;
             if pop.keys.len() > KEYS_MAX { Err(too_many("a blocking pop")) } else { Ok(Self::Pop(pop)) }
+        }
+    }
+
+    fn keys(&self) -> &[Bytes] {
+        match self {
+            Self::Pop(pop) => &pop.keys,
+            Self::Read(read) => &read.keys,
         }
     }
 

@@ -57,7 +57,7 @@ impl Connection {
                 return self.reject(Some(spec), failure).await;
             }
         }
-        if let Err(failure) = spec.check(&self.session) {
+        if let Err(failure) = spec.check(&self.session).and_then(|()| self.choose_tracking(spec)) {
             return self.reject(Some(spec), failure).await;
         }
         self.session.client.about().command = spec.name;
@@ -256,7 +256,9 @@ impl Connection {
         while !self.has_free_slot() {
             self.retire().await?;
         }
-        if let Some((hit, done)) = self.try_cache(spec, &footprint, &held) {
+        // A tracked read has to start now, while it is the present command, and to learn the revisions of its keys.
+        let is_tracked = self.session.caller.tracked_read.is_some() && spec.is_read();
+        if !is_tracked && let Some((hit, done)) = self.try_cache(spec, &footprint, &held) {
             self.push(
                 spec,
                 footprint,
@@ -278,7 +280,7 @@ impl Connection {
                 footprint.join();
             }
         }
-        if self.make_way(&mut footprint, true).await? {
+        if self.make_way(&mut footprint, !is_tracked).await? {
             self.push(spec, footprint, Stage::Held(Box::new(held)), begun, Trace::default());
         } else {
             if access == Access::Publish {
@@ -332,8 +334,10 @@ impl Connection {
         footprint: Footprint,
         stage: Stage,
         begun: Instant,
-        trace: Trace,
+        mut trace: Trace,
     ) {
+        trace.number = self.command_number();
+        trace.read.clone_from(&self.session.caller.tracked_read);
         let wants_reply = self.advance_reply_mode();
         let version = if wants_reply { Some(self.session.version) } else { None };
         self.under_way.push_back(UnderWay { spec, footprint, stage, begun, version, trace });

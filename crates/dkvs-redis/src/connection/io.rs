@@ -96,6 +96,7 @@ impl Connection {
             () = stop.cancelled() => return Err(End::Stopped),
             read = read => read? > 0,
             () = has_message => true,
+            () = session.client.invalidations.until_any(), if session.takes_pushes() => true,
         };
         self.session.client.enter(Activity::Busy);
         if is_open { Ok(()) } else { Err(End::Closed) }

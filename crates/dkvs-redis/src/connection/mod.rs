@@ -6,6 +6,7 @@
 //! [`io`] moves the bytes, [`dispatch`] decides what a command does, and [`pipeline`] keeps the replies in order.
 //! [`watch`] runs `WATCH`, [`transaction`] `EXEC`, and [`subscribe`] the commands of subscribers. The commands that
 //! wait for data are in [`blocking`]. [`presence`] and [`resends`] deal with clients that leave while a command waits.
+//! [`tracked`] writes the invalidations for clients that cache.
 
 mod dispatch;
 
@@ -20,6 +21,8 @@ mod cached;
 mod under_way;
 
 mod subscribe;
+
+mod tracked;
 
 mod blocking;
 
@@ -67,6 +70,7 @@ use tokio_util::sync::CancellationToken;
 use self::activity::Stopwatch;
 use self::presence::Presence;
 use self::resends::Resends;
+use self::tracked::NO_COMMAND;
 use self::under_way::UnderWay;
 use crate::clients::Activity;
 use crate::connection::buffers::{Backlog, Output};
@@ -231,6 +235,9 @@ impl Connection {
         }
         if self.session.subscriber.is_some() {
             self.deliver().await?;
+        }
+        if self.has_invalidations() {
+            Box::pin(self.deliver_invalidations(NO_COMMAND)).await?;
         }
         self.write().await?;
         Ok(())

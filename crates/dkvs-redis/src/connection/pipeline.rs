@@ -126,7 +126,14 @@ impl Connection {
         self.blame_if_slow(spec, &trace.arguments, took, blame);
         self.has_written |= answer.is_ok() && spec.may_write(&trace.arguments);
         self.count(spec, &trace.arguments, &answer, now - begun);
+        if self.may_track() {
+            self.track(spec, &trace.arguments, self.session.caller.db, trace.read.as_ref());
+        }
+        let number = trace.number;
         drop(trace);
+        if self.has_invalidations() {
+            Box::pin(self.deliver_invalidations(number)).await?;
+        }
         if let Some(version) = version {
             self.end_if_down(&answer).await?;
             let reply = self.reply_for(answer);

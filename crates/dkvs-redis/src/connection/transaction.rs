@@ -35,6 +35,7 @@ use crate::keyspace::{Keyspace, RegisterName};
 use crate::scripts::eval::parse_eval;
 use crate::session::Watch;
 use crate::slow_log::ranking::Blame;
+use crate::tracking::TrackedRead;
 
 /// A long batch sends its first replies meanwhile. Otherwise its client would time out, and might send it again.
 const BATCH_SILENCE_MAX: Duration = Duration::from_millis(100);
@@ -276,6 +277,9 @@ impl Connection {
 
     /// Runs the commands in order: each begins when the one before has taken effect, unless both belong to a long run.
     async fn batch(&mut self, mut parts: VecDeque<(ExecStep, Queued)>) -> Result<(), End> {
+        // The replies leave while later commands still run, so the keys of all writes are invalidated beforehand.
+        self.track_step(parts.iter().map(|(_, queued)| queued), None);
+        self.deliver_before_step().await?;
         self.begin_replies(parts.len());
         self.has_met_outage = false;
         let mut sent_at = Instant::now();
@@ -341,6 +345,7 @@ impl Connection {
             }
         }
         let replies = self.attend(self.session.caller.edit(key, commands)).await;
+        self.track_step(finishes.iter().map(|(_, queued)| queued), self.session.caller.tracked_read.as_ref());
         let took = begun.elapsed();
         for (index, (finish, Queued { spec, arguments, .. })) in finishes.into_iter().enumerate() {
             let blame = if Some(index) == ranked { Blame::Unknown } else { Blame::Companion };
@@ -366,7 +371,16 @@ impl Connection {
         let scripts = scripts_in(&parts);
         let (jobs, parts) = take_jobs(parts).await;
         self.session.caller.note_register_change();
-        let transacted = self.attend(front_end.registers.transact(name, jobs, watched)).await;
+        let transacted = self
+            .attend(front_end.registers.transact(
+                name,
+                jobs,
+                watched,
+                self.session.caller.tracked_read.clone(),
+            ))
+            .await;
+        self.track_step(parts.iter().map(|(_, queued)| queued), self.session.caller.tracked_read.as_ref());
+        self.deliver_before_step().await?;
         // The commands run as one step, so each has the time of all.
         let took = begun.elapsed();
         // One of them stands for the step among the slowest commands.
@@ -418,6 +432,23 @@ impl Connection {
             self.answer_to(queued.spec.name, answer).await?;
         }
         self.flush_pipeline().await
+    }
+
+    /// Notes the keys of the commands whose replies come next.
+    fn track_step<'q>(&self, commands: impl Iterator<Item = &'q Queued>, read: Option<&TrackedRead>) {
+        if self.may_track() {
+            for Queued { spec, db, arguments } in commands {
+                self.track(spec, arguments, *db, read);
+            }
+        }
+    }
+
+    /// Appends the invalidations that go before the reply to `EXEC`.
+    async fn deliver_before_step(&mut self) -> Result<(), End> {
+        if self.has_invalidations() {
+            Box::pin(self.deliver_invalidations(self.command_number())).await?;
+        }
+        Ok(())
     }
 
     /// Begins the array of replies. No command blocks from now on, until `EXEC` has ended.

@@ -18,6 +18,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::atomic::Procedure;
 use crate::scripts::Invocation;
 use crate::session::Session;
+use crate::tracking::TrackedRead;
 
 /// A command whose reply is not written yet.
 pub(super) struct UnderWay {
@@ -31,7 +32,7 @@ pub(super) struct UnderWay {
     pub(super) trace: Trace,
 }
 
-/// What the slow log needs to know of a command that has started.
+/// What the slow log and tracking need to know of a command that has started.
 #[derive(Default)]
 pub(super) struct Trace {
     /// Empty while a [`Held`] has them.
@@ -39,6 +40,9 @@ pub(super) struct Trace {
     pub(super) script: Option<Arc<Invocation>>,
     /// How long the connection has waited for it before it was the oldest.
     pub(super) waited: Duration,
+    /// Its number, if its connection tracks.
+    pub(super) number: u64,
+    pub(super) read: Option<TrackedRead>,
 }
 
 pub(super) enum Stage {

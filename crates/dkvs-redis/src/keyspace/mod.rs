@@ -7,6 +7,7 @@
 //! | Which register holds these keys? | none | the key's own, if it is one key | the bundle |
 //! | Who runs a single command? | the owners | the owners | the front end, in a transaction |
 //! | What does an outage do? | fails the command | fails the command | closes the connection |
+//! | Does a front end learn of the others' writes? | no | no | yes, by following it |
 
 pub(crate) mod atomic;
 pub(crate) mod backpressure;
@@ -84,6 +85,11 @@ impl Keyspace {
             Self::Quorum | Self::Registers(_) => true,
             Self::Bundle(_) => false,
         }
+    }
+
+    /// Whether a front end follows the changes of tracked keys. Otherwise clients may cache them only for a moment.
+    pub(crate) fn is_followed(self) -> bool {
+        self.shared_register().is_some()
     }
 
     pub(crate) fn outage(self) -> Outage {

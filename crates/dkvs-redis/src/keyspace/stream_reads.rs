@@ -14,6 +14,7 @@ use crate::failure::Failure;
 use crate::keyspace::atomic::{Done, Job, Registers};
 use crate::keyspace::{Keyspace, RegisterName};
 use crate::reply_budget::values_len_max;
+use crate::tracking::TrackedRead;
 
 /// Few, because the reply of each may be long.
 const REGISTERS_AT_ONCE: usize = 16;
@@ -40,9 +41,10 @@ pub(crate) async fn try_read(
     registers: &Arc<Registers>,
     keyspace: Keyspace,
     read: &mut StreamRead,
+    tracked: Option<&TrackedRead>,
 ) -> Result<Option<Vec<Reply>>, Failure> {
     let replies = match keyspace.shared_register() {
-        Some(bundle) => read_bundle(registers, &bundle, read).await?,
+        Some(bundle) => read_bundle(registers, &bundle, read, tracked).await?,
         None => read_registers(registers, keyspace.db(), read).await?,
     };
     if has_error(&replies) || replies.iter().any(|reply| read.shows(reply)) {
@@ -86,7 +88,12 @@ pub(crate) fn read_copy(
     run(StreamRead::step)
 }
 
-async fn read_bundle(registers: &Arc<Registers>, bundle: &RegisterName, read: &StreamRead) -> Replies {
+async fn read_bundle(
+    registers: &Arc<Registers>,
+    bundle: &RegisterName,
+    read: &StreamRead,
+    tracked: Option<&TrackedRead>,
+) -> Replies {
     let run = |first| async move {
         let step = |read: Cow<'_, StreamRead>| {
             let job = Job::ReadStreams {
@@ -94,7 +101,7 @@ async fn read_bundle(registers: &Arc<Registers>, bundle: &RegisterName, read: &S
                 first,
                 changed_len_max: STEP_CHANGED_LEN_MAX,
             };
-            registers.run_job(bundle.clone(), job)
+            registers.run_pipelined(bundle.clone(), job, None, tracked.cloned())
         };
         match within_limits(read, step).await {
             Ok((Done::Streams(replies), _)) => replies.into_iter().map(Ok).collect(),

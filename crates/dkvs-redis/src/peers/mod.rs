@@ -283,6 +283,14 @@ impl Peers {
         Ok(count(&mut ways.into_iter(), message))
     }
 
+    /// Sends a message to the subscribers here and elsewhere. A server for which too much waits already misses it.
+    pub(crate) fn broadcast(self: &Arc<Self>, message: Published) {
+        for (outbox, way) in self.by_distance().ways(&message.topic) {
+            outbox.push(message.clone(), way);
+        }
+        self.subscriptions.deliver(message);
+    }
+
     /// Waits while a server that may want such a message is far behind. So a burst slows its publishers down.
     pub(crate) async fn wait_for_outboxes(self: &Arc<Self>, topic: &Topic) {
         while self.by_distance().ways(topic).iter().any(|(outbox, _)| outbox.is_backed_up()) {

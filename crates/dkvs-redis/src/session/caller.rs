@@ -15,6 +15,7 @@ use crate::keyspace::RegisterName;
 use crate::keyspace::quorum::{Fetched, UpdateAction, Updated};
 use crate::lock;
 use crate::requests::{Change, QuorumChoice};
+use crate::tracking::TrackedRead;
 
 /// Reaches quorum keys with the connection's N, R and W, and notes its writes for `WAIT`.
 #[derive(Clone)]
@@ -29,6 +30,8 @@ pub(crate) struct Caller {
     pub(crate) quorum_choice: QuorumChoice,
     /// Set while `EXEC` runs, where `WAIT` does not block.
     pub(crate) is_in_exec: bool,
+    /// The present command, if the client caches what it reads.
+    pub(crate) tracked_read: Option<TrackedRead>,
     recent_writes: Arc<Mutex<RecentWrites>>,
 }
 
@@ -41,6 +44,7 @@ impl Caller {
             db: 0,
             quorum_choice: QuorumChoice::default(),
             is_in_exec: false,
+            tracked_read: None,
             recent_writes: Arc::default(),
         }
     }

@@ -2,6 +2,7 @@
 
 mod caller;
 mod recent_writes;
+mod tracker;
 
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use dkvs_resp::Version;
 
 pub(crate) use self::caller::Caller;
 pub(crate) use self::recent_writes::RecentWrites;
+pub(crate) use self::tracker::{Tracker, TrackingMode};
 use crate::clients::Client;
 use crate::front_end::FrontEnd;
 use crate::keyspace::RegisterName;
@@ -23,6 +25,8 @@ pub(crate) struct Session {
     pub(crate) watch: Option<Box<Watch>>,
     /// Present while the client has a subscription.
     pub(crate) subscriber: Option<Box<Subscriber>>,
+    /// Present while `CLIENT TRACKING` is on.
+    pub(crate) tracker: Option<Box<Tracker>>,
     pub(crate) replies: Replies,
     /// Whether the connection ends after the present reply.
     pub(crate) is_ending: bool,
@@ -58,6 +62,7 @@ impl Session {
             version: Version::Two,
             watch: None,
             subscriber: None,
+            tracker: None,
             replies: Replies::On,
             is_ending: false,
         }
@@ -79,6 +84,17 @@ impl Session {
                 metrics,
             ))
         })
+    }
+
+    pub(crate) fn stop_tracking(&mut self) {
+        self.tracker = None;
+        self.caller.tracked_read = None;
+        self.client.about().redirect = None;
+    }
+
+    /// Whether the client can tell a message that it has not asked for from a reply.
+    pub(crate) fn takes_pushes(&self) -> bool {
+        self.version == Version::Three || self.subscriber.is_some()
     }
 
     /// Whether the client could not tell a reply from a message, so that it may send only a few commands.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dkvs::register::Value;
 use dkvs_commands::transaction::{SortAcross, WorkingCopy};
-use dkvs_commands::{BlockingPop, Command, CommandError, StringCommand, glob, is};
+use dkvs_commands::{BlockingPop, Command, CommandError, Event, StringCommand, glob, is};
 use dkvs_resp::Reply;
 
 use super::copy::CopyRequest;
@@ -112,7 +112,7 @@ pub(crate) fn bitop(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContex
     }
     let len = result.len();
     let value = if len == 0 { None } else { Some(Value::string(result)) };
-    bundle.store(&words[2], value)?;
+    bundle.store(&words[2], value, Event::SET)?;
     Ok(Reply::count(len))
 }
 

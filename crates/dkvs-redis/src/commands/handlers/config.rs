@@ -4,14 +4,16 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
 use dkvs::register::BUNDLES;
-use dkvs_commands::{glob, integer, is};
+use dkvs_commands::{EventFlags, glob, integer, is};
 use dkvs_resp::{BULK_LEN_MAX, Reply};
 
-use crate::commands::spec::Answer;
+use crate::commands::spec::{Answer, Running};
+use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::session::{Caller, Session};
 use crate::slow_log::SlowLog;
 
+const EVENTS: &str = "notify-keyspace-events";
 const SLOW_LOG_THRESHOLD: &str = "slowlog-log-slower-than";
 const SLOW_LOG_LEN: &str = "slowlog-max-len";
 
@@ -39,7 +41,7 @@ impl<'a> Adjustable<'a> {
     }
 }
 
-/// The parameters of Redis that have a meaning here, or that clients ask for.
+/// The parameters of Redis that have a meaning here, or that clients ask for. A bundle has its own [`EVENTS`].
 fn parameters(caller: &Caller) -> Vec<(&'static str, String)> {
     let front_end = &caller.front_end;
     let (bytes_max, policy) = caller.memory_policy();
@@ -53,7 +55,7 @@ fn parameters(caller: &Caller) -> Vec<(&'static str, String)> {
         ("maxclients", front_end.config.connections_max.to_string()),
         ("maxmemory", bytes_max.to_string()),
         ("maxmemory-policy", policy.into()),
-        ("notify-keyspace-events", String::new()),
+        (EVENTS, String::new()),
         ("proto-max-bulk-len", BULK_LEN_MAX.to_string()),
         ("save", String::new()),
         (SLOW_LOG_THRESHOLD, front_end.slow_log.threshold_us.load(Ordering::Relaxed).to_string()),
@@ -63,60 +65,115 @@ fn parameters(caller: &Caller) -> Vec<(&'static str, String)> {
 }
 
 /// `CONFIG GET pattern [pattern …]`: as in Redis, a name without wildcards is echoed in the client's case.
-pub(crate) fn get(session: &mut Session, arguments: &[Bytes]) -> Answer {
-    let shown = |name: &'static str| {
-        let patterns = &arguments[2..];
-        if let Some(typed) = patterns.iter().find(|pattern| is(pattern, name)) {
-            return Some(Reply::Bulk(typed.clone()));
+pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
+    let patterns = arguments[2..].to_vec();
+    let caller = caller.clone();
+    start(async move {
+        let mut found = Vec::new();
+        for (name, mut value) in parameters(&caller) {
+            let typed = patterns.iter().find(|pattern| is(pattern, name));
+            let matches = |pattern: &Bytes| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes());
+            if !patterns.iter().any(matches) {
+                continue;
+            }
+            if name == EVENTS
+                && let Some(bundle) = caller.shared_register()
+            {
+                match caller.front_end.registers.event_flags(&bundle).await {
+                    Ok(flags) => value = flags.to_string(),
+                    Err(failure) if typed.is_some() => return Err(failure),
+                    // Monitors ask for all parameters, and need the others in an outage too.
+                    Err(_) => continue,
+                }
+            }
+            found.push((
+                typed.map_or(Reply::text(name), |typed| Reply::Bulk(typed.clone())),
+                Reply::text(value),
+            ));
         }
-        let matches = |pattern: &Bytes| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes());
-        if patterns.iter().any(matches) { Some(Reply::text(name)) } else { None }
-    };
-    let found = parameters(&session.caller).into_iter();
-    Ok(Reply::Map(found.filter_map(|(name, value)| Some((shown(name)?, Reply::text(value)))).collect()))
+        Ok(Reply::Map(found))
+    })
 }
 
-/// `CONFIG SET parameter value [parameter value …]`: sets all or none. Only the slow log can be changed, because
-/// the other settings come from the server's configuration file.
-pub(crate) fn set(session: &mut Session, arguments: &[Bytes]) -> Answer {
+/// `CONFIG SET parameter value [parameter value …]`: sets all or none. Only the slow log and a bundle's events can be
+/// changed, because the other settings come from the server's configuration file.
+pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     if !arguments.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);
     }
-    let known = parameters(&session.caller);
-    let pairs = arguments[2..].chunks_exact(2);
-    let failed = |name: &[u8], reason: &str| {
-        let name = String::from_utf8_lossy(name);
-        format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}")
-    };
-    let slow_log = &session.front_end().slow_log;
-    let mut adjusted = Vec::new();
-    let mut immutable = None;
-    for (index, pair) in pairs.clone().enumerate() {
-        let Some((name, present)) = known.iter().find(|(known, _)| is(&pair[0], known)) else {
-            let name = String::from_utf8_lossy(&pair[0]);
-            let text = format_args!("Unknown option or number of arguments for CONFIG SET - '{name}'");
-            return Err(Failure::unsupported(text));
-        };
-        if pairs.clone().take(index).any(|other| other[0].eq_ignore_ascii_case(&pair[0])) {
-            return Err(Failure::other(failed(&pair[0], "duplicate parameter")));
+    let pairs = arguments[2..].to_vec();
+    let caller = caller.clone();
+    start(async move {
+        let Changes { numbers, events } = Changes::parse(&caller, &pairs)?;
+        if let Some((bundle, flags)) = caller.shared_register().zip(events) {
+            caller.front_end.registers.set_event_flags(bundle, flags).await?;
         }
-        if let Some(parameter) = Adjustable::find(slow_log, name) {
-            let number = parameter
-                .parse(&pair[1])
-                .map_err(|reason| Failure::other(failed(name.as_bytes(), &reason)))?;
-            adjusted.push((parameter, number));
-        } else if pair[1] != *present {
-            immutable = immutable.or(Some(&pair[0]));
+        for (parameter, number) in numbers {
+            parameter.value.store(number, Ordering::Relaxed);
         }
+        caller.front_end.slow_log.trim();
+        Ok(Reply::OK)
+    })
+}
+
+/// What a `CONFIG SET` asks for.
+#[derive(Default)]
+struct Changes<'a> {
+    numbers: Vec<(Adjustable<'a>, i64)>,
+    events: Option<EventFlags>,
+}
+
+impl<'a> Changes<'a> {
+    fn parse(caller: &'a Caller, pairs: &[Bytes]) -> Result<Self, Failure> {
+        let known = parameters(caller);
+        let pairs = pairs.chunks_exact(2);
+        let mut changes = Self::default();
+        let mut immutable = None;
+        for (index, pair) in pairs.clone().enumerate() {
+            let Some((name, present)) = known.iter().find(|(known, _)| is(&pair[0], known)) else {
+                let name = String::from_utf8_lossy(&pair[0]);
+                let text = format_args!("Unknown option or number of arguments for CONFIG SET - '{name}'");
+                return Err(Failure::unsupported(text));
+            };
+            if pairs.clone().take(index).any(|other| other[0].eq_ignore_ascii_case(&pair[0])) {
+                return Err(Failure::other(failed(&pair[0], "duplicate parameter")));
+            }
+            if let Some(parameter) = Adjustable::find(&caller.front_end.slow_log, name) {
+                let number = parameter
+                    .parse(&pair[1])
+                    .map_err(|reason| Failure::other(failed(name.as_bytes(), &reason)))?;
+                changes.numbers.push((parameter, number));
+            } else if *name == EVENTS {
+                changes.events = Some(parse_events(caller, &pair[1])?);
+            } else if pair[1] != *present {
+                immutable = immutable.or(Some(&pair[0]));
+            }
+        }
+        immutable
+            .map_or(Ok(changes), |name| Err(Failure::unsupported(failed(name, "can't set immutable config"))))
     }
-    if let Some(name) = immutable {
-        return Err(Failure::unsupported(failed(name, "can't set immutable config")));
+}
+
+fn parse_events(caller: &Caller, text: &[u8]) -> Result<EventFlags, Failure> {
+    let failed = |reason| failed(EVENTS.as_bytes(), reason);
+    if text.contains(&b'm') {
+        return Err(Failure::unsupported(failed("DKVS has no event for a key miss: leave out the m")));
     }
-    for (parameter, number) in adjusted {
-        parameter.value.store(number, Ordering::Relaxed);
+    let flags = EventFlags::parse(text, caller.db);
+    let flags = flags
+        .ok_or_else(|| Failure::other(failed("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")))?;
+    if !flags.is_empty() && caller.shared_register().is_none() {
+        return Err(Failure::unsupported(failed(
+            "only a bundle has keyspace notifications: end your Redis URL with /16 to use database 16, or start all \
+             servers with --redis-db0 bundle",
+        )));
     }
-    slow_log.trim();
-    Ok(Reply::OK)
+    Ok(flags)
+}
+
+fn failed(name: &[u8], reason: &str) -> String {
+    let name = String::from_utf8_lossy(name);
+    format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}")
 }
 
 /// `CONFIG RESETSTAT`: the counters go on, because monitors compute rates from them.

@@ -50,6 +50,7 @@ pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     session.caller.db = 0;
     session.watch = None;
     session.subscriber = None;
+    session.stop_tracking();
     let mut about = session.client.about();
     about.db = 0;
     about.name = Bytes::new();
@@ -326,29 +327,6 @@ pub(crate) fn reply(session: &mut Session, arguments: &[Bytes]) -> Answer {
 /// `CLIENT NO-EVICT (ON | OFF)` and `CLIENT NO-TOUCH (ON | OFF)`: nothing is evicted here.
 pub(crate) fn switch(_: &mut Session, arguments: &[Bytes]) -> Answer {
     if is(&arguments[2], "ON") || is(&arguments[2], "OFF") { Ok(Reply::OK) } else { Err(Failure::SYNTAX) }
-}
-
-/// `CLIENT TRACKING (ON | OFF)`
-pub(crate) fn tracking(_: &mut Session, arguments: &[Bytes]) -> Answer {
-    match &arguments[2] {
-        mode if is(mode, "OFF") => Ok(Reply::OK),
-        mode if is(mode, "ON") => Err(Failure::unsupported("DKVS does not tell clients about changed keys")),
-        _ => Err(Failure::SYNTAX),
-    }
-}
-
-/// `CLIENT TRACKINGINFO`: tracking is off.
-pub(crate) fn trackinginfo(_: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::Map(vec![
-        (Reply::text("flags"), Reply::Set(vec![Reply::text("off")])),
-        (Reply::text("redirect"), Reply::Integer(-1)),
-        (Reply::text("prefixes"), Reply::Array(Vec::new())),
-    ]))
-}
-
-/// `CLIENT GETREDIR`: tracking is off.
-pub(crate) fn getredir(_: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::Integer(-1))
 }
 
 /// `UNWATCH`

@@ -73,8 +73,7 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
     let memory = memory_fields(bytes_max, limited_bytes(caller, bytes_max, figures, bundle_len));
     let expired = figures.expired_keys + front_end.registers.expired_keys.load(Ordering::Relaxed);
     let KeyLookups { hits, misses } = front_end.command_stats.lookups();
-    let client = front_end.clients.all().into_iter().find(|client| client.id == caller.client_id);
-    let port = client.map_or(0, |client| client.local.port());
+    let port = front_end.clients.find(caller.client_id).map_or(0, |client| client.local.port());
     let clients = front_end.clients.len();
     let clients_max = front_end.config.connections_max;
     [
@@ -93,7 +92,10 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
         ),
         (
             "Clients",
-            format!("connected_clients:{clients} maxclients:{clients_max} blocked_clients:{blocked}"),
+            format!(
+                "connected_clients:{clients} maxclients:{clients_max} blocked_clients:{blocked} tracking_clients:{}",
+                front_end.tracking.reader_count()
+            ),
         ),
         (
             "Memory",
@@ -109,7 +111,7 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
                 "total_connections_received:{} total_commands_processed:{} instantaneous_ops_per_sec:{} \
                  rejected_connections:{} expired_keys:{expired} evicted_keys:{evicted} \
                  keyspace_hits:{hits} keyspace_misses:{misses} \
-                 pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{} \
+                 pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{} tracking_total_items:{} \
                  dkvs_read_cache_hits:{}",
                 front_end.clients.accepted(),
                 front_end.command_stats.total(),
@@ -118,6 +120,7 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
                 topics(TopicKind::Channel),
                 topics(TopicKind::Pattern),
                 topics(TopicKind::Shard),
+                front_end.tracking.entry_count(),
                 front_end.config.metrics.read_caches.hits()
             ),
         ),

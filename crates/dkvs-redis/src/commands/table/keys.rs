@@ -1,9 +1,9 @@
-//! The rows for strings, bits and keys of any kind.
+//! The rows for strings, bits, HyperLogLogs and keys of any kind.
 
 use super::columns::*;
 use crate::commands::handlers::{
-    bundled, copy, extensions, introspection, lcs, listing, quorum_expiry, quorum_values, rename, values,
-    wait,
+    bundled, copy, extensions, hyperloglogs, introspection, lcs, listing, quorum_expiry, quorum_values,
+    rename, values, wait,
 };
 
 #[rustfmt::skip]
@@ -66,6 +66,15 @@ pub(super) const BITMAP: &[Spec] = &[
     row("bitpos", "key bit [start [end [BYTE|BIT]]]", READ_ALL, FIRST, READS, "Finds the first bit that is 0, or 1"),
     row("getbit", "key offset", READ, FIRST, READS, "Gets a bit of a string"),
     row("setbit", "key offset bit", WRITE_NEW, FIRST, CHANGES, "Sets a bit of a string, and gets the old one"),
+];
+
+#[rustfmt::skip]
+pub(super) const HYPERLOGLOG: &[Spec] = &[
+    row("pfadd", "key [element ...]", WRITE_NEW, FIRST, CHANGES, "Adds elements to a HyperLogLog"),
+    row("pfcount", "key [key ...]", READ_ALL, EACH, Keys(Read, Atomic(hyperloglogs::pfcount)),
+        "Estimates how many different elements these HyperLogLogs have together"),
+    row("pfmerge", "destination [source ...]", WRITE_NEW, EACH, Keys(All, Atomic(values::needs_bundle)),
+        "Adds HyperLogLogs to another. Needs a bundle").one_key().in_bundle(hyperloglogs::pfmerge),
 ];
 
 #[rustfmt::skip]

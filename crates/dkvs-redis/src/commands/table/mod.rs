@@ -26,6 +26,7 @@ use super::spec::{Spec, with_subcommands};
 const GROUPS: &[(&str, &[Spec])] = &[
     ("string", keys::STRING),
     ("bitmap", keys::BITMAP),
+    ("hyperloglog", keys::HYPERLOGLOG),
     ("generic", keys::GENERIC),
     ("hash", collections::HASH),
     ("list", collections::LIST),

@@ -3,7 +3,7 @@
 use super::columns::*;
 use crate::commands::handlers::{
     bundled, config, connection, counts, flush, info, introspection, pubsub, script_kill, scripting,
-    sentinel, server, slow_log, values,
+    sentinel, server, slow_log, tracking, values,
 };
 
 #[rustfmt::skip]
@@ -117,8 +117,10 @@ pub(super) const CONNECTION: &[Spec] = &[
 
 #[rustfmt::skip]
 const CLIENT_SUBCOMMANDS: &[Spec] = &[
+    row("client|caching", "YES|NO", TALK, NONE, Session(tracking::caching),
+        "Tracks the keys of the next command with OPTIN, or leaves them out with OPTOUT"),
     row("client|getname", "", TALK, NONE, Session(connection::getname), "Tells the name of this connection"),
-    row("client|getredir", "", TALK, NONE, Session(connection::getredir), "Tells who hears of changed keys: nobody"),
+    row("client|getredir", "", TALK, NONE, Session(tracking::getredir), "Tells who gets the invalidations"),
     row("client|help", "", TALK, NONE, Commands(introspection::help), "Lists the commands about connections"),
     row("client|id", "", TALK, NONE, Session(connection::id), "Tells the number of this connection"),
     row("client|info", "", TALK, NONE, Session(connection::info), "Describes this connection"),
@@ -134,9 +136,9 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     row("client|setinfo", "LIB-NAME|LIB-VER value", TALK, NONE, Session(connection::setinfo),
         "Names the client library"),
     row("client|setname", "name", TALK, NONE, Session(connection::setname), "Names this connection"),
-    row("client|tracking", "ON|OFF [option ...]", TALK, NONE, Session(connection::tracking),
-        "Accepts only OFF, because clients do not hear of changed keys").refused("DKVS has no client-side caching"),
-    row("client|trackinginfo", "", TALK, NONE, Session(connection::trackinginfo), "Tells that tracking is off"),
+    row("client|tracking", "ON|OFF [REDIRECT id] [OPTIN] [OPTOUT] [NOLOOP]", TALK, NONE, Session(tracking::tracking),
+        "Tells this connection when a key that it has read may have changed"),
+    row("client|trackinginfo", "", TALK, NONE, Session(tracking::trackinginfo), "Tells how this connection tracks"),
 ];
 
 #[rustfmt::skip]
@@ -188,14 +190,14 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
 
 #[rustfmt::skip]
 const CONFIG_SUBCOMMANDS: &[Spec] = &[
-    row("config|get", "pattern [pattern ...]", ADMIN, NONE, Session(config::get),
+    row("config|get", "pattern [pattern ...]", ADMIN, NONE, Keys(All, Own(config::get)),
         "Shows settings by their names in Redis"),
     row("config|help", "", TALK, NONE, Commands(introspection::help), "Lists the commands about settings"),
     row("config|resetstat", "", ADMIN, NONE, Session(config::resetstat), "Does nothing: all counters go on"),
     row("config|rewrite", "", ADMIN, NONE, Session(config::rewrite),
         "Is refused: the settings are in a file of the server").refused("servers do not write their settings"),
-    row("config|set", "setting value [setting value ...]", ADMIN, NONE, Session(config::set),
-        "Changes the settings of the slow log. Of any other setting, it accepts only the present value"),
+    row("config|set", "setting value [setting value ...]", ADMIN, NONE, Keys(All, Own(config::set)),
+        "Changes the slow log, or the notifications of a bundle. Of other settings it accepts only the present value"),
 ];
 
 #[rustfmt::skip]

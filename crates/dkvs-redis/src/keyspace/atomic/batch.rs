@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::RegisterSnapshot;
-use dkvs_commands::transaction::{Changes, Miss, ProcedureLimits, RunPages, WorkingCopy};
+use dkvs_commands::transaction::{Changes, Miss, Note, ProcedureLimits, RunPages, WorkingCopy};
 use dkvs_commands::{CommandError, Slot};
 use dkvs_proto::message::register::Effect;
 use tokio::time::Instant;
@@ -48,6 +48,8 @@ pub(super) struct Batch {
     pub(super) purges: bool,
     /// Whether the register is a bundle that [evicts](super::eviction).
     pub(super) is_cache: bool,
+    /// Whether clients of this front end cache some of its keys.
+    pub(super) has_tracked_keys: bool,
     /// Whether all servers know streams.
     pub(super) has_streams: bool,
     /// Whether its first transaction runs again as a long step if it is oversized.
@@ -71,6 +73,8 @@ pub(super) struct Ran {
     pub(super) portions_owed: usize,
     /// See [`WorkingCopy::expired_count`].
     pub(super) expired_count: u64,
+    /// What to [announce](super::notifications) once it counts.
+    pub(super) notes: Vec<Note>,
 }
 
 impl Batch {
@@ -83,6 +87,9 @@ impl Batch {
         let mut copy = self.snapshot.working_copy(pages);
         copy.has_streams = self.has_streams;
         copy.procedure_limits = self.procedure_limits;
+        if self.has_tracked_keys {
+            copy.note_writes();
+        }
         let has_due_keys = self.purges && self.purge(&mut copy);
         let mut has_used_time = has_due_keys;
         let start = Instant::now();
@@ -97,6 +104,7 @@ impl Batch {
                 break;
             }
             copy.savepoint();
+            copy.track_reads(transaction.read.as_ref().map(|_| index));
             let outcome = transaction.run(&self.key, &mut copy, self.snapshot.version);
             let uses_time = copy.take_time_use();
             has_used_time |= uses_time;
@@ -136,6 +144,7 @@ impl Batch {
         let has_fresh_expiry = copy.has_fresh_expiry();
         let portions_owed = copy.portions_owed();
         let expired_count = copy.expired_count();
+        let notes = copy.take_notes();
         let is_purge = self.transactions.first().is_some_and(|first| first.is_purge());
         let has_only_read = copy.is_bundle() && self.older_len > 0 && effect.is_none() && !is_purge;
         Ok(copy.finish()?.map(|(slot, mut changes)| {
@@ -153,6 +162,7 @@ impl Batch {
                 has_fresh_expiry,
                 portions_owed,
                 expired_count,
+                notes,
             }
         }))
     }
@@ -169,6 +179,7 @@ impl Batch {
             has_fresh_expiry: false,
             portions_owed: 0,
             expired_count: 0,
+            notes: Vec::new(),
         }
     }
 
@@ -218,7 +229,7 @@ mod tests {
             .into_iter()
             .map(|command| Job::Command { key: Bytes::new(), command, count: 1 })
             .collect();
-        Arc::new(Transaction { jobs, watched: watched.map(Watched::Version), must_be_known: false })
+        Arc::new(Transaction { watched: watched.map(Watched::Version), ..Transaction::of(jobs) })
     }
 
     fn run(transactions: Vec<Arc<Transaction>>, older_len: usize, value: Option<Value>) -> Ran {
@@ -236,6 +247,7 @@ mod tests {
             older_len,
             purges: false,
             is_cache: false,
+            has_tracked_keys: false,
             has_streams: true,
             may_become_long: false,
             procedure_limits: procedure_limits::short(),

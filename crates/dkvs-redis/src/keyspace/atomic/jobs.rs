@@ -17,6 +17,7 @@ use crate::command_stats::ScriptCalls;
 use crate::failure::Failure;
 use crate::keyspace::stream_reads::read_copy;
 use crate::reply_budget::values_len_max;
+use crate::tracking::TrackedRead;
 
 /// The most portions of one [`Job::Purge`]. More would save syncs, but keep clients waiting longer.
 pub(super) const PURGE_PORTIONS_MAX: usize = 4;
@@ -27,6 +28,8 @@ pub(super) struct Transaction {
     pub(super) watched: Option<Watched>,
     /// Whether an unknown outcome may lose data, even though the replies have none.
     pub(super) must_be_known: bool,
+    /// Set if its client caches what it reads.
+    pub(super) read: Option<TrackedRead>,
 }
 
 /// A transaction that waits in the queue of its register.
@@ -221,6 +224,10 @@ fn has_string(reply: &dkvs_resp::Reply) -> bool {
 }
 
 impl Transaction {
+    pub(super) fn of(jobs: Vec<Job>) -> Self {
+        Self { jobs, watched: None, must_be_known: false, read: None }
+    }
+
     /// `version` is that of the slot before any transaction changed it. After an error, the caller must undo its
     /// changes.
     pub(super) fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>, version: u64) -> Outcome {
@@ -326,6 +333,9 @@ impl Job {
         match self {
             Self::Command { key, command, count } => {
                 let reply = Failure::unless_limit(copy.run(key, command))?;
+                if copy.tracks_reads() && command.class() == Class::Read {
+                    copy.note_read(key)?;
+                }
                 let len = reply.carried_len() * count;
                 Ok((Done::Command(reply), len))
             }
@@ -343,6 +353,9 @@ impl Job {
             Self::Pop(pop, claims) => pop_first(copy, pop, claims),
             Self::ReadStreams { read, first, changed_len_max } => {
                 let done = Done::Streams(read_copy(copy, read, *first, *changed_len_max)?);
+                if read.group.is_none() {
+                    read.keys.iter().try_for_each(|key| copy.note_read(key))?;
+                }
                 let len = done.reply_len();
                 Ok((done, len))
             }

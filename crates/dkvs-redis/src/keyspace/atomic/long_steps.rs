@@ -205,7 +205,7 @@ mod tests {
     }
 
     fn list(steps: &LongSteps, job: Job) -> Arc<KillSwitch> {
-        steps.list(1, &jobs::Transaction { jobs: vec![job], watched: None, must_be_known: false })
+        steps.list(1, &jobs::Transaction::of(vec![job]))
     }
 
     fn script() -> Job {

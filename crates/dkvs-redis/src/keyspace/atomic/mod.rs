@@ -35,6 +35,8 @@ mod purge;
 
 mod eviction;
 
+mod notifications;
+
 mod large;
 
 mod forecasts;
@@ -50,7 +52,9 @@ use std::time::Duration;
 use dkvs::Client;
 use dkvs::register::{Changed, PageMemory, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
-use dkvs_core::membership::features::{LONG_STEPS_PROTOCOL, LONG_VALUES_PROTOCOL, STREAMS_PROTOCOL};
+use dkvs_core::membership::features::{
+    LONG_STEPS_PROTOCOL, LONG_VALUES_PROTOCOL, NOTIFICATIONS_PROTOCOL, STREAMS_PROTOCOL,
+};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 use tokio::sync::Semaphore;
 
@@ -58,6 +62,7 @@ pub(crate) use self::eviction::{BundleLen, BundleSizes};
 use self::forecasts::Forecasts;
 pub(crate) use self::jobs::{Done, Job, Procedure, Returned, Revisions, Watched};
 pub(crate) use self::long_steps::LongSteps;
+pub(crate) use self::notifications::Audience;
 use self::queue::Arrivals;
 use self::wake_up::Followed;
 use self::work_queue::WorkQueue;
@@ -91,6 +96,7 @@ pub(crate) struct Registers {
     followed: Arc<Followed>,
     page_memory: PageMemory,
     bundle_sizes: Arc<BundleSizes>,
+    audience: Audience,
     /// The length of the values that recent transactions have found.
     transacted_len: LenEstimate,
     /// The expired keys of bundles that commits have deleted.
@@ -107,6 +113,7 @@ impl Registers {
         workers: Arc<Workers>,
         page_memory: PageMemory,
         bundle_sizes: Arc<BundleSizes>,
+        audience: Audience,
     ) -> Self {
         cluster.set_page_memory(page_memory.clone());
         Self {
@@ -121,6 +128,7 @@ impl Registers {
             followed: Arc::default(),
             page_memory,
             bundle_sizes,
+            audience,
             transacted_len: LenEstimate::new(0),
             expired_keys: Arc::default(),
         }
@@ -142,6 +150,7 @@ impl Registers {
                 workers,
                 self.page_memory.clone(),
                 self.bundle_sizes.clone(),
+                self.audience.clone(),
             )
         })
     }
@@ -152,11 +161,9 @@ impl Registers {
         name: RegisterName,
         command: Command,
     ) -> Result<Charged<Reply>, Failure> {
-        // Older owners cannot decode such a command. A transaction waits for a new cluster, and refuses it otherwise.
-        let is_too_new = command.is_for_streams() && !self.has_streams();
         let fits_message = command.class() != Class::Long && !command.carries_long_string();
         let is_direct = fits_message || command.is_too_long();
-        if name.keyspace().owners_run_commands() && is_direct && !is_too_new {
+        if name.keyspace().owners_run_commands() && is_direct && self.owners_know(&command) {
             let ran = self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
             if !self.needs_transaction(&ran) {
                 return ran;
@@ -199,6 +206,14 @@ impl Registers {
             Err(failure) => failure.kind(),
         };
         matches!(kind, FailureKind::Oversized | FailureKind::Held) && self.has_long_steps()
+    }
+
+    /// Older owners cannot decode some commands. A transaction runs those itself, or refuses them.
+    fn owners_know(&self, command: &Command) -> bool {
+        if matches!(command, Command::Bits(bits) if bits.is_for_hyperloglog()) {
+            return self.cluster.ring().features().speaks(NOTIFICATIONS_PROTOCOL);
+        }
+        !command.is_for_streams() || self.has_streams()
     }
 
     fn has_long_steps(&self) -> bool {

@@ -141,8 +141,7 @@ impl Registers {
 }
 
 fn new_purge(portions: usize, goals: Vec<EvictionGoal>) -> (QueuedTransaction, oneshot::Receiver<Purged>) {
-    let transaction =
-        Transaction { jobs: vec![Job::Purge { portions, goals }], watched: None, must_be_known: false };
+    let transaction = Transaction::of(vec![Job::Purge { portions, goals }]);
     let (caller, answer) = oneshot::channel();
     (
         QueuedTransaction {

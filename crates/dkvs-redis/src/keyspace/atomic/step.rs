@@ -18,7 +18,7 @@ use std::time::Duration;
 use dkvs::register::{RegisterSnapshot, Transaction as RegisterTransaction};
 use dkvs::{Error, ErrorKind};
 use dkvs_commands::Reply;
-use dkvs_commands::transaction::Changes;
+use dkvs_commands::transaction::{Changes, Note};
 use dkvs_proto::page::Descriptor;
 use tokio::time::Instant;
 
@@ -26,6 +26,7 @@ use super::batch::{Batch, JOBS_MAX, Ran};
 use super::jobs::{Job, StepSize};
 use super::kill_switch::KillSwitch;
 use super::next::{Attempt, Ended, Next, is_oversized, next};
+use super::notifications::Standing;
 use super::queue::Queue;
 use super::runner::{RunTimes, StepRunner};
 use super::undecided::{Sent, await_outcome};
@@ -159,6 +160,7 @@ impl<'a> Step<'a> {
             // Servers remove the expired keys that have registers of their own.
             purges: is_shared && queue.name.keyspace().shared_register().is_some(),
             is_cache: self.registers.evicts_from(&queue.name),
+            has_tracked_keys: self.registers.audience.tracking.has_keys_in(queue.name.db),
             has_streams: self.registers.has_streams(),
             may_become_long: self.runner.retry_rules(self.registers, queue).can_become_long,
             procedure_limits: self.runner.procedure_limits(),
@@ -199,7 +201,11 @@ impl<'a> Step<'a> {
         if ran.has_only_read && is_for_full_disk(&sent) {
             // Without a commit, the snapshot is too old for the latecomers.
             outcomes.truncate(batch.older_len);
+            self.announce(queue, batch, &ran.notes, Standing::OnlyReads).await;
             return Ended::ExpiredKeysStay { outcomes, is_expiry_fresh: ran.has_fresh_expiry };
+        }
+        if matches!(sent, Err(Error::Unknown(_))) {
+            self.announce(queue, batch, &ran.notes, Standing::Unknown).await;
         }
         let decided = await_outcome(&mut self.transaction, sent, queue, &mut outcomes).await;
         let count = outcomes.len();
@@ -212,6 +218,7 @@ impl<'a> Step<'a> {
             }
             Some(Err(error)) => Ended::Unavailable { count, failure: error.into() },
             Some(Ok(Some(_version))) => {
+                self.announce(queue, batch, &ran.notes, Standing::Decided).await;
                 self.registers.expired_keys.fetch_add(ran.expired_count, Ordering::Relaxed);
                 // The next batch probably needs the time too, which a guess lacks.
                 let forecast = self.transaction.take_forecast();
@@ -222,6 +229,22 @@ impl<'a> Step<'a> {
                     self.registers.note_growth(&queue.name, before, after)
                 });
                 Ended::Decided { outcomes, portions_owed: ran.portions_owed.max(evictions_owed) }
+            }
+        }
+    }
+
+    fn announce<'n>(
+        &self,
+        queue: &Queue<'_>,
+        batch: &'n Batch,
+        notes: &'n [Note],
+        standing: Standing,
+    ) -> impl Future<Output = ()> + use<'a, 'n> {
+        let registers = self.registers;
+        let db = queue.name.db;
+        async move {
+            if !notes.is_empty() {
+                Box::pin(registers.announce(db, batch, notes, standing)).await;
             }
         }
     }

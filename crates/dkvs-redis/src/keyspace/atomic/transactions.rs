@@ -26,6 +26,7 @@ use super::queue::{PurgeBudget, Queue};
 use super::{Charged, RETRY_PAUSE, Registers};
 use crate::failure::Failure;
 use crate::keyspace::RegisterName;
+use crate::tracking::TrackedRead;
 use crate::{lock, reply_budget};
 
 /// The pause between the reads of a key that has just expired, while a full disk refuses its deletion.
@@ -39,8 +40,9 @@ impl Registers {
         name: RegisterName,
         jobs: Vec<Job>,
         watched: Option<Watched>,
+        read: Option<TrackedRead>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
-        self.enqueue(name, Transaction { jobs, watched, must_be_known: false }, None)
+        self.enqueue(name, Transaction { watched, read, ..Transaction::of(jobs) }, None)
     }
 
     /// Like [`transact`](Self::transact), for one job.
@@ -49,17 +51,18 @@ impl Registers {
         name: RegisterName,
         job: Job,
     ) -> impl Future<Output = Result<Charged<Done>, Failure>> + use<> {
-        self.run_pipelined(name, job, None)
+        self.run_pipelined(name, job, None, None)
     }
 
-    /// Like [`run_job`](Self::run_job), for a connection that may have other jobs under way.
+    /// Like [`run_job`](Self::run_job), for a connection that may have other jobs under way, or may cache the reply.
     pub(crate) fn run_pipelined(
         self: &Arc<Self>,
         name: RegisterName,
         job: Job,
         pipeline: Option<u64>,
+        read: Option<TrackedRead>,
     ) -> impl Future<Output = Result<Charged<Done>, Failure>> + use<> {
-        let transaction = Transaction { jobs: vec![job], watched: None, must_be_known: false };
+        let transaction = Transaction { read, ..Transaction::of(vec![job]) };
         let transaction = self.enqueue(name, transaction, pipeline);
         async {
             let (results, charge) = transaction.await?;
@@ -76,7 +79,7 @@ impl Registers {
     ) -> Result<(), Failure> {
         loop {
             let jobs = vec![Job::Command { key: name.key.clone(), command: command.clone(), count: 1 }];
-            let transaction = Transaction { jobs, watched: None, must_be_known: true };
+            let transaction = Transaction { must_be_known: true, ..Transaction::of(jobs) };
             match self.enqueue(name.clone(), transaction, None).await {
                 Ok((results, _)) => {
                     return match results.as_deref() {

@@ -14,6 +14,8 @@ mod awaited;
 
 mod states;
 
+mod tracked;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::{pending, ready};

@@ -105,7 +105,7 @@ fn value_in(reply: Reply) -> Result<Option<Value>, Failure> {
 }
 
 /// Repeats a read while the cluster is unavailable, up to [`OUTAGE_MIN`].
-async fn outlast_outage<A, F>(read: impl Fn() -> F) -> Result<A, Failure>
+pub(super) async fn outlast_outage<A, F>(read: impl Fn() -> F) -> Result<A, Failure>
 where
     F: Future<Output = Result<A, Error>>,
 {

@@ -1,0 +1,158 @@
+//! The commands that turn [tracking](crate::tracking) on and off.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dkvs_commands::{integer, is};
+use dkvs_resp::Reply;
+
+use crate::clients::Client;
+use crate::commands::spec::Answer;
+use crate::failure::Failure;
+use crate::session::{Session, Tracker, TrackingMode};
+
+/// The options of `CLIENT TRACKING`.
+#[derive(Default)]
+struct Options {
+    redirect: Option<Arc<Client>>,
+    /// The modes that were named.
+    modes: Vec<TrackingMode>,
+    broadcasts: bool,
+    has_prefix: bool,
+    has_no_loop: bool,
+}
+
+impl Options {
+    fn parse(session: &Session, mut words: &[Bytes]) -> Result<Self, Failure> {
+        let mut options = Self::default();
+        while let [word, rest @ ..] = words {
+            words = rest;
+            match rest {
+                [id, rest @ ..] if is(word, "REDIRECT") => {
+                    if options.redirect.is_some() {
+                        return Err(Failure::other("A client can only redirect to a single other client"));
+                    }
+                    options.redirect = Some(find_client(session, id)?);
+                    words = rest;
+                }
+                [_, rest @ ..] if is(word, "PREFIX") => {
+                    options.has_prefix = true;
+                    words = rest;
+                }
+                _ if is(word, "BCAST") => options.broadcasts = true,
+                _ if is(word, "OPTIN") => options.modes.push(TrackingMode::OptIn),
+                _ if is(word, "OPTOUT") => options.modes.push(TrackingMode::OptOut),
+                _ if is(word, "NOLOOP") => options.has_no_loop = true,
+                _ => return Err(Failure::SYNTAX),
+            }
+        }
+        Ok(options)
+    }
+
+    fn mode(&self) -> Result<TrackingMode, Failure> {
+        if self.broadcasts {
+            return Err(Failure::unsupported(
+                "DKVS tracks only the keys that a client reads: leave out BCAST",
+            ));
+        } else if self.has_prefix {
+            return Err(Failure::other("PREFIX option requires BCAST mode to be enabled"));
+        }
+        let mode = self.modes.first().copied().unwrap_or(TrackingMode::Always);
+        if self.modes.iter().any(|other| *other != mode) {
+            return Err(Failure::other("You can't specify both OPTIN mode and OPTOUT mode"));
+        }
+        Ok(mode)
+    }
+}
+
+/// `CLIENT TRACKING (ON | OFF) [REDIRECT id] [OPTIN] [OPTOUT] [NOLOOP]`
+pub(crate) fn tracking(session: &mut Session, arguments: &[Bytes]) -> Answer {
+    let options = Options::parse(session, &arguments[3..])?;
+    match &arguments[2] {
+        switch if is(switch, "ON") => turn_on(session, &options)?,
+        switch if is(switch, "OFF") => session.stop_tracking(),
+        _ => return Err(Failure::SYNTAX),
+    }
+    Ok(Reply::OK)
+}
+
+/// `CLIENT CACHING (YES | NO)`: makes an exception of the next command, or of the next `MULTI` as a whole.
+pub(crate) fn caching(session: &mut Session, arguments: &[Bytes]) -> Answer {
+    let tracker = session.tracker.as_mut().ok_or(Failure::fixed(
+        "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
+    ))?;
+    let (mode, answer, option) = match &arguments[2] {
+        answer if is(answer, "YES") => (TrackingMode::OptIn, "YES", "OPTIN"),
+        answer if is(answer, "NO") => (TrackingMode::OptOut, "NO", "OPTOUT"),
+        _ => return Err(Failure::SYNTAX),
+    };
+    if tracker.mode != mode {
+        let text =
+            format_args!("CLIENT CACHING {answer} is only valid when tracking is enabled in {option} mode.");
+        return Err(Failure::other(text));
+    }
+    // Within `EXEC` it runs after the reads that it was meant for.
+    tracker.has_exception = !session.caller.is_in_exec;
+    Ok(Reply::OK)
+}
+
+/// `CLIENT GETREDIR`
+pub(crate) fn getredir(session: &mut Session, _: &[Bytes]) -> Answer {
+    Ok(Reply::Integer(session.client.about().redirect_number()))
+}
+
+/// `CLIENT TRACKINGINFO`
+pub(crate) fn trackinginfo(session: &mut Session, _: &[Bytes]) -> Answer {
+    let flags = session.tracker.as_deref().map_or(vec!["off"], flags_of);
+    Ok(Reply::Map(vec![
+        (Reply::text("flags"), Reply::Set(flags.into_iter().map(Reply::text).collect())),
+        (Reply::text("redirect"), Reply::Integer(session.client.about().redirect_number())),
+        (Reply::text("prefixes"), Reply::Array(Vec::new())),
+    ]))
+}
+
+fn turn_on(session: &mut Session, options: &Options) -> Result<(), Failure> {
+    let mode = options.mode()?;
+    if session.caller.is_in_exec {
+        return Err(Failure::unsupported(
+            "the reads of this transaction were not tracked: send CLIENT TRACKING before MULTI",
+        ));
+    }
+    let tracker = session.tracker.get_or_insert_with(|| {
+        Box::new(Tracker::new(session.caller.front_end.tracking.clone(), session.client.clone(), mode))
+    });
+    if tracker.mode != mode && ![tracker.mode, mode].contains(&TrackingMode::Always) {
+        return Err(Failure::other(
+            "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it \
+             with a different mode.",
+        ));
+    }
+    tracker.mode = mode;
+    tracker.has_no_loop = options.has_no_loop;
+    tracker.reader.redirect_to(options.redirect.as_ref());
+    session.client.about().redirect = Some(tracker.reader.redirect().unwrap_or(0));
+    Ok(())
+}
+
+/// Each front end counts its ids from a random number, so it does not take that of another server for its own.
+fn find_client(session: &Session, id: &[u8]) -> Result<Arc<Client>, Failure> {
+    let id = integer(id).ok_or(Failure::NO_INTEGER)?;
+    let client = u64::try_from(id).ok().and_then(|id| session.front_end().clients.find(id));
+    client.ok_or(Failure::fixed("ERR The client ID you want redirect to does not exist"))
+}
+
+fn flags_of(tracker: &Tracker) -> Vec<&'static str> {
+    let mut flags = vec!["on"];
+    let names = match tracker.mode {
+        TrackingMode::Always => None,
+        TrackingMode::OptIn => Some(("optin", "caching-yes")),
+        TrackingMode::OptOut => Some(("optout", "caching-no")),
+    };
+    if let Some((mode, exception)) = names {
+        flags.push(mode);
+        flags.extend(tracker.has_exception.then_some(exception));
+    }
+    flags.extend(tracker.has_no_loop.then_some("noloop"));
+    flags.extend(tracker.reader.is_redirect_broken().then_some("broken_redirect"));
+    flags
+}

@@ -1,0 +1,110 @@
+//! A connection's part in [tracking](crate::tracking): it numbers its commands, enters the keys that no follower knows,
+//! and writes its invalidations between the replies.
+
+use bytes::Bytes;
+use dkvs::Operation;
+
+use super::Connection;
+use super::io::WRITE_LEN;
+use crate::commands::spec::{Execution, Spec};
+use crate::failure::Failure;
+use crate::keyspace::Keyspace;
+use crate::session::TrackingMode;
+use crate::tracking::TrackedRead;
+
+/// Comes after all commands.
+pub(super) const NO_COMMAND: u64 = u64::MAX;
+
+impl Connection {
+    /// Decides whether the command that is about to begin is tracked.
+    pub(super) fn choose_tracking(&mut self, spec: &Spec) -> Result<(), Failure> {
+        let Some(tracker) = &mut self.session.tracker else { return Ok(()) };
+        // A transaction is one step, so a `CLIENT CACHING YES` anywhere in it holds for all of it.
+        tracker.has_exception |=
+            spec.name == "client|caching" && self.queue.is_some() && tracker.mode == TrackingMode::OptIn;
+        let read = tracker.next_command();
+        let goes_on = self.queue.is_some() && !matches!(spec.run, Execution::Exec | Execution::Discard);
+        let is_in_multi = goes_on || matches!(spec.run, Execution::Multi);
+        tracker.has_exception &= is_in_multi || spec.name.starts_with("client|");
+
+        let is_redirected = read.as_ref().is_some_and(|read| read.reader.redirect().is_some());
+        self.session.caller.tracked_read = read;
+        let db = self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db);
+        if is_redirected && spec.is_read() && !self.is_followed(db) {
+            // Such clients take each invalidation for a change.
+            return Err(Failure::unsupported(
+                "with REDIRECT, only the keys of a bundle are tracked: end your Redis URL with /16 to use database 16",
+            ));
+        }
+        Ok(())
+    }
+
+    /// The number of the present command, for [`deliver_invalidations`](Self::deliver_invalidations).
+    pub(super) fn command_number(&self) -> u64 {
+        self.session.tracker.as_ref().map_or(NO_COMMAND, |tracker| tracker.command)
+    }
+
+    /// Whether [`track`](Self::track) may have anything to do.
+    pub(super) fn may_track(&self) -> bool {
+        self.session.tracker.is_some() || self.session.front_end().tracking.has_unfollowed()
+    }
+
+    /// Notes the keys of a command in database `db` that has ended, whatever its outcome.
+    pub(super) fn track(&self, spec: &Spec, arguments: &[Bytes], db: u8, read: Option<&TrackedRead>) {
+        if spec.operation() == Some(Operation::Delete) && spec.keys.first == 0 {
+            return self.session.front_end().tracking.invalidate_all_unfollowed();
+        }
+        let is_script = matches!(spec.run, Execution::Script);
+        let may_write =
+            if is_script { spec.operation() != Some(Operation::Get) } else { spec.may_write(arguments) };
+        self.track_keys(spec.all_keys(arguments), may_write, db, read.filter(|_| is_script || !may_write));
+    }
+
+    /// Like [`track`](Self::track), for keys that are known.
+    pub(super) fn track_keys<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k Bytes>,
+        may_write: bool,
+        db: u8,
+        read: Option<&TrackedRead>,
+    ) {
+        if self.is_followed(db) {
+            return;
+        }
+        let tracking = &self.session.front_end().tracking;
+        for key in keys {
+            if may_write {
+                tracking.invalidate_unfollowed(key);
+            }
+            if let Some(read) = read {
+                tracking.add_unfollowed(key, read);
+            }
+        }
+    }
+
+    pub(super) fn has_invalidations(&self) -> bool {
+        self.session.client.invalidations.has_any()
+    }
+
+    /// Appends the invalidations that may come before the reply to the command with this number.
+    pub(super) async fn deliver_invalidations(&mut self, command: u64) -> std::io::Result<()> {
+        // None may stand in the reply to `EXEC`.
+        if self.session.caller.is_in_exec {
+            return Ok(());
+        }
+        let version = self.session.version;
+        for queued in self.session.client.invalidations.take_before(command) {
+            if let Some(message) = queued.into_message(version, self.session.subscriber.is_some()) {
+                self.output.push(&message, version);
+            }
+            if self.output.len() >= WRITE_LEN {
+                self.write().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_followed(&self, db: u8) -> bool {
+        self.session.front_end().databases.keyspace(db).is_some_and(Keyspace::is_followed)
+    }
+}

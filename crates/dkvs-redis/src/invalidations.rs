@@ -1,0 +1,114 @@
+//! The invalidations that wait for one connection.
+//!
+//! An invalidation must not overtake the reply that it makes stale, or the client would cache that reply for good. So
+//! each has the number of that command, and the connection takes it only once it has written the reply.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
+
+use bytes::Bytes;
+use dkvs_metrics::{Budget, Permit};
+use dkvs_resp::{Reply, Version};
+use futures::task::AtomicWaker;
+
+use crate::lock;
+
+/// While the invalidations of all connections exceed their budget, one may be only this many bytes behind.
+const CROWDED_LEN_MAX: usize = 256 << 10;
+
+/// The channel on which a client of RESP2 gets them.
+const CHANNEL: &str = "__redis__:invalidate";
+
+#[derive(Default)]
+pub(crate) struct Invalidations {
+    waiting: Mutex<Waiting>,
+    /// Spares the lock to connections without any.
+    has_any: AtomicBool,
+    waker: AtomicWaker,
+}
+
+pub(crate) enum Notice {
+    /// This key may have changed.
+    Stale(Bytes),
+    /// The connection with this id was to get the invalidations, and has ended.
+    RedirectBroken(u64),
+}
+
+/// A notice in the queue.
+pub(crate) struct Queued {
+    notice: Notice,
+    /// The number of the command whose reply comes first.
+    after: u64,
+    charge: Permit,
+}
+
+/// The connection reads too slowly, and has to be closed.
+pub(crate) struct TooFarBehind;
+
+#[derive(Default)]
+struct Waiting {
+    queue: VecDeque<Queued>,
+    len: usize,
+}
+
+impl Invalidations {
+    /// Queues a notice behind the reply to the command with the number `after`.
+    pub(crate) fn push(&self, notice: Notice, after: u64, budget: &Budget) -> Result<(), TooFarBehind> {
+        let mut waiting = lock(&self.waiting);
+        let len_max = if budget.is_overdrawn() { CROWDED_LEN_MAX } else { budget.limit() / 2 };
+        if waiting.len > len_max {
+            return Err(TooFarBehind);
+        }
+        let key_len = if let Notice::Stale(key) = &notice { key.len() } else { 0 };
+        let charge = budget.charge(size_of::<Queued>() + key_len);
+        waiting.len += charge.amount();
+        waiting.queue.push_back(Queued { notice, after, charge });
+        self.has_any.store(true, Ordering::Release);
+        self.waker.wake();
+        Ok(())
+    }
+
+    pub(crate) fn has_any(&self) -> bool {
+        self.has_any.load(Ordering::Acquire)
+    }
+
+    /// Completes when a notice waits. Only the connection's own task may call it.
+    pub(crate) async fn until_any(&self) {
+        poll_fn(|cx| {
+            self.waker.register(cx.waker());
+            if self.has_any() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// Takes the notices that may come before the reply to the command with this number.
+    pub(crate) fn take_before(&self, command: u64) -> VecDeque<Queued> {
+        let mut waiting = lock(&self.waiting);
+        let all = std::mem::take(&mut waiting.queue);
+        let (due, later): (_, VecDeque<_>) = all.into_iter().partition(|queued| queued.after < command);
+        self.has_any.store(!later.is_empty(), Ordering::Release);
+        *waiting = Waiting { len: later.iter().map(|queued| queued.charge.amount()).sum(), queue: later };
+        due
+    }
+}
+
+impl Queued {
+    /// `None` if such a client could not tell the message from a reply.
+    pub(crate) fn into_message(self, version: Version, is_subscriber: bool) -> Option<Reply> {
+        let keys = |key| Reply::Array(vec![Reply::Bulk(key)]);
+        let parts = match (self.notice, version) {
+            (Notice::Stale(key), Version::Three) => vec![Reply::text("invalidate"), keys(key)],
+            (Notice::Stale(key), Version::Two) if is_subscriber => {
+                vec![Reply::text("message"), Reply::text(CHANNEL), keys(key)]
+            }
+            (Notice::RedirectBroken(id), Version::Three) => {
+                vec![Reply::text("tracking-redir-broken"), Reply::Integer(id.cast_signed())]
+            }
+            (Notice::Stale(_) | Notice::RedirectBroken(_), Version::Two) => return None,
+        };
+        Some(Reply::Push(parts))
+    }
+}

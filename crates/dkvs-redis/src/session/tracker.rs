@@ -1,0 +1,53 @@
+//! The options of `CLIENT TRACKING`, which choose the commands whose keys are tracked.
+
+use std::sync::Arc;
+
+use crate::clients::Client;
+use crate::tracking::{Reader, TrackedRead, Tracking};
+
+/// Dropping it turns tracking off.
+pub(crate) struct Tracker {
+    tracking: Arc<Tracking>,
+    pub(crate) reader: Arc<Reader>,
+    pub(crate) mode: TrackingMode,
+    /// Whether `CLIENT CACHING` has made an exception of the next command or transaction.
+    pub(crate) has_exception: bool,
+    /// `NOLOOP` is only reported: a client hears of its own writes in any case.
+    pub(crate) has_no_loop: bool,
+    /// The number of the present command.
+    pub(crate) command: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TrackingMode {
+    /// All reads are tracked.
+    Always,
+    /// Only the exceptions are.
+    OptIn,
+    /// All but the exceptions are.
+    OptOut,
+}
+
+impl Tracker {
+    pub(crate) fn new(tracking: Arc<Tracking>, client: Arc<Client>, mode: TrackingMode) -> Self {
+        let reader = tracking.admit(client);
+        Self { tracking, reader, mode, has_exception: false, has_no_loop: false, command: 0 }
+    }
+
+    /// Numbers the next command, and returns it if its reads are tracked.
+    pub(crate) fn next_command(&mut self) -> Option<TrackedRead> {
+        self.command += 1;
+        let is_tracked = match self.mode {
+            TrackingMode::Always => true,
+            TrackingMode::OptIn => self.has_exception,
+            TrackingMode::OptOut => !self.has_exception,
+        };
+        is_tracked.then(|| TrackedRead { reader: self.reader.clone(), command: self.command })
+    }
+}
+
+impl Drop for Tracker {
+    fn drop(&mut self) {
+        self.tracking.forget(&self.reader);
+    }
+}

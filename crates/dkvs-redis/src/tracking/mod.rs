@@ -1,0 +1,266 @@
+//! `CLIENT TRACKING`: tells the clients that cache a key when it may have changed.
+//!
+//! A front end has one [table] of the keys that its clients have read. Servers keep nothing. An invalidation takes its
+//! key out of the table, until the client reads it again.
+//!
+//! | a key of | enters the table | a write through this front end | a write through another one |
+//! |---|---|---|---|
+//! | a bundle | when its transaction counts | invalidates it at the commit | is found by the bundle's [follower](crate::keyspace::atomic) |
+//! | any other database | with the reply | invalidates it before the write's reply | goes unnoticed, so the key is invalidated after [`UNFOLLOWED_FOR`] in any case |
+//!
+//! A key is also invalidated when it expires, and when the table is full and it is the oldest.
+
+mod reader;
+
+mod table;
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::register::BUNDLES;
+use dkvs_commands::transaction::Sighting;
+use dkvs_metrics::Budget;
+use dkvs_metrics::memory::{self, Share};
+use tokio::sync::Notify;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout_at};
+
+pub(crate) use self::reader::{Reader, TrackedRead};
+pub(crate) use self::table::Serial;
+use self::table::{Entry, Scope, Table};
+use crate::clients::Client;
+use crate::lock;
+
+/// How long a client may cache a key outside a bundle.
+const UNFOLLOWED_FOR: Duration = Duration::from_millis(100);
+
+/// The most entries that are removed or listed under one lock.
+const CHUNK_COUNT: usize = 512;
+
+pub(crate) struct Tracking {
+    table: Mutex<Table>,
+    /// The memory of the invalidations that wait for their connections.
+    undelivered: Budget,
+    /// Whether the table has keys outside bundles. It spares all writes the lock.
+    has_unfollowed: AtomicBool,
+    /// The readers whose entries are still to be removed.
+    gone: Mutex<Vec<u64>>,
+    has_chores: Notify,
+    /// For each database, wakes its follower.
+    has_new_keys: [Notify; BUNDLES.end as usize],
+    /// The number of readers now, and since the start.
+    readers: AtomicUsize,
+    admitted: AtomicU64,
+}
+
+impl Tracking {
+    pub(crate) fn new() -> Arc<Self> {
+        let half = memory::share(Share::Tracking) / 2;
+        Arc::new(Self {
+            table: Mutex::new(Table::new(half)),
+            undelivered: Budget::new(half),
+            has_unfollowed: AtomicBool::new(false),
+            gone: Mutex::default(),
+            has_chores: Notify::new(),
+            has_new_keys: Default::default(),
+            readers: AtomicUsize::new(0),
+            admitted: AtomicU64::new(0),
+        })
+    }
+
+    /// Begins the tracking of a connection.
+    pub(crate) fn admit(&self, client: Arc<Client>) -> Arc<Reader> {
+        self.readers.fetch_add(1, Ordering::Relaxed);
+        Reader::new(self.admitted.fetch_add(1, Ordering::Relaxed), client)
+    }
+
+    /// Ends the tracking of a connection. It gets no further invalidations.
+    pub(crate) fn forget(&self, reader: &Reader) {
+        reader.turn_off();
+        self.readers.fetch_sub(1, Ordering::Relaxed);
+        lock(&self.gone).push(reader.id);
+        self.has_chores.notify_one();
+    }
+
+    /// The number of connections that track.
+    pub(crate) fn reader_count(&self) -> usize {
+        self.readers.load(Ordering::Relaxed)
+    }
+
+    /// The number of keys in the table. A key counts for each connection that has read it.
+    pub(crate) fn entry_count(&self) -> usize {
+        lock(&self.table).count()
+    }
+
+    /// Invalidates the keys whose time is over, and removes those of ended connections. It never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        loop {
+            let gone = std::mem::take(&mut *lock(&self.gone));
+            for reader in gone {
+                self.invalidate_each(|table| table.first_of_reader(reader)).await;
+            }
+            self.invalidate_each(|table| table.first_due(Instant::now())).await;
+            let deadline = lock(&self.table).first_deadline();
+            match deadline {
+                Some(deadline) => drop(timeout_at(deadline, self.has_chores.notified()).await),
+                None => self.has_chores.notified().await,
+            }
+        }
+    }
+
+    /// Invalidates all keys, for a front end that can no longer learn of changes.
+    pub(crate) async fn invalidate_all(&self) {
+        self.invalidate_each(Table::oldest).await;
+    }
+
+    fn add(&self, scope: Scope, key: &[u8], read: &TrackedRead, revision: u64, lasts: Option<Duration>) {
+        let mut table = lock(&self.table);
+        // Under the lock, so that no entry follows the removal of its reader's.
+        if read.reader.is_off() {
+            return;
+        }
+        let deadline = lasts.and_then(|lasts| Instant::now().checked_add(lasts));
+        if deadline.is_some_and(|deadline| table.first_deadline().is_none_or(|first| deadline < first)) {
+            self.has_chores.notify_one();
+        }
+        let entry = Entry { read: read.clone(), revision, deadline };
+        if let Some(outdated) = table.insert(scope, key, entry) {
+            self.invalidate(&mut table, outdated);
+        }
+        while table.is_overfull()
+            && let Some(oldest) = table.oldest()
+        {
+            self.invalidate(&mut table, oldest);
+        }
+    }
+
+    fn invalidate_key(&self, scope: Scope, key: &Bytes) {
+        let mut table = lock(&self.table);
+        for serial in table.serials_of(scope, key) {
+            self.invalidate(&mut table, serial);
+        }
+    }
+
+    /// Invalidates the entries that `next` finds, until it finds none. Other tasks run in between.
+    async fn invalidate_each(&self, next: impl Fn(&Table) -> Option<Serial>) {
+        while self.invalidate_chunk(&next) {
+            yield_now().await;
+        }
+    }
+
+    /// Returns whether `next` may find more.
+    fn invalidate_chunk(&self, next: impl Fn(&Table) -> Option<Serial>) -> bool {
+        let mut table = lock(&self.table);
+        for _ in 0..CHUNK_COUNT {
+            let Some(serial) = next(&table) else {
+                self.has_unfollowed.store(table.first_in(Scope::Unfollowed).is_some(), Ordering::Relaxed);
+                return false;
+            };
+            self.invalidate(&mut table, serial);
+        }
+        true
+    }
+
+    fn invalidate(&self, table: &mut Table, serial: Serial) {
+        if let Some((key, entry)) = table.remove(serial) {
+            entry.read.invalidate(key, &self.undelivered);
+        }
+    }
+}
+
+/// The keys outside bundles. As in Redis, those of all databases are known by their names alone.
+impl Tracking {
+    pub(crate) fn has_unfollowed(&self) -> bool {
+        self.has_unfollowed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add_unfollowed(&self, key: &[u8], read: &TrackedRead) {
+        self.add(Scope::Unfollowed, key, read, 0, Some(UNFOLLOWED_FOR));
+        self.has_unfollowed.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn invalidate_unfollowed(&self, key: &Bytes) {
+        self.invalidate_key(Scope::Unfollowed, key);
+    }
+
+    /// They are only those of the last moments, so it does not pause.
+    pub(crate) fn invalidate_all_unfollowed(&self) {
+        while self.invalidate_chunk(|table| table.first_in(Scope::Unfollowed)) {}
+    }
+}
+
+/// The keys of the bundle with the number `db`.
+impl Tracking {
+    pub(crate) fn has_keys_in(&self, db: u8) -> bool {
+        self.reader_count() > 0 && lock(&self.table).first_in(Scope::Bundle(db)).is_some()
+    }
+
+    /// Whether it has a key with one of these [orders](dkvs_commands::transaction::key_order).
+    pub(crate) fn has_key_among(&self, db: u8, orders: RangeInclusive<u64>) -> bool {
+        lock(&self.table).among(Scope::Bundle(db), orders).next().is_some()
+    }
+
+    pub(crate) fn add_sighted(&self, db: u8, key: &[u8], read: &TrackedRead, sighting: Sighting) {
+        // A key may outlast its expiry by a grace, in which the client should not ask for it without a pause.
+        let lasts =
+            sighting.ttl_ms.map(|ms| if ms == 0 { UNFOLLOWED_FOR } else { Duration::from_millis(ms) });
+        self.add(Scope::Bundle(db), key, read, sighting.revision, lasts);
+        self.has_new_keys[usize::from(db)].notify_one();
+    }
+
+    /// Completes when a key has been added since the last time.
+    pub(crate) async fn until_added(&self, db: u8) {
+        self.has_new_keys[usize::from(db)].notified().await;
+    }
+
+    pub(crate) fn invalidate_written(&self, db: u8, key: &Bytes) {
+        self.invalidate_key(Scope::Bundle(db), key);
+    }
+
+    pub(crate) async fn invalidate_bundle(&self, db: u8) {
+        self.invalidate_each(|table| table.first_in(Scope::Bundle(db))).await;
+    }
+
+    /// All entries so far have at most this serial, and all later ones a higher one.
+    pub(crate) fn last_serial(&self) -> Serial {
+        lock(&self.table).last_serial()
+    }
+
+    /// The orders of the keys whose entries have these serials.
+    pub(crate) async fn orders_of(&self, db: u8, mut serials: RangeInclusive<Serial>) -> BTreeSet<u64> {
+        let mut orders = BTreeSet::new();
+        while !serials.is_empty() {
+            let chunk = Vec::from_iter(lock(&self.table).places(serials.clone()).take(CHUNK_COUNT));
+            let Some((last, ..)) = chunk.last() else { break };
+            serials = last + 1..=*serials.end();
+            let own = chunk.iter().filter(|(_, scope, _)| *scope == Scope::Bundle(db));
+            orders.extend(own.map(|(.., order)| order));
+            yield_now().await;
+        }
+        orders
+    }
+
+    /// The keys that have these orders, each once.
+    pub(crate) fn keys_with(&self, db: u8, orders: &[u64]) -> Vec<Bytes> {
+        let table = lock(&self.table);
+        let entries = orders.iter().flat_map(|order| table.among(Scope::Bundle(db), *order..=*order));
+        let mut keys = Vec::from_iter(entries.map(|(key, _)| key.clone()));
+        keys.dedup();
+        keys
+    }
+
+    /// Invalidates the entries of a key that have another revision. Those after `last_serial` may have seen a later
+    /// state than the caller, so they stay.
+    pub(crate) fn compare(&self, db: u8, key: &Bytes, revision: u64, last_serial: Serial) {
+        let mut table = lock(&self.table);
+        for serial in table.serials_of(Scope::Bundle(db), key) {
+            if serial <= last_serial && table.revision(serial) != Some(revision) {
+                self.invalidate(&mut table, serial);
+            }
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! A connection that tracks, and the way that its invalidations take.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use bytes::Bytes;
+use dkvs_metrics::Budget;
+
+use crate::clients::Client;
+use crate::invalidations::Notice;
+use crate::lock;
+
+/// Lasts from `CLIENT TRACKING ON` to the next `OFF`.
+pub(crate) struct Reader {
+    /// No other reader of the front end has it, not even a later one of the same connection.
+    pub(super) id: u64,
+    client: Arc<Client>,
+    redirect: Mutex<Option<Redirect>>,
+    is_off: AtomicBool,
+}
+
+/// A command whose keys its client caches.
+#[derive(Clone)]
+pub(crate) struct TrackedRead {
+    pub(crate) reader: Arc<Reader>,
+    /// The number of the command on its connection.
+    pub(crate) command: u64,
+}
+
+/// Another connection, which gets the invalidations.
+#[derive(Clone)]
+struct Redirect {
+    id: u64,
+    client: Weak<Client>,
+}
+
+impl Reader {
+    pub(super) fn new(id: u64, client: Arc<Client>) -> Arc<Self> {
+        Arc::new(Self { id, client, redirect: Mutex::default(), is_off: AtomicBool::new(false) })
+    }
+
+    pub(crate) fn redirect_to(&self, target: Option<&Arc<Client>>) {
+        *lock(&self.redirect) =
+            target.map(|client| Redirect { id: client.id, client: Arc::downgrade(client) });
+    }
+
+    /// The id of the connection that gets its invalidations, if that is another one.
+    pub(crate) fn redirect(&self) -> Option<u64> {
+        lock(&self.redirect).as_ref().map(|redirect| redirect.id)
+    }
+
+    pub(crate) fn is_redirect_broken(&self) -> bool {
+        lock(&self.redirect).as_ref().is_some_and(|redirect| redirect.client.strong_count() == 0)
+    }
+
+    pub(super) fn turn_off(&self) {
+        self.is_off.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_off(&self) -> bool {
+        self.is_off.load(Ordering::SeqCst)
+    }
+}
+
+impl TrackedRead {
+    /// Tells the client that its reply is stale for this key.
+    pub(super) fn invalidate(&self, key: Bytes, budget: &Budget) {
+        let Self { reader, command } = self;
+        if reader.is_off() {
+            return;
+        }
+        let redirect = lock(&reader.redirect).clone();
+        match redirect.map(|redirect| redirect.client.upgrade().ok_or(redirect.id)) {
+            None => tell(&reader.client, Notice::Stale(key), *command, budget),
+            Some(Ok(target)) => tell(&target, Notice::Stale(key), 0, budget),
+            Some(Err(id)) => tell(&reader.client, Notice::RedirectBroken(id), 0, budget),
+        }
+    }
+}
+
+/// A client empties its cache when its connection ends. So that is the safe way to deal with one that does not read.
+fn tell(client: &Client, notice: Notice, after: u64, budget: &Budget) {
+    if !client.about().takes_pushes() || client.closed.is_cancelled() {
+        return;
+    }
+    if client.invalidations.push(notice, after, budget).is_err() {
+        tracing::warn!(
+            client = %client.address,
+            "a Redis client does not read its invalidations, so its connection is closed"
+        );
+        client.closed.cancel();
+    }
+}
