@@ -48,6 +48,7 @@ mod redis_connections;
 mod redis_failover;
 mod redis_info;
 mod redis_limits;
+mod redis_notifications;
 mod redis_outages;
 mod redis_pubsub;
 mod redis_queues;

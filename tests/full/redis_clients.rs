@@ -92,3 +92,11 @@ async fn node_redis_works() {
     let printed = session(&check, package, "node", &["node_redis.js", "PORT"]).await;
     assert!(printed.is_none_or(|printed| printed == "done\n"));
 }
+
+#[tokio::test]
+async fn node_redis_keeps_its_cache_fresh() {
+    let check = ["node", "-e", "require('redis')"];
+    let package = "node-redis (npm package redis)";
+    let printed = session(&check, package, "node", &["node_redis_cache.js", "PORT"]).await;
+    assert!(printed.is_none_or(|printed| printed == "done\n"));
+}

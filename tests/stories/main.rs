@@ -59,6 +59,7 @@ mod sloppy;
 mod slow_servers;
 mod sweeps;
 mod tombstone_gc;
+mod tracking;
 mod transactions;
 mod uploads;
 mod waiting;
