@@ -57,6 +57,8 @@ mod bundle_watches_abort_only_for_writes;
 mod bundle_watches_miss_no_write;
 mod bundles_empty_exactly_at_flushes;
 mod expired_bundle_keys_never_return;
+mod expiries_are_told_at_most_once;
+mod tracked_values_are_invalidated;
 
 mod blocked_stream_readers_are_woken;
 mod stream_entries_are_delivered_once;
@@ -81,7 +83,7 @@ pub const VIOLATIONS_MAX: usize = 20;
 /// The name of an invariant and its check.
 type Invariant = (&'static str, fn(&Evidence<'_>, &mut Findings));
 
-const ALL: [Invariant; 53] = [
+const ALL: [Invariant; 55] = [
     ("acknowledged_writes_reach_all_owners", acknowledged_writes_reach_all_owners::check),
     ("acknowledged_writes_are_readable", acknowledged_writes_are_readable::check),
     ("expired_values_are_hidden", expired_values_are_hidden::check),
@@ -123,6 +125,8 @@ const ALL: [Invariant; 53] = [
     ("bundle_keys_never_expire_early", bundle_keys_never_expire_early::check),
     ("expired_bundle_keys_never_return", expired_bundle_keys_never_return::check),
     ("blocked_moves_are_woken", blocked_moves_are_woken::check),
+    ("tracked_values_are_invalidated", tracked_values_are_invalidated::check),
+    ("expiries_are_told_at_most_once", expiries_are_told_at_most_once::check),
     ("stream_ids_grow", stream_ids_grow::check),
     ("stream_readers_miss_nothing", stream_readers_miss_nothing::check),
     ("stream_entries_are_delivered_once", stream_entries_are_delivered_once::check),

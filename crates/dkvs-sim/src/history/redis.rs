@@ -53,6 +53,17 @@ pub struct Call {
     pub outcome: Outcome,
 }
 
+/// A reply that a client still caches, long after another client has read the key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CachedValue {
+    /// The key.
+    pub key: String,
+    /// The reply in the cache.
+    pub cached: String,
+    /// The reply to the other client.
+    pub stored: String,
+}
+
 /// What has become of a pipeline that its client sent again after each timeout, while all scripts stalled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resent {

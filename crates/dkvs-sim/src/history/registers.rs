@@ -69,6 +69,10 @@ pub struct Registers {
     pub redis: Vec<super::redis::Call>,
     /// The result of the stall after the faults, if the run had one.
     pub resent: Option<super::redis::Resent>,
+    /// What the caching client has kept in the end, if its connection has lasted.
+    pub cached: Vec<super::redis::CachedValue>,
+    /// The keys of the `expired` events that it has got.
+    pub expiry_events: Vec<String>,
     /// The registers that may have gone back, each from this time on, because a majority of its owners lost votes.
     pub lost: BTreeMap<Name, Time>,
     /// The registers that had no majority of sound voters when the faults had ended.

@@ -39,6 +39,9 @@ const FLUSHED_BUNDLES: f64 = 0.3;
 /// Part of the runs with a bank and without a lock in which the bundle is a cache.
 const EVICTING_BUNDLES: f64 = 0.25;
 
+/// Part of the runs with a bank that have a client with a cache.
+const CACHED_BUNDLES: f64 = 0.6;
+
 /// The capacity of a bundle that is filled. The bank alone takes a small part of it.
 const SMALL_BUNDLE_LEN: usize = 8 << 10;
 
@@ -125,6 +128,8 @@ pub struct RedisPlan {
     pub fills: bool,
     /// Whether clients flush the bundle. They then use only the bank.
     pub flushes: bool,
+    /// Whether a further client caches the bank's keys, and listens for expiries.
+    pub has_caching_client: bool,
     /// Set if the bundle is a cache.
     pub eviction: Option<Eviction>,
     /// The timeout of some connections during the faults, after which they send their pops again. The front ends of
@@ -253,6 +258,7 @@ impl RedisPlan {
         let bytes_max = *pick(&[1, 2 << 10, 1 << 20], cache);
         Self {
             fills,
+            has_caching_client: seed::random(plan.seed, "caching", 0).random_bool(CACHED_BUNDLES),
             eviction: evicts.then(|| Eviction { caches: vec![Cache::Database(db)], bytes_max }),
             flushes: capacity.random_bool(FLUSHED_BUNDLES),
             keys: vec![(Name { db, ..name(0) }, redis.keys[0].1)],

@@ -1,4 +1,4 @@
-//! A client's connection to a front end, in RESP2.
+//! A client's connection to a front end, in RESP2 or RESP3.
 
 use std::io;
 use std::net::IpAddr;
@@ -46,7 +46,7 @@ impl Connection {
             ("+", text) => Reply::Status(text.to_owned().into()),
             ("-", text) => Reply::Error(text.to_owned().into()),
             (":", number) => Reply::Integer(number.parse().map_err(|_| invalid())?),
-            ("$", "-1") => Reply::Null,
+            ("$", "-1") | ("_", "") => Reply::Null,
             ("*", "-1") => Reply::NullArray,
             ("$", text) => {
                 let len = len(text)?;
@@ -54,15 +54,25 @@ impl Connection {
                 self.0.read_exact(&mut bytes).await?;
                 Reply::Bulk(Bytes::from(bytes).split_to(len))
             }
-            ("*", text) => {
-                let mut items = Vec::new();
-                for _ in 0..len(text)? {
-                    items.push(Box::pin(self.read()).await?);
-                }
-                Reply::Array(items)
-            }
+            ("*", text) => Reply::Array(self.read_items(len(text)?).await?),
+            (">", text) => Reply::Push(self.read_items(len(text)?).await?),
+            // Only the reply to `HELLO` is a map, and nobody looks into it.
+            ("%", text) => Reply::Array(self.read_items(2 * len(text)?).await?),
             _ => return Err(invalid()),
         })
+    }
+
+    /// Returns when [`read`](Self::read) has something to say. Unlike that, it is cancel safe.
+    pub(super) async fn until_readable(&mut self) {
+        let _seen_by_the_read = self.0.fill_buf().await;
+    }
+
+    async fn read_items(&mut self, count: usize) -> io::Result<Vec<Reply>> {
+        let mut items = Vec::new();
+        for _ in 0..count {
+            items.push(Box::pin(self.read()).await?);
+        }
+        Ok(items)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The work of Redis clients. Each has one connection, and turns to any front end when that fails.
 
 mod bank;
+mod caching;
 mod resends;
 mod stream;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 use dkvs_resp::Reply;
 use rand::RngExt;
 use rand::rngs::StdRng;
+use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::connection::{Connection, Words};
@@ -66,6 +68,8 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
     let front_end = *pick(&shared.plan.redis.front_ends, &mut random);
     let mut worker =
         Worker { shared: shared.clone(), random, front_end, connection: None, locks: BTreeMap::new() };
+    let cached = shared.plan.redis.bank().filter(|_| index == 0 && shared.plan.redis.has_caching_client);
+    let caching = cached.map(|bundle| spawn_local(caching::cache_and_listen(shared.clone(), bundle.db)));
     let mut has_settled = false;
     while worker.think().await {
         if !has_settled && let Some(healed) = shared.recorder.with(|history| history.healed) {
@@ -85,6 +89,9 @@ pub(crate) async fn work(shared: Arc<Shared>, index: usize) -> turmoil::Result {
         worker.wake_readers(stream, index).await;
     } else if let Some(bundle) = shared.plan.redis.bank() {
         worker.wake_sleeper(bundle, index).await;
+    }
+    if let Some(caching) = caching {
+        caching.await?;
     }
     if shared.redis_finished.fetch_add(1, Ordering::Relaxed) + 1 == shared.plan.redis_workers() {
         worker.read_all().await;
