@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use dkvs_cluster::ServerConfig;
+use dkvs_commands::tree::PageLimits;
+use dkvs_core::eviction::Eviction;
+use dkvs_core::membership::features::Db0;
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use crate::redis_stage::Redis;
 use crate::register_stage::play;
-use crate::stage::{A_MOMENT, CLIENT, LONG, layout};
+use crate::stage::{A_MOMENT, CLIENT, LONG, layout, play_with};
 
 async fn select(front_end: &Redis, db: u8) -> Redis {
     let mut redis = front_end.another();
@@ -181,5 +185,20 @@ fn the_keys_of_a_connection_leave_the_table_with_it() {
         sleep(A_MOMENT).await;
         let info = front_end.ask("INFO clients stats").await;
         assert!(info.contains("tracking_total_items:0 ") && info.contains("tracking_clients:0 "), "{info}");
+    });
+}
+
+#[test]
+fn a_bundle_with_two_names_shows_its_flags_only_under_the_name_that_its_channels_have() {
+    let settings = |config: &mut ServerConfig| config.redis_db0 = Some(Db0::Bundle);
+    play_with(layout(3, "ABC"), settings, async |stage| {
+        sleep(LONG).await;
+        let mut redis = Redis::at(stage, 'A', Eviction::default(), PageLimits::default()).await;
+        for (named, other) in [(0, 16), (16, 0)] {
+            talk(&mut redis, &format!("SELECT {named}; CONFIG SET notify-keyspace-events Ex")).await;
+            let shown =
+                talk(&mut redis, &format!("CONFIG GET notify-*; SELECT {other}; CONFIG GET notify-*")).await;
+            assert_eq!(shown, "*2 notify-keyspace-events xE +OK *2 notify-keyspace-events");
+        }
     });
 }

@@ -85,6 +85,12 @@ impl EventFlags {
         if self.0 & DB0_BIT == 0 { bundle } else { 0 }
     }
 
+    /// The flags that hold for the channels of this name of the bundle. It has two names if it is database 0 too.
+    #[must_use]
+    pub fn under_name(self, db: u8) -> Self {
+        if (db == 0) == (self.0 & DB0_BIT != 0) { self } else { Self(0) }
+    }
+
     pub(crate) fn from_bits(bits: u16) -> Self {
         Self(bits)
     }

@@ -80,7 +80,7 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
                 && let Some(bundle) = caller.shared_register()
             {
                 match caller.front_end.registers.event_flags(&bundle).await {
-                    Ok(flags) => value = flags.to_string(),
+                    Ok(flags) => value = flags.under_name(caller.db).to_string(),
                     Err(failure) if typed.is_some() => return Err(failure),
                     // Monitors ask for all parameters, and need the others in an outage too.
                     Err(_) => continue,
