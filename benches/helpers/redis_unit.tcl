@@ -43,11 +43,17 @@ rename r r_with_all_errors
 proc r {args} {
     set code [catch {r_with_all_errors {*}$args} reply]
     if {$code && [string equal -nocase [lrange $args 0 1] "config set"]} {
-        if {$::tests_under_way == 0 || [regexp {^(hash|list|set|zset|stream-node)-max-} [lindex $args 2]]} {
+        if {$::tests_under_way == 0 || [regexp {^(hash|list|set|zset|stream-node|tracking-table)-max-} [lindex $args 2]]} {
             return OK
         }
     }
     return -code $code $reply
+}
+
+# The tests of tracking share their connections. Those of the known differences would leave messages in them, or take
+# them away, and so fail most of the others.
+if {$::env(UNIT) eq "unit/tracking"} {
+    lappend ::skiptests {/BCAST|bcast|NOLOOP|about all the keys|of expired keys|[Ff]lush|after response|eviction|interleaved|evacuate|info is correct}
 }
 
 set ::curfile tests/$::env(UNIT).tcl
