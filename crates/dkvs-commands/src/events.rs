@@ -5,11 +5,6 @@ use std::fmt::{self, Write};
 use dkvs_core::register::Value;
 use dkvs_proto::page::Descriptor;
 
-use crate::command::Command;
-use crate::expiry::Lifetime;
-use crate::keys::KeyCommand;
-use crate::strings::StringCommand;
-
 /// The letters of `notify-keyspace-events`, in the order of their bits. Disks hold those, so it never changes.
 const LETTERS: &str = "g$lshzxetdnKE";
 
@@ -42,8 +37,8 @@ impl Event {
     pub(crate) const DELETED: Self = Self::of('g', "del");
     pub(crate) const EXPIRED: Self = Self::of('x', "expired");
     pub(crate) const EVICTED: Self = Self::of('e', "evicted");
-    const TTL_SET: Self = Self::of('g', "expire");
-    const TTL_REMOVED: Self = Self::of('g', "persist");
+    pub(crate) const TTL_SET: Self = Self::of('g', "expire");
+    pub(crate) const TTL_REMOVED: Self = Self::of('g', "persist");
 
     pub(crate) const fn of(class: char, name: &'static str) -> Self {
         Self { class, name }
@@ -112,43 +107,5 @@ impl fmt::Display for EventFlags {
             letters = &LETTERS[ALL_CLASSES.len()..];
         }
         letters.chars().filter(|letter| self.has(*letter)).try_for_each(|letter| formatter.write_char(letter))
-    }
-}
-
-impl Command {
-    /// The events of a run that has changed its key, and left this value. Only the run knows the `stream_event`.
-    pub(crate) fn events(&self, after: Option<&Value>, stream_event: Option<Event>) -> Events {
-        let deleted = if after.is_none() { Some(Event::DELETED) } else { None };
-        let event = match self {
-            Self::Collection(command) => {
-                let [first, second] = command.events(stream_event);
-                return [first, second.or(deleted)];
-            }
-            _ if after.is_none() => Event::DELETED,
-            Self::String(StringCommand::Set { lifetime: Lifetime::Until(_), .. }) => {
-                return [Some(Event::SET), Some(Event::TTL_SET)];
-            }
-            Self::Key(KeyCommand::Expire(..))
-            | Self::String(StringCommand::GetEx(Ok(Lifetime::Until(_)))) => Event::TTL_SET,
-            Self::Key(_) | Self::String(StringCommand::GetEx(_)) => Event::TTL_REMOVED,
-            Self::Add { .. } => Event::of('$', "incrby"),
-            Self::String(StringCommand::AddFloat(_)) => Event::of('$', "incrbyfloat"),
-            Self::String(StringCommand::Append(_)) => Event::of('$', "append"),
-            Self::String(StringCommand::SetRange(..)) => Event::of('$', "setrange"),
-            Self::Bits(command) if command.is_for_hyperloglog() => Event::of('$', "pfadd"),
-            Self::Bits(_) => Event::of('$', "setbit"),
-            Self::String(_) | Self::Store { .. } | Self::Create(_) => Event::SET,
-            // Redis clients cannot send these, or they only read.
-            Self::Lock(_)
-            | Self::Replay { .. }
-            | Self::Graft(_)
-            | Self::Fetch
-            | Self::FetchShort(_)
-            | Self::FetchTimed
-            | Self::FetchStored
-            | Self::FetchState(_)
-            | Self::FetchClocked => return [None; 2],
-        };
-        [Some(event), None]
     }
 }

@@ -29,6 +29,7 @@ mod lock;
 mod stored_string;
 mod strings;
 
+mod command_events;
 mod events;
 
 mod merging;

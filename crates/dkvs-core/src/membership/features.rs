@@ -17,8 +17,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::register::{ELEMENT_LEN_MAX, SHORT_STRING_LEN_MAX, STRING_LEN_MAX, VALUE_LEN_MAX};
-
 /// The protocol of the first release.
 pub const FIRST_PROTOCOL: u16 = 1;
 
@@ -242,26 +240,6 @@ impl Features {
     #[must_use]
     pub fn has_registers(self) -> bool {
         self.speaks(REGISTERS_PROTOCOL)
-    }
-
-    /// The longest string in a register or a bundle, in bytes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn string_len_max(self) -> usize {
-        if self.speaks(LONG_VALUES_PROTOCOL) {
-            STRING_LEN_MAX
-        } else if self.speaks(PAGED_STRINGS_PROTOCOL) {
-            SHORT_STRING_LEN_MAX
-        } else {
-            VALUE_LEN_MAX
-        }
-    }
-
-    /// The longest element of a collection there, in bytes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn element_len_max(self) -> usize {
-        if self.speaks(LONG_VALUES_PROTOCOL) { ELEMENT_LEN_MAX } else { VALUE_LEN_MAX }
     }
 
     /// See [`ClusterSettings::redis_db0`].

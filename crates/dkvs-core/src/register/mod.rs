@@ -48,6 +48,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::causal::hlc::WallMs;
+use crate::membership::features::{Features, LONG_VALUES_PROTOCOL, PAGED_STRINGS_PROTOCOL};
 pub use crate::membership::paxos::Ballot as Round;
 use crate::ring::position::Partition;
 
@@ -68,6 +69,28 @@ pub const SHORT_STRING_LEN_MAX: usize = 8 << 20;
 /// [`VALUE_LEN_MAX`].
 #[doc(hidden)]
 pub const ELEMENT_LEN_MAX: usize = 8 << 20;
+
+impl Features {
+    /// The longest string in a register or a bundle, in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn string_len_max(self) -> usize {
+        if self.speaks(LONG_VALUES_PROTOCOL) {
+            STRING_LEN_MAX
+        } else if self.speaks(PAGED_STRINGS_PROTOCOL) {
+            SHORT_STRING_LEN_MAX
+        } else {
+            VALUE_LEN_MAX
+        }
+    }
+
+    /// The longest element of a collection there, in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn element_len_max(self) -> usize {
+        if self.speaks(LONG_VALUES_PROTOCOL) { ELEMENT_LEN_MAX } else { VALUE_LEN_MAX }
+    }
+}
 
 /// Largest hash, list, set or sorted set, in bytes of its flat encoding.
 pub const COLLECTION_LEN_MAX: usize = 1 << 30;
