@@ -1,7 +1,9 @@
 //! Clients that cache are told of each change of the keys that they have read.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs::ClientConfig;
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::PageLimits;
 use dkvs_core::eviction::Eviction;
@@ -10,13 +12,19 @@ use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use crate::redis_stage::Redis;
-use crate::register_stage::play;
-use crate::stage::{A_MOMENT, CLIENT, LONG, layout, play_with};
+use crate::register_stage::{play, wall_ms};
+use crate::stage::{A_MOMENT, CLIENT, LONG, Stage, layout, play_with};
 
 async fn select(front_end: &Redis, db: u8) -> Redis {
     let mut redis = front_end.another();
     assert_eq!(redis.ask(&format!("SELECT {db}")).await, "+OK");
     redis
+}
+
+async fn another_front_end(stage: &Stage) -> Redis {
+    let client = stage.client_at('w', ClientConfig::default());
+    client.set_wall_clock(Arc::new(wall_ms));
+    Redis::start(&client).await
 }
 
 async fn tracker(front_end: &Redis, db: u8, options: &str) -> Redis {
@@ -30,7 +38,9 @@ async fn tracker(front_end: &Redis, db: u8, options: &str) -> Redis {
 async fn talk(redis: &mut Redis, commands: &str) -> String {
     let mut all = redis.ask(&format!("{}\r\nECHO end", commands.replace("; ", "\r\n"))).await;
     while !all.contains("$3 end") {
-        all = format!("{all} {}", redis.ask("").await);
+        let more = redis.ask("").await;
+        assert!(!more.is_empty(), "the connection has ended after {all:?}");
+        all = format!("{all} {more}");
     }
     let all = all.replace("$3 end", "").replace(">2 $10 invalidate *1 $1 ", "!").replace("+QUEUED", "");
     Vec::from_iter(all.split_whitespace().filter(|word| !word.starts_with('$'))).join(" ")
@@ -46,7 +56,7 @@ async fn news(redis: &mut Redis, time: Duration) -> String {
 fn a_key_of_a_bundle_stays_cached_until_it_changes_through_any_front_end() {
     play(layout(3, "ABC"), async |stage, client| {
         let mut reader = tracker(&Redis::start(&client).await, 16, "").await;
-        let mut writer = select(&Redis::start(&stage.register_client()).await, 16).await;
+        let mut writer = select(&another_front_end(stage).await, 16).await;
         writer.ask("MSET a 1 b 1 c 1").await;
         assert_eq!(talk(&mut reader, "GET a; MGET b x; EXISTS y").await, "1 *2 1 _ :0");
         assert_eq!(talk(&mut writer, "INCR c; WATCH x; UNWATCH").await, ":2 +OK +OK");

@@ -76,6 +76,9 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
             if !patterns.iter().any(matches) {
                 continue;
             }
+            if name == EVENTS && typed.is_some() {
+                await_keyspace(&caller).await?;
+            }
             if name == EVENTS
                 && let Some(bundle) = caller.shared_register()
             {
@@ -104,6 +107,9 @@ pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
     let pairs = arguments[2..].to_vec();
     let caller = caller.clone();
     start(async move {
+        if pairs.iter().step_by(2).any(|name| is(name, EVENTS)) {
+            await_keyspace(&caller).await?;
+        }
         let Changes { numbers, events } = Changes::parse(&caller, &pairs)?;
         if let Some((bundle, flags)) = caller.shared_register().zip(events) {
             caller.front_end.registers.set_event_flags(bundle, flags).await?;
@@ -114,6 +120,14 @@ pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
         caller.front_end.slow_log.trim();
         Ok(Reply::OK)
     })
+}
+
+/// A front end that has just started does not know yet whether database 0 is a bundle.
+async fn await_keyspace(caller: &Caller) -> Result<(), Failure> {
+    if caller.db == 0 {
+        caller.front_end.databases.await_db0().await?;
+    }
+    Ok(())
 }
 
 /// What a `CONFIG SET` asks for.
