@@ -18,7 +18,8 @@ use crate::error::Error;
 /// About the most that the protocol adds to an element, with the digits of a score.
 pub(super) const FRAMING_LEN: usize = 48;
 
-/// The length of unseen elements in a row that must not evict keys. The limit of an element would make most pieces tiny.
+/// The length of unseen elements in a row that must not evict keys. The limit of an element would make most pieces
+/// tiny.
 const ELEMENT_LEN_FEARED: usize = 128 << 10;
 
 /// A piece of a scan has capacity for so many of the longest element, because they may meet by chance.

@@ -9,7 +9,8 @@
 //!
 //! A transaction that reaches a [limit](Failure::is_limit) is undone as a whole. Some limits apply to the whole write,
 //! so only the first transaction of a batch fails for one. Any other runs again, as the first of the next batch.
-//! The same holds for a bundle that is full while it has expired keys or is a cache. It is [purged](super::purge) first.
+//! The same holds for a bundle that is full while it has expired keys or is a cache. It is [purged](super::purge)
+//! first.
 
 use std::sync::Arc;
 use std::time::Duration;

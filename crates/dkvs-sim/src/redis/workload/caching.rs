@@ -123,7 +123,7 @@ impl<'a> CachingClient<'a> {
         self.shared.trace.note(now(), format_args!("the caching client is told {parts:?}"));
         match &parts[..] {
             [_, Reply::Array(keys)] => {
-                keys.iter().filter_map(text).for_each(|key| drop(self.cache.remove(key)))
+                keys.iter().filter_map(text).for_each(|key| drop(self.cache.remove(key)));
             }
             [_, _, key] if let Some(key) = text(key) => {
                 self.shared.recorder.with(|history| history.registers.expiry_events.push(key.into()));

@@ -1,9 +1,9 @@
 //! Finds the large collections and bundles whose changes this server has missed, before a proposal shows that.
 //!
 //! An owner that lacks a tree gives no vote on it. If the next server stopped meanwhile, the key would have no majority
-//! until the pull has ended. So when a server starts or has stood still, and when a peer returns, it asks for the peer's largest
-//! collections. It has those that it owns proposed again, until it holds each. Till then its health is `filling`.
-//! Anti-entropy finds the smaller ones.
+//! until the pull has ended. So when a server starts or has stood still, and when a peer returns, it asks for the
+//! peer's largest collections. It has those that it owns proposed again, until it holds each. Till then its health is
+//! `filling`. Anti-entropy finds the smaller ones.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -3,8 +3,8 @@
 //! A page is stored only after its children. So a pull skips the whole subtree of each page that it finds
 //! here. It also repairs: a corrupt page counts as lacking.
 //!
-//! It asks for several runs of pages at a time, each in their order on the disk. They arrive while those before them are
-//! being committed.
+//! It asks for several runs of pages at a time, each in their order on the disk. They arrive while those before them
+//! are being committed.
 
 use std::time::Duration;
 

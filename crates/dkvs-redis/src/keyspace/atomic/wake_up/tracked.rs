@@ -1,7 +1,8 @@
 //! The *follower* of a bundle's [tracked](crate::tracking) keys, which finds the writes of other front ends.
 //!
-//! It works in rounds. Each reads the present state, and looks up two kinds of keys in it: those that were tracked since
-//! the last round, and those in which the state differs from that round's. An entry with another revision is stale.
+//! It works in rounds. Each reads the present state, and looks up two kinds of keys in it: those that were tracked
+//! since the last round, and those in which the state differs from that round's. An entry with another revision is
+//! stale.
 //!
 //! The bundle's [states](super::states) only tell when a round is due. They may be older than a client's read, so a
 //! comparison with them would invalidate keys that have not changed.

@@ -17,7 +17,8 @@ pub(super) struct Marks {
     pub(super) passed: Option<PageId>,
     /// The root of the held tree, which follows the changes.
     pub(super) root: Option<PageId>,
-    /// The roots that later trees build on. A sweep may not visit new pages, so only these lead it to their old children.
+    /// The roots that later trees build on. A sweep may not visit new pages, so only these lead it to their old
+    /// children.
     pub(super) bases: BTreeSet<PageId>,
     levels: BTreeMap<u8, Level>,
     /// Most marks in a level.
