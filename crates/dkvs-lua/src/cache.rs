@@ -1,24 +1,24 @@
-//! The scripts that `EVALSHA` finds. Each front end has its own, and forgets those that were not used for longest.
+//! The script cache behind `EVALSHA`. Each front end has its own, and evicts the least recently used scripts.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::script::Script;
 
-/// The digits of a SHA-1 hash.
+/// The number of hex digits in a SHA-1 hash.
 pub const SHA_LEN: usize = 40;
 
 /// The bytes of scripts in one generation.
 const GENERATION_LEN: usize = 16 << 20;
 
-/// What a script costs beside its source.
+/// The bytes charged for each script on top of its source.
 const ENTRY_LEN: usize = 256;
 
 /// Compiled scripts, by their hashes.
 #[derive(Default)]
 pub struct ScriptCache(Mutex<Generations>);
 
-/// A script that is used moves to `young`. When that is full, it replaces `old`.
+/// An approximate LRU. Using a script moves it to `young`. When `young` is full, it replaces `old`.
 #[derive(Default)]
 struct Generations {
     young: HashMap<Vec<u8>, Arc<Script>>,
@@ -27,7 +27,7 @@ struct Generations {
 }
 
 impl ScriptCache {
-    /// Finds a script by its hash, in any case.
+    /// Finds a script by its SHA-1, in upper or lower case.
     pub fn get(&self, sha: &[u8]) -> Option<Arc<Script>> {
         let mut sha = <[u8; SHA_LEN]>::try_from(sha).ok()?;
         sha.make_ascii_lowercase();
@@ -38,7 +38,7 @@ impl ScriptCache {
         scripts.old.remove(&sha[..]).inspect(|script| scripts.insert(script.clone()))
     }
 
-    /// Adds a script that compiles.
+    /// Adds a script. The caller has checked that it compiles.
     pub fn insert(&self, script: Arc<Script>) {
         self.lock().insert(script);
     }
@@ -49,7 +49,7 @@ impl ScriptCache {
         scripts.young.len() + scripts.old.len()
     }
 
-    /// Forgets all scripts.
+    /// Removes all scripts.
     pub fn clear(&self) {
         *self.lock() = Generations::default();
     }

@@ -12,12 +12,12 @@ use crate::meter::VALUE_STEPS;
 use crate::native::{Call, Outcome, until_nul};
 use crate::number;
 
-/// Encoding and dropping a reply recurse too, on threads with ordinary stacks.
+/// The deepest nesting of a reply. Encoding and dropping a reply also recurse, and run on threads with ordinary stacks.
 const DEPTH_MAX: usize = 256;
-/// A table is searched for six special fields.
+/// The cost of converting a table, which is searched for six special fields.
 const TABLE_STEPS: usize = 100;
 
-/// What a script sees of a command's reply, if it has asked for this protocol version.
+/// Converts a command's reply to a Lua value. `version` is the protocol version that the script has chosen.
 pub(crate) fn to_value(call: &Call<'_>, reply: &Reply, version: Version) -> Outcome<Value> {
     call.meter.charge(VALUE_STEPS)?;
     let lua = call.lua;
@@ -89,7 +89,7 @@ fn map<R: Borrow<Reply>>(call: &Call<'_>, pairs: impl Iterator<Item = (R, R)>) -
     Ok(Value::Table(map))
 }
 
-/// The reply to a client of this protocol version. No metamethod runs.
+/// Converts a Lua value to the reply for a client that speaks `version`. No metamethod runs.
 pub(crate) fn to_reply(call: &Call<'_>, value: &Value, version: Version, depth: usize) -> Outcome<Reply> {
     call.meter.charge(VALUE_STEPS)?;
     Ok(if let Value::String(text) = value {
@@ -168,7 +168,7 @@ fn scalar_reply(call: &Call<'_>, table: &Table, version: Version) -> Outcome<Opt
         table.raw_get::<Value>(name)?.as_string().map(|text| to_bytes(call, text)).transpose()
     };
     let text = |bytes: &[u8]| -> Outcome<String> {
-        // Each byte that is not UTF-8 becomes three.
+        // Each invalid byte may become a replacement character of three bytes.
         call.meter.charge_bytes(if str::from_utf8(bytes).is_ok() { 0 } else { 3 * bytes.len() })?;
         Ok(String::from_utf8_lossy(bytes).into_owned())
     };

@@ -48,7 +48,7 @@ pub(crate) fn build(lua: &Lua, state: &Rc<NativeState>) -> mlua::Result<Table> {
     }
     state.internals.raw_set("environment", &proxy)?;
     globals.raw_set("_G", proxy)?;
-    // Nothing reads them from now on, but mlua would search them for each frame of an error's traceback.
+    // Nothing reads the stock globals from now on, but mlua would search them for each frame of an error's traceback.
     stock.clear()?;
     Ok(globals)
 }

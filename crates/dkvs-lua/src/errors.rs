@@ -1,8 +1,8 @@
 //! How errors travel from native functions to scripts, and from scripts to clients.
 //!
-//! mlua raises a Rust error as an opaque userdata, but scripts expect a string or a table. So [`raise`] puts that
-//! value aside, and every place that catches errors trades the userdata for it. The same places refuse to catch
-//! anything once the meter has stopped.
+//! mlua raises a Rust error as an opaque userdata, but scripts expect a string or a table. So [`raise`] saves that
+//! value in `NativeState::thrown`, and every place that catches errors replaces the userdata with it. The same places
+//! refuse to catch anything once the meter has stopped.
 
 use mlua::{Lua, Value};
 
@@ -11,15 +11,15 @@ use crate::native::{Call, Failure, Outcome, type_name, until_nul};
 
 /// The chunk name of `prelude.lua`, which clients are not shown.
 pub(crate) const PRELUDE_NAME: &str = "=prelude";
-/// mlua builds a traceback for each error.
+/// The cost of raising an error. It is high because mlua builds a traceback for each one.
 const RAISE_STEPS: usize = 2000;
 
-/// Puts the error's value aside, and returns what unwinds the Lua stack.
+/// Saves the error's Lua value, and returns the mlua error that unwinds the Lua stack.
 pub(crate) fn raise(call: &Call<'_>, failure: Failure) -> mlua::Error {
     call.state.thrown.take();
     match value_of(call, failure) {
         Ok(value) => drop(call.state.thrown.replace(Some(value))),
-        // There is no memory or no stack left to build the value. The place that catches this deals with it.
+        // No memory or no stack is left to build the value. The code that catches this error handles that case.
         Err(Failure::Lua(error)) => return error,
         Err(_) => {}
     }
@@ -81,7 +81,7 @@ struct Frame {
 }
 
 impl Frame {
-    /// `None` for a native function.
+    /// The function at this level of the call stack. `None` for a native function.
     fn at(lua: &Lua, level: usize) -> Option<Self> {
         lua.inspect_stack(level, |frame| {
             let line = frame.current_line()?;

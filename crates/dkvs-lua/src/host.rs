@@ -19,45 +19,45 @@ pub trait Host {
     /// `redis.acl_check_cmd`. `None` for an unknown command.
     fn is_allowed(&self, words: &[Bytes]) -> Option<bool>;
 
-    /// Draws the state in which `math.random` begins.
+    /// Returns a random initial state for `math.random`.
     fn random(&self) -> u64;
 
-    /// Whether the host has made up a reply, and will discard the run with any error. Such a reply may keep the script
-    /// in a loop, so the run gets fewer steps.
+    /// Whether a command has had a page miss. The host has then returned a placeholder reply, and will discard the run
+    /// with any error. A placeholder may keep the script in a loop, so the run's work limit is lowered.
     #[doc(hidden)]
     fn has_page_miss(&self) -> bool {
         false
     }
 
-    /// The flag with which another thread ends the script, if one can.
+    /// The flag that another thread sets to cancel the script. `None` if the script cannot be cancelled.
     #[doc(hidden)]
     fn cancellation(&self) -> Option<Arc<AtomicBool>> {
         None
     }
 
-    /// Whether each command on data gives the script its instructions anew, and [more data](Self::data_len) raises its
-    /// limits.
+    /// Whether the script is a long step: each command on data resets its work and CPU time, and its limits grow with
+    /// [its data](Self::data_len).
     #[doc(hidden)]
     fn renews_limits(&self) -> bool {
         false
     }
 
-    /// A measure of the script's arguments and of the replies to its commands on data, in bytes. Each such command adds
-    /// to it.
+    /// The size of the script's arguments and of the replies to its commands on data, in bytes. Each such command
+    /// increases it.
     #[doc(hidden)]
     fn data_len(&self) -> usize {
         0
     }
 
-    /// The most memory that it has for the script. The sandbox's own limits apply too.
+    /// The most memory that the host allows the script. The sandbox's own limits apply too.
     #[doc(hidden)]
     fn memory_bytes_max(&self) -> usize {
         usize::MAX
     }
 }
 
-/// Lets functions that live as long as the VM reach a host that is borrowed for one run. Only a scoped Lua function
-/// can hold that borrow, so they call one, and pass their data beside Lua.
+/// Lets functions that live as long as the VM reach a host that is borrowed for one run. Only a scoped Lua function can
+/// hold that borrow, so they call `serve`. The request and the answer bypass Lua, through the other two fields.
 #[derive(Default)]
 pub(crate) struct HostLink {
     serve: RefCell<Option<Function>>,

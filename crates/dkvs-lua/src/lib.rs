@@ -4,8 +4,8 @@
 //!
 //! - **A script leaves nothing behind.** It sees globals and libraries only through read-only proxies
 //!   (`environment`, `proxy`). Settings such as the random seed last for one run.
-//! - **All work is metered** (`meter`). A hook counts VM instructions, and library functions charge for their own
-//!   work. Those of Lua's C functions that a script could keep busy without bound are replaced (`libraries`).
+//! - **All work is metered** (`meter`). A hook counts VM instructions, and library functions charge for their own work.
+//!   Metered versions (`libraries`) replace each of Lua's C functions that a script could keep busy without bound.
 //! - **A limit cannot be caught.** Each way to catch an error checks the meter first (`errors`, `prelude.lua`).
 //!   The VM is then discarded.
 //!
@@ -70,7 +70,7 @@ impl Sandbox {
         SANDBOX.with_borrow_mut(work)
     }
 
-    /// Checks the syntax and the shebang. The error starts with its code word.
+    /// Checks the syntax and the shebang. The error text starts with a Redis error code, such as `ERR`.
     pub fn compile(&mut self, script: &Script) -> Result<(), String> {
         self.try_compile(script)?
     }
@@ -82,8 +82,8 @@ impl Sandbox {
         self.with_vm(|vm| vm.compile(script))
     }
 
-    /// `Ok` is the client's reply, which may be an error; the script's writes stand. `Err` means that the script
-    /// passed a limit or the host ended it, so its writes must be undone.
+    /// Runs a script. `Ok` is the client's reply, which may be an error; the script's writes are kept. `Err` means that
+    /// the script exceeded a limit or the host ended it, so its writes must be rolled back.
     pub fn run(
         &mut self,
         script: &Script,
@@ -95,8 +95,8 @@ impl Sandbox {
         self.with_vm(|vm| vm.run(script, keys, arguments, version, host))
     }
 
-    /// Drops the VM after a limit or a panic, which may leave it in an odd state. A stop by the host is routine: it
-    /// happens for each page that a script lacks.
+    /// Runs `work` on the VM, and drops the VM after a limit or a panic, which may leave it inconsistent. The VM
+    /// survives a stop by the host, which is routine: it happens at each page miss.
     fn with_vm<T>(&mut self, work: impl FnOnce(&mut Vm) -> Result<T, String>) -> Result<T, String> {
         let mut vm = match self.vm.take() {
             Some(vm) => vm,

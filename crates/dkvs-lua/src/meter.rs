@@ -1,14 +1,15 @@
-//! The limits of one run.
+//! Enforces the limits of one run of a script: work, CPU time and memory.
 //!
-//! Work is counted in *steps*. A VM instruction costs two, and native code charges in proportion to its work, so the
+//! Work is counted in *units*. A VM instruction costs two, and native code charges in proportion to its work, so the
 //! same script on the same data always stops at the same point. Bytes are charged *before* native code copies them, so
-//! the steps also bound its buffers and the reply, which Lua's allocator does not see.
+//! the work limit also bounds native buffers and the reply, which Lua's allocator does not see.
 //!
 //! Some single instructions take time in proportion to the heap, such as `..` and `<` on long strings, or a lookup
-//! among colliding keys. A limit on the thread's CPU time backs the steps up for those.
+//! among colliding keys. A limit on the thread's CPU time catches those.
 //!
-//! In a *long step* the steps and the time begin anew after each command on data, and all limits grow with the data
-//! that the script has got. So a script on a million keys ends only at its host's limit, and a mere loop soon.
+//! In a *long step*, the units and the CPU time are reset after each command on data, and all limits grow with the data
+//! that the script has received. So only the host's limit ends a script on a million keys, while an endless loop
+//! without commands still ends soon.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -18,30 +19,31 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 const STEPS_MAX: usize = 10_000_000;
-/// What a run may always spend between two commands after a page miss.
+/// After a page miss, a run may still spend at least this many units between two commands.
 const STEPS_AFTER_MISS_MIN: usize = 100_000;
 pub(crate) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
-/// Lua's heap, with garbage that is not collected yet.
+/// The limit of Lua's heap, including garbage that is not collected yet.
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 << 20;
 const LONG_MEMORY_BYTES_MAX: usize = 1 << 30;
-/// A long step gets the steps and the time once more for so many bytes of data. That is enough to sort or decode it.
+/// A long step gets one more *allowance*, the usual units and CPU time, for each this many bytes of data. An allowance
+/// is enough to sort or decode that data.
 pub const DATA_LEN_PER_ALLOWANCE: usize = 64 << 10;
-/// It gets the memory once more with so many of those allowances.
+/// A long step's memory limit grows by [`MEMORY_BYTES_MAX`] for each this many allowances.
 const ALLOWANCES_PER_MEMORY: usize = 16;
 
-/// Instructions between two looks at the clock. They are few because each may be a slow one.
+/// VM instructions between two clock reads. The number is small because any single instruction may be slow.
 pub(crate) const HOOK_INSTRUCTIONS: u16 = 8;
 const INSTRUCTION_STEPS: usize = 2;
 const HOOK_STEPS: usize = INSTRUCTION_STEPS * HOOK_INSTRUCTIONS as usize;
-/// Steps of native code between two looks at the clock.
+/// Units of native work between two clock reads.
 const CHECK_STEPS: usize = 128;
 /// The cost of moving one value between Lua and Rust.
 pub(crate) const VALUE_STEPS: usize = 6;
 const BYTES_PER_STEP: usize = 8;
-/// Reading the CPU time is a system call, which scripts that end sooner than this never make.
+/// The start of a run that is not timed. Reading the CPU time is a system call, which shorter scripts thus avoid.
 const UNTIMED: Duration = Duration::from_millis(5);
 
-/// The run is over. The meter knows why.
+/// The error that ends a run. [`Meter::reason`] has the message.
 #[derive(Debug)]
 pub(crate) struct Stopped;
 
@@ -53,9 +55,9 @@ pub(crate) struct Meter {
     next_cpu_check: Cell<Instant>,
     cpu_time_max: Duration,
     cpu_deadline: Cell<Option<Duration>>,
-    /// How many times the usual steps and time it has.
+    /// The multiple of the usual units and CPU time that this run may use. Above 1 only in a long step.
     allowances: Cell<u32>,
-    /// The most memory that the host has for the script.
+    /// The most memory that the host allows the script.
     host_memory_bytes: Cell<usize>,
     cancellation: RefCell<Option<Arc<AtomicBool>>>,
     reason: RefCell<Option<String>>,
@@ -79,7 +81,7 @@ impl Meter {
         }
     }
 
-    /// Begins a run. A meter that has stopped stays so.
+    /// Begins a run. A stopped meter stays stopped.
     pub(crate) fn restart(&self) {
         self.steps.set(0);
         self.steps_max.set(STEPS_MAX);
@@ -95,7 +97,8 @@ impl Meter {
         self.cancellation.replace(cancellation);
     }
 
-    /// Begins a long step, and follows each of its commands. `data_len` is [its data](crate::Host::data_len) so far.
+    /// Resets and raises the limits of a long step, at its start and after each of its commands. `data_len` is [its
+    /// data](crate::Host::data_len) so far.
     pub(crate) fn renew(&self, data_len: usize) {
         let allowances = u16::try_from(1 + data_len / DATA_LEN_PER_ALLOWANCE).unwrap_or(u16::MAX);
         self.allowances.set(allowances.into());
@@ -111,13 +114,14 @@ impl Meter {
         MEMORY_BYTES_MAX.saturating_mul(multiple).min(self.host_memory_bytes.get())
     }
 
-    /// Keeps the script within the memory that [its host has](crate::Host::memory_bytes_max).
+    /// Caps the script's memory at [the host's limit](crate::Host::memory_bytes_max).
     pub(crate) fn limit_memory(&self, bytes_max: usize) {
         self.host_memory_bytes.set(bytes_max.min(LONG_MEMORY_BYTES_MAX));
     }
 
-    /// Limits the steps until the next command after a [page miss](crate::Host::has_page_miss). The run may double its
-    /// steps so far, so that a script with much work between its commands does not need a run for each of them.
+    /// Limits the work until the next command after a [page miss](crate::Host::has_page_miss). The run may double the
+    /// units that it has used so far, so that a script with much work between its commands does not need a new run for
+    /// each command.
     pub(crate) fn limit_after_page_miss(&self) {
         let steps = self.steps.get();
         self.steps_max.set(steps.saturating_add(steps).saturating_add(STEPS_AFTER_MISS_MIN).min(STEPS_MAX));
@@ -144,15 +148,15 @@ impl Meter {
         self.charge(len.div_ceil(BYTES_PER_STEP))
     }
 
-    /// Ends the run: all further charges fail. The first reason counts.
+    /// Ends the run: all further charges fail. Only the first reason is kept.
     pub(crate) fn stop(&self, reason: String) -> Stopped {
         self.reason.borrow_mut().get_or_insert(reason);
         self.next_check_steps.set(0);
         Stopped
     }
 
-    /// Ends the run at a limit of a library that Redis does not have. Unlike those of the meter, it leaves the VM
-    /// usable.
+    /// Ends the run because it exceeded a library limit that Redis does not have. Unlike the meter's own limits, this
+    /// leaves the VM usable.
     pub(crate) fn refuse(&self, limit: std::fmt::Arguments<'_>) -> Stopped {
         self.stop(format!("ERR the script passed its limit of {limit}, and had no effect"))
     }
@@ -166,7 +170,8 @@ impl Meter {
         self.reason.borrow().clone()
     }
 
-    /// Undoes a stop that only the host or a library has asked for. Returns whether there was one.
+    /// Clears a stop that the host or a library requested, unless a limit of the meter was exceeded too. Returns
+    /// whether it cleared one.
     pub(crate) fn resume(&self) -> bool {
         !self.has_passed_limit.get() && self.reason.take().is_some()
     }

@@ -23,13 +23,13 @@ pub(crate) type Outcome<T = MultiValue> = Result<T, Failure>;
 /// Why a native function has no result.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// A message that gets the caller's position in front.
+    /// A message, which is prefixed with the caller's source position.
     Message(String),
     /// A complaint about the argument with this index.
     Argument(usize, String),
-    /// Raised as it is.
+    /// A Lua value, raised unchanged.
     Value(Value),
-    /// Raised as the `redis` library does, in a table.
+    /// A message that is raised in an error table, as the `redis` library does.
     Redis(&'static str),
     Lua(mlua::Error),
     Stopped,
@@ -91,7 +91,7 @@ impl Call<'_> {
         self.arguments.get(index - 1).unwrap_or(const { &Value::Nil })
     }
 
-    /// Any value, but present.
+    /// An argument of any type. Fails if it is absent.
     pub(crate) fn any(&self, index: usize) -> Outcome<&Value> {
         self.arguments.get(index - 1).ok_or_else(|| Failure::argument(index, "value expected"))
     }
@@ -141,8 +141,8 @@ impl Call<'_> {
         Failure::argument(index, format!("{expected} expected, got {actual}"))
     }
 
-    /// mlua panics if it has no slot for the result, which a script can cause with 8,000 arguments. So this first takes
-    /// a slot in a way that fails, and frees it.
+    /// Returns a table's metatable. mlua panics if it has no stack slot for the result, which a script can cause with
+    /// 8,000 arguments. So this first creates and drops a table, which returns an error if no slot is free.
     #[expect(clippy::disallowed_methods)]
     pub(crate) fn metatable(&self, table: &Table) -> Outcome<Option<Table>> {
         if !table.has_metatable() {
@@ -180,7 +180,7 @@ impl Call<'_> {
         self.invoke(&self.state.internals.raw_get(name)?, arguments)
     }
 
-    /// The value that a caught error stands for. Fails if the error must not be caught.
+    /// Converts a caught error to the value that the script sees. Fails if the error must not be caught.
     pub(crate) fn resolve(&self, error: &Value) -> Outcome<Value> {
         self.meter.charge(0)?;
         if let Value::Error(error) = error {
@@ -223,7 +223,7 @@ pub(crate) fn is_no_memory(error: &Value) -> bool {
     error.as_string().is_some_and(|text| text.as_bytes() == NO_MEMORY)
 }
 
-/// What Lua's `type` says.
+/// The name that Lua's `type` returns.
 pub(crate) fn type_name(value: &Value) -> &'static str {
     match value.type_name() {
         "integer" => "number",

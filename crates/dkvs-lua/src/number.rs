@@ -10,7 +10,7 @@ pub(crate) fn of(value: &Value) -> Option<f64> {
     value.as_number().or_else(|| value.as_integer().map(|integer| integer as f64))
 }
 
-/// C's cast on x86-64, which gives the lowest integer for what does not fit.
+/// Casts as C does on x86-64: a number that does not fit becomes `i64::MIN`.
 #[expect(clippy::cast_possible_truncation)]
 pub(crate) fn truncate(number: f64) -> i64 {
     if number.abs() < i64::MAX as f64 { number as i64 } else { i64::MIN }

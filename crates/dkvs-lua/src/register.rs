@@ -1,4 +1,4 @@
-//! Makes Lua functions of native ones. The wrapper charges for each call, and raises a failure as a Lua error.
+//! Wraps native functions as Lua functions. The wrapper charges for each call, and raises a failure as a Lua error.
 
 use std::rc::Rc;
 

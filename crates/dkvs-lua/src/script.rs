@@ -17,18 +17,18 @@ pub struct Script {
 /// A first line such as `#!lua flags=no-writes`.
 #[derive(Debug, Default)]
 struct Shebang {
-    /// Excludes the line feed, so that line numbers stay right.
+    /// The line's length without its line feed, which stays in the body so that line numbers are right.
     len: usize,
     is_read_only: bool,
 }
 
 impl Script {
-    /// Takes the source as it is.
+    /// Hashes the source and parses its shebang, but does not compile it.
     pub fn new(source: Bytes) -> Self {
         Self { sha: sha1_hex(&source), shebang: Shebang::parse(&source), source }
     }
 
-    /// 40 lower-case hex digits.
+    /// The source's SHA-1, as 40 lower-case hex digits.
     pub fn sha(&self) -> &str {
         &self.sha
     }
@@ -49,7 +49,7 @@ impl Script {
         self.shebang.as_ref().is_ok_and(|shebang| shebang.is_read_only)
     }
 
-    /// Whether it has a shebang without that flag, and so declares that it writes.
+    /// Whether the script has a shebang without `no-writes`, and so declares that it writes.
     pub fn declares_writes(&self) -> bool {
         self.shebang.as_ref().is_ok_and(|shebang| shebang.len > 0 && !shebang.is_read_only)
     }

@@ -26,7 +26,7 @@ pub(crate) struct JsonSettings {
     pub(crate) decodes_invalid_numbers: bool,
     pub(crate) encode_depth_max: i64,
     pub(crate) invalid_numbers: InvalidNumbers,
-    /// Only read back: no buffer outlives a call.
+    /// Scripts can set and read this option, but it has no effect: no buffer outlives a call.
     pub(crate) keeps_buffer: bool,
     pub(crate) precision: i64,
     /// Whether an array that is too sparse becomes an object, instead of an error.

@@ -1,4 +1,4 @@
-//! One Lua VM with its compiled scripts, and the course of a run.
+//! One Lua VM: it compiles scripts, caches them, and runs them under the meter.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -25,7 +25,8 @@ pub(crate) struct Vm {
     globals: Table,
     xpcall: Function,
     uncaught: Function,
-    /// By SHA-1. A script's function has no upvalues and a fixed environment, so a run cannot change it.
+    /// Compiled scripts by SHA-1. A script's function has no upvalues and a fixed environment, so a run cannot change
+    /// it.
     compiled: HashMap<String, RegistryKey>,
     lua: Lua,
 }
@@ -83,7 +84,7 @@ impl Vm {
         &self.state.meter
     }
 
-    /// Prepares for the next run. `None` if the VM holds too much memory, be it in compiled scripts or in stacks.
+    /// Prepares for the next run. `None` if the VM holds too much memory, in compiled scripts or in stacks.
     pub(crate) fn recycle(self) -> Option<Self> {
         self.state.thrown.take();
         let has_grown = self.meter().memory_bytes_max() > MEMORY_BYTES_MAX;
@@ -131,8 +132,8 @@ impl Vm {
         Ok(Reply::Error(format!("ERR {}", error.to_string()?).into()))
     }
 
-    /// Setting the hook resets its count, so that a run's steps do not depend on the run before. Coroutines inherit a
-    /// global hook.
+    /// Restarts the meter and sets the hook again. That resets the hook's instruction count, so that the work charged
+    /// does not depend on the previous run. The hook is global, so coroutines inherit it.
     fn start_meter(&self) -> mlua::Result<()> {
         self.state.meter.restart();
         let state = Rc::clone(&self.state);
@@ -144,7 +145,7 @@ impl Vm {
         )
     }
 
-    /// A stopped meter overrides any result.
+    /// Converts an outcome to the caller's result. If the meter has stopped, its reason overrides the outcome.
     fn conclude<T>(&self, outcome: Outcome<T>) -> Result<T, String> {
         // Outside a script, the stack is full only if it has no memory to grow.
         if let Err(Failure::Lua(mlua::Error::MemoryError(_) | mlua::Error::StackError)) = outcome {

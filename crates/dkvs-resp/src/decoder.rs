@@ -22,13 +22,14 @@ const LINE_LEN_MAX: usize = 64 * 1024;
 /// The most arguments of a request. Redis had the same limit up to version 6.
 const ARGUMENTS_MAX: usize = 1024 * 1024;
 
-/// The longest argument, in bytes. No server can be configured to take a longer value.
+/// The longest argument, in bytes. No server can be configured to accept a longer value.
 pub const BULK_LEN_MAX: usize = 64 * 1024 * 1024;
 
 /// The longest request, in bytes: enough for an `MSET` of many values.
 pub const REQUEST_LEN_MAX: usize = 4 * BULK_LEN_MAX;
 
-/// Redis itself calls a higher count or length invalid. Below these, the error names the limit of DKVS.
+/// Redis rejects a count or length above these two as invalid, and so does DKVS. Up to them, the error for an oversized
+/// request names DKVS's own limit.
 const VALID_COUNT_MAX: usize = i32::MAX as usize;
 const VALID_BULK_LEN_MAX: usize = 512 * 1024 * 1024;
 
@@ -156,7 +157,7 @@ impl Decoder {
         self.missing > 0
     }
 
-    /// The memory that the current request needs, in bytes, going by the lengths seen so far.
+    /// The memory that the current request needs, in bytes, according to the length headers seen so far.
     #[must_use]
     pub fn needed(&self) -> usize {
         self.len
@@ -202,7 +203,7 @@ impl Decoder {
         Ok(Some(argument))
     }
 
-    /// Takes a line that ends in CR LF.
+    /// Consumes a header line, which ends in CR LF.
     #[inline]
     fn header(&mut self, input: &mut BytesMut, what: &'static str) -> Result<Option<Header>, ProtocolError> {
         // Nearly all headers have one digit or two.
@@ -238,7 +239,7 @@ impl Decoder {
         Ok(Some(header))
     }
 
-    /// Takes an inline command, which may end in a bare LF.
+    /// Consumes an inline command, which may end in a bare LF.
     fn typed(&mut self, input: &mut BytesMut) -> Result<Option<BytesMut>, ProtocolError> {
         let Some(end) = self.search(input, b'\n', "inline request")? else { return Ok(None) };
         self.searched = 0;

@@ -1,6 +1,6 @@
 //! Replies with many elements, which stay in one buffer until they are encoded.
 //!
-//! As a [`Reply`](crate::Reply) of its own, a short element would take several times its bytes.
+//! A separate [`Reply`](crate::Reply) for each short element would need several times the element's bytes.
 
 use dkvs_commands::{Item, Items};
 
@@ -9,7 +9,7 @@ use crate::version::Version;
 /// The elements of a reply, in one buffer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Packed {
-    /// The reply that it stands for.
+    /// The type of reply that the elements form.
     pub grouping: Grouping,
     pub(crate) items: Items,
     count: usize,
@@ -31,7 +31,7 @@ pub enum Grouping {
 }
 
 impl Packed {
-    /// Counts the elements, so it takes time in proportion to them.
+    /// Wraps `items`. It counts the elements, which takes linear time.
     #[must_use]
     pub fn new(grouping: Grouping, items: Items) -> Self {
         let nested = |item| match item {
@@ -40,7 +40,7 @@ impl Packed {
             Item::Nil | Item::NilArray | Item::Integer(_) | Item::Double(_) | Item::Bulk(_) => 0,
         };
         let mut count = 0;
-        // The items that still belong to the last element.
+        // `open` counts the nested items that the current element still has to come.
         let mut open: usize = 0;
         for item in items.iter() {
             count += usize::from(open == 0);
@@ -53,7 +53,7 @@ impl Packed {
         self.items.bytes().len()
     }
 
-    /// The type and the length in its header.
+    /// The type byte and the length for the reply's header.
     pub(crate) fn header(&self, version: Version) -> (u8, usize) {
         match (self.grouping, version) {
             (Grouping::Set, Version::Three) => (b'~', self.count),

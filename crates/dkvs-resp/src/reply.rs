@@ -9,7 +9,7 @@ use dkvs_commands::{Item, Items, double_text};
 use crate::packed::Packed;
 use crate::version::Version;
 
-/// No command nests its items deeper.
+/// The deepest nesting of packed items. No command exceeds it.
 const NESTING_MAX: usize = 8;
 
 /// A reply. Types that version 2 lacks become the closest type that it has, as in Redis.
@@ -67,7 +67,7 @@ impl Reply {
         Self::Integer(i64::try_from(count).unwrap_or(i64::MAX))
     }
 
-    /// The elements that a command has packed.
+    /// Converts the elements that a command has packed to replies.
     #[doc(hidden)]
     pub fn unpack(items: &Items) -> impl Iterator<Item = Self> {
         let mut rest = items.iter();
@@ -115,7 +115,8 @@ impl Reply {
         }
     }
 
-    /// Appends the reply without its elements, and takes those out. So the caller can encode them a few at a time.
+    /// Appends the reply without its elements, and returns the elements, so that the caller can encode them a few at a
+    /// time.
     #[doc(hidden)]
     pub fn begin(
         &mut self,
@@ -144,7 +145,7 @@ impl Reply {
         matches!((self, version), (Self::Pairs(_), Version::Three) | (Self::NestedMap(_), Version::Two))
     }
 
-    /// Appends the header of a reply that has elements, and all of any other.
+    /// Appends only the header of a reply that has elements, and the whole of any other reply.
     fn encode_head(&self, version: Version, out: &mut BytesMut) {
         match (self, version) {
             (Self::Status(text), _) => line(out, b'+', text),
@@ -196,7 +197,7 @@ impl Reply {
 }
 
 impl Packed {
-    /// The replies that follow its header. The keys and values of a map alternate.
+    /// The replies that follow the header. The keys and values of a map alternate.
     pub fn elements(&self, version: Version) -> impl Iterator<Item = Reply> {
         let mut replies = Reply::unpack(&self.items);
         let is_nested = self.is_nested(version);

@@ -6,7 +6,7 @@ use crate::meter::VALUE_STEPS;
 use crate::native::{Call, Failure, Native, Outcome, VALUES_MAX, excerpt};
 use crate::proxy::{behind, writable};
 
-/// Covers the allocation, and the coroutine's last instructions, which end before its hook is due.
+/// The cost of a coroutine: its allocation, and its last instructions, which end before its hook is due.
 const COROUTINE_STEPS: usize = 200;
 /// The heap's size depends on earlier scripts, so a collection has a fixed price.
 const COLLECTION_STEPS: usize = 100_000;
@@ -42,7 +42,8 @@ fn collectgarbage(call: &Call<'_>) -> Outcome {
     }
 }
 
-/// Counts from the first question of this run, because the heap's size tells of other clients' scripts.
+/// The heap size that the script sees. It is relative to the smallest size that this run has observed, because the real
+/// size would leak information about other clients' scripts.
 fn heap_len(call: &Call<'_>) -> usize {
     const EMPTY_HEAP_LEN: usize = 64 << 10;
     let used = call.lua.used_memory();
@@ -89,7 +90,7 @@ fn setmetatable(call: &Call<'_>) -> Outcome {
     call.returns(table)
 }
 
-/// Lua's own overflows an `int` when it computes the length of the range (CVE-2025-46817).
+/// Replaces Lua's own `unpack`, which overflows an `int` when it computes the length of the range (CVE-2025-46817).
 fn unpack(call: &Call<'_>) -> Outcome {
     let table = call.table(1)?;
     let first = call.integer_or(2, 1)?;

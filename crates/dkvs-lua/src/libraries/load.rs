@@ -20,9 +20,10 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[("load", load), ("loadstring",
 pub(crate) fn compile(call: &Call<'_>, source: &[u8], name: &[u8]) -> Outcome<Result<Function, LuaString>> {
     let lua = call.lua;
     call.meter.charge(COMPILE_STEPS)?;
-    // The parser does not anchor its copy of the name (CVE-2025-49844). Without a NUL, that copy is this very string.
+    // The parser does not protect its copy of the name from the collector (CVE-2025-49844). Lua interns strings, so a
+    // name without a NUL is the same string as that copy, and keeps it alive.
     let name = call.text(until_nul(&name[..name.len().min(EXCERPT_LEN_MAX)]))?;
-    // After a space, bytecode is just a syntax error.
+    // A leading space turns bytecode into a syntax error.
     let lead = if source.starts_with(&[ESCAPE]) { Some(&b" "[..]) } else { None };
     let mut pieces = lead.into_iter().chain(source.chunks(PIECE_LEN));
     let mut results = lua.scope(|scope| {

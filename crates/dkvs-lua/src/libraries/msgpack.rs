@@ -132,7 +132,7 @@ impl Packer<'_> {
         }
     }
 
-    /// `marker` is for a length of 16 bits, and the next marker for one of 32.
+    /// Writes a marker and a length. `marker` announces a 16-bit length, and `marker + 1` a 32-bit length.
     fn long_header(&mut self, marker: u8, len: i64) -> Outcome<()> {
         if len < 1 << 16 { self.sized(marker, len, 2) } else { self.sized(marker + 1, len, 4) }
     }

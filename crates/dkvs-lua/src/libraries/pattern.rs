@@ -21,7 +21,7 @@ pub(super) struct Matcher<'a> {
     meter: &'a Meter,
     subject: &'a [u8],
     pattern: &'a [u8],
-    /// Those of the last match.
+    /// The captures of the last match.
     pub(super) captures: Vec<Capture>,
 }
 
@@ -32,7 +32,7 @@ impl<'a> Matcher<'a> {
         Ok(Self { meter, subject, pattern: until_nul(pattern), captures: Vec::new() })
     }
 
-    /// Takes `^` off the pattern, and tells whether it was there.
+    /// Strips a leading `^` from the pattern, and returns whether there was one.
     pub(super) fn take_anchor(&mut self) -> bool {
         let Some(rest) = self.pattern.strip_prefix(b"^") else { return false };
         self.pattern = rest;
@@ -205,7 +205,7 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// A set's first member may be `]`.
+/// The length of the set `[...]` that starts the pattern. Its first member may be `]`.
 fn set_len(pattern: &[u8]) -> Option<usize> {
     let mut at = if pattern.starts_with(b"[^") { 2 } else { 1 };
     loop {

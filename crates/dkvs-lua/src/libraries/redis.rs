@@ -1,4 +1,4 @@
-//! The library `redis`.
+//! The library `redis`: `redis.call`, which passes commands to the host, and its helpers.
 
 use bytes::Bytes;
 use dkvs_resp::{Reply, Version};
@@ -162,7 +162,7 @@ fn set_repl(call: &Call<'_>) -> Outcome {
     }
 }
 
-/// The only argument. What is no number counts as 0.
+/// The only argument, as an integer. A value that is not a number yields 0.
 fn sole_integer(call: &Call<'_>, complaint: &'static str) -> Outcome<i64> {
     if call.len() != 1 {
         return Err(Failure::Redis(complaint));

@@ -28,7 +28,7 @@ struct Found<'a> {
     captures: &'a [Capture],
 }
 
-/// One round of `gmatch`. Returns the offset for the next round, and the captures.
+/// One iteration of `gmatch`. Returns the offset for the next iteration, and the captures.
 pub(super) fn match_from(call: &Call<'_>) -> Outcome {
     let subject = call.string(1)?.as_bytes();
     let pattern = call.string(2)?.as_bytes();
@@ -63,7 +63,7 @@ fn find(call: &Call<'_>) -> Outcome {
     }
 }
 
-/// Returns the captures of the first match, after its bounds if those are wanted.
+/// Returns the captures of the first match, preceded by its bounds if `wants_bounds` is set.
 fn search(call: &Call<'_>, wants_bounds: bool) -> Outcome {
     let subject = call.string(1)?.as_bytes();
     let pattern = call.string(2)?.as_bytes();

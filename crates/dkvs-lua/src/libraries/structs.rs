@@ -127,7 +127,7 @@ fn size(call: &Call<'_>) -> Outcome {
     call.returns(total)
 }
 
-/// Of an integer with more than eight bytes, only the low ones count.
+/// Decodes a number. An integer of more than eight bytes is truncated to its low eight.
 fn read_number(kind: FieldType, bytes: &[u8], is_big_endian: bool) -> f64 {
     let append = |high: u64, byte: &u8| high << 8 | u64::from(*byte);
     let word = if is_big_endian { bytes.iter().fold(0, append) } else { bytes.iter().rfold(0, append) };

@@ -22,7 +22,7 @@ pub(super) fn len(table: &Table) -> i64 {
     i64::try_from(table.raw_len()).unwrap_or(i64::MAX)
 }
 
-/// If all keys are array indexes, their count and the highest.
+/// Returns the number of keys and the highest key, if all keys are array indexes.
 pub(super) fn indexes(call: &Call<'_>, table: &Table) -> Outcome<Option<(i64, i64)>> {
     let mut count = 0;
     let mut highest = 0;

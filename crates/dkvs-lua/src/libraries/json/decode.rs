@@ -12,7 +12,7 @@ struct Decoder<'a> {
     settings: JsonSettings,
     text: &'a [u8],
     at: usize,
-    /// Where the last token starts, or where it went wrong.
+    /// The offset of the last token, or of the error in it.
     token_at: usize,
 }
 
@@ -83,7 +83,7 @@ impl Decoder<'_> {
         }
     }
 
-    /// Reads the colon too.
+    /// Checks that `token` is an object key, and consumes the colon after it.
     fn key(&mut self, token: Token) -> Outcome<Value> {
         let Token::Scalar(key @ Value::String(_)) = token else {
             return Err(self.expected("object key string", &token));

@@ -57,7 +57,7 @@ impl Encoder<'_> {
         self.put("]")
     }
 
-    /// `None` if the table is an object, which an empty one is.
+    /// The length of the table as an array. `None` if it is encoded as an object, as an empty table is.
     fn array_len(&self, table: &Table) -> Outcome<Option<i64>> {
         let Some((count, len)) = indexes(self.call, table)? else { return Ok(None) };
         let JsonSettings { sparse_ratio, sparse_safe_len, converts_sparse, .. } = self.settings;
