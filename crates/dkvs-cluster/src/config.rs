@@ -43,11 +43,11 @@ pub struct ServerConfig {
     pub quorum: Quorum,
     /// Whether clients use sloppy quorums by default.
     pub sloppy: bool,
-    /// The scope of the requests that choose none.
+    /// The default scope: the datacenters in which a request waits for a quorum unless it chooses others.
     pub scope: Scope,
     /// How durable a write is before it is acknowledged.
     pub durability: Durability,
-    /// Free disk bytes required for puts. Below a quarter of this, only deletes are taken. 0 for no limit.
+    /// Free disk bytes required for puts. Below a quarter of this, only deletes are accepted. 0 for no limit.
     pub disk_free_bytes_min: u64,
     /// Bytes per second that the scrubber checks for corruption; 0 disables it.
     pub scrub_bytes_per_s: u64,
@@ -84,21 +84,22 @@ pub struct ServerConfig {
     /// How many changes a read barrier can list. Only tests change it.
     #[doc(hidden)]
     pub change_log_len_max: usize,
-    /// The bytes after which a run of anti-entropy ends, if the peer's window has room for more. Only tests change it.
+    /// Caps the bytes of one sorted run in anti-entropy, which the peer's send window also limits. Only tests change
+    /// it.
     #[doc(hidden)]
     pub run_len_max: usize,
-    /// The mode of Redis database 0 that this server asks for; `None` follows the cluster.
+    /// The mode of Redis database 0 that this server's settings request; `None` follows the cluster.
     pub redis_db0: Option<Db0>,
-    /// The caches, and their budget.
+    /// Which stored data may be evicted, and its budget.
     pub eviction: Eviction,
     /// Counts the keys that the servers of the process have evicted, for its Redis front end.
     pub evicted_keys: Arc<AtomicU64>,
     /// The commands that the process's Redis front end has refused in database 0, and how often.
     pub refused_commands: Arc<dyn Fn() -> Vec<(String, u64)> + Send + Sync>,
-    /// The way to the process's Redis front end. Only one server of a process has it.
+    /// Sends requests to the process's Redis front end. Only one server of a process has this link.
     pub front_end: Option<AskFrontEnd>,
-    /// Whether the store is provably the one of the last run. Otherwise, after a crash, the server votes on registers
-    /// only once all other servers have answered.
+    /// Whether the store is provably the same one that the last process used, and not a copy. If not, then after a
+    /// crash the server votes on registers only once all other servers have answered.
     pub is_original: bool,
     /// The transport.
     pub endpoint: EndpointConfig,
@@ -108,8 +109,7 @@ pub struct ServerConfig {
     pub certificate_expires: Arc<dyn Fn() -> Option<WallMs> + Send + Sync>,
     /// The wall clock.
     pub wall_clock: WallClock,
-    /// The monotonic clock against which wall clocks are compared. Only a test that lets time jump or stand replaces
-    /// it.
+    /// The monotonic clock against which wall clocks are compared. Only tests that make time jump or freeze replace it.
     pub steady_clock: SteadyClock,
     /// The seed of all random numbers. It must be unpredictable, and new at every start.
     pub seed: u64,

@@ -51,7 +51,7 @@ async fn all(owners: &Rc<Owners>) -> Result<(), ReplicaError> {
     if owners.replica.damage()[2] == 0 {
         return Ok(());
     }
-    // Records that were repaired must have left the list.
+    // Wait for pending commits, so that records which are already repaired have left the repair list.
     owners.replica.all_done(false).await?;
     let mut after = None;
     loop {
@@ -79,7 +79,7 @@ async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
     let ask = async |to| {
         let fetch =
             async |deadline| owners.fetch(to, key.clone(), (EntryHash::ZERO, &nothing), deadline).await;
-        // The record's length was lost with it.
+        // The corrupt record's length is unknown, so assume that of an average record.
         let len = peers.window(to).len_of(1);
         (to, peers.transfer(Transfer { to, len, work_max: peers.fetch_max(to, ANSWER_MAX) }, fetch).await)
     };

@@ -1,4 +1,4 @@
-//! The tasks that repair copies and free space while no client waits. Each ring starts them anew.
+//! The tasks that repair copies and free space while no client waits. They are restarted whenever the ring changes.
 //!
 //! | module | job |
 //! |---|---|

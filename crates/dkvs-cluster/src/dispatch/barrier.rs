@@ -1,4 +1,5 @@
-//! Answers read barriers from the replica's change log. The caller has made the same checks as for a direct read.
+//! Answers read barriers, with which a front end validates its cache by asking which keys have changed since its last
+//! barrier. The answer comes from the replica's change log. The caller has made the same checks as for a direct read.
 
 use std::sync::atomic::Ordering;
 
@@ -27,7 +28,7 @@ impl Dispatcher {
         reply.send(ClientAnswer::Changes(ChangesSince { cursor, changed, quorum_time, register_time }));
     }
 
-    /// The time at which a direct read of a register would run now, if it would.
+    /// The time that a direct read of a register would use now. `None` if this server would not serve such a read.
     fn register_time(&self) -> Option<WallMs> {
         self.registers.check().ok()?;
         self.owners.replica.check_voting().ok()?;

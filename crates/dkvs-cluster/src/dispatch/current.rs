@@ -20,7 +20,7 @@ use crate::dispatch::Dispatcher;
 use crate::dispatch::stop_notice::StopNotice;
 use crate::shared::peers::far::AWAITS_VIEWS;
 
-/// How often a held request looks whether it should be refused.
+/// How often a held request checks whether it should be refused.
 const POLL: Duration = Duration::from_millis(500);
 
 pub(crate) struct CurrentDispatcher {
@@ -51,8 +51,9 @@ impl CurrentDispatcher {
         self.opened.cancel();
     }
 
-    /// Fails if the server has long been waiting for another datacenter. Held requests would take all its capacity, and
-    /// it could not tell its own view to those that wait for it in turn.
+    /// Waits until requests are admitted. Fails if the server has long been waiting for another datacenter. Held
+    /// requests would otherwise use up its capacity, and it could not send its own view to the servers that are waiting
+    /// for that.
     async fn until_open(&self) -> Result<(), Refusal> {
         while !self.dispatcher().owners.peers.far.are_views_overdue() {
             if timeout(POLL, self.opened.cancelled()).await.is_ok() {
@@ -98,7 +99,7 @@ impl Service for CurrentDispatcher {
         });
     }
 
-    /// Only an edit needs one, since all other writes may be repeated elsewhere.
+    /// Only edits get a refusal from a stopping server, because clients may repeat all other writes at another server.
     fn refusal_at_stop(&self, request: &Request) -> Option<Answer> {
         let is_edit = matches!(request, Request::Client(ClientRequest::Edit(_)));
         // After the grace period, this may be a retransmission of an edit that was cut short.
@@ -109,10 +110,11 @@ impl Service for CurrentDispatcher {
     }
 }
 
-/// The ring that a caller is on, if it may change the membership and so can be believed.
+/// The id of the ring that the caller uses. `None` unless the caller's role may change the membership, because only
+/// such a caller is trusted about a new view.
 fn ring_of(arrived: &Arrived) -> Option<RingId> {
     let ring = match &arrived.request {
-        // These are answered even while the disk hangs.
+        // These requests must not wait for a view to be stored, so that they are answered even while the disk hangs.
         Request::Replica(request) if request.ask.is_for_any_ring() => return None,
         Request::Replica(request) => request.ring,
         Request::Client(ClientRequest::Put(put) | ClientRequest::ScopedPut(put, _)) => put.ring,

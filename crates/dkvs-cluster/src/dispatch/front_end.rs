@@ -15,7 +15,8 @@ impl Dispatcher {
         let Some(front_end) = &self.status.config.front_end else {
             return reply.send(ClientAnswer::FrontEnd(FrontEndAnswer::Absent));
         };
-        // A late message could overtake a later one of its publisher, and none may arrive twice.
+        // A publish whose lease has ended could arrive after a later message of the same publisher, and no message may
+        // be delivered twice.
         if ask.is_publish() && (!lease.holds() || reply.may_be_repeated()) {
             return reply.send(NOT_DONE);
         }

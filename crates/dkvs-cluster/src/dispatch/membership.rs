@@ -1,4 +1,4 @@
-//! Handles the requests of peers about views, and about the counts of rollback detection.
+//! Handles the requests of peers about views, and about the tombstone GC counts that rollback detection compares.
 
 use std::rc::Rc;
 

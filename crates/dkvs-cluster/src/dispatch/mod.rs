@@ -191,7 +191,7 @@ impl Dispatcher {
             ClientRequest::WritePagesFor(write, effect) => self.write_pages(write, effect, reply),
             ClientRequest::LargestCollections => self.largest_collections(reply),
 
-            // Runs, barriers and watches cover both kinds, and the front end neither.
+            // Runs, barriers and watches apply to both kinds of keys. Front end requests apply to neither.
             ClientRequest::ReadRun(read) => self.read_run(read, reply),
             ClientRequest::WriteRun(run) => self.write_run(run, lease, reply),
             ClientRequest::Barrier(barrier) => self.barrier(barrier, reply),
@@ -243,7 +243,8 @@ impl Dispatcher {
         });
     }
 
-    /// Tells a client that may be too old for datacenters why it is refused. A newer one fetches the ring then.
+    /// In a cluster with datacenters, refuses requests that may come from a client that predates them, with a message
+    /// that says why. A newer client responds by fetching the ring.
     fn for_datacenters(&self, request: &ClientRequest, checked: Result<(), Refusal>) -> Result<(), Refusal> {
         let is_plain = matches!(request, ClientRequest::Put(_) | ClientRequest::Get(_));
         let is_read = matches!(request, ClientRequest::Read(_) | ClientRequest::ReadMany(_));
@@ -293,7 +294,8 @@ impl Dispatcher {
                 self.merge_all(address, without_digests(entries), options, lease, reply);
             }
             Ask::MergeDigested { entries, durability, cause, copies } => {
-                // Before protocol 18, runs come this way. The batches of puts and deletes are shorter.
+                // Before protocol 18, sorted runs arrive in this message. Batches of puts and deletes are shorter than
+                // a run.
                 if entries.len() >= PIECE_LEN {
                     self.owners.peers.note_run(RecordKind::QuorumKey);
                 }
@@ -364,7 +366,8 @@ impl Dispatcher {
         self.spawn_unboxed(work.boxed_local());
     }
 
-    /// For hot paths. It saves an allocation, but Tokio's code for tasks is compiled again for each caller.
+    /// Like [`Self::spawn`], for hot paths. It saves an allocation, but Tokio's task code is compiled again for each
+    /// caller.
     fn spawn_unboxed(&self, work: impl Future<Output = ()> + 'static) {
         let stopping = self.coordinator.stopping.clone();
         self.coordinator.tasks.spawn_local(stopping.run_until_cancelled_owned(work));

@@ -45,7 +45,8 @@ impl Dispatcher {
                 });
             }
             RegisterAsk::Compare(compare) => self.later(reply, async move |dispatcher| {
-                // A server that will never vote needs no registers. It agrees, unless a change needs its vote.
+                // A server that will never vote needs no registers, so it reports no differences. The exception is a
+                // membership change that needs its vote.
                 if dispatcher.membership.is_left_out() {
                     let agreed = if compare == Compare::Done {
                         RepairAnswer::Done
@@ -86,13 +87,14 @@ impl Dispatcher {
 
     pub(super) fn propose(&self, propose: Propose, lease: Lease, reply: ClientReply) {
         if reply.may_be_repeated() {
-            // Its client sends it again, marked as repeated.
+            // The proposal may have run already. On `Interrupted` the client sends it again, marked as repeated.
             return reply.send(ClientAnswer::Proposed(vec![Outcome::Interrupted; propose.orders.len()]));
         }
         let operations: Vec<_> = propose.orders.iter().map(operation_of).collect();
         let requests = self.metrics.requests.clone();
         self.registers.propose(propose, lease, move |outcomes| {
-            // A client repeats what is not done, so only it knows whether that ends as a failure.
+            // Only successes are counted. The client retries the other orders, so only it knows whether they fail in
+            // the end.
             for (operation, outcome) in operations.into_iter().zip(&outcomes) {
                 if let (Some(operation), Outcome::Done { .. }) = (operation, outcome) {
                     requests.count_untimed(operation, RequestOutcome::Ok, 1);
@@ -160,7 +162,8 @@ impl Dispatcher {
     }
 }
 
-/// What an order counts as among the clients' requests. The commands on a bundle are counted by their front end.
+/// The operation under which an order appears in the request metrics. Commands on a bundle are counted by their front
+/// end instead.
 fn operation_of(Order { name, action }: &Order) -> Option<Operation> {
     if is_bundle(name) {
         None

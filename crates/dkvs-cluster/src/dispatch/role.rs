@@ -1,4 +1,4 @@
-//! The role that each request needs.
+//! Authorization: the minimum role that a caller's credential needs for each request.
 
 use dkvs_auth::Role;
 use dkvs_proto::message::admin::{AboutView, AdminRequest};
@@ -45,7 +45,7 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | FrontEndAsk::Abandoned(_),
         )) => Role::Admin,
         Request::Client(ClientRequest::FrontEnd(_)) => Role::Read,
-        // Only front ends send barriers, and this is their role.
+        // Only front ends send barriers, and front ends have the admin role.
         Request::Client(ClientRequest::Barrier(_)) => Role::Admin,
         Request::Client(ClientRequest::Propose(propose)) => {
             let needed = |order: &Order| match order.action {

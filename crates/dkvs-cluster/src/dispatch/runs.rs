@@ -1,4 +1,5 @@
-//! Handles sorted runs, of both kinds of records. The caller has checked role and ring.
+//! Handles sorted runs: large batches of quorum keys or registers, which backups, imports and anti-entropy transfer in
+//! storage order. The caller has checked role and ring.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -31,7 +32,7 @@ impl Dispatcher {
         }
     }
 
-    /// Reads a page for a backup, or its sum.
+    /// Reads a run for a backup: either its values, or only a checksum of them.
     pub(super) fn read_run(self: &Rc<Self>, read: ReadRun, reply: ClientReply) {
         let dispatcher = self.clone();
         self.answer_client(reply, async move {
@@ -44,7 +45,7 @@ impl Dispatcher {
                     replica.sum_run(list, names, until, expired_before).await.map(ClientAnswer::RunSum)
                 }
             };
-            // On a later ring, this server may have removed its copies.
+            // Check the ring again: if it changed during the read, this server may have removed its copies.
             dispatcher.check_run(&read)?;
             answer.map_err(ReplicaError::refusal)
         });
@@ -76,7 +77,7 @@ impl Dispatcher {
         });
     }
 
-    /// Tells the coordinator of a run the digest of each key's record.
+    /// Replies to the coordinator of a run with the digest of each key's record.
     pub(super) fn digest_run(self: &Rc<Self>, keys: Vec<Bytes>, pacing: Pacing, reply: Responder) {
         self.later(reply, async move |dispatcher| {
             keys.iter().try_for_each(|key| check_key(key))?;
@@ -126,7 +127,7 @@ impl Dispatcher {
         self.later(reply, async move |dispatcher| dispatcher.registers.take_copies(from, states).await);
     }
 
-    /// Tells a peer which states of its run this acceptor does not hold.
+    /// Replies to a peer with the register states of its run that this acceptor does not hold.
     pub(super) fn tell_lacking(
         self: &Rc<Self>,
         after: Bytes,

@@ -1,13 +1,14 @@
-//! The notice that a stopping server owes its clients.
+//! Tracks how long a stopping server must keep its port open to refuse requests.
 //!
-//! A refusal tells a client that nothing was done, and a closed port tells it nothing. So a stopping server keeps
-//! refusing requests while a client may still count on it:
+//! A refusal shows a client that nothing was done, whereas a closed port leaves the outcome unknown. So a stopping
+//! server keeps refusing requests for as long as a client may assume that it is up:
 //!
 //! ```text
 //!   client   ping ─────── edits without a ping ───────┤ must ping again
 //!   server     └─ answers ── stops ── refuses ─────────────── in transit ──┤ closes
 //! ```
-//! This is a lease, so it holds without a message that could be lost. An idle server owes nothing, and stops at once.
+//! The notice period is a lease, so it depends on no message that could be lost. An idle server has granted none, and
+//! stops at once.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -17,10 +18,11 @@ use dkvs_proto::message::Request;
 use dkvs_proto::message::client::ClientRequest;
 use tokio::time::Instant;
 
-/// For the last request to arrive, also from far away, or after some retransmissions.
+/// The time allowed for a client's last request to arrive, even from far away or after some retransmissions.
 const TRANSIT: Duration = Duration::from_millis(500);
 
-/// Other writes fail over by themselves, but only after a silence. A steady writer gets a refusal instead.
+/// The notice period after writes other than edits. They fail over by themselves, but only after a timeout, which a
+/// refusal spares a steady writer.
 const WRITER_NOTICE: Duration = Duration::from_millis(200);
 
 pub(crate) struct StopNotice {
@@ -32,7 +34,7 @@ impl StopNotice {
         Self { until: Cell::new(Instant::now()) }
     }
 
-    /// Notes a request that the server has taken.
+    /// Extends the notice period for a request that has arrived.
     pub(crate) fn note(&self, request: &Request) {
         let is_edit = matches!(request, Request::Client(ClientRequest::Edit(_)));
         let is_ping =
@@ -44,7 +46,7 @@ impl StopNotice {
         }
     }
 
-    /// How long a server that stops now has to go on refusing.
+    /// How long a server that stops now must keep refusing requests.
     pub(crate) fn left(&self) -> Duration {
         self.until.get().saturating_duration_since(Instant::now())
     }

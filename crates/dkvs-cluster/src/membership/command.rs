@@ -23,7 +23,7 @@ impl Membership {
             // This server's view is stale, or it has left. The client should ask another server.
             return Err(Refusal::WrongRing { ring: self.owners.peers.ring.id() });
         }
-        // The automatic view that names the first disks changes nothing that the operator has seen.
+        // The automatic view that first records the servers' disks changes nothing that the operator has seen.
         if epoch < view.epoch && !view.is_first_layout() {
             let now = view.epoch;
             let reason = format!("the epoch is {now}, and you have seen {epoch}: look at `cluster status`");
@@ -51,7 +51,7 @@ impl Membership {
         self.propose(&view, next).await
     }
 
-    /// Decides the view in which all servers vote with the registers that they hold.
+    /// Proposes a view that recovers the registers: all servers vote again, with whatever states they hold.
     pub(crate) async fn recover_registers(&self, epoch: u64) -> AdminAnswer {
         let view = match self.seen(epoch) {
             Ok(view) => view,
@@ -102,7 +102,8 @@ impl Membership {
             let reason = format!("one of the servers knows epoch {newest} already: try again in a second");
             return Err(Refusal::Invalid(reason));
         }
-        // The view may have reached an empty server with this command. It would tell nobody of the next one.
+        // An empty server may have learned the view only while running this command. It is not on that view's ring yet,
+        // so it would not gossip the next view.
         let peers = &self.owners.peers;
         peers.check()?;
         if peers.ring.epoch() != view.epoch {
@@ -113,7 +114,8 @@ impl Membership {
         Ok(epoch)
     }
 
-    /// The next view on the way to `goal`. It is unchanged if the command only replaces disks already replaced.
+    /// Computes the next view on the way to `goal`. Returns `view` itself if the command only replaces disks that were
+    /// replaced already.
     pub(super) async fn changed(
         &self,
         view: &View,

@@ -53,7 +53,7 @@ impl Membership {
         let name = peers.name(server);
         let is_ready = |other: ServerIndex, standing: Standing| {
             let is_known = view.disks.get(peers.name(other)) == Some(&standing.disk);
-            // In this view the empty server is excluded, so it stays empty.
+            // The empty server is excluded in this view, so it cannot receive data after this check.
             standing.view.epoch == view.epoch
                 && if other == server {
                     !is_known && standing.entries == 0
@@ -109,14 +109,15 @@ impl Membership {
             standings.extend(standing.map(|standing| (name, standing)));
         }
         if view.epoch == 0 {
-            // All servers have answered, so registers need not wait for the end of a first change.
+            // All servers have answered, so this view can already upgrade the protocol. Registers then need not wait
+            // for the end of the first change.
             let wishes = standings.values().map(|standing| Wish::from_bits(standing.protocol));
             next.protocol = next.settings().granted(wishes.fold(self.wish, Wish::and)).encode();
         }
         Ok((next, standings))
     }
 
-    /// Asks a server that need not be on the ring.
+    /// Fetches the report of the server at `address`, which need not be on the ring.
     async fn standing_at(&self, address: std::net::SocketAddr) -> Option<Standing> {
         let peers = &self.owners.peers;
         let ring = peers.ring.id();
@@ -165,7 +166,7 @@ fn disk_of(
         (Some(Standing { view: theirs, disk, .. }), _) => {
             let is_elsewhere = View::try_from(theirs).is_ok_and(|theirs| {
                 let lists_only_our_servers = theirs.old.servers.iter().all(|entry| next.lists(&entry.name));
-                // A disk that has left one cluster enters no other, and a server never takes a lower epoch.
+                // A disk that has left one cluster may not enter another, and a server never adopts a lower epoch.
                 let is_foreign = theirs.is_foreign_to(view) || view.epoch == 0 && theirs.epoch > 0;
                 let was_elsewhere = is_foreign && (!theirs.lists(name) || theirs.epoch > view.epoch);
                 // The `servers.txt` of a member may be outdated.

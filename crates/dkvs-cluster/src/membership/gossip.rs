@@ -1,13 +1,16 @@
 //! Spreads views by gossip (DeCandia et al. 2007, §4.8.1), on demand instead of periodically.
 //!
 //! A `WrongRing` refusal shows that one of two servers has a stale view, so they exchange views. A member only pulls:
-//! it accepts a newer view only in reply to its own request to a server of its ring. Members push the view to a new
-//! server and to a lone one, which know nobody, and to one on the wrong disk, which may know the wrong servers.
+//! it accepts a newer view only in reply to its own request to a server of its ring. Members push the view only to
+//! servers that could not pull it: a new or lone server, which knows no peers, and a server on the wrong disk, which
+//! may know the wrong ones.
 //!
-//! A server that has voted for the next view needs no exchange: it takes that view once it meets the id of its ring.
+//! A server that has voted for the next view needs no exchange. It adopts that view as soon as a message carries the id
+//! of that view's ring.
 //!
-//! A member of another cluster is a *stranger*, although it has the name of a peer. No view passes between the two, and
-//! neither can stop the other. A server stops by itself if most servers of its ring are strangers.
+//! A *stranger* is a server that has the name of a peer, but is a member of another cluster. Views are not exchanged
+//! with a stranger, and neither side can stop the other. A server excludes itself if most servers of its ring are
+//! strangers.
 
 use dkvs_core::membership::neighbors::NEIGHBORS_MAX;
 use dkvs_core::membership::view::View;
@@ -40,8 +43,8 @@ impl Membership {
         }
     }
 
-    /// Fetches a peer's standing, and schedules gossip if its view is newer. The server that ended a change may have
-    /// left with it, without telling anyone.
+    /// Fetches a peer's *standing*, its report of its view, disk and progress. Schedules gossip if the peer's view is
+    /// newer, because the server that ended a change may have left the cluster without announcing the new view.
     pub(super) async fn fetch_standing(&self, server: ServerIndex) -> Option<Standing> {
         let standing = self.standing_of(server).await?;
         if standing.view.epoch > self.views.view().epoch {
@@ -50,8 +53,8 @@ impl Membership {
         Some(standing)
     }
 
-    /// In a large cluster the first server pings all, and so tells them of this view. Regular pings make up for its
-    /// failure.
+    /// Announces this view in a large cluster: the first server pings all others, and they ping it. If that server
+    /// fails, the regular pings spread the view instead.
     pub(super) async fn spread_view(&self) {
         let peers = &self.owners.peers;
         let Some(first) = self.first() else { return };
@@ -64,7 +67,7 @@ impl Membership {
         stream::iter(told).for_each_concurrent(NEIGHBORS_MAX, &ping).await;
     }
 
-    /// Settles the difference with the peers that were found on another ring.
+    /// Reconciles views with the peers that were found to be on another ring.
     pub(super) async fn reconcile_views(&self) {
         let peers = &self.owners.peers;
         if let Some(view) = peers.other_ring.take().and_then(|ring| self.views.accepted_as(ring))
@@ -126,7 +129,7 @@ impl Membership {
         Some(standing)
     }
 
-    /// Whether a peer's address has a stranger that has not excluded itself.
+    /// Whether the server at a peer's address is a stranger that has not excluded itself.
     pub(super) async fn serves_another_cluster(&self, server: ServerIndex, standing: &Standing) -> bool {
         let peers = &self.owners.peers;
         is_stranger(&self.views.view(), peers.name(server), standing)
@@ -180,7 +183,7 @@ impl Membership {
         let disk = self.views.disk().await?;
         let name = &self.views.name;
         let peers = &self.owners.peers;
-        // This may wait, so it comes before the state that decides.
+        // This check may await. So it runs before the local state is read, which could otherwise go stale.
         let is_last_founder = self.is_last_founder_of(&view, disk).await;
         let ours = self.views.view();
         let is_empty = self.entries() == 0;
@@ -190,7 +193,8 @@ impl Membership {
         let replica = &self.owners.replica;
         if view.disks.get(name) == Some(&disk) {
             if !is_empty {
-                // This disk has stored later views, and has lost them.
+                // The view names this disk, so the disk once stored later views than it has now. It must be an older
+                // copy.
                 if ours.is_alone() && view.is_settled(name) {
                     replica.lose_vote();
                     self.exclude(Exclusion::OlderCopy);
@@ -198,8 +202,8 @@ impl Membership {
                 return Err(invalid("the disk is not empty"));
             }
         } else {
-            // The view has another disk for this server. It is taken only if it is of this cluster, and only if this
-            // disk has nothing to lose.
+            // The view names another disk for this server. Adopt it only if it belongs to this cluster, and only if
+            // this disk has no data to lose.
             let shares_disk = ours.epoch > 0 && !view.is_foreign_to(&ours);
             let is_related =
                 shares_server(&ours, &view, name) || shares_disk || is_last_founder && ours.epoch == 0;
@@ -211,7 +215,7 @@ impl Membership {
             }
             if !(is_out_of_its_ring || is_empty && ours.epoch == 0) {
                 if is_alone {
-                    // So that it waits for the members after a restart, too.
+                    // Make the server wait for the members after a restart, too.
                     replica.check_disk_anew(true);
                 }
                 // Keep the stored view: the other servers may be the ones on the wrong disks.

@@ -1,8 +1,8 @@
 //! Before an old server confirms a membership change, it transfers three things that anti-entropy does not cover.
 //!
 //! - **GC counts**, which a new server needs for [`crate::membership::rollback_detection`].
-//! - **Two bounds of its registers**: the highest round that it has promised, and the *floor*, the highest version of
-//!   a tombstone that it has collected. The new owners must go on above both.
+//! - **Two bounds of its registers**: the highest round that it has promised, and the *floor*, the highest version of a
+//!   tombstone that it has collected. The new owners must continue above both.
 //! - **Extra copies.** If a put's N exceeds the cluster's, its W copies may all be extra ones. So each extra copy goes
 //!   to as many servers of the new layout as the put asked for.
 
@@ -55,7 +55,7 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
         let record = replica.fetch(key).await.map_err(to_owner_answer)?.record_bytes();
         let options = WriteOptions { durability: Durability::Fsync, copies, ..WriteOptions::BACKGROUND };
         match owners.merge(server, key.clone(), record, options, deadline()).await {
-            // No repetition makes the two records fit. Anti-entropy goes past such a key too.
+            // The two records are too large to merge, which no retry fixes. Anti-entropy skips such a key too.
             Err(OwnerAnswer::Refused(Refusal::Invalid(reason))) if reason == TOO_MANY_VERSIONS => {
                 tracing::warn!(?key, reason, "an extra copy is not handed over");
                 Ok(())

@@ -1,12 +1,15 @@
-//! Lets a founder on an empty disk find its cluster, although the rest of its `servers.txt` has been replaced.
+//! Lets a *founder*, a server of the cluster's original `servers.txt`, rejoin on an empty disk after all other servers
+//! of that file have been replaced.
 //!
-//! The members push their view to it, but that shares only its own name with its list. So it could also
-//! be a founder of a new cluster, at an address that an earlier one still claims. It believes the view only if
+//! The members push their view to the founder, but the view and the founder's list have only its own name in common. So
+//! it could just as well be founding a new cluster, at an address that an earlier cluster still claims. It trusts the
+//! view only if
 //! - no other server of its list answers, as the founders of a new cluster would,
 //! - the view is not that of a first layout, whose members would all have the same list, and
-//! - most other servers of the view answer in it, on their disks. A leftover server cannot take over a new cluster.
+//! - most other servers of the view answer with that view, and on the disks that it names. So a single leftover server
+//!   cannot take over a new cluster.
 //!
-//! The usual rules then apply: it takes the view only if it has no data, and else stops serving.
+//! The usual rules then apply: the founder adopts the view if it has no data, and otherwise stops serving.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +20,8 @@ use tokio::time::Instant;
 use super::{Membership, POLL};
 
 impl Membership {
-    /// Whether a pushed `view` is of this server's cluster, although it has no other server of its list.
+    /// Whether a pushed `view` belongs to this server's cluster, even though it contains no other server from this
+    /// server's list.
     pub(super) async fn is_last_founder_of(&self, view: &View, disk: DiskId) -> bool {
         let peers = &self.owners.peers;
         let name = &self.views.name;
@@ -26,7 +30,7 @@ impl Membership {
         if !is_claimed || !ours.lacks_disks() || shares_server(&ours, view, name) || peers.check().is_err() {
             return false;
         }
-        // Each question to a member makes it push its view again.
+        // Rate-limit this check, because each request to a member makes that member push its view again.
         match self.claim_checked_at.get() {
             Some(checked) if checked.elapsed() < POLL => return false,
             Some(_) => {}
@@ -41,7 +45,7 @@ impl Membership {
         !view.is_first_layout() && is_list_silent() && self.is_running(view).await && is_list_silent()
     }
 
-    /// Whether most other servers of `view` are in it, on their disks.
+    /// Whether most other servers of `view` report that view, and the disks that it names.
     async fn is_running(&self, view: &View) -> bool {
         let Ok((_, standings)) = self.with_disks(view, view.clone(), &BTreeSet::new()).await else {
             return false;

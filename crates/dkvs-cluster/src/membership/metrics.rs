@@ -1,4 +1,4 @@
-//! What membership changes tell the operator.
+//! The metrics of membership changes: the epoch, and the progress of the current change.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 

@@ -11,13 +11,13 @@
 //!      │           anti-entropy copies the data to the new owners; all servers confirm; Paxos
 //!   view e + 2   new layout
 //! ```
-//! A change has no fixed leader, because the next step follows from the view and the servers' reports. The first old
-//! server that is up takes that step. If two servers do so at once, Paxos gives both the same view.
+//! A change has no fixed leader, because the next phase follows from the view and the servers' reports. The first old
+//! server that is up proposes it. If two servers do so at once, Paxos gives both the same view.
 //!
 //! [`command`] validates commands, [`gossip`] spreads views, [`disks`] tracks each server's disk, and [`hand_over`]
 //! transfers what anti-entropy does not cover. [`voters`] deals with servers that do not vote on registers.
-//! [`rollback_detection`] excludes a server that starts on an older copy of its disk. [`last_founder`] lets one find
-//! its cluster although its list of servers is outdated.
+//! [`rollback_detection`] excludes a server that starts on an older copy of its disk. [`last_founder`] lets a server
+//! find its cluster even though its list of servers is outdated.
 
 mod command;
 
@@ -92,16 +92,16 @@ const DECIDE_PAUSE: Duration = Duration::from_millis(100);
 /// The pause doubles up to this each time that a rival preempts a round. It must outlast the rival's round trips.
 const DECIDE_PAUSE_MAX: Duration = Duration::from_millis(6_400);
 
-/// This server's part in a change.
+/// This server's progress in a membership change.
 struct ChangeProgress {
-    /// Whether it confirms the change.
+    /// Whether this server has done its part, and so confirms the change.
     is_done: bool,
-    /// The partitions that it must still compare with new owners.
+    /// The number of partitions that it must still compare with new owners.
     left: u32,
 }
 
-/// This server has not seen its round of Paxos end. Mostly, too few of the old layout's servers voted. But another
-/// server may have completed the round first, or this one may have failed to store the result.
+/// The error of a Paxos round whose outcome this server does not know. Usually too few of the old layout's servers
+/// voted. But another server may have completed the round first, or this one may have failed to store the result.
 #[derive(Debug)]
 struct Undecided {
     agreed: usize,
@@ -114,7 +114,7 @@ pub(crate) struct Membership {
     pub(crate) anti_entropy: PerKind<Rc<AntiEntropy>>,
     pub(crate) views: Rc<Views>,
     pub(crate) metrics: Arc<MembershipMetrics>,
-    /// The newest protocol that this server speaks, and its setting.
+    /// The newest protocol that this server speaks, and the mode of Redis database 0 that its settings request.
     pub(crate) wish: Wish,
     /// The number of initial keys. A disk with nothing else counts as empty.
     pub(crate) initial_keys: u64,
@@ -122,7 +122,8 @@ pub(crate) struct Membership {
     pub(crate) greeted: Notify,
     /// Whether [`hand_over`] has finished.
     pub(crate) has_handed_over: Cell<bool>,
-    /// Whether the change can end without this server's vote on registers. Known only if it has none.
+    /// Whether the change can end without this server voting on registers. Only computed while the server does not
+    /// vote.
     pub(crate) is_dispensable: Cell<bool>,
     /// Whether [`crate::membership::rollback_detection`] is still comparing the GC count of this disk.
     pub(crate) is_count_frozen: Cell<bool>,
@@ -133,8 +134,8 @@ pub(crate) struct Membership {
 }
 
 impl Membership {
-    /// Gossips and completes changes, until dropped. Also names the first disks, replaces empty ones, and upgrades the
-    /// protocol once all servers speak a newer one. `message_max` caps a message's lifetime.
+    /// Gossips and completes changes, until dropped. Also records the servers' disks in the first view, replaces empty
+    /// disks, and upgrades the protocol once all servers speak a newer one. `message_max` caps a message's lifetime.
     pub(crate) async fn run(self: Rc<Self>, message_max: Duration) {
         let peers = &self.owners.peers;
         self.metrics.epoch.store(peers.ring.epoch(), Ordering::Relaxed);
@@ -168,7 +169,8 @@ impl Membership {
         );
     }
 
-    /// Whether this disk's GC count must stand still, because a witness has yet to compare it.
+    /// Whether this disk's GC count must not advance, because rollback detection has yet to compare it with a peer's
+    /// record of it.
     pub(crate) fn is_count_frozen(&self) -> bool {
         let peers = &self.owners.peers;
         self.is_count_frozen.get() || peers.others().any(|server| peers.is_barred(server))
@@ -201,7 +203,8 @@ impl Membership {
         self.metrics.to_compare.store(0, Ordering::Relaxed);
     }
 
-    /// Returns once the view has all that this server wishes for.
+    /// Keeps trying to upgrade the view, until it has the protocol and the mode of database 0 that this server
+    /// requests.
     async fn upgrade_when_due(&self) {
         while self.views.view().granted(self.wish).is_some() {
             self.try_upgrade().await;
@@ -230,7 +233,7 @@ impl Membership {
             peers.others().filter(|&server| new.has(server) && peers.is_partner(server)).filter(is_open);
         let left: usize =
             open.map(|server| self.anti_entropy[RecordKind::QuorumKey].with(server).shared.len()).sum();
-        // A server that leaves must not take a hint with it.
+        // A server that leaves must first deliver all its hints, or they would be lost.
         let has_hints = !new.has(peers.me) && !replica.hint_targets().is_empty();
         let is_done = left == 0 && !has_hints && !lacks_vote && self.has_handed_over.get();
         ChangeProgress {
@@ -239,8 +242,9 @@ impl Membership {
         }
     }
 
-    /// Ends the change, if it is this server's job and all servers have confirmed. While some are `awaited`, only a few
-    /// of those are asked.
+    /// Ends the change, if this server is responsible for that and all servers have confirmed. `awaited` lists the
+    /// servers that had not confirmed at the last attempt. They are polled first, a few at a time, and all servers only
+    /// once they have confirmed.
     async fn try_finish(&self, awaited: &mut Vec<ServerIndex>) {
         let peers = &self.owners.peers;
         let view = self.views.view();
@@ -250,7 +254,7 @@ impl Membership {
         }
         let unless_confirmed = async |server| {
             let standing = self.fetch_standing(server).await;
-            // A server that is done in another view says nothing about this change.
+            // A confirmation from a server in another view does not apply to this change.
             let has_confirmed =
                 standing.is_some_and(|standing| standing.is_done && standing.view.epoch == view.epoch);
             if has_confirmed { None } else { Some(server) }
@@ -272,7 +276,8 @@ impl Membership {
         }
     }
 
-    /// Whether the next step is this server's job: it is the first server of the old layout that is up.
+    /// Whether this server is responsible for proposing the next view, as the first server of the old layout that is
+    /// up.
     fn is_first(&self) -> bool {
         self.first() == Some(self.owners.peers.me)
     }
@@ -284,8 +289,8 @@ impl Membership {
         olds.find(|&server| server == peers.me || peers.is_up(server))
     }
 
-    /// Names the disks, upgrades the protocol or changes the mode of database 0, if it is this server's job and all
-    /// servers reply.
+    /// Proposes a view that records the servers' disks, upgrades the protocol or changes the mode of database 0. Does
+    /// nothing unless this server is responsible for that and all servers reply.
     async fn try_upgrade(&self) {
         let view = self.views.view();
         if !self.is_first() {
@@ -323,7 +328,8 @@ impl Membership {
         let mut ballot = self.views.next_ballot();
         let mut agreed = 0;
         let present = self.views.view();
-        // A view that was accepted before needs only a majority. Its proposer may be lost.
+        // Resuming a view that this server has already accepted needs only a majority, because its proposer may be
+        // lost.
         let is_taken_up = self.views.accepted().as_ref() == Some(&own);
         let is_enough = |votes| present.is_decided_by(votes, &own) || is_taken_up && old.is_decided_by(votes);
         let deadline = Instant::now() + DECIDE_MAX;
@@ -400,7 +406,8 @@ impl Membership {
             answers.extend(answer);
         }
         if view.is_some() && peers.is_large() {
-            // A server that has the proposal needs only a ping to learn the decision.
+            // Wait briefly for the remaining voters: a server that has accepted the proposal can learn the decision
+            // from a mere ping.
             let _ = timeout(ANSWER_MAX, asked.count()).await;
         }
         answers
@@ -438,7 +445,8 @@ impl Membership {
             MemberState::Silent { since_ms: ms(since) }
         };
         let Some(standing) = self.fetch_standing(server).await else { return silent() };
-        // The advice for another disk is to empty it, which would destroy the data of a cluster that works.
+        // Report such a server as silent. The advice for `OtherDisk` is to empty the disk, which would destroy the data
+        // of a working cluster.
         if self.serves_another_cluster(server, &standing).await {
             return silent();
         }

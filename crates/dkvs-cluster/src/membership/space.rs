@@ -1,7 +1,7 @@
 //! Checks that the servers have disk space for the data that a membership change gives them.
 //!
-//! Keys spread evenly, so a new server gets as much as its part of the ring. A bundle does not spread: each of its new
-//! owners gets all of it, also a member that takes it over from a server that leaves.
+//! Keys spread evenly, so a new server receives data in proportion to its share of the ring. A bundle does not spread:
+//! each new owner receives all of it, including an existing member that takes it over from a leaving server.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ impl Membership {
         check_space(view, next, standings, &bundles)
     }
 
-    /// Asks the members that have just answered.
+    /// Fetches the sizes of the bundles from the members in `standings` that hold data.
     async fn bundle_lens(&self, standings: &Standings) -> BundleLens {
         let servers = self.owners.peers.ring.servers();
         let holding = standings.iter().filter(|(_, standing)| standing.bytes > 0);
@@ -87,8 +87,8 @@ fn check_space(view: &View, next: &View, standings: &Standings, bundles: &Bundle
     Ok(())
 }
 
-/// The bytes of all copies in the old layout. A server that is down or has lost its disk is taken to hold as much for
-/// each of its virtual nodes as the others do.
+/// Estimates the bytes of all copies in the old layout. A server that is down or has lost its disk is assumed to hold
+/// as much per virtual node as the others.
 fn estimate_stored(view: &View, next: &View, standings: &Standings) -> u128 {
     let mut all_nodes = 0;
     let mut known_nodes = 0;

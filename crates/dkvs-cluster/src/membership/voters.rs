@@ -1,8 +1,8 @@
 //! Keeps a membership change from relying on a server whose disk has lost votes on registers.
 //!
-//! Such a server neither hands over registers nor takes any. A change may leave it out only if the servers that do vote
-//! are a quorum of every key's owners, in both layouts. Then one of them has each decided state, and a quorum of the
-//! new owners gets it. Otherwise the command is refused, and a change that is under way waits.
+//! Such a server neither sends nor receives registers. A change may leave it out only if the servers that do vote are a
+//! quorum of every key's owners, in both layouts. Then some voter has each decided state, and a quorum of the new
+//! owners receives it. Otherwise the command is refused, and a change that is under way waits.
 
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;
@@ -18,7 +18,8 @@ use super::disks::Standings;
 use super::{ANSWER_MAX, FINISH_POLL, Membership};
 
 impl Membership {
-    /// Whether this server has lost votes, and no change needs it. It then holds up nothing.
+    /// Whether this server has lost votes, and no membership change needs it to vote. Such a server does not delay the
+    /// transfer of registers.
     pub(crate) fn is_left_out(&self) -> bool {
         let is_needed = self.owners.peers.ring.is_changing() && !self.is_dispensable.get();
         self.owners.replica.voting() == Voting::No && !is_needed
@@ -46,7 +47,8 @@ impl Membership {
         }
     }
 
-    /// Checks that the change to `next` can end. One that gives up a disk is always allowed: there is no way back.
+    /// Checks that enough servers vote for the change to `next` to end. A change that retires a lost disk is always
+    /// allowed, because that disk cannot come back.
     pub(super) async fn check_voters(&self, next: &View, standings: &Standings) -> Result<(), String> {
         let peers = &self.owners.peers;
         if !next.lost.is_empty() || !peers.ring.features().has_registers() {

@@ -1,7 +1,7 @@
 //! Counts the keys in clients' requests, and reports the busiest ones together with the Redis front end's activity.
 //!
-//! An operation reaches several servers, but counts at one: a read where its value is fetched, and a write where its
-//! client has sent it. The keys inside a bundle are visible only to the front end, which counts them.
+//! An operation reaches several servers, but is counted at only one: a read where its value is fetched, and a write
+//! where its client sent it. The keys inside a bundle are visible only to the front end, which counts them.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl Activity {
             | ClientRequest::ReadMany(_)
             | ClientRequest::ReadRange(_)
             | ClientRequest::ReadRegisters(_) => {}
-            // These are no operations on one key, or only parts of one.
+            // These requests concern no single key, or are only part of an operation.
             ClientRequest::List(_)
             | ClientRequest::ListItems(_)
             | ClientRequest::ReadRun(_)

@@ -8,9 +8,10 @@
 //! The state is computed once a second and on each query, without waiting for the disk or a peer.
 //!
 //! Pings and small values travel by UDP, so a firewall that blocks TCP would go unnoticed until the first large value.
-//! The monitor therefore opens a TCP connection to its neighbors periodically, and to the other peers round robin.
-//! A call that fails to connect proves nothing, because packet loss has the same effect. It only gets its peer probed
-//! within a second. A peer that seems blocked is probed each second, so that the state ends with its cause.
+//! The monitor therefore opens a TCP connection to its neighbors periodically, and to the other peers round robin. A
+//! call that fails to connect proves nothing, because packet loss has the same effect. It only triggers a probe of that
+//! peer within a second. A peer that seems blocked is probed every second, so that the state clears as soon as the
+//! block is lifted.
 //!
 //! Not detected: a disk that hangs while nothing is written, and a firewall between a client and this server.
 
@@ -50,7 +51,8 @@ const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
 /// A certificate with less than 14 days left is reported as expiring.
 const CERTIFICATE_LEFT_MS_MIN: u64 = 14 * 86_400_000;
 
-/// Servers that restart together with another `redis_db0` have changed the mode by then.
+/// The time after startup during which a differing `redis_db0` is not reported. Servers that restart together with a
+/// new setting have switched the cluster's mode by then.
 const VOTE_TIME: Duration = Duration::from_secs(3);
 
 /// Ping intervals between two rounds of TCP probes.
@@ -71,7 +73,7 @@ pub(crate) struct Findings {
     pub(crate) health: Health,
     pub(crate) certificate_expires: Option<WallMs>,
     pub(crate) lags: Vec<LagReport>,
-    /// Whether it does not know yet if it is `filling`.
+    /// Whether this server cannot tell yet if its state is `filling`.
     pub(crate) is_unsure: bool,
     /// Servers that answered by UDP and not by TCP when they were last probed.
     tcp_blocked: BTreeSet<ServerName>,
@@ -100,7 +102,7 @@ pub(crate) struct Monitor {
 #[derive(Default)]
 struct Facts<'a> {
     exclusion: Option<Exclusion>,
-    /// Whether its disk is empty, and another datacenter has not answered since it started.
+    /// Whether this server's disk is empty, and some other datacenter has not answered since startup.
     awaits_far_views: bool,
     store_failure: Option<Arc<str>>,
     /// The error that keeps flushes from succeeding, if writes are refused for it.
@@ -115,11 +117,11 @@ struct Facts<'a> {
     /// How far this server's clock is ahead of the others'.
     clock_error_ms: i64,
     is_filling: bool,
-    /// Whether it has yet to pull a large collection.
+    /// Whether this server still has to pull a large collection from other owners.
     is_behind: bool,
     largest: Largest,
     has_lost_votes: bool,
-    /// The servers that have long failed to confirm this one's disk, so that it does not vote.
+    /// The witnesses whose confirmation of this server's disk is overdue. The server does not vote without it.
     overdue_witnesses: Vec<&'a ServerName>,
     /// The cluster's mode of Redis database 0, if this server is set to another.
     other_db0: Option<Db0>,
@@ -212,8 +214,8 @@ impl Monitor {
         self.published.lock().long_step = overdue.max_by_key(|step| step.age_ms);
     }
 
-    /// Probes the peers that are in doubt, and those of a regular `round`. One at a time, so that it needs only one
-    /// file descriptor.
+    /// Probes the peers that failed to connect or seem blocked, plus those that a periodic `round` selects. Probes run
+    /// one at a time, so that they need only one file descriptor.
     async fn probe_tcp(&self, round: Option<usize>) {
         let peers = &self.owners.peers;
         let visited = round.and_then(|round| peers.successors().nth(round % peers.ring.servers().len()));
@@ -239,7 +241,8 @@ impl Monitor {
     }
 }
 
-/// Whether a peer answers pings while two TCP connections fail. A peer that is restarting does not.
+/// Whether a peer answers pings while two TCP connections to it fail. The repetition rules out a peer that is merely
+/// restarting.
 async fn is_tcp_blocked(peers: &Peers, server: ServerIndex) -> bool {
     peers.is_up(server)
         && connection_fails(peers, server).await
@@ -320,7 +323,7 @@ impl Facts<'_> {
                 format!("the cluster's mode is {}, until all servers are set like this one", db0.name());
             Health::new(HealthState::Db0Differs, reason)
         } else if self.is_filling {
-            // It outranks all states that are no faults, because a rolling restart waits for its end.
+            // `Filling` outranks all other states that are not faults, because a rolling restart waits for it to end.
             Health::new(HealthState::Filling, "it serves, and gets its keys from the other servers")
         } else if self.is_behind {
             Health::new(
@@ -343,7 +346,7 @@ impl Facts<'_> {
     }
 }
 
-/// It names no key, because the reason goes to the log.
+/// Describes an overdue long step. The text omits the key, because it is also written to the log.
 fn describe_long_step(step: &LongStepReport) -> String {
     let LongStepReport { db, age_ms, script, .. } = step;
     let subject = if step.is_script() { format!("the script {script}") } else { "a command or MULTI".into() };

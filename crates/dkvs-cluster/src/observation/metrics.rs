@@ -35,7 +35,7 @@ pub struct Metrics {
     pub(crate) eviction: Arc<EvictionMetrics>,
     expired_keys: Arc<AtomicU64>,
     commits: Arc<CommitTimes>,
-    /// `None` without a disk.
+    /// The disk usage of the store; `None` if the data is in memory.
     disk: Option<Arc<Usage>>,
     network: Arc<Counters>,
     gc_watched: Arc<dkvs_metrics::Gauge>,

@@ -1,4 +1,5 @@
-//! What a server reports about itself. It reads the state and the counters of the mechanisms, which do not know it.
+//! What a server reports about itself. These modules read the state and counters of the other mechanisms, which do not
+//! depend on them.
 //!
 //! | module | job |
 //! |---|---|

@@ -216,7 +216,7 @@ impl Status {
     fn peer(&self, server: ServerIndex) -> PeerReport {
         let Owners { peers, replica, .. } = &*self.owners;
         let mut view = peers.view_of(server);
-        // A failed connection counts only while the monitor's probes fail too.
+        // A failed connection is reported only while the monitor's TCP probes fail too.
         if self.metrics.health.is_tcp_blocked(peers.name(server)) {
             view = view.shown(peers.now());
         }
@@ -270,7 +270,7 @@ impl Status {
     }
 }
 
-/// All parts of a record appear as one sibling, with their merged value.
+/// Lists the siblings of a record. The parts of a key that merges appear as one sibling, with their merged value.
 fn sibling_reports(record: &Record) -> Vec<SiblingReport> {
     let merged = MergedValue::of(record, 0).zip(record.parts().last()).map(|(reading, part)| {
         let body = merged_value(&reading).map_or(Body::Tombstone, |value| Body::Value(value.bytes));

@@ -1,4 +1,4 @@
-//! The way back to a client. It counts each request with its outcome and latency.
+//! Sends the reply to a client, and records the request's outcome and latency in the metrics.
 
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
@@ -18,11 +18,12 @@ use tokio::time::Instant;
 pub(crate) struct ClientReply {
     reply: Responder,
     requests: Arc<Requests>,
-    /// `None` for a forwarded request, which the forwarding server counts, and for registers and runs, which count by
-    /// key.
+    /// The operation to count in the metrics. `None` for a forwarded request, which the forwarding server counts, and
+    /// for registers and runs, which are counted per key.
     operation: Option<Operation>,
     arrived: Instant,
-    /// Its background work follows the latency. Empty for a request that waits or scans by its nature.
+    /// Receives the request's latency, by which it throttles background work. Empty for requests that inherently wait
+    /// or scan.
     replica: Weak<Replica>,
 }
 
@@ -112,8 +113,8 @@ fn outcome_of(operation: Operation, copy: &OwnCopy) -> Outcome {
     if operation == Operation::Read { found(&copy.values) } else { Outcome::Ok }
 }
 
-/// Whether background work gives way to a request. Probes of front ends and idle watches come all the time, and a
-/// backup or the copy of a large collection must not give way to itself.
+/// Whether background work must yield to a request. Probes from front ends and idle watches are excluded because they
+/// arrive constantly. Backups and copies of large collections are excluded because they would yield to themselves.
 pub(crate) fn is_foreground(request: &ClientRequest) -> bool {
     if let ClientRequest::ReadPages(read) = request {
         return !read.prefetch.is_empty();

@@ -1,4 +1,4 @@
-//! The limits of a key in a request.
+//! Validates the keys, item names and ranges in requests.
 
 use dkvs_core::item::{ItemError, ItemName, SORT_KEY_LEN_MAX, check_partition_key, has_mark};
 use dkvs_core::limits::KEY_LEN_MAX;
@@ -19,7 +19,8 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Refuses a put with a malformed item's name, or with any while older servers would place it elsewhere.
+/// Refuses a put whose item name is malformed. Refuses all items while the cluster has older servers, which would place
+/// them on other owners.
 pub(crate) fn check_item(key: &[u8], ring: &Ring) -> Result<(), Refusal> {
     if !has_mark(key) {
         return Ok(());

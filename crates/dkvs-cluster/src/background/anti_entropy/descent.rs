@@ -35,7 +35,7 @@ impl AntiEntropyRound<'_> {
         Ok(differing)
     }
 
-    /// Those of `nodes` whose hashes differ at the peer.
+    /// Returns the `nodes` whose hashes differ at the peer.
     pub(super) async fn differing(&self, level: u8, nodes: &[Node]) -> Result<Vec<Node>, Halt> {
         let replica = &self.owners.replica;
         let compare = async |nodes: &[Node]| {
@@ -61,7 +61,8 @@ impl AntiEntropyRound<'_> {
             let has_filled_page = partition == partition_at(&after);
             after = reached;
             if has_filled_page && self.has_sums() {
-                // Otherwise it is equal or rests, and only lies between two that differ.
+                // A partition outside `run` is equal or resting. It was only scanned because it lies between two that
+                // differ.
                 if run.iter().any(|leaf| partition_of(leaf) == partition) {
                     self.compare_large(after).await?;
                 }
@@ -72,7 +73,8 @@ impl AntiEntropyRound<'_> {
         Ok(())
     }
 
-    /// Repairs a page of keys after a storage key. Returns where it ends, unless that is with partition `until`.
+    /// Compares and repairs one page of keys, starting after the storage key `after`. Returns the last storage key of
+    /// the page, or `None` if the page reaches the end of partition `until`.
     pub(super) async fn compare_page(&self, after: &Bytes, until: Partition) -> Result<Option<Bytes>, Halt> {
         let mut has_pushed = false;
         loop {
@@ -110,7 +112,7 @@ impl AntiEntropyRound<'_> {
                 Repair::Merge => {
                     let on_both = self.copy_missing(&differences).await?;
                     if self.is_ahead.get() == Some(true) && !has_pushed && !on_both.is_empty() {
-                        // The same keys are compared again, so that only those are pulled which still differ.
+                        // Compare the page again after the push, so that only the keys that still differ are pulled.
                         self.push_all(on_both).await?;
                         has_pushed = true;
                         continue;

@@ -1,10 +1,11 @@
-//! Anti-entropy for a large partition, as the [items](dkvs_core::item) of one partition key can make it.
+//! Anti-entropy for a large partition, such as one that holds many [items](dkvs_core::item) with the same partition
+//! key.
 //!
 //! One Merkle leaf covers the whole partition, so it cannot say where two copies differ. And under steady writes the
 //! leaves always differ, by the writes in flight. Two things bound the cost:
 //!
 //! - The servers compare one XOR for each 1,024 entries, and single digests only where those differ.
-//! - While the writes go on, the partition then *rests* for a hundred times as long as the XORs took.
+//! - While writes continue, the partition then *rests*: rounds skip it for a hundred times as long as the XORs took.
 //!
 //! A restart, a dropped hint and a membership change end the rest, because they are how an owner misses writes.
 
@@ -22,16 +23,17 @@ use tokio::time::Instant;
 
 use super::{AntiEntropyRound, Halt, unexpected};
 
-/// So a pair spends at most a hundredth of its time on a partition that differs only by writes in flight.
+/// The length of a rest, as a multiple of the comparison's duration. A pair thus spends at most 1% of its time on a
+/// partition that differs only by writes in flight.
 const REST_PER_COMPARISON: u32 = 100;
 
-/// The large partitions that the rounds with one peer leave out for now.
+/// The large partitions that rounds with one peer currently skip.
 #[derive(Default)]
 pub(super) struct Rests(RefCell<BTreeMap<Partition, Rest>>);
 
 struct Rest {
     until: Instant,
-    /// This server's leaf when it last looked.
+    /// The hash of this server's Merkle leaf at the last check. A new hash means that writes continue.
     leaf: Option<EntryHash>,
 }
 
@@ -40,7 +42,8 @@ impl Rests {
         self.0.borrow_mut().clear();
     }
 
-    /// Whether a partition with this leaf still rests. If the writes have stopped, a difference is a real one.
+    /// Returns whether the partition still rests, given its current leaf hash. The rest ends early if writes have
+    /// stopped, because any difference is then a real one.
     fn continue_or_end(&self, partition: Partition, leaf: Option<EntryHash>) -> bool {
         let mut rests = self.0.borrow_mut();
         let Some(rest) = rests.get_mut(&partition) else { return false };
@@ -54,12 +57,12 @@ impl Rests {
 }
 
 impl AntiEntropyRound<'_> {
-    /// Whether the peer compares sums of this kind of record.
+    /// Whether this kind of record and the cluster's protocol support comparing XOR sums of digests.
     pub(super) fn has_sums(&self) -> bool {
         self.kind == RecordKind::QuorumKey && self.owners.peers.ring.features().speaks(ITEMS_PROTOCOL)
     }
 
-    /// Whether this round leaves out a partition that differs.
+    /// Returns whether a differing partition is resting, and if so marks the round as incomplete.
     pub(super) fn skip_if_resting(&self, partition: Partition) -> bool {
         let is_resting = self.rests.continue_or_end(partition, self.leaf(partition));
         self.has_left_out.set(self.has_left_out.get() || is_resting);
@@ -86,7 +89,8 @@ impl AntiEntropyRound<'_> {
         Ok(())
     }
 
-    /// Compares single digests up to `end` at least, or else through the partition. Returns where to go on.
+    /// Compares single digests up to at least `end`, or to the end of the partition if `end` is `None`. Returns the
+    /// storage key to resume after, or `None` if the partition is finished.
     async fn compare_pages(&self, mut after: Bytes, end: Option<&Bytes>) -> Result<Option<Bytes>, Halt> {
         let partition = partition_at(&after);
         while end.is_none_or(|end| after < end) {

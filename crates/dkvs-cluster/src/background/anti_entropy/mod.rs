@@ -65,24 +65,24 @@ use crate::shared::kind::comparison;
 use crate::shared::owners::Owners;
 use crate::shared::peers::{CAPACITY_PAUSE, Transfer, another_question};
 
-/// Delay before differing partitions are rechecked. Writes in flight land sooner. A server may have to wait for it
-/// with each peer in a row, so it shrinks in a large cluster.
+/// Delay before differing partitions are rechecked, so that writes in flight can land. A server may pay this delay for
+/// each peer in sequence, so it is shortened in a large cluster.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a near peer may work on a comparison.
+/// The processing time that a peer in the same datacenter is allowed for one comparison.
 const COMPARE_MAX: Duration = Duration::from_secs(1);
 
-/// About the bytes that a comparison has for each hash.
+/// The approximate size of one hash in a comparison message, in bytes.
 const HASH_LEN: usize = 20;
 
 /// Attempts while the peer is busy with a third server. Together they outlast most rounds. With fewer, servers on the
 /// same schedule would collide every time.
 const VISIT_TRIES: u32 = 10;
 
-/// Runs, and messages with hashes, that are under way to a distant peer.
+/// How many ranges of partitions, or messages of hashes, are compared concurrently with a distant peer.
 const DISTANT_AT_ONCE: usize = 16;
 
-/// About how fast keys are repaired one by one, however high the rate limit is.
+/// The approximate top speed of repairing keys one by one, however high the rate limit is.
 const SINGLE_KEYS_BYTES_PER_S: u64 = 16 << 20;
 
 const UNWANTED_MAX: usize = 1_024;
@@ -133,10 +133,11 @@ struct AntiEntropyRound<'a> {
     exchanges: ExchangePermits,
     unwanted: &'a RefCell<Unwanted>,
     rests: &'a Rests,
-    /// Whether a record was skipped because one side could not send or accept it, or because its partition rests.
+    /// Whether a record was skipped, because one side could not send or accept it or because its partition is
+    /// [resting](large).
     has_left_out: Cell<bool>,
-    /// Whether this server had the newer record of most keys that it has last pulled from a distant peer. Hashes do not
-    /// tell which of two records is newer, and a wrong guess sends a value across twice.
+    /// Whether this server had the newer record for most keys of its last pull from a distant peer. Hashes do not show
+    /// which of two records is newer, and a wrong guess about the direction transfers a value twice.
     is_ahead: Cell<Option<bool>>,
 }
 
@@ -145,7 +146,7 @@ impl AntiEntropyRound<'_> {
         self.owners.peers.is_distant(self.server)
     }
 
-    /// Asks the peer. Retries for a while if it is overloaded or busy with a third server.
+    /// Sends a comparison to the peer. Retries for a while if the peer is overloaded or busy with a third server.
     async fn ask(&self, compare: Compare) -> Result<RepairAnswer, Halt> {
         let hashes = match &compare {
             Compare::Hashes { nodes, .. } => nodes.len(),

@@ -1,8 +1,9 @@
-//! The course of one round: what the pair may compare, which partitions rest, and how many go at once.
+//! Runs one anti-entropy round with a peer: decides which partitions to compare, which to skip, and how many to compare
+//! concurrently.
 //!
-//! A *far* peer is in another datacenter, and such pairs [are staggered](crate::shared::datacenters::stagger). A
-//! *distant* peer is far, or at least 20 ms away. Distant pairs keep more messages under way, as many as the window of
-//! their path allows.
+//! A *far* peer is in another datacenter, and rounds with such peers [are
+//! staggered](crate::shared::datacenters::stagger). A *distant* peer is far, or at least 20 ms away. Distant pairs keep
+//! more messages in flight, as many as the send window of their network path allows.
 
 use dkvs_core::merkle::{LEAF_LEVEL, Node, PartitionSet};
 use dkvs_core::ring::position::{PARTITIONS, Partition};
@@ -19,7 +20,8 @@ const RUN_MAX: usize = 256;
 const GAP_MAX: u16 = 8;
 const RUNS_AT_ONCE: usize = 4;
 
-/// To a distant peer a round trip costs more than the digests of so many keys, so a gap may have them.
+/// With a distant peer, a round trip costs more than the digests of this many keys. So a run may bridge a gap of equal
+/// partitions that holds about that many.
 const DISTANT_GAP_KEYS: u64 = 64;
 const DISTANT_GAP_MAX: u16 = 256;
 
@@ -37,9 +39,9 @@ impl AntiEntropyRound<'_> {
         if self.is_being_filled() {
             return Ok(RoundEnd::Later);
         }
-        // With many peers, even the roots are compared one at a time.
+        // In a large cluster, even the root hashes are compared with one peer at a time.
         let first = if self.owners.peers.is_large() { Some(self.exchange_lock.lock().await) } else { None };
-        // Only now, so that pings never queue behind a round for each peer.
+        // Pace only after taking the lock, so that pings never queue behind one waiting round per peer.
         self.owners.peers.pace(self.server).await;
         let moved_before = self.pair.moved.get();
         if self.differing(0, &[Node::ROOT]).await?.is_empty() {
@@ -52,7 +54,7 @@ impl AntiEntropyRound<'_> {
         }
         let _only_one = if let Some(held) = first { held } else { self.exchange_lock.lock().await };
         if matches!(extent, Extent::All) {
-            // The round that has held the lock may have begun to move records.
+            // Check again, because the round that held the lock before may have begun to move records.
             extent = self.extent().await?;
         }
         let exchanged = match extent {
@@ -81,7 +83,8 @@ impl AntiEntropyRound<'_> {
         })
     }
 
-    /// Tells the lag of a datacenter that the peer has all that this server had when the round `began`.
+    /// Reports to the lag tracker of `datacenter` that the peer has everything that this server had when the round
+    /// `began`. Does nothing if the round skipped a record.
     pub(super) fn note_compared(&self, datacenter: &str, began: Instant) {
         let peers = &self.owners.peers;
         let there = peers.others().filter(|&other| !peers.ring.is_far(other, self.server));
@@ -91,7 +94,7 @@ impl AntiEntropyRound<'_> {
         }
     }
 
-    /// The most equal partitions between two that differ in one run.
+    /// The longest gap of equal partitions that one run may bridge.
     fn gap_max(&self) -> u16 {
         let ring = &self.owners.peers.ring;
         let totals = self.owners.replica.totals_of(self.kind);
@@ -108,7 +111,8 @@ impl AntiEntropyRound<'_> {
         if differing.is_empty() {
             return Ok(());
         }
-        // Writes in flight do not explain a difference in most partitions.
+        // Recheck after a pause, to rule out writes in flight. A near peer needs no recheck if most partitions differ,
+        // because writes in flight cannot explain that.
         if 2 * differing.len() <= within.len() || self.pair.is_far {
             sleep(CONFIRM_PAUSE / if self.pair.is_far { 1 } else { self.owners.peers.intervals_per_cycle() })
                 .await;

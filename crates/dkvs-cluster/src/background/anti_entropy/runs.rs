@@ -1,15 +1,17 @@
-//! Fills a peer in bulk: where it lacks most keys, it gets all entries in their order on the disk.
+//! Bulk transfer for anti-entropy. A peer that lacks most keys of a range is sent *runs*: batches of consecutive
+//! entries, in their order on disk.
 //!
 //! ```text
 //!   compare a page of digests ──the peer lacks most──> push a run that begins with that page ──> compare the next page
 //! ```
-//! A run is ten pages of short records, so it saves most comparisons, and all point reads. Each comparison checks the
-//! guess again, which bounds what is sent in vain. Keys that only the peer has are left to the next round.
+//! With short records, a run covers about ten pages of digests, so it saves most comparisons and all point reads. The
+//! comparison after each run checks again that the peer lacks most keys, which bounds the data sent needlessly. Keys
+//! that only the peer has are left to the next round.
 //!
-//! Records are merged. Of registers, only the decided states are [copied](crate::requests::register), and the others
-//! are proposed again.
+//! The peer merges the records of quorum keys. A register's state is [copied](crate::requests::register) only if it is
+//! decided, and is proposed again otherwise.
 //!
-//! Only near peers get runs. To a distant one, bytes cost more than reads.
+//! Distant peers get no runs, because sending them needless bytes costs more than the reads that runs save.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -30,24 +32,25 @@ use crate::shared::kind::{Repair, repair_of};
 /// A server counts as being filled for this long after a run has arrived.
 const FILLING_STAYS: Duration = Duration::from_secs(2);
 
-/// How far runs have come.
+/// How much of a range the pushed runs have covered.
 pub(super) enum Pushed {
     /// The page has to be repaired key by key.
     Nothing,
     /// The peer has all records up to this storage key.
     Until(Bytes),
-    /// It has all records of the range.
+    /// The peer has all records of the range.
     All,
 }
 
 impl AntiEntropyRound<'_> {
-    /// Whether another server pushes runs to this one. A round of its own would only fetch the same records again.
+    /// Whether another server is pushing runs to this one. A round started here would only fetch the same records
+    /// again.
     pub(super) fn is_being_filled(&self) -> bool {
         self.owners.peers.run_arrived_at[self.kind].get().is_some_and(|at| at.elapsed() < FILLING_STAYS)
     }
 
-    /// Pushes runs over a page if the peer lacks three quarters of it. The page begins `after` a storage key, and was
-    /// compared up to `last`, or to the end of partition `until` if that is empty.
+    /// Pushes runs that cover a page, if the peer lacks at least three quarters of its keys. The page begins after the
+    /// storage key `after`. It was compared up to `last`, or to the end of partition `until` if `last` is empty.
     pub(super) async fn push_runs(
         &self,
         page: &Differences<'_>,
@@ -97,7 +100,7 @@ impl AntiEntropyRound<'_> {
         Ok(run.end.map_or(Pushed::All, Pushed::Until))
     }
 
-    /// Like [`Self::push_records`]. The states that cannot be copied are proposed again.
+    /// Like [`Self::push_records`], but for registers. States that cannot be copied are proposed again.
     async fn push_registers(
         &self,
         after: Bytes,
@@ -136,7 +139,8 @@ impl AntiEntropyRound<'_> {
         Ok(run.end.map_or(Pushed::All, Pushed::Until))
     }
 
-    /// Sends a run of `len` bytes within the rate limit and the window. `None` if the peer refuses it for good.
+    /// Sends a run of `len` bytes within the rate limit and the send window. Returns `None` if the peer refuses it
+    /// permanently.
     async fn send_run<A>(
         &self,
         len: usize,

@@ -1,4 +1,4 @@
-//! Decides when the next round with a peer begins.
+//! Schedules the anti-entropy rounds with one peer: periodic rounds, extra rounds on request, and retries.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -24,7 +24,7 @@ use crate::shared::owners::Owners;
 const RETRY: Duration = Duration::from_secs(1);
 const AFTER_REPAIR: Duration = Duration::from_millis(100);
 
-/// The time between the first rounds with two peers. All servers may start at once.
+/// The spacing between the first rounds with successive peers. It spreads the load when all servers start at once.
 const FIRST_ROUND_STEP: Duration = Duration::from_millis(100);
 
 /// The rounds for one kind of record with one peer.
@@ -34,11 +34,12 @@ pub(crate) struct AntiEntropySchedule {
     pub(crate) owners: Rc<Owners>,
     pub(crate) anti_entropy: Rc<AntiEntropy>,
     pub(crate) registers: Rc<Registers>,
-    /// All near peers share one, and so do all far ones. So this server exchanges a kind with one of each at a time.
+    /// One lock is shared by all near peers, and another by all far peers. So this server exchanges each kind of record
+    /// with at most one near and one far peer at a time.
     pub(crate) exchange_lock: Rc<Mutex<()>>,
 }
 
-/// What a round leaves for the next one.
+/// The state that carries over from one round to the next.
 #[derive(Default)]
 struct RoundMemory {
     unwanted: RefCell<Unwanted>,
@@ -53,7 +54,7 @@ impl AntiEntropySchedule {
         let Self { kind, server, ref owners, ref anti_entropy, .. } = self;
         let peers = &owners.peers;
         let pair = anti_entropy.with(server);
-        // The present membership change needs a complete round with this peer.
+        // A partner is a peer with which the current membership change needs a complete round.
         let is_partner = peers.is_partner(server);
         if anti_entropy.interval.is_zero() && !is_partner || pair.shared.is_empty() {
             return;
@@ -100,7 +101,7 @@ impl AntiEntropySchedule {
         }
     }
 
-    /// Runs one round. If it is complete, the lag and a membership change learn of it.
+    /// Runs one round. A complete round is reported to the lag tracker, and counts towards a membership change.
     async fn round(&self, memory: &RoundMemory) -> Result<RoundEnd, Halt> {
         let pair = self.anti_entropy.with(self.server);
         let round = AntiEntropyRound {
@@ -129,14 +130,15 @@ impl AntiEntropySchedule {
             round.note_compared(datacenter, began);
         }
         if self.owners.peers.is_partner(self.server) && !pair.is_settled.get() {
-            // `Done` makes the peer sync its disk. The round has sent none if the roots agreed, and has otherwise
-            // ignored the answer.
+            // `Done` makes the peer sync its disk. Send it again here: the round skips it if the roots agree, and
+            // otherwise ignores the reply.
             pair.is_settled.set(!round.has_left_out.get() && round.ask(Compare::Done).await.is_ok());
         }
         Ok(ended)
     }
 
-    /// The pause before a round that has to follow; `None` if the two servers agree, or this one could move nothing.
+    /// The delay before a follow-up round. `None` if no follow-up is needed, because the servers agree or the round
+    /// transferred nothing.
     fn next_extra_round(&self, ended: Result<RoundEnd, Halt>) -> Option<Duration> {
         match ended {
             Ok(RoundEnd::Agreed | RoundEnd::Repaired(0)) => None,
@@ -157,7 +159,7 @@ impl AntiEntropySchedule {
         self.owners.peers.far_datacenter(self.server)
     }
 
-    /// Whether only a round can tell how far the peer's datacenter is behind.
+    /// Whether the lag of the peer's datacenter is unknown until a round has completed.
     fn is_lag_unknown(&self) -> bool {
         self.far_datacenter().is_some_and(|datacenter| self.owners.lags.is_unsure(datacenter))
     }

@@ -23,7 +23,7 @@ use super::{AntiEntropyRound, Halt};
 use crate::shared::owners::{FetchedRecord, Owners, len_of, without_digests};
 use crate::shared::peers::{CAPACITY_PAUSE, Transfer, another_question};
 
-/// How often an overloaded peer is asked.
+/// The most attempts at one request while the peer is overloaded.
 const CAPACITY_TRIES: u32 = 50;
 
 /// Exchange permits that one batch takes.
@@ -32,7 +32,7 @@ const PERMITS_PER_BATCH: u32 = 4;
 /// Per-record overhead charged to the rate limit, in bytes.
 pub(super) const RECORD_LEN: usize = 256;
 
-/// The records that a run pulls from a distant peer to learn which side is ahead.
+/// How many records are pulled from a distant peer as a sample, to learn which side has the newer ones.
 const SAMPLE_LEN: usize = 5;
 
 /// The keys of one page whose digests the other side lacks.
@@ -75,8 +75,8 @@ impl AntiEntropyRound<'_> {
             drop((permits, in_use));
             match merged {
                 Some(()) => self.pair.moved.set(self.pair.moved.get() + entries.len() as u64),
-                // The peer permanently refuses one of them, so send them one by one. Only that tells whether the
-                // round leaves one out.
+                // The peer permanently refuses some record of the batch. Send them one by one, which delivers the rest
+                // and shows whether the round is incomplete.
                 None => self.exchange_each(&rest_of_keys[..len]).await?,
             }
             rest_of_keys = &rest_of_keys[len..];
@@ -147,7 +147,7 @@ impl AntiEntropyRound<'_> {
         Ok(())
     }
 
-    /// The first keys, as many as should go in one message.
+    /// The longest prefix of `keys` that should be sent in one message.
     fn next_batch<'k>(&self, keys: &'k [Bytes]) -> &'k [Bytes] {
         let records_max = self.owners.peers.window(self.server).records_per_message().min(RECORDS_MAX);
         &keys[..keys.len().min(records_max)]
@@ -157,7 +157,8 @@ impl AntiEntropyRound<'_> {
         self.owners.peers.window(self.server).saw_records(entries.len(), len_of(entries));
     }
 
-    /// Passes records from another datacenter on to the near owners. One that misses them finds that in its own rounds.
+    /// Relays records from another datacenter to the owners in this one. An owner that misses them catches up in its
+    /// own anti-entropy rounds.
     async fn spread(&self, entries: &[Entry]) {
         let owners = self.owners;
         let deadline = Instant::now() + self.owners.call_max;
@@ -169,8 +170,8 @@ impl AntiEntropyRound<'_> {
         .await;
     }
 
-    /// Has registers written to all their owners. Halts if some were proposed, but none reached the peer. If none
-    /// could be proposed, the round goes on, and counts as incomplete.
+    /// Proposes registers again, which writes them to all their owners. Halts if some were proposed, but none reached
+    /// the peer. If none could be proposed, the round continues but is marked incomplete.
     pub(super) async fn repropose_all(&self, names: &[Bytes]) -> Result<(), Halt> {
         let began = Instant::now();
         let reproposed = self.registers.repropose(names).await;
@@ -210,7 +211,7 @@ impl AntiEntropyRound<'_> {
         let Owners { peers, replica, clock, .. } = &**self.owners;
         // Tombstone GC must wait for this exchange, which may carry an older value.
         let _in_use = replica.in_use().begin(&key);
-        // A record that is incomplete after corruption is never sent, but it still takes the peer's values.
+        // A record that is incomplete after corruption is never sent, but the peer's values are still merged into it.
         let ours = replica.fetch(&key).await?;
         let is_incomplete = ours.is_incomplete();
         let fingerprint = ours.fingerprint();
@@ -254,7 +255,7 @@ impl AntiEntropyRound<'_> {
 
     async fn fetch(&self, key: &Bytes, known: (EntryHash, &Record)) -> Result<Record, OwnerAnswer> {
         let fetch = async |deadline| self.owners.fetch(self.server, key.clone(), known, deadline).await;
-        // The two records are probably alike.
+        // The peer's record is probably about as long as the local one.
         match self.transfer(known.1.value_len(), fetch).await? {
             FetchedRecord::Whole(record) => Ok(record),
             FetchedRecord::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
@@ -275,7 +276,7 @@ impl AntiEntropyRound<'_> {
         self.owners.deliver(self.server, entries.to_vec(), self.owners.catch_up(), self.owners.call_max).await
     }
 
-    /// Also returns how many of the keys the reply covers.
+    /// Fetches a batch of records from the peer. Also returns how many of the keys the reply covers.
     async fn fetch_many(&self, keys: &[Bytes]) -> Result<(Vec<Entry>, usize), OwnerAnswer> {
         let _permit = self.exchanges.serial_permit().await?;
         let peers = &self.owners.peers;

@@ -1,7 +1,8 @@
-//! Gives the bundles their part of an eviction.
+//! Decides how much of an eviction falls on each bundle.
 //!
-//! Only front ends write a bundle. So a server merges the first expiries of its bundles with its other victims, and
-//! sets each bundle a [goal](EvictionGoal). The front ends ask for those, and delete the keys.
+//! Only front ends write a bundle, so a server cannot delete its keys. Instead it orders the keys that expire first in
+//! its bundles together with its other victims, and sets a [goal](EvictionGoal) for each bundle. The front ends fetch
+//! the goals, and delete the keys.
 
 use std::collections::BTreeMap;
 
@@ -21,19 +22,19 @@ use super::{Evictor, len_of};
 pub(super) struct CacheBundle {
     db: u8,
     descriptor: Descriptor,
-    /// Its first keys that can be evicted. `None` if this server cannot tell.
+    /// The evictable keys that expire first, in groups. `None` if this server cannot determine them.
     runs: Option<Vec<ExpiryRun>>,
 }
 
-/// What has to go from the bundles.
+/// The part of an eviction that falls on the bundles.
 #[derive(Default)]
 pub(super) struct BundleShares {
     pub(super) goals: BTreeMap<u8, EvictionGoal>,
-    /// The bytes that those free.
+    /// The bytes that reaching the goals frees.
     pub(super) len: u64,
 }
 
-/// A victim, or a run of a bundle.
+/// Something that may be evicted: a single victim, or a group of a bundle's keys.
 struct Candidate<'a> {
     expires: WallMs,
     len: u64,
@@ -41,7 +42,7 @@ struct Candidate<'a> {
 }
 
 impl Evictor {
-    /// Those of these bundles that this server holds. It reads no pages.
+    /// Returns the bundles among `databases` that this server holds. Reads only descriptors, and no pages.
     pub(super) async fn own_bundles(&self, databases: &[u8]) -> Vec<CacheBundle> {
         let mut bundles = Vec::new();
         for &db in databases {
@@ -52,8 +53,9 @@ impl Evictor {
         bundles
     }
 
-    /// Finds the first `len` bytes that each bundle would lose. Returns the size of those that cannot tell, as while
-    /// this server catches up. They are left to their other owners, and no other cache pays for them.
+    /// Finds the first `len` bytes that each bundle would lose. Returns the total size of the bundles for which that
+    /// fails, as it does while this server catches up. Those bundles are left to their other owners, and no other cache
+    /// is shrunk to make up for them.
     pub(super) async fn read_runs(&self, bundles: &mut [CacheBundle], len: u64) -> u64 {
         let mut unknown_len = 0;
         for bundle in bundles {
@@ -87,9 +89,11 @@ impl CacheBundle {
     }
 }
 
-/// Divides `excess` bytes between the bundles and the `victims`, by expiry. It drops the victims that may stay.
+/// Divides `excess` bytes between the bundles and the `victims`, in order of expiry. Removes from `victims` the values
+/// that need not be evicted.
 ///
-/// If those have the `wanted` bytes, further ones may expire right after them. So no later key of a bundle goes either.
+/// If `victims` has reached the `wanted` bytes, the search stopped early, and unseen values may expire right after the
+/// last victim. So no bundle key that expires after that victim is chosen either.
 pub(super) fn divide(
     excess: u64,
     wanted: u64,

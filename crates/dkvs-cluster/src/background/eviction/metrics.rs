@@ -1,4 +1,4 @@
-//! What eviction tells the operator.
+//! The metrics of eviction, and the warning that the caches cannot be brought within their budget.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -7,7 +7,7 @@ use dkvs_metrics::{Metric, Value, to_f64};
 
 #[derive(Debug, Default)]
 pub(crate) struct EvictionMetrics {
-    /// 0 without caches.
+    /// The budget of the caches; 0 if there are none.
     bytes_max: u64,
     pub(crate) bytes: AtomicU64,
     pub(crate) bytes_peak: AtomicU64,

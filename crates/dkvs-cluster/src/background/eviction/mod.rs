@@ -5,15 +5,17 @@
 //! There is no LRU, because reads would have to write. A server cannot just drop its own copy either, since
 //! anti-entropy would bring it back. So each eviction is an ordinary delete at all owners.
 //!
-//! The owners of a key usually choose it at about the same time, and the first one that is up deletes it. The
-//! others do so only if it stays: that owner may have failed unnoticed, or be within its own budget.
+//! The owners of a key usually choose it at about the same time, and the first owner that is up deletes it. The others
+//! delete it only if it is still there a little later: that owner may have failed unnoticed, or be within its own
+//! budget.
 //!
 //! The keys of [`bundles`] share the budget and the order, but front ends delete them.
 //!
 //! # Invariants
-//! - Only values with an expiry go, and only those of the caches.
-//! - A delete replaces exactly what was chosen. A concurrent put stays, and readers see it alone: to them the delete is
-//!   an expiry. Of a key that merges, only new members stay, as after any other delete.
+//! - Only values that belong to a cache and have an expiry are evicted.
+//! - A delete replaces exactly what was chosen. A concurrent put survives, and readers see only its value: to them the
+//!   delete looks like an expiry. In a key that merges, only concurrently added members survive, as after any other
+//!   delete.
 
 mod bundles;
 
@@ -42,10 +44,10 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The pause while too little can be evicted. It is longer, because such a pass reads all expiries.
 const STUCK_PAUSE: Duration = Duration::from_secs(2);
 
-/// How long a value is left to its first owner.
+/// How long this server waits for a value's first owner to evict it, before it does so itself.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(1);
 
-/// The most bytes that one pass chooses outside bundles, and the deletes that it has under way.
+/// Limits for one pass: the bytes that it chooses outside bundles, and its concurrent deletes.
 const PASS_LEN_MAX: u64 = 16 << 20;
 const DELETES_MAX: usize = 512;
 
@@ -58,12 +60,12 @@ pub(crate) struct Evictor {
 
 /// The caches that are in effect.
 struct Caches {
-    /// Those with a record for each key.
+    /// The caches that store one record per key, unlike bundles.
     records: Vec<Cache>,
     bundles: Vec<u8>,
 }
 
-/// Since when each value has been left to another owner.
+/// For each victim that is left to another owner, the time when this server began to wait.
 type LeftToOthers = BTreeMap<Bytes, Instant>;
 
 impl Evictor {
@@ -73,7 +75,7 @@ impl Evictor {
         let mut left = LeftToOthers::new();
         loop {
             match self.pass(&caches, &mut left).await {
-                // It has to keep up with the writers.
+                // Skip the pause after a large pass, because eviction has to keep up with the writers.
                 Ok(evicted_len) if evicted_len > PASS_LEN_MAX / 8 => continue,
                 Ok(_) => {}
                 Err(error) => {
@@ -93,7 +95,7 @@ impl Evictor {
         Caches { records, bundles }
     }
 
-    /// Sets the goals of the bundles, and returns the other values that have to go.
+    /// Sets the eviction goals of the bundles, and returns the victims outside bundles.
     async fn choose(&self, caches: &Caches) -> Result<Vec<Victim>, ReplicaError> {
         let replica = &self.coordinator.owners.replica;
         let bytes_max = self.config.eviction.bytes_max;
@@ -115,15 +117,16 @@ impl Evictor {
         self.registers.set_eviction_goals(shares.goals);
 
         let found = len_of(&victims) + shares.len;
-        // Other owners may have deleted some meanwhile.
+        // Measure again, because other owners may have deleted values in the meantime.
         let bytes = replica.cache_bytes(&caches.records).await? + bundle_bytes;
         let stays_above = bytes.saturating_sub(found + unknown_bytes) > bytes_max;
-        // A fast writer can fill a pass of a stuck cache too, so that alone does not end the warning.
+        // A fast writer can supply enough victims for a whole pass even while the cache is stuck. So a full pass alone
+        // does not clear the warning.
         self.metrics.note(bytes, stays_above && (found < wanted || self.metrics.is_stuck()));
         Ok(victims)
     }
 
-    /// Returns about how many bytes it has evicted.
+    /// Chooses victims and deletes them. Returns the approximate number of bytes evicted.
     async fn pass(&self, caches: &Caches, left: &mut LeftToOthers) -> Result<u64, ReplicaError> {
         let mut victims = self.choose(caches).await?;
         let left_before = std::mem::take(left);
@@ -131,7 +134,7 @@ impl Evictor {
             let since = left_before.get(&victim.name).copied().unwrap_or_else(Instant::now);
             let is_due = self.leads(victim) || since.elapsed() >= TAKEOVER_AFTER;
             if !is_due {
-                // Its first owner has probably chosen it too, and one delete is enough.
+                // The victim's first owner has probably chosen it too, and one delete is enough.
                 left.insert(victim.name.clone(), since);
             }
             is_due

@@ -28,13 +28,13 @@ pub(super) struct Courier<'a> {
     pub(super) target: Target,
 }
 
-/// What has become of a hint, from the best to the worst.
+/// The outcome of delivering a hint, ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Delivery {
     Done,
     /// Refused permanently. The hint is kept, and delivery of the others continues.
     Refused,
-    /// The target is overloaded, or this hint has to wait until it is up.
+    /// The target is overloaded, or this hint has to wait until the target is up.
     RetryLater,
     /// The target is unavailable, so this pass ends.
     GiveUp,
@@ -70,7 +70,8 @@ impl Courier<'_> {
         for &to in &receivers {
             match self.send(to, entry.clone(), options, receivers.len() == 1).await {
                 Ok(()) => {}
-                // No repetition makes the two records fit, and the change that removes this server waits for its hints.
+                // The hint and the receiver's record are too large to merge, which no retry fixes. Drop the hint,
+                // because the membership change that removes this server waits until it has no hints.
                 Err(OwnerAnswer::Refused(Refusal::Invalid(reason)))
                     if reason == TOO_MANY_VERSIONS && self.is_leaving() =>
                 {
@@ -86,7 +87,7 @@ impl Courier<'_> {
                 }
             }
         }
-        // The hint stays if another write has changed it meanwhile, which the digest tells.
+        // The digest detects whether another write has changed the hint in the meantime. In that case the hint is kept.
         replica.load_hints(Some(self.target), &key).await?;
         let delivered = EntryHash::of(&key, &record);
         let commit = replica.hint_delivered(self.target, &key, Some(delivered), durability)?;
@@ -100,7 +101,7 @@ impl Courier<'_> {
         matches!(peers.ring.layouts(), [_, new] if !new.has(peers.me))
     }
 
-    /// The target, or the key's present owners if the ring has changed.
+    /// The servers that must receive the hint: its target, or the key's current owners if the ring has changed.
     async fn receivers(self, key: &Bytes) -> Result<Vec<ServerIndex>, ReplicaError> {
         let ring = &self.owners.peers.ring;
         let mut receivers = Vec::from_iter(hint_receivers(ring, self.server, key));
@@ -114,8 +115,8 @@ impl Courier<'_> {
         Ok(receivers)
     }
 
-    /// A relay may keep hints of its own, and each of those would go to all owners again. So only a hint's sole
-    /// receiver may be reached through one.
+    /// Sends a hint to one receiver. `may_relay` must be set only for a hint's sole receiver: a relay may store hints
+    /// of its own, and each of those would be sent to all owners again.
     async fn send(
         self,
         to: ServerIndex,

@@ -1,10 +1,11 @@
-//! Hinted handoff to another datacenter: many hints in a message, and several messages under way.
+//! Hinted handoff to another datacenter: many hints per message, and several messages in flight.
 //!
-//! A hint stands for all owners in its target's datacenter, because its receiver relays it. If the target is down,
-//! another owner there takes it, and keeps a hint of its own.
+//! One hint serves all owners in its target's datacenter, because the receiver relays it to them. If the target is
+//! down, another owner there receives the hint, and stores a hint of its own for the target.
 //!
-//! A hint may count towards a sloppy quorum, and then must not end on a disk that has the write already. So only a
-//! server that holds the key itself gives a hint to another than its target, and it keeps the record.
+//! A hint may be one of the W copies of a sloppy quorum. Moving it to a disk that already has the write would then lose
+//! a copy. So a server sends a hint to an owner other than its target only if it holds the key itself, and it merges
+//! the hint into its own record first.
 
 use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
@@ -21,7 +22,7 @@ use super::HintPage;
 use super::delivery::{Courier, Delivery};
 use crate::shared::owners::Owners;
 
-/// Pages of hints that are read ahead for one target. The window of the path decides how much of them is under way.
+/// Pages of hints that are read ahead for one target. The peer's send window decides how much of them is in flight.
 pub(super) const PAGES_AT_ONCE: usize = 16;
 
 /// Sends the hints for a far server.
@@ -30,14 +31,14 @@ pub(super) struct BatchSender<'a> {
     pub(super) server: ServerIndex,
 }
 
-/// A hint on its way.
+/// A hint that is packed into a message, with the digest that identifies it when it is deleted.
 struct Carried {
     entry: Entry,
     fingerprint: EntryHash,
 }
 
 impl BatchSender<'_> {
-    /// Returns the worst outcome of the page's hints.
+    /// Delivers a page of hints, and returns the worst outcome.
     pub(super) async fn send_page(&self, page: HintPage) -> Result<Delivery, ReplicaError> {
         let Owners { peers, replica, .. } = &**self.courier.owners;
         let _in_use: Vec<_> = page.iter().map(|(key, _)| replica.in_use().begin(key)).collect();
@@ -72,7 +73,8 @@ impl BatchSender<'_> {
         Ok(worst)
     }
 
-    /// The relay for a hint, and the options of its write. `None` if the hint has to go by the rules for all hints.
+    /// Chooses the relay for a hint, and the options of its write. Returns `None` if the hint has to be delivered
+    /// singly, by [`Courier::deliver`].
     async fn route(
         &self,
         key: &Bytes,

@@ -112,7 +112,7 @@ async fn near_pass(courier: Courier<'_>, window: &Window) -> Result<Option<Deliv
     pass(courier, 1, |page| near::send_page(courier, window, page)).await
 }
 
-/// A complete pass also tells how far the other datacenter has caught up.
+/// Delivers hints to a peer in another datacenter. A complete pass also updates that datacenter's lag.
 async fn far_pass(courier: Courier<'_>, server: ServerIndex) -> Result<Option<Delivery>, ReplicaError> {
     let lags = &courier.owners.lags;
     let sender = far::BatchSender { courier, server };

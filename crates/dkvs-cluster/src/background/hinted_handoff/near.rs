@@ -1,4 +1,4 @@
-//! Hinted handoff within a datacenter: one hint in a message, and a window of messages under way.
+//! Hinted handoff within a datacenter: one hint per message, with a window that limits the messages in flight.
 
 use std::cell::Cell;
 
@@ -33,7 +33,7 @@ impl Window {
     }
 }
 
-/// Returns the worst outcome of the page's hints.
+/// Delivers a page of hints, and returns the worst outcome.
 pub(super) async fn send_page(
     courier: Courier<'_>,
     window: &Window,

@@ -1,9 +1,11 @@
-//! Frees the bytes of values in hints that nobody needs any more.
+//! Shrinks the hints for a peer that is down, by dropping values that have become obsolete.
 //!
-//! A hint is with the coordinator of its put. If another server evicts or replaces the value, or it expires, the hint
-//! still has its bytes until the target is back. So a pass merges this server's own records into the hints.
+//! A hint is stored at the coordinator of its put. If another server evicts or replaces the value, or it expires, the
+//! hint would keep those bytes until the target is back. So a periodic pass merges this server's own records into the
+//! hints.
 //!
-//! A pass reads all hints of its target. It is due when they have doubled, or after a pause that grows with them.
+//! A pass reads all hints of its target. It is due when their size has doubled, or after a pause that grows with their
+//! size.
 
 use std::time::Duration;
 
@@ -15,10 +17,10 @@ use super::delivery::Courier;
 
 const PAUSE_MIN: Duration = Duration::from_secs(5);
 
-/// Passes over hints that no longer grow read about so much.
+/// The average read rate of passes over hints that no longer grow.
 const BYTES_PER_S: u64 = 1 << 20;
 
-/// Shorter values take less space than the rest of their hint.
+/// Hints with shorter values are skipped, because such values take less space than the rest of the hint.
 const VALUE_LEN_MIN: usize = 64;
 
 /// The schedule of one target's passes.
@@ -38,7 +40,7 @@ impl Shrinking {
         has_doubled || self.last_pass.elapsed() >= PAUSE_MIN.max(Duration::from_secs(bytes / BYTES_PER_S))
     }
 
-    /// It ends early once the hints `may_go`.
+    /// Shrinks all hints of the target. Stops early once `may_go` reports that they can be delivered.
     pub(super) async fn pass(&mut self, courier: Courier<'_>, may_go: impl Fn() -> bool) {
         let replica = &courier.owners.replica;
         let mut after = None;
@@ -58,7 +60,7 @@ impl Shrinking {
     }
 }
 
-/// Returns the page's last key.
+/// Shrinks one page of hints. Returns its last key, or `None` if no hints are left.
 async fn shrink_page(courier: Courier<'_>, after: Option<&Bytes>) -> Result<Option<Bytes>, ReplicaError> {
     let replica = &courier.owners.replica;
     let page = replica.hints_after(courier.target, after).await?;

@@ -1,4 +1,5 @@
-//! The keys of a round: reads them from the tombstone index in batches, and holds them during the pause.
+//! The keys of a tombstone GC round: reads them from the tombstone index in batches, and stores them compactly during
+//! the round's pause.
 
 use bytes::{Buf, BufMut, Bytes};
 use dkvs_core::merkle::EntryHash;
@@ -9,7 +10,7 @@ use dkvs_storage::StoreError;
 use crate::shared::gc_schedule::batch_keys;
 use crate::shared::owners::Owners;
 
-/// A batch also ends at this many bytes for each key that it may have, so that long keys make no huge message.
+/// The byte limit of a batch is its key limit times this length, so that long keys do not make a huge message.
 const KEY_LEN_USUAL: usize = 128;
 
 /// Keys and digests in one allocation, which takes less than half the memory of a `Vec<ReapKey>`.
@@ -52,7 +53,7 @@ pub(super) struct TombstoneScan {
 }
 
 impl TombstoneScan {
-    /// `None` is the start of the index.
+    /// Starts a scan after the storage key `first`, or at the start of the index if that is `None`.
     pub(super) fn starting_after(first: Option<Bytes>) -> Self {
         Self { after: first.clone(), first, has_wrapped: false, is_over: false }
     }

@@ -2,7 +2,7 @@
 //!
 //! If an older value outlives the tombstone, replication resurrects it. A grace period cannot rule that out, because a
 //! copy, a hint or a message may be arbitrarily old. So the key's first owner collects a proof from *all* servers of
-//! the ring. Each step starts when every server has answered the previous one:
+//! the ring. Each phase starts when every server has answered the previous one:
 //!
 //! ```text
 //!   Watch     each server holds exactly this tombstone record or nothing, and no hint; it starts watching the key
@@ -22,7 +22,7 @@
 //!
 //! Invariants:
 //! - A proof stays true: once no older value exists, none can appear. So a round may stop at any point, and the last
-//!   step may run late or twice.
+//!   phase may run late or twice.
 //! - A key that is written meanwhile has a different record, and keeps it.
 //!
 //! Nothing is collected while a server is down. Initial keys are never collected, as a restart would restore them.
@@ -58,7 +58,8 @@ use crate::shared::peers::another_question;
 /// Concurrent batches overlap their waits for disks and peers.
 const BATCHES_IN_FLIGHT: usize = 4;
 
-/// The keys of a round, with ample memory. The rest of the share is for the watches.
+/// The memory for a round's keys on a machine with ample memory. The rest of tombstone GC's memory share is for the
+/// watches.
 const ROUND_BYTES_MAX: usize = 512 << 20;
 
 /// Every release can watch at least this many keys, or key bytes, per round. Beyond that, a server that refuses a whole
@@ -66,11 +67,11 @@ const ROUND_BYTES_MAX: usize = 512 << 20;
 const WATCHED_KEYS_MIN: usize = 16_384;
 const WATCHED_BYTES_MIN: usize = (1 << 20) - KEY_LEN_MAX;
 
-/// A step is retried while the server is up, so that one slow reply does not waste a round.
+/// A phase is retried while the server is up, so that one slow reply does not waste a round.
 const STEP_TRIES: u32 = 5;
 const STEP_PAUSE: Duration = Duration::from_millis(100);
 
-/// For each key of a batch, whether it has passed a step on one server.
+/// For each key of a batch, whether it has passed a phase on one server.
 type Passed = Vec<bool>;
 
 /// Why a round stopped early. Its remaining tombstones stay.
@@ -125,7 +126,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether this server is the first owner of so many tombstones, or of a whole batch. A small cluster does not look.
+/// Whether a round is worthwhile: this server is the first owner of at least `keys_min` tombstones, or of a whole
+/// batch. In a small cluster the answer is always yes, without a scan.
 async fn has_tombstones(owners: &Owners, keys_min: usize) -> bool {
     if !owners.peers.is_large() {
         return true;
@@ -152,7 +154,8 @@ impl GcRound<'_> {
             // The extra eighth lets work in flight finish. Keys with slower work wait for another round.
             sleep_until(fenced_at + self.message_life + self.message_life / 8).await;
             let mut keys = keys.unpack();
-            // Twice, because an older value may reach a server after it has confirmed, and before all have.
+            // Confirm runs twice, because an older value may reach a server after that server has confirmed, but before
+            // all have.
             for step in [ForgetStep::Confirm, ForgetStep::Confirm] {
                 keys = self.pass(step, &everybody, keys).await?;
             }
@@ -164,7 +167,8 @@ impl GcRound<'_> {
         if confirmed.is_empty() {
             return Ok(false);
         }
-        // Before any tombstone goes, so that a backup with the older values is recognized when it starts.
+        // Record the round before any tombstone is removed, so that a server restored from a backup with the older
+        // values is detected at startup.
         let counted = rollback_detection::count_all(self.owners, self.views).await;
         counted.map_err(|(server, reason)| GcHalt::NotAnswered(server, reason))?;
         // This server forgets each batch right after its peers. Otherwise anti-entropy would copy the tombstones back.
@@ -241,13 +245,14 @@ impl GcRound<'_> {
         Ok((fenced, false))
     }
 
-    /// Under a light load, batches queue at each server. More of them would only wait until they may go together.
+    /// How many batches run concurrently. Under a light client load each server runs batches one at a time, so further
+    /// ones would only pile up until the server lets them all run at once.
     fn batches_in_flight(&self) -> usize {
         if self.owners.replica.pieces.has_light_load() { BATCHES_IN_FLIGHT / 2 } else { BATCHES_IN_FLIGHT }
     }
 
-    /// Splits a batch for a step that reads records, while clients suffer. A server has to answer a whole message soon,
-    /// so only short ones let it keep its pace.
+    /// Splits a batch into chunks for a phase that reads records, if background work is currently slowing clients down.
+    /// A server has to answer each message promptly, so it can throttle the work only if the messages are short.
     fn portions(&self, keys: Vec<ReapKey>) -> Vec<Vec<ReapKey>> {
         if !self.owners.replica.pieces.is_slowed_down() {
             return vec![keys];
@@ -255,7 +260,7 @@ impl GcRound<'_> {
         keys.chunks(self.owners.replica.pieces.bulk_len()).map(<[_]>::to_vec).collect()
     }
 
-    /// Runs one step on `servers`. Returns the keys that pass on all of them.
+    /// Runs one phase on `servers`. Returns the keys that pass on all of them.
     async fn pass(
         &self,
         step: ForgetStep,
@@ -291,8 +296,8 @@ impl GcRound<'_> {
                 if stored.fingerprint() != *hash {
                     continue;
                 }
-                // A server that is no owner reads `copies: 0` as unknown, and infers an N that includes itself. With 1
-                // it infers nothing, so cleanup may remove the copy.
+                // A server that is not an owner reads `copies: 0` as unknown, and infers an N that includes itself.
+                // With `copies: 1` it infers nothing, so cleanup may remove the copy.
                 let options = WriteOptions { copies: 1, ..WriteOptions::BACKGROUND };
                 let deadline = Instant::now() + self.message_life / 8;
                 let merging =
@@ -304,7 +309,7 @@ impl GcRound<'_> {
         }
     }
 
-    /// Retries a step while the server is merely slow. Steps are idempotent.
+    /// Retries a phase while the server is merely slow. Phases are idempotent.
     async fn ask_patiently(
         &self,
         server: ServerIndex,
@@ -322,7 +327,7 @@ impl GcRound<'_> {
         self.ask(server, step, keys).await
     }
 
-    /// Runs one step on one server.
+    /// Runs one phase on one server.
     async fn ask(&self, server: ServerIndex, step: ForgetStep, keys: &[ReapKey]) -> Result<Passed, GcHalt> {
         let round = self.number;
         let indices = if server == self.owners.peers.me {
@@ -336,7 +341,7 @@ impl GcRound<'_> {
         };
         let mut passed = vec![false; keys.len()];
         for index in indices {
-            // The peer has supplied it, so it may be out of range.
+            // The index comes from the peer, so it may be out of range.
             if let Some(has_passed) = passed.get_mut(index as usize) {
                 *has_passed = true;
             }
@@ -345,7 +350,8 @@ impl GcRound<'_> {
     }
 }
 
-/// Runs a step locally for `from`. Returns the indices of the keys that pass, once that is durable enough.
+/// Runs a phase of the round that `from` leads on the local replica. Returns the indices of the keys that pass, after
+/// pending writes are committed and, for `Confirm`, synced.
 pub(crate) async fn take_step(
     owners: &Owners,
     from: ServerIndex,

@@ -29,11 +29,11 @@ impl Dispatcher {
         }
         let mut client_since = None;
         if options.cause == Cause::Put {
-            // A client waits behind the coordinator, so background work gives way here too.
+            // A client is waiting for the coordinator of this put, so background work must yield to it here too.
             client_since = Some(Instant::now());
             self.owners.replica.pieces.client_asked();
         }
-        // Only background work sends a full piece or more. Such a batch is throttled, so it needs a task.
+        // Only background work sends `PIECE_LEN` entries or more. Such a batch is throttled, so it needs a task.
         if entries.len() < PIECE_LEN && self.owners.replica.load_now(entries.iter().map(|entry| &entry.key)) {
             return self.merged(
                 self.owners.merge_at_hand(from, &entries, options, &lease),
@@ -64,11 +64,12 @@ impl Dispatcher {
         }
         let relay =
             self.coordinator.clone().relay(from, entries, options, lease, |relayed| answer(reply, relayed));
-        // Not cancelled at shutdown, because it must store hints first.
+        // This task is not cancelled at shutdown, because it must store its hints first.
         drop(self.coordinator.tasks.spawn_local(relay));
     }
 
-    /// Replies once the commit is done. `client_since` is set if a client's put has waited since then.
+    /// Replies once the commit is done. If a client's put waits for the merge, `client_since` is its arrival time, for
+    /// the latency that the throttle tracks.
     pub(in crate::dispatch) fn merged(
         &self,
         merged: Merging,

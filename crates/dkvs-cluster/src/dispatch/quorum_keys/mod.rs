@@ -1,6 +1,7 @@
 //! Handles the requests about quorum keys. The caller has checked role and ring.
 //!
-//! [`read`] has the direct reads of clients. [`merge`] takes records as an owner, and [`stand_in`] in place of one.
+//! [`read`] serves the direct reads of clients. [`merge`] receives records as an owner, and [`stand_in`] receives them
+//! in place of an owner.
 
 mod merge;
 mod read;
@@ -80,7 +81,7 @@ impl Dispatcher {
         answer(reply, keys.iter().map(digest).collect::<Result<_, _>>().map(ReplicaAnswer::Digests));
     }
 
-    /// A step of a peer's round of anti-entropy.
+    /// Answers one comparison of a peer's anti-entropy round.
     pub(super) fn compare_quorum_keys(
         self: &Rc<Self>,
         from: ServerIndex,
@@ -95,7 +96,7 @@ impl Dispatcher {
         });
     }
 
-    /// A step of a peer's round of tombstone GC.
+    /// Runs one phase of a peer's tombstone GC round.
     pub(super) fn gc_step(
         self: &Rc<Self>,
         from: ServerIndex,

@@ -18,7 +18,7 @@ use crate::dispatch::Dispatcher;
 use crate::requests::client_reply::ClientReply;
 use crate::requests::key::check_key;
 
-/// A batch waits this long for the keys that miss the cache, and for this many of them.
+/// How long a batch read waits for keys that miss the cache, and how many such keys it loads.
 const LOAD_TIME_MAX: Duration = Duration::from_millis(10);
 const LOADS_MAX: usize = 512;
 
@@ -40,7 +40,8 @@ impl Dispatcher {
         });
     }
 
-    /// A key that is left out costs its client another round trip. So the batch waits for loads, while they are quick.
+    /// Reads a batch of keys. Each key missing from the reply costs the client another round trip, so the batch waits
+    /// for cache misses as long as loads are quick.
     pub(in crate::dispatch) fn read_many(self: &Rc<Self>, read: ReadMany, reply: ClientReply) {
         let copies = self.copies(&read, reply.reach());
         let replica = &self.owners.replica;
@@ -67,7 +68,7 @@ impl Dispatcher {
         let owners = self.owners.clone();
         self.spawn(async move {
             let read = owners.replica.range(range).await.map_err(ReplicaError::refusal);
-            // On a later ring, this server may have removed its copies.
+            // Check the ring again: if it changed during the read, this server may have removed its copies.
             reply.send(match owners.peers.check().and(read) {
                 Ok(range) => ClientAnswer::Range(range),
                 Err(refusal) => ClientAnswer::Failed(Failure::Refused(refusal)),

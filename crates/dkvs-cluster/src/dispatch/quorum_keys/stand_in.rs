@@ -1,4 +1,4 @@
-//! Sloppy quorums: takes a record in place of an owner, and stores it as a hint.
+//! Sloppy quorums: accepts a record in place of an owner, and stores it as a hint.
 
 use std::net::SocketAddr;
 use std::rc::Rc;

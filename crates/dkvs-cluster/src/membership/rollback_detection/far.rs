@@ -1,10 +1,11 @@
 //! [Rollback detection](crate::membership::rollback_detection) across datacenters.
 //!
-//! A datacenter cannot vouch for itself, because all its disks may have been restored together. So a started server
-//! asks a far one for its disk's GC count too. Meanwhile it serves its own datacenter, and lets no record cross.
+//! A datacenter cannot vouch for itself, because all its disks may have been restored together. So at startup a server
+//! also requests its disk's GC count from another datacenter. Until it has the reply, it serves its own datacenter but
+//! exchanges no records with the others.
 //!
-//! Its disks may also have been emptied together, and then look like those of a new cluster. So a server that has no
-//! data and no view serves nobody until each other datacenter has told it its view.
+//! A datacenter's disks may also have been emptied together, and then look like those of a new cluster. So a server
+//! that has no data and no view serves no requests until it has received a view from every other datacenter.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +20,11 @@ use crate::membership::Membership;
 /// The least time between two attempts.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Far servers that are asked at once. Any one of them decides.
+/// How many servers of another datacenter are asked at once. One reply is enough.
 const WITNESSES: usize = 3;
 
-/// Returns once this server cannot be an emptied member of an older cluster, or has been told that cluster's view.
+/// Waits until this server can rule out being an emptied member of an existing cluster, or has received that cluster's
+/// view.
 pub(crate) async fn await_far_views(membership: &Membership) {
     let peers = &membership.owners.peers;
     if peers.ring.epoch() > 0 || membership.entries() > 0 {
@@ -36,7 +38,7 @@ pub(crate) async fn await_far_views(membership: &Membership) {
     }
     let await_view = async |mut servers: Vec<_>| loop {
         let began = Instant::now();
-        // All of them are heard out, since the first to answer may have an empty disk too.
+        // Wait for all replies, because the first server to answer may have an empty disk too.
         let standings =
             join_all_local(servers.iter().take(WITNESSES).map(|&server| membership.meet(server))).await;
         if standings.iter().any(Option::is_some) {
@@ -56,7 +58,7 @@ pub(crate) async fn verify_disk(membership: &Membership) -> bool {
     // A server that is joining may not have the counts yet.
     let is_witness = |&server: &_| peers.is_far(server) && peers.ring.layouts()[0].has(server);
     let mut far: Vec<_> = peers.successors().filter(is_witness).collect();
-    // A full disk may have no id yet. Then it has never taken part in GC.
+    // A disk may have been too full to store an id. Such a disk has never taken part in GC.
     let Ok((disk, own)) = membership.views.own_count().await else { return true };
     while !far.is_empty() {
         let began = Instant::now();

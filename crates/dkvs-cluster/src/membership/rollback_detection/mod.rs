@@ -9,10 +9,11 @@
 //!   at startup:                     ask the peers for this disk's count ──> above the local count: rolled back
 //! ```
 //! A restarted server holds requests and background work until a peer has sent its view and that count. If no peer
-//! replies soon, the server starts taking requests and keeps asking, so a cluster's last survivor stays usable.
-//! Its count stands still until then: a peer that had stored a newer one would make the disk look rolled back.
+//! replies soon, the server starts serving and keeps asking, so a cluster's last survivor stays usable. Its count is
+//! frozen until a reply comes: a peer that stored a newer count first would make the disk look rolled back.
 //!
-//! [`far`] asks another datacenter too. Registers have a check of their own, with the same question to a [`witness`].
+//! [`far`] extends the check to another datacenter. Registers have a separate check, which sends the same request to a
+//! [`witness`].
 
 pub(crate) mod witness;
 
@@ -39,10 +40,10 @@ use crate::membership::Membership;
 use crate::shared::owners::{Owners, to_owner_answer};
 use crate::shared::peers::{CAPACITY_PAUSE, another_question};
 
-/// How often an overloaded peer is asked.
+/// The most attempts at one request while the peer is overloaded.
 const CAPACITY_TRIES: u32 = 20;
 
-/// How long requests wait for a peer's verdict. It is short, so that clients do not take this server for dead.
+/// How long requests wait for a peer's verdict. It is short, so that clients do not conclude that this server is dead.
 const ALONE_AFTER: Duration = Duration::from_millis(200);
 
 /// Increments every server's GC count, and stores all counts on all servers.
@@ -83,7 +84,7 @@ pub(crate) async fn ask(
 /// Asks the peers for their view and this disk's count. Adopts a newer view, and returns false if the disk was rolled
 /// back. Calls `when_alone` if there is no verdict after [`ALONE_AFTER`].
 pub(crate) async fn verify_disk(membership: &Membership, start: Start, when_alone: impl Fn()) -> bool {
-    // A full disk may have no id yet. Then it has never taken part in GC.
+    // A disk may have been too full to store an id. Such a disk has never taken part in GC.
     let Ok((disk, own)) = membership.views.own_count().await else { return true };
     membership.is_count_frozen.set(start != Start::New);
     let mut verdict = pin!(async {
@@ -98,10 +99,11 @@ pub(crate) async fn verify_disk(membership: &Membership, start: Start, when_alon
     verdict.await
 }
 
-/// Asks until a peer answers. Returns the first GC count above 0 that one of them knows for `disk`, or else 0.
+/// Polls the peers until at least one answers. Returns the first nonzero GC count that a peer reports for `disk`, or 0
+/// if there is none.
 async fn count_seen_by_peers(membership: &Membership, start: Start, disk: DiskId) -> u64 {
     let peers = &membership.owners.peers;
-    // Nobody has a count for a new disk. It only needs the view, which its neighbors have.
+    // No peer has a count for a new disk. A server on a new disk only needs the view, which its neighbors have.
     let mut asks_all = start != Start::New || !peers.is_large();
     while peers.others().next().is_some() {
         let next_round = Instant::now() + ANSWER_MAX;

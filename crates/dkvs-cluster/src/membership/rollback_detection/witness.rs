@@ -1,7 +1,7 @@
-//! The question behind all rollback detection: how far did you see this disk count?
+//! The request behind all rollback detection: asks a peer for the highest counter value that it has seen from a disk.
 //!
-//! A disk has counters that only rise, and its peers, the *witnesses*, store the highest that they have heard. If a
-//! witness knows a higher one than the disk has, the disk is an older copy.
+//! A disk has counters that only rise, and its peers, the *witnesses*, store the highest values that they have
+//! received. If a witness has a higher value than the disk itself, the disk is an older copy.
 
 use std::time::Duration;
 
@@ -19,9 +19,11 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub(crate) enum Counter {
-    /// A disk that has missed one of these may resurrect deleted values, so it must not serve.
+    /// Counts rounds of tombstone GC. A disk that has missed a round may resurrect deleted values, so it must not
+    /// serve.
     GcRounds,
-    /// A disk that has lost one of these may contradict itself, so it [must not vote](crate::requests::register).
+    /// Counts votes on registers. A disk that has lost a vote may contradict itself, so it [must not
+    /// vote](crate::requests::register).
     Votes,
 }
 
@@ -41,8 +43,8 @@ pub(crate) async fn highest_seen(
     Ok(count)
 }
 
-/// Checks that a witness is worth hearing. Any server tells a counter, but one on an empty or wrong disk knows none.
-/// Only a server with this view and its own disk answers a ping.
+/// Checks that a witness can be trusted. Any server reports a counter, but a server on an empty or wrong disk has none
+/// stored. Only a server with this view and its own disk answers a ping.
 pub(crate) async fn check_own_disk(peers: &Peers, witness: ServerIndex) -> Result<(), OwnerAnswer> {
     peers.ask(witness, Ask::Ping, Instant::now() + ANSWER_MAX).await.map(drop)
 }

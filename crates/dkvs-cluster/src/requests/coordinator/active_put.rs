@@ -28,14 +28,15 @@ use crate::shared::owners::Owners;
 /// A put that the coordinator has written, and is replicating.
 pub(super) struct ActivePut {
     pub(super) key: Bytes,
-    /// Its latest event. An edit has several, and needs none of them again.
+    /// The put's latest event: the sibling that it added to the record. `None` for an edit, which makes several events
+    /// and never needs them again.
     pub(super) event: Option<Event>,
     /// The encoded record with that event, and the local commit that has it.
     pub(super) record: Bytes,
     pub(super) commit: u64,
-    /// The digest of that record, if this server has it at hand.
+    /// The digest of that record, if it is available from the cache.
     pub(super) digest: Option<EntryHash>,
-    /// The state machine that decides its steps.
+    /// The state machine that decides the put's next action.
     pub(super) write: Write<OwnerAnswer>,
     pub(super) options: WriteOptions,
     /// Set if this server is a stand-in. The events then go into the hint for this owner.
@@ -52,7 +53,8 @@ pub(super) struct ActivePut {
     pub(super) timer: Timer,
     /// `None` once the client has its answer.
     pub(super) client: Option<Requester>,
-    /// Each stores a hint for an owner that has missed the put. They run when the other owners have answered.
+    /// One future per owner that missed the put, which stores a hint for it. They run once the other owners have
+    /// answered.
     pub(super) hints: Vec<LocalBoxFuture<'static, ()>>,
 
     /// The budget for the replication that was still pending when the client got its answer.
@@ -69,21 +71,21 @@ pub(super) struct LocalWrite {
     pub(super) record: Bytes,
     pub(super) commit: u64,
     pub(super) options: WriteOptions,
-    /// Whether it came without a context, and so must also replace the values that only other owners have.
+    /// Whether the put came without a context, and so must also replace the values that only other owners have.
     pub(super) is_blind: bool,
     pub(super) in_use: UnderWay,
 }
 
-/// The quorum as the client has sent it. On a new ring, the put is planned from this again.
+/// The quorum as the client requested it. If the ring changes, the put is planned again from these numbers.
 pub(super) struct AskedWriteQuorum {
-    /// For N and W, 0 leaves the number to the layout.
+    /// For both N and W, 0 selects the layout's default.
     pub(super) n: u16,
     pub(super) w: u16,
     pub(super) scoped: Scoped,
     pub(super) is_sloppy: bool,
 }
 
-/// Who has to confirm a put.
+/// The servers that must acknowledge a put, and how many of them.
 pub(super) struct PutPlan {
     pub(super) quorums: Quorums,
     pub(super) slots: Slots,
@@ -91,7 +93,7 @@ pub(super) struct PutPlan {
     pub(super) hint_for: Option<Target>,
 }
 
-/// Who waits for the end of a put.
+/// The party that waits for a put's result.
 pub(super) enum Requester {
     Client(ClientReply),
     /// A round of edits, or eviction.
@@ -99,7 +101,7 @@ pub(super) enum Requester {
 }
 
 impl ActivePut {
-    /// A put for which nobody waits yet.
+    /// Creates a put that has no requester yet.
     // Inlined, so that its large arguments are not copied for each put.
     #[inline(always)]
     pub(super) fn new(
@@ -141,7 +143,7 @@ impl ActivePut {
         self
     }
 
-    /// Only the first answer reaches the client.
+    /// Sends the outcome to the requester. Later calls do nothing.
     pub(super) fn answer(&mut self, outcome: Result<PutDone, Failure>) {
         match self.client.take() {
             Some(Requester::Client(client)) => {

@@ -24,14 +24,14 @@ const TIMEOUT_MS: u32 = 5_000;
 const READS_AT_ONCE: usize = 32;
 
 impl Coordinator {
-    /// Whether all owners before this server are down.
+    /// Whether this server is the first owner of the key that is up.
     pub(crate) fn is_first_owner(&self, key: &[u8]) -> bool {
         let peers = &self.owners.peers;
         let slots = self.slots(key, &self.quorums_again(0, 0, self.own_scope()), false);
         slots.owners().find(|&owner| owner == peers.me || peers.is_up(owner)) == Some(peers.me)
     }
 
-    /// Deletes the quorum keys among the victims, and counts those that it has deleted.
+    /// Deletes the quorum keys among the victims, and returns how many it deleted.
     pub(crate) async fn evict(self: &Rc<Self>, victims: &[Victim]) -> u64 {
         let (under_way, mut all_ended) = mpsc::channel::<()>(1);
         let deletes =
@@ -51,7 +51,8 @@ impl Coordinator {
         count
     }
 
-    /// `None` if the key has changed since it was chosen, or cannot be written now.
+    /// Writes a victim's tombstone locally, and returns the put to replicate. `None` if the key has changed since it
+    /// was chosen, or cannot be written now.
     async fn delete_locally(&self, Victim { name: key, seen, .. }: &Victim) -> Option<Box<ActivePut>> {
         let Seen::Record { record, copies } = seen else { return None };
         let replica = &self.owners.replica;
@@ -97,8 +98,8 @@ impl Coordinator {
             timeout_ms: TIMEOUT_MS,
             forwarded: false,
             durability: Durability::default(),
-            // With an expiry, the tombstone is a value whose bytes were dropped. Readers take no notice of those, but
-            // would have to merge a deletion with a concurrent put.
+            // A tombstone with an expiry reads as an expired value, which readers ignore. A plain deletion would
+            // instead show up as a sibling of a concurrent put.
             expires: Some(Expiry::At(self.edit_time())),
             sloppy: false,
             written: Some(record.removal_time()),

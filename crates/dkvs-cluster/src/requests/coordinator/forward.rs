@@ -24,7 +24,7 @@ pub(super) struct NotCoordinated {
 }
 
 impl Coordinator {
-    /// Tries the owners that are up first. A sloppy put skips those that are down.
+    /// Forwards a put, trying the owners that are up first. A sloppy put skips the owners that are down.
     pub(super) async fn forward(
         &self,
         put: &Put,

@@ -3,7 +3,7 @@
 //! Most gets need no coordinator: the client asks R owners itself, and is done if their digests match. If they differ,
 //! or too few owners reply, the client sends the get here. The coordinator asks all N owners, merges the first R
 //! replies, and writes the result back to stale owners until R of them hold it. Unlike Dynamo, it replies only then,
-//! and leaves a stale owner that answers later to anti-entropy. [`dkvs_core::quorum::read`] decides the steps.
+//! and leaves a stale owner that answers later to anti-entropy. [`dkvs_core::quorum::read`] decides each action.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -56,18 +56,18 @@ pub(super) struct QuorumRead {
 struct ActiveGet<'a> {
     owners: &'a Rc<Owners>,
     key: &'a Bytes,
-    /// The state machine that decides its steps.
+    /// The state machine that decides the get's next action.
     read: Read<OwnerAnswer>,
-    /// The options of its repairs.
+    /// The write options for read repair.
     options: WriteOptions,
     times: Times,
     lease: &'a Lease,
-    /// An owner whose record has the same digest need not send it.
+    /// The coordinator's own record. An owner whose record has the same digest need not send it.
     own_copy: Rc<OwnCopy>,
     under_way: FuturesUnordered<LocalBoxFuture<'static, GetReply>>,
 }
 
-/// The coordinator's record of the key. It is empty if the coordinator is no owner, or could not read it.
+/// The coordinator's record of the key. It is empty if the coordinator is not an owner, or could not read it.
 struct OwnCopy {
     digest: EntryHash,
     record: Record,
@@ -80,7 +80,7 @@ enum GetReply {
 }
 
 impl Coordinator {
-    /// The client is told the values of the merged record, and their context.
+    /// Runs a client's get. The answer has the values of the merged record, and their context.
     pub(crate) async fn get(&self, get: Get, scoped: Scoped, lease: &Lease) -> Result<ClientAnswer, Failure> {
         let times = Times::new(get.timeout_ms, self.timeout_max, lease);
         let quorums = &self.quorums(get.n, get.r, 1, scoped).map_err(Failure::Refused)?;
@@ -133,7 +133,7 @@ impl Coordinator {
         if is_owner {
             active.read_own_copy().await;
         }
-        // The own copy is the best guess at the length of the others.
+        // The local copy is the best estimate of how long the other owners' copies are.
         let len = active.own_copy.record.value_len().min(self.read_bytes.limit());
         let _permit = self.read_bytes.try_take(len).ok_or(Failure::Refused(Refusal::Overloaded))?;
         active.run().await;
@@ -154,12 +154,12 @@ impl ActiveGet<'_> {
                 self.own_copy = Rc::new(OwnCopy { digest: stored.fingerprint(), record });
             }
             Ok(Err(error)) => self.read.failed(me, to_owner_answer(error)),
-            // The disk is slow. It goes on beside the other owners, which may answer first.
+            // The local disk is slow. Continue the read in parallel with the other owners, which may answer first.
             Err(_) => self.fetch(me),
         }
     }
 
-    /// Runs the steps of the state machine until the get can be answered.
+    /// Performs the actions of the state machine until the get can be answered.
     async fn run(&mut self) {
         let mut timer = Timer::new(self.times);
         let mut due = pin!(sleep_until(timer.due));
@@ -204,7 +204,7 @@ impl ActiveGet<'_> {
         }));
     }
 
-    /// Asks `server`, which may have stood in for `owner`.
+    /// Fetches the hints for the key from `server`, which may have stood in for `owner`.
     fn fetch_hints(&mut self, owner: ServerIndex, server: ServerIndex) {
         let owners = self.owners.clone();
         let key = self.key.clone();

@@ -4,17 +4,17 @@
 //! With R + W > N the two sets overlap, so a get sees every acknowledged put. A *sloppy* quorum gives up that overlap
 //! for availability: a stand-in may count in place of an unreachable owner (§4.6).
 //!
-//! The state machines in [`dkvs_core::quorum`] decide each step. The tasks here send the messages and run the timers:
+//! The state machines in [`dkvs_core::quorum`] decide each action. The tasks here send the messages and run the timers:
 //! - [`put`] stores the write locally with a new dot, [`replicate`] sends the record to the owners, and [`put_answer`]
-//!   tells the client;
+//!   replies to the client;
 //! - [`get`] collects the owners' records, and does read repair;
-//! - [`edit`] does both, for a counter or a collection that merges;
-//! - [`runs`] does both for many keys at once, for a restore or `FLUSHDB`;
+//! - [`edit`] reads and then writes a key that merges;
+//! - [`runs`] reads and then writes many keys at once, for a restore or `FLUSHDB`;
 //! - [`forward`] sends a put to an owner when this server is not one;
 //! - [`hints`] stores the record for owners that missed it.
 //!
-//! With datacenters, these deal with the owners in a request's scope. [`outbox`] sends the record to those outside,
-//! where a [`relay`] spreads it.
+//! With datacenters, these modules deal only with the owners in a request's scope. [`outbox`] sends the record to the
+//! other datacenters, where a [`relay`] passes it on to the remaining owners.
 //!
 //! When the ring changes, a get is refused and the client retries. A put that has been applied locally continues on the
 //! new ring, and counts its quorum again.
@@ -78,7 +78,7 @@ use crate::shared::owners::Owners;
 
 const RING_PAUSE: Duration = Duration::from_millis(10);
 
-/// The edits of long records that one server has under way take this part of `change_bytes_max`: 4 MiB by default.
+/// Edits of long records in flight may use `change_bytes_max` divided by this number: 4 MiB by default.
 const EDIT_BYTES_SHARE: usize = 64;
 
 /// Estimated memory of one RPC beyond its key and values: the task and its bookkeeping.
@@ -100,7 +100,7 @@ pub(crate) struct Coordinator {
     pub(crate) timeout_max: Duration,
     /// Budget for the values held by all gets in flight; further gets are refused at once. Without it, a hundred
     /// readers of the largest value would exhaust memory and all time out. A get is charged by the length of this
-    /// server's own copy, so one of a key that it lacks is free.
+    /// server's own copy, so it costs nothing if this server lacks the key.
     pub(crate) read_bytes: Budget,
     /// Budget for the long records that edits are writing.
     pub(crate) edit_bytes: Budget,
@@ -114,7 +114,7 @@ pub(crate) struct Coordinator {
     arrived: RefCell<Vec<ArrivedPut>>,
     edits: EditQueues,
     untidy: UntidyKeys,
-    /// The quorums of the last request. The next one mostly asks for the same.
+    /// Caches the quorums of the last request, because the next request usually asks for the same.
     last_quorums: RefCell<Option<(AskedQuorums, Quorums)>>,
     pub(crate) outbox: Outbox,
     /// The coordinator of the next ring, once there is one.
@@ -174,7 +174,8 @@ impl Coordinator {
         self.owners.peers.end(next.owners.peers.ring.id());
     }
 
-    /// Runs a part of a put. Shutdown waits for it instead of cancelling it, because it has to store its hints first.
+    /// Spawns a task of a put. Shutdown waits for the task instead of cancelling it, because it has to store its hints
+    /// first.
     fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         drop(self.tasks.spawn_local(task));
     }
@@ -237,7 +238,7 @@ impl Coordinator {
     }
 }
 
-/// Makes a call, and repeats it after a refusal that will not last.
+/// Calls an owner, and retries after a transient refusal.
 async fn ask_owner<A, F: Future<Output = Result<A, OwnerAnswer>>>(
     deadline: CallDeadline,
     ask: impl Fn() -> F,
@@ -251,8 +252,8 @@ async fn ask_owner<A, F: Future<Output = Result<A, OwnerAnswer>>>(
             {
                 sleep(RING_PAUSE).await;
             }
-            // An owner also says so if the lease has ended after the call arrived, as in a pause of its machine. So a
-            // refusal that comes late gets one more call, with a new lease.
+            // An owner also replies `Overloaded` if the lease ended after the call arrived, for example because its
+            // machine paused. So a late refusal is retried once, with a new lease.
             Err(OwnerAnswer::Refused(Refusal::Overloaded)) if !is_renewed && deadline.is_near() => {
                 is_renewed = true;
             }

@@ -1,7 +1,8 @@
 //! Sends the record of an answered put to the owners outside its scope, once to each datacenter.
 //!
-//! The records of a tick share messages. One that cannot go now, or is not acknowledged, becomes a single hint for its
-//! whole datacenter. So does one that would only add to the queue of a congested link.
+//! The records of one tick share messages. A record that cannot be sent now, or is not acknowledged, becomes a single
+//! hint for its whole datacenter. The same happens if the link is congested, where the record would only lengthen the
+//! queue.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -24,7 +25,8 @@ use crate::shared::peers::Transfer;
 /// The time until a record becomes a hint, if its relay acknowledges nothing.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Relays get this part of the port's calls, so that a silent datacenter leaves the rest to local requests.
+/// Calls to relays may use the endpoint's call limit divided by this number, so that a silent datacenter leaves the
+/// rest to local requests.
 const CALLS_SHARE: usize = 4;
 
 pub(crate) struct Outbox {
@@ -33,7 +35,7 @@ pub(crate) struct Outbox {
     pub(crate) calls: Budget,
 }
 
-/// What a put holds until all its records have crossed or are in hints.
+/// The resources that a put holds until its record has reached every other datacenter, or is stored in hints.
 pub(crate) struct Held {
     pub(crate) _in_use: Rc<Option<UnderWay>>,
     pub(crate) _bytes: Permit,
@@ -51,7 +53,7 @@ impl Outbox {
         Self { waiting: RefCell::default(), calls: Budget::new(calls_max.div_ceil(CALLS_SHARE)) }
     }
 
-    /// The outbox of the next ring.
+    /// Creates the outbox for the next ring, which shares this one's budget of calls.
     pub(crate) fn follow(&self) -> Self {
         Self { waiting: RefCell::default(), calls: self.calls.clone() }
     }
@@ -78,7 +80,8 @@ impl Coordinator {
         }));
     }
 
-    /// Replaces [`Self::send_outside`] when there is no budget for background work. The client waits for it.
+    /// The fallback for [`Self::send_outside`] when the budget for background replication is exhausted: stores hints
+    /// instead, while the client waits.
     pub(crate) async fn keep_for_outside(
         self: &Rc<Self>,
         missed: &UndeliveredWrite,
@@ -95,8 +98,8 @@ impl Coordinator {
         }
     }
 
-    /// Spreads records in this server's datacenter, after it has stood in for another. Waits out an overload. If its
-    /// own merge fails otherwise, anti-entropy makes up for it.
+    /// Relays records to the owners in this server's own datacenter, after it has stood in for an owner in another one.
+    /// Retries while overloaded. If the local merge fails for another reason, anti-entropy delivers the records.
     async fn relay_here(self: &Rc<Self>, entries: Vec<Entry>, options: WriteOptions) {
         let from = self.owners.peers.endpoint.local_addr();
         loop {

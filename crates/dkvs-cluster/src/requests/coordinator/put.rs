@@ -9,7 +9,8 @@
 //!      └───────────────────────────────│─────────────────────────────────────┘
 //!                                      └── any other ──> forward, or load ────> write ──> replicate, alone
 //! ```
-//! A message or a task costs far more than one more record in it. That is why the puts of a tick share both.
+//! An extra message or task costs far more than an extra record in one. That is why the puts of a tick share messages
+//! and tasks.
 
 use std::rc::Rc;
 
@@ -50,10 +51,10 @@ pub(super) struct PutRequest {
     pub(super) times: Times,
 }
 
-/// How a put that runs alone has begun.
+/// Where a put that runs outside a batch was coordinated.
 enum Begun {
     Here(Box<ActivePut>),
-    /// An owner has coordinated it, and this is its answer.
+    /// The put was forwarded to an owner, and this is that owner's answer.
     Elsewhere(ClientAnswer),
 }
 
@@ -75,7 +76,8 @@ impl Coordinator {
 
     async fn begin_arrived(self: Rc<Self>) {
         let puts = self.arrived.take().into_iter().filter_map(|arrived| self.begin_in_batch(arrived));
-        // Those that wait for another datacenter have gone on alone.
+        // Any of these puts may share a batch, because puts that wait for another datacenter have already moved to
+        // tasks of their own.
         let mut batches = into_batches(puts, |_| true);
         // Usually there is one batch, and it can reuse this task.
         let Some(last) = batches.pop() else { return };
@@ -95,7 +97,7 @@ impl Coordinator {
         }
     }
 
-    /// Writes a put locally if that needs no waiting. Otherwise the put goes on in a task of its own.
+    /// Writes a put locally if that needs no waiting. Otherwise moves the put to a task of its own, and returns `None`.
     fn begin_in_batch(self: &Rc<Self>, arrived: ArrivedPut) -> Option<Box<ActivePut>> {
         let replica = &self.owners.replica;
         let Some(plan) = self.plan_for_batch(&arrived.request) else {
@@ -120,7 +122,8 @@ impl Coordinator {
         }
     }
 
-    /// Only a strict put of a key that this server owns joins a batch, and only if it waits for no other datacenter.
+    /// Plans a put that may join a batch. Only a strict put of a key that this server owns qualifies, and only if it
+    /// waits for no other datacenter.
     fn plan_for_batch(&self, request: &PutRequest) -> Option<PutPlan> {
         if request.put.sloppy {
             return None;
@@ -138,7 +141,8 @@ impl Coordinator {
         Ok(PutPlan { quorums, slots, hint_for: None })
     }
 
-    /// Reads from the disk complete in groups, so their puts form a batch again.
+    /// Loads the put's key from disk, and queues the put again. Disk reads complete in groups, so their puts form a new
+    /// batch.
     async fn load_and_arrive_again(self: Rc<Self>, arrived: ArrivedPut) {
         let PutRequest { put, times, .. } = &arrived.request;
         // If the read fails or is slow, the put then runs alone, and reports that.
@@ -159,7 +163,8 @@ impl Coordinator {
         let peers = &self.owners.peers;
         let mut plan = self.plan(&request).map_err(Failure::Refused)?;
         let w = number(plan.quorums.total(Quorum::w));
-        // Set if an owner may have run the put. A refusal would then be a lie: it promises that nothing was written.
+        // This is set if an owner may have run the put. A refusal would then be wrong, because it promises that nothing
+        // was written.
         let mut unknown = None;
         if !plan.slots.has(peers.me) {
             let owners: Vec<ServerIndex> = plan.slots.owners().collect();
@@ -206,7 +211,8 @@ impl Coordinator {
         self.write_checked(request, plan, in_use)
     }
 
-    /// The same for a put whose expiry needs no check. Only eviction gives a deletion one.
+    /// Like [`Self::write_locally`], but without the check of the expiry. Only eviction needs that, to give a deletion
+    /// an expiry.
     pub(super) fn write_checked(
         &self,
         request: PutRequest,
@@ -235,7 +241,8 @@ impl Coordinator {
         Ok(ActivePut::new(&self.owners, written, plan, asked, lease, times))
     }
 
-    /// A deletion frees space, so it counts as background work, which a full disk still takes.
+    /// Validates a put's body. A deletion frees space, so it is classed as background work, which a nearly full disk
+    /// still accepts.
     fn checked_body(&self, body: PutBody) -> Result<(Body, Cause), Refusal> {
         match body {
             PutBody::Value(value) => {

@@ -1,7 +1,8 @@
-//! The answer to a put.
+//! Builds and sends the reply to a put.
 //!
-//! The client is answered once W owners have the record, and the other owners get it afterwards. That later work needs
-//! memory, so it has a budget. Without budget the client waits until their hints are stored, which slows it down.
+//! The client is answered once W owners have the record, and the other owners receive it afterwards. That later work
+//! needs memory, so it has a budget. If the budget is exhausted, the client waits until hints for those owners are
+//! stored, which is backpressure.
 
 use std::rc::Rc;
 
@@ -18,7 +19,7 @@ use super::timer::Times;
 use super::{CALL_LEN, Coordinator, quorum_missed, stand_ins};
 
 impl Coordinator {
-    /// Answers the client. Returns false, and does not, if the budget cannot cover the pending replication.
+    /// Answers the client, unless the budget cannot cover the pending replication. Returns whether it has answered.
     pub(super) fn try_answer(self: &Rc<Self>, put: &mut ActivePut) -> bool {
         let call_len = CALL_LEN + put.key.len() + 2 * put.record.len();
         put.background_bytes = self.background_bytes.try_take(put.write.awaited().count() * call_len);
@@ -38,7 +39,8 @@ impl Coordinator {
         true
     }
 
-    /// Backpressure: gives up the owners that are still awaited, and stores their hints before it answers.
+    /// Applies backpressure: stops waiting for the remaining owners, and stores their hints before answering the
+    /// client.
     pub(super) async fn answer_after_hints(self: &Rc<Self>, put: &mut ActivePut) {
         let outcome = self.outcome(put);
         let undelivered = put.undelivered();
@@ -55,7 +57,7 @@ impl Coordinator {
         quorum_missed(w, std::iter::once((self.owners.peers.me, Answer::Waiting)), Vec::new(), times)
     }
 
-    /// What the client is told: who has the record, and the context for its next put.
+    /// The result for the client: the servers that have the record, and the context for its next put.
     fn outcome(&self, put: &ActivePut) -> Result<PutDone, Failure> {
         let ActivePut { key, event, write, clients_ring, .. } = put;
         let ring = &self.owners.peers.ring;
@@ -87,7 +89,7 @@ impl Coordinator {
         Ok(PutDone { acked, context: Token(context), stand_ins })
     }
 
-    /// For each datacenter with owners outside the put's scope, the one of them that gets the record.
+    /// Chooses one owner to receive the record in each datacenter that has owners outside the put's scope.
     fn receivers_outside(&self, put: &ActivePut) -> Vec<ServerIndex> {
         let peers = &self.owners.peers;
         let ring = &peers.ring;

@@ -1,10 +1,11 @@
-//! The relay: an owner that takes records from another datacenter, and spreads them to the other owners in its own.
+//! The relay: an owner that receives records from another datacenter, and passes them on to the other owners in its
+//! own.
 //!
-//! It answers when they have acknowledged, or after a short wait. From then on it is like a coordinator that has
-//! answered its client: each owner gets the records or a hint, unless the relay crashes first.
+//! The relay answers when those owners have acknowledged, or after a short wait. From then on it is like a coordinator
+//! that has answered its client: each owner gets the records or a hint, unless the relay crashes first.
 //!
-//! A record that waits here is in use for tombstone GC, and ends the watches of its key. Otherwise it could reach an
-//! owner after its tombstone was collected.
+//! While a record waits here, its key is marked as in use, which also breaks tombstone GC's watches on the key.
+//! Otherwise the record could reach an owner after its tombstone was collected.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -43,7 +44,7 @@ impl Coordinator {
         let shares = owners.near_shares(&entries, options.copies);
         let permit = self.background_bytes.try_take(shares.len() * CALL_LEN + len_of(&entries));
         let entries = without_digests(entries);
-        // The own merge checks lease and records first.
+        // Merge locally before passing anything on, because that validates the lease and the records.
         let Merged { missed, commit } = match owners.merge_received(from, &entries, options, &lease).await {
             Ok(merged) => merged,
             Err(error) => return reply(Err(error.refusal())),
@@ -60,7 +61,7 @@ impl Coordinator {
         tokio::select! {
             biased;
             () = &mut spread => {}
-            // Without the budget, the sender waits. That is backpressure.
+            // If the budget is exhausted, the sender waits for all owners, which is backpressure.
             () = sleep(SPREAD_WAIT_MAX), if permit.is_some() => {}
         }
         let Relayed { holders, missed } = relayed.take();

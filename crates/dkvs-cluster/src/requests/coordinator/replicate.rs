@@ -1,7 +1,7 @@
 //! The fan-out of puts: sends their records to the owners through `FuturesUnordered`, and collects the replies.
 //!
-//! Each put has a [`Write`](dkvs_core::quorum::write::Write), which decides its steps. [`Replication`] carries them
-//! out, for one put or for a batch whose records share messages.
+//! Each put has a [`Write`](dkvs_core::quorum::write::Write), which decides its actions. [`Replication`] performs them,
+//! for one put or for a batch whose records share messages.
 //!
 //! ```text
 //!   event ──┬──> local commit ───────────────┬──> W copies are durable ──┬──> answer ──> hints for silent owners
@@ -10,8 +10,8 @@
 //! Replication overlaps the local commit, so the disks write in parallel. This is safe because no server acknowledges
 //! before its own commit, and a server that loses a commit never reuses the dot.
 //!
-//! A put must not hold up the others of its batch. So it *splits off* into a replication of its own if a step has to
-//! wait, or if a shared message has failed.
+//! A put must not hold up the others of its batch. So it *splits off* into a replication of its own if one of its
+//! actions has to wait, or if a shared message has failed.
 
 use std::collections::VecDeque;
 use std::mem::take;
@@ -48,14 +48,15 @@ type PutIndex = usize;
 /// See [`Record::missed_by`](dkvs_core::causal::record::Record::missed_by).
 type UnseenDots = Vec<Dot>;
 
-/// Puts with equal options, on one ring.
+/// Replicates one put, or a batch of puts with equal options, on one ring.
 pub(super) struct Replication {
     coordinator: Rc<Coordinator>,
     /// A put becomes `None` when it is done or has split off, so that the others keep their indices.
     puts: Vec<Option<Box<ActivePut>>>,
-    /// The puts that have had news, and may have further steps.
+    /// The puts that have had a reply or a timer event, and so may have further actions.
     ready: VecDeque<PutIndex>,
-    /// The step for which a put has split off. Its state machine does not tell it twice.
+    /// The pending action for which a put has split off. It is kept here, because the state machine returns each action
+    /// only once.
     first_step: Option<WriteStep>,
     /// The records that wait to be sent, packed into messages by owner.
     merges: Packer<ServerIndex, PutIndex>,
@@ -116,7 +117,7 @@ impl Replication {
         Self { ready: (0..puts.len()).collect(), puts: puts.into_iter().map(Some).collect(), ..self }
     }
 
-    /// Returns when every put is done, or goes on in another task.
+    /// Runs until every put is done or has moved to another task.
     pub(super) async fn run(mut self) {
         let coordinator = self.coordinator.clone();
         let mut ring_change = pin!(coordinator.owners.peers.over.cancelled());
@@ -144,9 +145,9 @@ impl Replication {
         }
     }
 
-    // -------------------------------------------------------------------------------------------------- steps
+    // ------------------------------------------------------------------------------------------------ actions
 
-    /// Runs the steps of one put until it has to wait for a reply or a timer.
+    /// Performs the actions of one put until it has to wait for a reply or a timer.
     async fn run_steps(&mut self, index: PutIndex) {
         let Some(mut put) = self.puts[index].take() else { return };
         let is_in_batch = self.puts.len() > 1;
@@ -161,7 +162,7 @@ impl Replication {
                 WriteStep::Answer | WriteStep::SecondEvent(_) if is_in_batch => {
                     return self.split_off(put, Some(step));
                 }
-                // These two are boxed, so that rare steps do not enlarge the task of every put.
+                // These two futures are boxed, so that rare actions do not enlarge the task of every put.
                 WriteStep::Answer => Box::pin(self.coordinator.answer_after_hints(&mut put)).await,
                 WriteStep::SecondEvent(missed) => {
                     match Box::pin(self.coordinator.make_second_event(&put, &missed)).await {
@@ -181,7 +182,7 @@ impl Replication {
         self.puts[index] = Some(put);
     }
 
-    /// Replicates the record of the second event. Replies about the first one no longer count.
+    /// Replicates the record of the second event. Pending replies about the first event are discarded.
     fn begin_second_round(&mut self, index: PutIndex, put: &mut ActivePut, second: Made) {
         self.under_way.clear();
         self.merges = Packer::default();
@@ -199,7 +200,8 @@ impl Replication {
         }
     }
 
-    /// The last step of a put. Until its hints are durable, it keeps its key in use, and any budget that it has taken.
+    /// Ends a put by storing its hints. Until they are durable, the put keeps its key in use, and holds its share of
+    /// the budget.
     fn store_hints(&self, mut put: Box<ActivePut>) {
         if !put.hints.is_empty() {
             self.coordinator.spawn(async move {
@@ -209,7 +211,8 @@ impl Replication {
         }
     }
 
-    /// Lets a put go on alone. The replies to shared messages stay here, so it asks those owners again.
+    /// Moves a put out of its batch, into a task of its own. Replies to shared messages still arrive at the batch, so
+    /// the put resends its record to the owners that it awaits.
     fn split_off(&self, put: Box<ActivePut>, first_step: Option<WriteStep>) {
         let mut alone = Self::empty(self.coordinator.clone());
         alone.first_step = first_step;
@@ -325,8 +328,8 @@ impl Replication {
                     self.tell(index, |put| put.write.acked(owner, &[]));
                 }
             }
-            // A reply does not say which record was refused, or has missed a value. A timeout may be that of the most
-            // urgent put only. So each put asks again alone.
+            // A shared reply does not say which record was refused or lacked a value, and a timeout may apply to the
+            // most urgent put only. So each put resends its record alone.
             PutReply::MergedMany { puts, owner, merged } => {
                 for index in puts {
                     let Some(mut put) = self.puts[index].take() else { continue };
@@ -347,7 +350,7 @@ impl Replication {
         }
     }
 
-    /// Gives news to a put, if it is still here. Its steps run next.
+    /// Applies an event to a put that is still in this batch, and marks the put as ready for its next actions.
     fn tell(&mut self, index: PutIndex, news: impl FnOnce(&mut ActivePut)) {
         if let Some(put) = &mut self.puts[index] {
             news(put);
@@ -380,7 +383,8 @@ impl Replication {
         });
     }
 
-    /// Keeps a put from spending overtime on the owner that has `timed_out`, and on others that are as silent.
+    /// Prevents a put from spending overtime on the owner that has `timed_out`, or on other owners that have been
+    /// silent as long.
     fn give_up_on_silent(&self, timed_out: ServerIndex, put: &mut ActivePut) {
         let deadline = put.times.deadline;
         let has_overtime = put.call_deadline().at > deadline.regular;
@@ -403,7 +407,8 @@ impl Replication {
         }
     }
 
-    /// A put that is written here cannot be refused any more. So it goes on with the owners of the next ring.
+    /// Continues a put with the owners of the next ring. The put is already written locally, so it can no longer be
+    /// refused.
     fn move_to_next_ring(&self, mut put: Box<ActivePut>) {
         let old = self.coordinator.clone();
         self.coordinator.spawn(async move {
@@ -417,12 +422,12 @@ impl Replication {
         });
     }
 
-    /// Counts the put's quorum anew, since its key may have other owners.
+    /// Restarts the put's quorum count on a new ring, where its key may have other owners.
     fn on_new_ring(coordinator: Rc<Coordinator>, mut put: Box<ActivePut>) -> Self {
         let ring = &coordinator.owners.peers.ring;
         let me = coordinator.owners.peers.me;
-        // Without datacenters, a client spells out the cluster's N. With them, that would ask each datacenter for so
-        // many copies.
+        // Without datacenters, a client sends the cluster's N explicitly. On a ring with datacenters, that N would
+        // request as many copies in each datacenter.
         let gets_datacenters = ring.has_datacenters() && !put.clients_ring.has_datacenters();
         if gets_datacenters && usize::from(put.asked.n) == put.clients_ring.copies() {
             put.asked.n = 0;
@@ -440,7 +445,7 @@ impl Replication {
 
         let mut alone = Self::empty(coordinator);
         if is_owner {
-            // The event may be only in a hint, so the own copy is merged like any other.
+            // The event may exist only in a hint, so the local copy is merged like that of any other owner.
             alone.queue_merge(0, &put, me);
         }
         alone.with(vec![put])

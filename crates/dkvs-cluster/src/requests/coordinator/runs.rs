@@ -1,4 +1,5 @@
-//! Coordinates a run of writes: what a get and a put would do for each key, in two messages to each owner.
+//! Coordinates a *run*: a large batch of writes, as from a restore. It does the work of a get and a put for each key,
+//! with only two messages to each owner.
 //!
 //! ```text
 //!   coordinator ──the keys──> other owners       they answer with the digests of their records
@@ -31,7 +32,7 @@ use crate::shared::runs::{call_deadline, shares};
 
 /// A key that may be written in a run.
 struct Candidate<'a> {
-    /// Its place in the request.
+    /// The index of the write in the request.
     index: usize,
     write: &'a RunWrite,
     owners: &'a [ServerIndex],
@@ -52,7 +53,7 @@ impl Coordinator {
         durability: Durability,
         lease: &Lease,
     ) -> Vec<RunOutcome> {
-        // Deletions free space, so a full disk still takes them.
+        // Deletions free space, so a nearly full disk still accepts them.
         let removes = only_deletes(writes);
         let cause = if removes { Cause::Background } else { Cause::Put };
         let options = WriteOptions { durability, cause, copies: 0 };
@@ -87,7 +88,8 @@ impl Coordinator {
         outcomes
     }
 
-    /// `None` if the key has to be written alone. That also reports what is wrong with it.
+    /// The owners of a key that may be written in a run. `None` if the client has to write it alone, which also reports
+    /// any error in the write.
     fn owners_for_run(&self, RunWrite { key, value, .. }: &RunWrite) -> Option<&[ServerIndex]> {
         let peers = &self.owners.peers;
         check_key(key).and_then(|()| check_item(key, &peers.ring)).ok()?;
@@ -104,7 +106,7 @@ impl Coordinator {
         (may_coordinate && owners.iter().all(is_at_hand)).then_some(owners)
     }
 
-    /// What the other owners of each key have answered.
+    /// Fetches the digest of each key's record from the key's other owners.
     async fn digests_elsewhere(&self, candidates: &[Candidate<'_>], removes: bool) -> Vec<OtherDigests> {
         let peers = &self.owners.peers;
         let ask = async |(server, indices): (ServerIndex, Vec<usize>)| {
@@ -143,7 +145,8 @@ impl Coordinator {
             return None;
         }
         let entry = stored.entry();
-        // Only an edit deletes a key that merges, and only a request that asks for them reaches extra copies.
+        // A run skips keys that merge, which only an edit may delete, and keys with extra copies, which only a request
+        // with a larger N reaches.
         let is_plain = entry.record.parts().is_empty() && entry.copies == 0;
         let shown = || entry.record.values(self.owners.clock.now());
         if !is_plain || value.is_some() && shown().iter().any(|sibling| sibling.write.body != Body::Tombstone)
@@ -164,7 +167,7 @@ impl Coordinator {
         Some(WrittenHere { candidate, entry, commit: made.commit, _in_use })
     }
 
-    /// Returns whether all owners have committed each record.
+    /// Sends the records to their other owners. Returns, for each record, whether all owners have committed it.
     async fn replicate_run(&self, written: &[WrittenHere<'_>], options: WriteOptions) -> Vec<bool> {
         let peers = &self.owners.peers;
         let WriteOptions { durability, cause, .. } = options;
@@ -187,7 +190,7 @@ impl Coordinator {
     }
 }
 
-/// The first digest that an owner has told for a key, and how many have told the same.
+/// The first digest that an owner has reported for a key, and how many owners have reported the same one.
 #[derive(Clone, Default)]
 struct OtherDigests {
     first: Option<EntryHash>,

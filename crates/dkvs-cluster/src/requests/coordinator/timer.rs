@@ -1,7 +1,7 @@
 //! The timer of a put or a get.
 //!
 //! ```text
-//!   start ──── patient ────> impatient ────> deadline ──── overtime, step by step ────> time is up
+//!   start ──── patient ────> impatient ────> deadline ──── overtime, in increments ───> time is up
 //!                            stand-ins may replace         only while the client
 //!                            silent owners                 still waits
 //! ```
@@ -18,23 +18,24 @@ use crate::shared::deadline::Deadline;
 const SILENCE_SHARE: u32 = 4;
 const SILENCE_MAX: Duration = Duration::from_millis(250);
 
-/// The moments in the life of a request.
+/// The start and the time limits of a request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Times {
     pub(super) start: Instant,
-    /// From then on, stand-ins may replace silent owners, and silent relays are bypassed.
+    /// The time from which stand-ins may replace silent owners, and silent relays are bypassed.
     pub(super) impatient: Instant,
     pub(super) deadline: Deadline,
 }
 
-/// Says what is due next. The caller does the sleeping, so that the puts of a batch can share one sleep.
+/// Tracks when a request's next alarm is due. The caller does the sleeping, so that the puts of a batch can share one
+/// sleep.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timer {
     pub(super) due: Instant,
     is_patient: bool,
 }
 
-/// What a request's state machine has to be told.
+/// A timer event for a request's state machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Alarm {
     Impatient,
@@ -56,11 +57,13 @@ impl Timer {
         Self { due: times.impatient, is_patient: true }
     }
 
-    /// Call it once `due` has come. Returns `None` if the request gets a step of overtime.
+    /// Advances the timer; call it once `due` has passed. Returns `None` if the request is granted another increment of
+    /// overtime.
     pub(super) fn fire(&mut self, times: Times, lease: &Lease) -> Option<Alarm> {
         if self.is_patient {
             self.is_patient = false;
-            // A pause may end just before the deadline, whose timer would then fire on time, and show no pause.
+            // Check for a pause of this process now. If one ended just before the deadline, the deadline's timer would
+            // fire on time and not reveal it.
             let regular = times.deadline.regular;
             self.due = times.deadline.after_pause(self.due).map_or(regular, |later| later.max(regular));
             return Some(Alarm::Impatient);

@@ -1,14 +1,15 @@
-//! What an edit leaves to [tidying](super::tidy).
+//! Classifies the cleanup that a record needs after an edit. [Tidying](super::tidy) does that cleanup in the
+//! background.
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::merging::Editor;
 
-/// What a record needs.
+/// The cleanup that a record needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Chores {
     Nothing,
     Expired,
-    /// This includes the removal of expired elements.
+    /// Fold the shares of past coordinators, and also remove expired elements.
     Shares,
 }
 

@@ -3,13 +3,14 @@
 //! ```text
 //!   arrive ──> wait for the key ──> read a quorum ──> run on the own record ──> replicate, like a put ──> answer
 //! ```
-//! The edits that wait for a key form a [`round`], which shares the [`read`] and the [`write`](mod@write). The rounds
-//! of a tick share messages. Edits go by the cluster's [`time`]. What needs answers from all datacenters is left to
-//! [`tidy`], in the background.
+//! The edits that wait for a key form a [`round`], which shares one [`read`] and one [`write`](mod@write). The rounds
+//! of a tick share messages. Edits use the cluster's [`time`], and not the local clock alone. Work that needs replies
+//! from all datacenters is left to [`tidy`], in the background.
 //!
 //! # Invariants
 //! - The read begins after all edits of its round have arrived. So a removal covers all that was acknowledged before.
-//! - Even a round that changes nothing is replicated. Its replies may rest on an earlier edit that missed its quorum.
+//! - Even a round that changes nothing is replicated, because its replies may depend on an earlier edit that missed its
+//!   quorum.
 //! - An edit runs at most once. It is never forwarded, and never repeated.
 
 pub(super) mod round;
@@ -75,7 +76,8 @@ impl Coordinator {
         let checked = |encoded: &Bytes| {
             let command = Command::decode(encoded)
                 .ok_or_else(|| Refusal::Invalid("a command cannot be read".into()))?;
-            // A restore brings a whole collection, which short changes may have taken beyond a lowered limit.
+            // A restore carries a whole collection, which many short changes may have grown beyond a lowered
+            // `value_len_max`. So the default limit applies to it too.
             let is_collection = command.stored_value().is_some_and(|value| value.kind != Kind::STRING);
             if !is_collection || command.carried_len() > VALUE_LEN_MAX_DEFAULT {
                 self.check_value_len(command.carried_len())?;

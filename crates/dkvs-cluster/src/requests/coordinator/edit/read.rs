@@ -1,11 +1,12 @@
 //! The quorum read before an edit.
 //!
-//! The coordinator has usually made the key's last edit itself. So it only asks the other owners for their digests, in
-//! one message for many keys. If too few equal its own, the round goes on alone, with a full [get](super::super::get).
+//! The coordinator has usually made the key's last edit itself. So it only requests digests from the other owners, in
+//! one message for many keys. If too few match its own, the round continues in a task of its own, with a full
+//! [get](super::super::get).
 //!
-//! A round on a long record goes alone from the start. It writes and sends the whole record, however short
-//! its commands are, and only the coordinator knows that length. So such a round first waits here for its
-//! bytes in the budget `edit_bytes`. Short rounds bypass that budget.
+//! A round on a long record has its own task from the start. It writes and sends the whole record, however short its
+//! commands are, and only the coordinator knows that length. So such a round first reserves its bytes here, in the
+//! budget `edit_bytes`. Short rounds bypass that budget.
 
 use std::rc::Rc;
 
@@ -30,7 +31,7 @@ use crate::requests::coordinator::{Coordinator, ENTRY_LEN};
 /// The bytes of a digest in an answer.
 const DIGEST_LEN: usize = 17;
 
-/// Rounds that write up to so many bytes bypass the budget `edit_bytes`.
+/// Rounds that write at most this many bytes bypass the budget `edit_bytes`.
 const SHORT_LEN: usize = 32 << 10;
 
 /// A round that waits for digests.
@@ -41,7 +42,7 @@ struct Comparison {
 }
 
 impl Coordinator {
-    /// Reads for each round, and then has it written.
+    /// Runs the quorum read of each round, and then its write.
     pub(super) async fn run_rounds(self: Rc<Self>, rounds: Vec<EditRound>) {
         let times = || rounds.iter().map(|round| round.most_patient().times);
         let Some(impatient) = times().map(|times| times.impatient).min() else { return };
@@ -72,7 +73,8 @@ impl Coordinator {
         }
     }
 
-    /// `None` if the round is refused, or goes alone.
+    /// Prepares the digest comparison of a round. Returns `None` if the round is refused, or moves to a task of its
+    /// own.
     fn begin_comparison(self: &Rc<Self>, round: EditRound) -> Option<Comparison> {
         let peers = &self.owners.peers;
         let QueueName { ref key, n, r, w, scoped } = round.name;
@@ -87,7 +89,7 @@ impl Coordinator {
                 return None;
             }
         };
-        // No question crosses to another datacenter unless the quorum needs that.
+        // Distant owners are asked only if the read quorum cannot be reached without them.
         let if_near = |owner| if peers.is_distant(owner) { Answer::Failed(()) } else { Answer::Ok };
         let needs_distant =
             slots.progress(Needed::in_counts(&quorums, Quorum::r), if_near) != Progress::Reached;
@@ -110,7 +112,7 @@ impl Coordinator {
         self.owners.replica.newest_len(&round.name.key) + round.carried_len()
     }
 
-    /// The indices of the rounds that each message asks about.
+    /// Packs the digest requests into messages by owner. Each message lists the indices of its rounds.
     fn pack_questions(&self, open: &[Option<Comparison>]) -> Packer<ServerIndex, usize> {
         let datagram = self.owners.peers.endpoint.batch_capacity();
         let capacity = Capacity { items: datagram.bytes / DIGEST_LEN, ..datagram };
@@ -125,7 +127,8 @@ impl Coordinator {
         packer
     }
 
-    /// Takes out those of these rounds that need no further digest, and lets them go on.
+    /// Removes from `open` the rounds at `indices` that need no further digest. Each is then written, or falls back to
+    /// a full get.
     fn settle(self: &Rc<Self>, open: &mut [Option<Comparison>], indices: impl IntoIterator<Item = usize>) {
         let mut puts = Vec::new();
         for index in indices {
@@ -179,7 +182,7 @@ impl Coordinator {
         }
     }
 
-    /// Empty if the owner tells none.
+    /// Fetches the digests of `keys` from an owner. The result is empty if the call fails.
     async fn digests_at(
         &self,
         owner: ServerIndex,

@@ -1,4 +1,5 @@
-//! The queues of edits. Each has one round under way, and the edits that arrive meanwhile form the next.
+//! Queues edits by key. A *round* is a batch of edits that share one read and one write. Each queue has one round in
+//! flight, and the edits that arrive meanwhile form the next.
 
 use std::cell::RefCell;
 use std::hash::{Hash, Hasher};
@@ -51,9 +52,9 @@ pub(super) struct WaitingEdit {
 pub(super) struct EditRound {
     pub(super) name: QueueName,
     pub(super) edits: Vec<WaitingEdit>,
-    /// Its read begins after this.
+    /// When the round was formed. Its read begins after this time.
     pub(super) began: Instant,
-    /// What a round on a long record holds of the budget `edit_bytes`, until its edits are answered.
+    /// The share of the budget `edit_bytes` that a round on a long record holds until its edits are answered.
     pub(super) permit: Option<Permit>,
 }
 
@@ -67,7 +68,7 @@ pub(super) struct PlannedRound {
 }
 
 impl EditQueues {
-    /// Returns whether the caller has to see to [`EditQueues::take_ready`].
+    /// Queues an edit. Returns whether the caller must schedule a call of [`EditQueues::take_ready`].
     pub(super) fn add(&self, name: QueueName, edit: WaitingEdit) -> bool {
         let was_idle = self.waiting.borrow_mut().push(name.clone(), edit);
         if !was_idle {
@@ -91,7 +92,7 @@ impl EditQueues {
         self.ready.take().into_iter().map(round).collect()
     }
 
-    /// Returns the same as [`EditQueues::add`].
+    /// Ends a queue's round. Returns whether the caller must schedule a call of [`EditQueues::take_ready`].
     pub(super) fn end_round(&self, name: QueueName) -> bool {
         if self.waiting.borrow_mut().try_release(&name) {
             return false;
@@ -99,7 +100,8 @@ impl EditQueues {
         self.make_ready(name)
     }
 
-    /// Returns whether the queue is the first of its tick. One task begins the rounds of all.
+    /// Marks a queue as ready. Returns whether it is the first in this tick, because one task begins the rounds of all
+    /// ready queues.
     fn make_ready(&self, name: QueueName) -> bool {
         let mut ready = self.ready.borrow_mut();
         ready.push(name);
@@ -108,7 +110,7 @@ impl EditQueues {
 }
 
 impl EditRound {
-    /// The bytes that its commands bring.
+    /// The bytes of data that the round's commands carry.
     pub(super) fn carried_len(&self) -> usize {
         self.edits.iter().flat_map(|edit| &edit.commands).map(Command::carried_len).sum()
     }
@@ -119,7 +121,7 @@ impl EditRound {
     }
 }
 
-// A key seldom has several queues.
+// Only the key is hashed, because a key seldom has several queues.
 impl Hash for QueueName {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write(&self.key);

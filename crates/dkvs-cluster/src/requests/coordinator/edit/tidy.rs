@@ -1,11 +1,12 @@
-//! Tidying: the edits that no client asks for. They keep the record of a key that merges short.
+//! Tidying: background edits that keep the record of a key that merges small. There are two chores:
 //!
-//! - Elements that have expired go after a read of a majority in each datacenter, which finds any extension.
-//! - The shares of past coordinators are folded after two reads of all owners. The first gives them the seal, and the
-//!   second gets their last increments.
+//! - Expired elements are removed after a read of a majority in each datacenter, which finds any extension of their
+//!   TTL.
+//! - The *shares* of past coordinators, their parts of a counter, are folded together after two reads of all owners.
+//!   The first read spreads the seal that closes those shares, and the second collects their last increments.
 //!
-//! No client waits for that, so an edit only leaves its chores here. Neither chore changes what the key shows. One that
-//! fails is left to the key's next edit, or to tombstone GC.
+//! No client should wait for those reads, so an edit only queues its chores here. Neither chore changes the key's
+//! visible value. A chore that fails is left to the key's next edit, or to tombstone GC.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -32,12 +33,12 @@ use crate::requests::coordinator::get::QuorumGet;
 use crate::requests::coordinator::timer::Times;
 use crate::requests::coordinator::{Coordinator, unless_default};
 
-/// The chores of a key's edits are coalesced for so long.
+/// The delay before tidying, during which the chores from a key's edits are coalesced.
 const PAUSE: Duration = Duration::from_millis(500);
 
 const TIMEOUT_MS: u32 = 5_000;
 
-/// Further keys are left to their next edit.
+/// The most keys that may wait for tidying. Further keys are left to their next edit.
 const KEYS_MAX: usize = 1_024;
 
 /// Budget for the records that are being tidied. Each counts as at least `RECORD_LEN_MIN`, which bounds the calls.
@@ -45,9 +46,9 @@ const BYTES_MAX: usize = 4 << 20;
 const RECORD_LEN_MIN: usize = BYTES_MAX / 64;
 
 pub(in crate::requests::coordinator) struct UntidyKeys {
-    /// The keys that have a task, and what their last edit has left for it.
+    /// The keys that have a tidying task, and the chores that their last edit has left.
     waiting: RefCell<HashMap<Bytes, Chores>>,
-    /// Apart from the budget of clients' edits, which must not wait for another datacenter.
+    /// A budget separate from that of clients' edits, which must not wait for another datacenter.
     bytes: Budget,
 }
 
@@ -58,7 +59,8 @@ impl Default for UntidyKeys {
 }
 
 impl Coordinator {
-    /// Frees the space of a key that has expired long ago. Each owner finds that, and the first one acts.
+    /// Frees the space of a key that expired long ago. Every owner notices the expiry, but only the first owner that is
+    /// up acts on it.
     pub(crate) async fn remove_expired_parts(self: &Rc<Self>, key: &Bytes) {
         if self.is_first_owner(key) {
             self.tidy(key, Chores::Expired).await;
@@ -73,7 +75,7 @@ impl Coordinator {
         if let Some(waiting) = untidy.get_mut(key) {
             *waiting = chores;
         } else if untidy.len() < KEYS_MAX {
-            // A copy, because a slice would keep the whole request in memory.
+            // Copy the key, because a slice would keep the whole request in memory.
             let key = Bytes::copy_from_slice(key);
             untidy.insert(key.clone(), chores);
             let coordinator = self.clone();
@@ -96,7 +98,7 @@ impl Coordinator {
         }
     }
 
-    /// `None` if there was nothing to do, or it cannot be done now.
+    /// Does a key's chores. Returns `None` if there was nothing to do, or it cannot be done now.
     async fn tidy(self: &Rc<Self>, key: &Bytes, chores: Chores) -> Option<()> {
         let replica = &self.owners.replica;
         let in_use = replica.in_use().begin(key);

@@ -1,7 +1,8 @@
-//! The time of edits.
+//! Chooses the wall-clock time that an edit uses.
 //!
-//! An edit acts on whether its key has expired, and its result lasts. So unlike a read, it does not trust this server's
-//! clock alone, but the [median](crate::shared::cluster_clock) that registers use.
+//! An edit's effect depends on whether its key has expired, and that effect is permanent. So unlike a read, an edit
+//! does not trust this server's clock alone. It uses the same [median](crate::shared::cluster_clock) of several clocks
+//! as registers do.
 
 use std::time::Duration;
 
@@ -11,8 +12,8 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::requests::coordinator::Coordinator;
 use crate::shared::millis::ms;
 
-/// So long after an expiry, no coordinator extends it any more, and earlier extensions have reached their quorums.
-/// A lower `clock_skew_max_ms` takes its place, because that is when the bytes of expired values are due to go.
+/// This long after an expiry, no coordinator can still extend it, and earlier extensions have reached their quorums. If
+/// `clock_skew_max_ms` is lower, it applies instead, because that is when the bytes of expired values are dropped.
 const EXTENSION_MS_MAX: u64 = 2_000;
 
 const WITNESS_POLL: Duration = Duration::from_millis(5);
@@ -27,14 +28,15 @@ impl Coordinator {
         }
     }
 
-    /// The time from which a TTL counts. If two clocks disagree and no third decides, it is the later one: the other
-    /// might end the key at once, and both would then agree to drop it.
+    /// The time at which a new TTL starts. If two clocks disagree and no third decides, the later one is used: with the
+    /// earlier one the key might expire at once, and both servers would then agree to drop it.
     pub(super) fn ttl_start(&self) -> WallMs {
         let time = self.cluster_clock.confirmed_time(&self.owners.peers);
         time.map_or_else(|| self.owners.clock.now(), |time| time.now)
     }
 
-    /// A read that began at `began` finds each extension of what has expired before this time. 0 if none is known.
+    /// Returns a cutoff time: a read that began at `began` sees every extension of an expiry before the cutoff. Returns
+    /// 0 if the clock is not confirmed.
     pub(super) fn extended_before(&self, began: Instant) -> WallMs {
         let Some(time) = self.cluster_clock.confirmed_time(&self.owners.peers) else { return 0 };
         let elapsed_ms = ms(began.elapsed());
@@ -42,7 +44,7 @@ impl Coordinator {
         time.earliest.saturating_sub(elapsed_ms).saturating_sub(margin_ms)
     }
 
-    /// Whether the clock is about to be confirmed, as after a start or a jump.
+    /// Whether the clock is unconfirmed but a peer is up to confirm it soon, as after a start or a clock jump.
     pub(super) fn expects_witnesses(&self) -> bool {
         let peers = &self.owners.peers;
         self.cluster_clock.confirmed_time(peers).is_none() && peers.others().any(|other| peers.is_up(other))
@@ -54,7 +56,7 @@ impl Coordinator {
                 sleep(WITNESS_POLL).await;
             }
         };
-        // The edit then goes by the own clock, and keeps all that it takes for expired.
+        // After a timeout the edit uses the local clock, and removes nothing that it considers expired.
         let _ = timeout_at(until, confirmed).await;
     }
 }
