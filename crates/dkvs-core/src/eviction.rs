@@ -1,4 +1,4 @@
-//! Which keys are caches, and how large they may grow.
+//! The settings of eviction: which keys are caches, whose values may be deleted early, and how large they may grow.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,7 +12,7 @@ use crate::register::bundle::BUNDLES;
 /// Keys whose values may be deleted before they expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cache {
-    /// All quorum keys, with the items.
+    /// All quorum keys, including items.
     QuorumKeys,
     /// A database of Redis clients.
     Database(u8),
@@ -23,11 +23,11 @@ pub enum Cache {
 pub struct Eviction {
     /// The caches, which share the budget.
     pub caches: Vec<Cache>,
-    /// The budget: their live bytes on one server.
+    /// The budget: the most bytes of live values that all caches together may hold on one server.
     pub bytes_max: u64,
 }
 
-/// How far a bundle has to shrink. Its keys go in the order of their expiry, until either bound is reached.
+/// How far a bundle has to shrink. Its keys are evicted in the order of their expiry, until either bound is reached.
 ///
 /// Both bounds are absolute, so a goal evicts no more if several front ends pursue it, or one does so late.
 #[doc(hidden)]
@@ -35,7 +35,7 @@ pub struct Eviction {
 pub struct EvictionGoal {
     /// The bytes that the bundle may keep.
     pub len_max: u64,
-    /// Keys that expire later stay, because other caches have values that go first.
+    /// Keys that expire after this time are kept, because other caches have values that should be evicted first.
     pub expires_by: WallMs,
 }
 
@@ -45,14 +45,15 @@ pub struct EvictionGoal {
 pub struct CacheError;
 
 impl Eviction {
-    /// The caches by the kind of their keys: a database that remains has registers, or is a bundle.
+    /// The caches, with database 0 replaced by the keys that it is an alias for in the mode `db0`. Each database in the
+    /// result holds registers, or is a bundle.
     #[must_use]
     pub fn resolved(&self, db0: Db0) -> Vec<Cache> {
         self.caches.iter().map(|cache| cache.resolved(db0)).collect()
     }
 
-    /// Like [`resolved`](Self::resolved), for a server whose `redis_db0` is `setting`. While a new one is rolled out,
-    /// database 0 is left out, because it still holds keys that the operator did not mean as a cache.
+    /// Like [`resolved`](Self::resolved), for a server whose `redis_db0` is `setting`. While a new setting is rolled
+    /// out, database 0 is left out, because it still holds keys that the operator did not mean as a cache.
     #[doc(hidden)]
     #[must_use]
     pub fn in_effect(&self, db0: Db0, setting: Option<Db0>) -> Vec<Cache> {
@@ -69,13 +70,13 @@ impl Eviction {
 }
 
 impl EvictionGoal {
-    /// A size that any key with an expiry gives way to.
+    /// A goal that bounds only the size: any key with an expiry may be evicted to reach it.
     #[must_use]
     pub const fn of_len(len_max: u64) -> Self {
         Self { len_max, expires_by: WallMs::MAX }
     }
 
-    /// Whether a bundle of `len` bytes loses its next key, which has this expiry.
+    /// Whether a bundle of `len` bytes should evict its next key, which expires at `expires`.
     #[must_use]
     pub fn evicts(self, len: u64, expires: WallMs) -> bool {
         len > self.len_max && expires <= self.expires_by

@@ -1,4 +1,4 @@
-//! Serializes work by key, so that all that arrives during one request for a key can share the next.
+//! Serializes work by key. All work that arrives while a request for a key is in flight can share the next request.
 //!
 //! ```text
 //!   idle ──push──> busy ──take──> a batch is under way ──try_release──> idle
@@ -52,8 +52,8 @@ impl<K: Hash + Eq, T> KeyQueue<K, T> {
         }
     }
 
-    /// Takes the oldest work for as long as it `fits`. The first is always taken, or it would block its key for ever.
-    /// The key stays busy.
+    /// Removes and returns the oldest items for as long as `fits` accepts them. The first item is always taken, or it
+    /// would block its key for ever. The key stays busy.
     pub fn take(&mut self, key: &K, mut fits: impl FnMut(&T) -> bool) -> Vec<T> {
         let Some(waiting) = self.busy.get_mut(key) else { return Vec::new() };
         let count = waiting.iter().take_while(|work| fits(work)).count().max(1);

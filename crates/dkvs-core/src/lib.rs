@@ -9,7 +9,7 @@
 //!   put ──Record::event──> Record ──Record::merge──> Record           (stored by each owner)
 //!   records ──EntryHash──> Leaves ──Node──> where two replicas differ (Merkle tree)
 //! ```
-//! State machines drive the protocols. They send nothing: the caller reports events, and they return the next step.
+//! State machines drive the protocols. They send nothing: the caller reports events, and they return the next action.
 //!
 //! ```text
 //!   operation ──Route──> the server that coordinates it

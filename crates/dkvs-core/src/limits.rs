@@ -24,10 +24,11 @@ pub const VERSION_VECTOR_LEN_MAX: usize = 4_096;
 /// Most siblings in a record.
 pub const SIBLINGS_LEN_MAX: usize = 4_096;
 
-/// Most parts in a record.
+/// Most [parts](crate::causal::part) in the record of a key that merges.
 pub const PARTS_LEN_MAX: usize = 65_535;
 
-/// No edit grows a collection that merges beyond this many elements, because each sends the whole record. Merges may.
+/// Most elements to which an edit may grow a set or hash that merges, because each edit replicates the whole record.
+/// Merges between replicas are exempt.
 pub const ELEMENTS_MAX: usize = 1_024;
 
 const _: () = assert!(VALUE_LEN_MAX_DEFAULT <= RECORD_LEN_MAX, "one value must fit a record");

@@ -112,7 +112,7 @@ impl Node {
     /// The node that covers all partitions.
     pub const ROOT: Self = Self { level: 0, digits: 0 };
 
-    /// The node of this level with these digits; `None` when there is none.
+    /// The node at `level` with the prefix `digits`; `None` if either is out of range.
     #[must_use]
     pub fn new(level: u8, digits: u16) -> Option<Self> {
         let nodes = 1_u32.checked_shl(LEVEL_BITS * u32::from(level.min(LEAF_LEVEL)))?;
@@ -134,14 +134,14 @@ impl Node {
         self.digits
     }
 
-    /// The nodes below; none for a leaf.
+    /// The node's children; none for a leaf.
     pub fn children(self) -> impl Iterator<Item = Self> {
         let children = if self.level < LEAF_LEVEL { FAN_OUT } else { 0 };
         (0..children)
             .map(move |child| Self { level: self.level + 1, digits: self.digits << LEVEL_BITS | child })
     }
 
-    /// Its partitions, from the first to the last.
+    /// The partitions that the node covers.
     #[must_use]
     pub fn partitions(self) -> RangeInclusive<u16> {
         let free = LEVEL_BITS * u32::from(LEAF_LEVEL - self.level);
@@ -200,8 +200,9 @@ impl Leaves {
         self.not_zero.set(partition, sum.is_some_and(|sum| sum != EntryHash::ZERO));
     }
 
-    /// Notes that a scan found no entry between `after` and `next`, or the end. It stops at the first known leaf.
-    /// Returns whether it has reached `next`, and that is unknown.
+    /// Marks the leaves between `after` and `next` as empty, because a scan found no entry there. Without `next`, the
+    /// range extends to the last partition. Marking stops at the first known leaf. Returns whether it reached `next`,
+    /// and the leaf of `next` is unknown.
     #[doc(hidden)]
     pub fn set_empty_between(&mut self, after: Partition, next: Option<Partition>) -> bool {
         let Some(first) = after.number().checked_add(1) else { return false };
@@ -224,7 +225,7 @@ impl Leaves {
         }
     }
 
-    /// The first partition at or after this one whose leaf is not known.
+    /// The first partition at or after `from` whose leaf is not known.
     #[must_use]
     pub fn next_unknown(&self, from: Partition) -> Option<Partition> {
         self.unknown.next_from(from)

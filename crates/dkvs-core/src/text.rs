@@ -18,16 +18,16 @@ pub const START_LEN: usize = 8;
 /// Why a file is not UTF-8 text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
-    /// It is text in the named encoding.
+    /// The file is text in the named encoding.
     #[error("it is saved as {0}: save it as UTF-8, or convert it with iconv -f {0} -t UTF-8")]
     Encoding(&'static str),
-    /// It is compressed in the named format.
+    /// The file is compressed in the named format.
     #[error("it is compressed with {0}: unpack it first")]
     Compressed(&'static str),
-    /// It is the named kind of document.
+    /// The file is the named kind of document.
     #[error("it is {0}, not plain text")]
     Document(&'static str),
-    /// This line, from 1, is the first with bytes that are not UTF-8.
+    /// The first line with bytes that are not UTF-8, counted from 1.
     #[error("line {0} is not UTF-8, perhaps Latin-1 or Windows-1252: save the file as UTF-8")]
     Line(usize),
 }

@@ -1,7 +1,7 @@
 //! Tombstone GC: one server's part in proving that a tombstone is safe to remove.
 //!
 //! Removing a tombstone while an older value survives anywhere resurrects that value. So the key's first owner leads a
-//! *round* in which *all* servers of the ring prove that none is left. Each step begins once all servers have passed
+//! *round* in which *all* servers of the ring prove that none is left. Each phase begins once all servers have passed
 //! the previous one. A server answers from its [`Watches`]:
 //!
 //! ```text
@@ -13,7 +13,7 @@
 //!   Forget    I remove the record.
 //! ```
 //! docs/internals/decisions/0013 has the argument. Before Watch and Forget, the caller checks the server's record and
-//! hints. The steps in between need no check, because any change ends the watch. Times are durations since an origin
+//! hints. The phases in between need no check, because any change ends the watch. Times are durations since an origin
 //! that the caller chooses.
 //!
 //! A round covers all keys deleted during the previous one, possibly millions. So a watch is only 20 bytes: a digest of
@@ -22,11 +22,11 @@
 //! # Invariants
 //! - Fence and Confirm pass only if the key was watched in the same round, and has not changed since. Forget needs no
 //!   watch: the proof is complete, and the caller has compared the record.
-//! - A proof stays true: once no older value is left, none can appear. So a round may end at any point, and
-//!   the last step may come late or twice.
+//! - A proof stays true: once no older value is left, none can appear. So a round may end at any point, and the last
+//!   phase may come late or twice.
 //!
-//! A disk restored from an older backup is left to rollback detection. Tombstones of initial pairs are never removed,
-//! because the next start would resurrect the values.
+//! A disk restored from an older backup is left to rollback detection. Tombstones of initial pairs (the keys and values
+//! on a server's command line) are never removed, because the next start would resurrect the values.
 
 mod keys;
 
@@ -44,7 +44,7 @@ use crate::ring::servers::ServerIndex;
 /// Most keys that a server watches, in all rounds together.
 pub const WATCHES_MAX: usize = 1 << 24;
 
-/// A round is abandoned after this long without a step, or after four message lifetimes if that is longer.
+/// A round is abandoned after this long without a request, or after four message lifetimes if that is longer.
 const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 
 /// Lower bound of a message's lifetime, however short the request timeouts are.
@@ -60,14 +60,15 @@ pub fn message_life(timeout_max: Duration) -> Duration {
     longest + longest / DRIFT
 }
 
-/// A step of tombstone GC. A key passes only if the server holds the leader's record or nothing, and no hint.
+/// A phase of tombstone GC. A key passes only if the server holds the leader's record or nothing, and no hint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ForgetStep {
     /// Watch the key: from now on, any change of the server's record or hints ends the watch.
     Watch,
-    /// The key is still watched. Remember which operations are under way on it.
+    /// Check that the key is still watched, and remember which operations on it are in flight.
     Fence,
-    /// The key is still watched, those operations ended long ago, and all of it is on disk.
+    /// Check that the key is still watched, that the fenced operations and their messages have ended, and that the
+    /// server's state is on disk.
     Confirm,
     /// Remove the record.
     Forget,
@@ -81,13 +82,13 @@ pub struct Watches {
     given: BTreeSet<Bytes>,
     digester: Digester,
     under_way: Operations,
-    /// The number of the operation or fence that began last.
+    /// The latest sequence number. Operations and fences draw from one sequence, which orders them.
     last: u64,
-    /// The number of the fence that began last.
+    /// The sequence number of the latest fence.
     last_fence: u64,
     /// The current round of each leader.
     rounds: BTreeMap<ServerIndex, WatchedRound>,
-    /// The keys in all rounds, and their limit.
+    /// The number of keys in all rounds. `watched_max` is its limit.
     watched: usize,
     watched_max: usize,
 }
@@ -155,7 +156,7 @@ impl Watches {
         self.last
     }
 
-    /// The operation with this number has ended. It sends no record of the key any more.
+    /// Records the end of the operation that [`Watches::begin`] gave `number`. It sends no more records of the key.
     pub fn ended(&mut self, key: &[u8], number: u64, now: Duration) {
         self.under_way.end(key);
         if number > self.last_fence || self.rounds.values().all(|round| round.draining.is_empty()) {
@@ -193,7 +194,7 @@ impl Watches {
         self.watched = self.rounds.values().map(|round| round.len).sum();
     }
 
-    /// Runs one step for `key` in round `round` of leader `from`, and returns whether the key passes. For Watch and
+    /// Runs one phase for `key` in round `round` of leader `from`, and returns whether the key passes. For Watch and
     /// Forget, the caller must have checked that this server holds the leader's record or nothing, and no hint.
     pub fn step(
         &mut self,
@@ -228,7 +229,7 @@ impl Watches {
             }
             ForgetStep::Fence => {
                 let older = self.under_way.count(key);
-                // Older work may still send a value, so the wait for messages begins only when it has ended.
+                // Older operations may still send a value, so the wait for messages begins only when they have ended.
                 let confirm_at = if older == 0 { Some(now + self.message_life) } else { None };
                 let is_watched = round.confirm_at(digest, confirm_at);
                 if is_watched && older > 0 {

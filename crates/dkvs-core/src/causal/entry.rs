@@ -24,7 +24,8 @@ pub struct Entry {
     pub record: Record,
     /// The last dot that this server issued for the key.
     pub own: Option<Dot>,
-    /// Whether this server lost part of the record. It then holds only later writes, and is hidden from readers.
+    /// Whether this server lost part of the record to corruption. The entry then holds only later writes, and is hidden
+    /// from readers.
     pub is_incomplete: bool,
     /// The largest N that a request has asked for, if it exceeds the cluster's N; otherwise 0.
     pub copies: u16,
@@ -43,12 +44,12 @@ pub struct Wanted {
     pub expires: Option<WallMs>,
 }
 
-/// An event that this server made.
+/// A write that this server has applied, with the dot that it issued for it.
 #[derive(Clone, Debug)]
 pub struct Event {
     /// The event's dot.
     pub dot: Dot,
-    /// The value or deletion that it wrote.
+    /// The value or deletion that the event wrote.
     pub write: Write,
     /// The context for a client that knows of the event; see [`Record::seen_after`].
     pub seen: VersionVector,
@@ -59,12 +60,12 @@ pub struct Event {
 pub enum Refused {
     /// The siblings' total size would exceed the record limit.
     TooLong {
-        /// Their length in bytes.
+        /// The total size, in bytes.
         len: usize,
     },
     /// The put would leave too many siblings.
     TooManySiblings {
-        /// How many there are now.
+        /// The current number of siblings.
         siblings: usize,
     },
     /// The record would exceed the limits of its format: a peer or a context named events that no server made.
@@ -84,8 +85,8 @@ impl Entry {
         next_dot: impl FnOnce(&VersionVector, Option<Dot>) -> Dot,
     ) -> Result<Event, Refused> {
         let record = &self.record;
-        // A failed coordinator may have applied this put already. With a context, that attempt replaced all it had to.
-        // Without one, it replaced only the values that its coordinator held.
+        // A failed coordinator may have applied this put already. If the put has a context, that attempt replaced all
+        // that it had to. A blind put replaced only the values that the failed coordinator held.
         let nothing_to_replace =
             || record.parts().is_empty() && record.siblings().iter().all(|sibling| sibling.write.op == op);
         let begun = record.written_by(op);
@@ -114,8 +115,8 @@ impl Entry {
     /// The event is made even if another put has replaced the first one meanwhile. That put may never be acknowledged,
     /// and the missed values would then survive.
     ///
-    /// It is dated `now`, because it may replace writes that began after the first event. With the first event's
-    /// timestamp, a sibling that one of those had beaten would be the latest again.
+    /// The new event has the timestamp `now`, because it may replace writes that began after the first event. With the
+    /// first event's timestamp, an older sibling that had lost to such a write would be the latest again.
     ///
     /// # Errors
     /// As [`Entry::put`].

@@ -65,7 +65,7 @@ impl fmt::Debug for Hlc {
 /// A peer's timestamp exceeds the allowed skew. The clock did not move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooFarAhead {
-    /// How far ahead of our wall clock it is, in milliseconds.
+    /// How far the timestamp is ahead of our wall clock, in milliseconds.
     pub skew_ms: u64,
 }
 

@@ -1,4 +1,5 @@
-//! The parts of counters and collections that merge. [`crate::merging`] gives them their meaning.
+//! The parts in which a record stores a CRDT: a counter, set or hash that merges. This file has their data, and
+//! [`crate::merging`] gives them their meaning.
 
 use bytes::Bytes;
 
@@ -9,44 +10,44 @@ use crate::register::Kind;
 /// A sibling that combines with the others of its record, instead of competing with them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// The event that wrote it.
+    /// The event that wrote the part.
     pub dot: Dot,
-    /// What it holds.
+    /// The part's contents.
     pub body: PartBody,
 }
 
 /// The three kinds of parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PartBody {
-    /// Each edit writes it again, so it survives wherever that edit's elements do.
+    /// A type and an expiry. Each edit rewrites the head, so that it survives wherever that edit's elements do.
     Head(CrdtHeader),
-    /// It is written once.
+    /// A member, a field, or a counter's start value. An element is never rewritten.
     Element(Element),
-    /// Only the actor of its dot writes it again.
+    /// One actor's increments. Only the actor of the part's dot rewrites a share.
     Share(Share),
 }
 
-/// Names one creation of a key.
+/// Identifies a head: one creation of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HeadId {
-    /// The type. That of a counter is [`Kind::STRING`].
+    /// The type. A counter has [`Kind::STRING`].
     pub kind: Kind,
-    /// When it was created.
+    /// The timestamp of the creation.
     pub created: Hlc,
 }
 
 /// The type and the expiry of some elements: their *head*, for short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CrdtHeader {
-    /// Concurrent edits leave several copies with one id.
+    /// The head's identity. Concurrent edits leave several copies of a head with one id.
     pub id: HeadId,
     /// The time of the edit that wrote this copy.
     pub written: Hlc,
-    /// The wall time from which its elements are hidden.
+    /// The wall time from which the head's elements are hidden.
     pub expires: Option<WallMs>,
     /// When `expires` was set or removed.
     pub expiry_set: Hlc,
-    /// Whether a server has found it long expired. It has then expired by any clock.
+    /// Whether a server has found that the head expired long ago. A marked head is expired, whatever the clock says.
     pub is_marked: bool,
 }
 
@@ -57,66 +58,67 @@ pub type Head = CrdtHeader;
 /// A member of a set, a field of a hash, or the start of a counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Element {
-    /// The head that it lives and expires with.
+    /// The head that gives the element its type and expiry.
     pub head: HeadId,
-    /// Of the elements with one name, the latest has the value.
+    /// The element's timestamp. Among elements with the same name, the latest supplies the value.
     pub written: Hlc,
     /// Orders the fields of a hash by their insertion.
     pub position: u64,
-    /// Empty for a counter.
+    /// The member or field name; empty for a counter.
     pub name: Bytes,
-    /// `None` is the zero with which an increment creates an element.
+    /// The value. `None` means zero, in an element that an increment has created.
     pub value: Option<Bytes>,
 }
 
-/// All that one actor has added to an element.
+/// The sum of one actor's increments to one element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
-    /// The share counts while the element with this dot does.
+    /// The dot of the element. Readers include the share only as long as they include that element.
     pub element: Dot,
-    /// It may pass 64 bits, if another actor subtracts what this one adds.
+    /// The sum. It may exceed 64 bits, if another actor subtracts what this one adds.
     pub total: i128,
 }
 
 impl Part {
-    /// The head, if it is one.
+    /// The part as a head; `None` for another kind.
     #[must_use]
     pub fn head(&self) -> Option<&CrdtHeader> {
         if let PartBody::Head(head) = &self.body { Some(head) } else { None }
     }
 
-    /// The element, if it is one.
+    /// The part as an element; `None` for another kind.
     #[must_use]
     pub fn element(&self) -> Option<&Element> {
         if let PartBody::Element(element) = &self.body { Some(element) } else { None }
     }
 
-    /// The share, if it is one.
+    /// The part as a share; `None` for another kind.
     #[must_use]
     pub fn share(&self) -> Option<&Share> {
         if let PartBody::Share(share) = &self.body { Some(share) } else { None }
     }
 
-    /// The bytes of its name and value.
+    /// The length of an element's name and value, in bytes; 0 for another kind.
     pub(crate) fn value_len(&self) -> usize {
         self.element().map_or(0, |element| element.name.len() + element.value.as_ref().map_or(0, Bytes::len))
     }
 }
 
 impl CrdtHeader {
-    /// Whether its elements are hidden at `now`.
+    /// Whether the head's elements are hidden at `now`.
     #[must_use]
     pub fn is_expired(&self, now: WallMs) -> bool {
         self.is_marked || self.expires.is_some_and(|at| at <= now)
     }
 
-    /// Orders heads by how long they live.
+    /// The expiry, or the largest time if there is none. It orders heads by how long they live.
     pub(crate) fn end(&self) -> WallMs {
         self.expires.unwrap_or(WallMs::MAX)
     }
 }
 
-/// One head for each id that has elements. Of its copies, the expiry that was set last holds.
+/// Combines the copies of each head into one, which has the expiry that was set last. Heads without elements are left
+/// out.
 pub(crate) fn united_heads(parts: &[Part]) -> Vec<CrdtHeader> {
     let mut heads: Vec<CrdtHeader> = Vec::new();
     let rank = |head: &CrdtHeader| (head.expiry_set, head.end(), head.is_marked);

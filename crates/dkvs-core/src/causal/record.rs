@@ -7,8 +7,8 @@
 //! ```text
 //!   replica X                        replica Y                      X merged with Y
 //!   vv {A: 2, B: 1}                  vv {A: 1, B: 2}                vv {A: 2, B: 2}
-//!   A2 "blue"                        A1 "red"                       A2 "blue"     Y has not heard of it
-//!                                    B2 "green"                     B2 "green"    X has not heard of it
+//!   A2 "blue"                        A1 "red"                       A2 "blue"     Y has not seen A2
+//!                                    B2 "green"                     B2 "green"    X has not seen B2
 //!                                                                   (A1 is gone: X knows it and no longer has it)
 //! ```
 //!
@@ -24,8 +24,8 @@
 //! [`Record::drop_expired`] turns the value into a tombstone with the same dot, which wins over it in every merge.
 //!
 //! # Parts
-//! A counter or a set has [parts](crate::causal::part) beside the plain siblings. They have dots too, and the same
-//! merge. An [edit](crate::merging::Editor) is a write that replaces only some of them.
+//! A counter or a set has [parts](crate::causal::part) beside its ordinary, *plain* siblings. Parts have dots too, and
+//! merge by the same rule. An [edit](crate::merging::Editor) is a write that replaces only some of them.
 //!
 //! A record never drops a tombstone by itself: see [`crate::tombstone_gc`].
 
@@ -49,7 +49,7 @@ pub struct Record {
     vv: VersionVector,
     /// Sorted by dot, without duplicates, all covered by `vv`.
     siblings: SmallVec<[Sibling; 1]>,
-    /// Likewise. No part has the dot of a sibling.
+    /// Sorted, distinct and covered like `siblings`. No part has the dot of a sibling.
     parts: Vec<Part>,
 }
 
@@ -75,14 +75,14 @@ impl Record {
         Some(Self { vv, siblings, parts: Vec::new() })
     }
 
-    /// A record that knows of the events in `vv`, and has no sibling yet. A decoder [pushes](Record::push) them.
+    /// A record with the vector `vv` and no siblings yet. A decoder then [pushes](Record::push) the siblings.
     #[doc(hidden)]
     #[must_use]
     pub fn knowing(vv: VersionVector) -> Self {
         Self { vv, siblings: SmallVec::new(), parts: Vec::new() }
     }
 
-    /// Appends a sibling. Returns false, and does not, unless the vector covers its dot and all other dots are lower.
+    /// Appends a sibling, if the vector covers its dot and all other siblings have lower dots. Returns whether it did.
     #[doc(hidden)]
     #[must_use]
     #[inline]
@@ -95,7 +95,7 @@ impl Record {
         fits
     }
 
-    /// Like [`Record::push`], for a part. The siblings come first.
+    /// Like [`Record::push`], for a part. All siblings must be pushed before the first part.
     #[doc(hidden)]
     #[must_use]
     pub fn push_part(&mut self, part: Part) -> bool {
@@ -107,7 +107,8 @@ impl Record {
         fits
     }
 
-    /// The record of an initial pair: older than any put, and equal on every server that is given the pair.
+    /// The record of an initial pair, a key and value from a server's command line. It is older than any put, and equal
+    /// on every server that is given the pair.
     #[must_use]
     pub fn initial(key: &[u8], value: Bytes) -> Self {
         let actor = Actor::initial(key, &value);
@@ -153,11 +154,11 @@ impl Record {
         plain.max(self.heads().map(|head| head.written).max())
     }
 
-    /// The timestamp of a removal that no client has asked for: just before the plain siblings. So it hides what they
-    /// have hidden, but no rewrite of them and no later write.
+    /// The timestamp for a tombstone that no client has requested: just before the latest plain sibling. Such a
+    /// tombstone hides what the siblings hid, but neither a rewrite of them nor a later write.
     #[must_use]
     pub fn removal_time(&self) -> Hlc {
-        // A later string would hide the members that others add.
+        // A set or hash gets the oldest timestamp, since a later string would hide the members that others add.
         if MergedValue::of(self, 0).is_some_and(|merged| merged.kind() != Kind::STRING) {
             return Hlc::default();
         }
@@ -239,7 +240,7 @@ impl Record {
         self.parts.insert(self.parts.partition_point(|other| other.dot < part.dot), part);
     }
 
-    /// The vector still covers these parts, so merges spread their removal.
+    /// Removes the parts that `is_removed` selects. The vector still covers them, so merges spread their removal.
     pub(crate) fn remove_parts(&mut self, is_removed: impl Fn(&Part) -> bool) {
         self.parts.retain(|part| !is_removed(part));
     }
@@ -253,7 +254,7 @@ impl Record {
 
     /// Drops the bytes of values that expired before `long_ago`, and returns whether any did. The digest is unchanged.
     ///
-    /// Heads are only marked. Their elements stay, because another owner may have extended them.
+    /// Expired heads are only marked. Their elements stay, because another owner may have extended the expiry.
     pub fn drop_expired(&mut self, long_ago: WallMs) -> bool {
         let mut dropped = false;
         for Sibling { write, .. } in &mut self.siblings {
@@ -362,7 +363,7 @@ impl Record {
             && self.parts.len() <= PARTS_LEN_MAX
     }
 
-    /// Whether the merge with `other` [fits](Record::fits). Only for huge records does it take a trial to tell.
+    /// Whether the merge with `other` [fits](Record::fits). Only huge records need a trial merge.
     pub(crate) fn fits_with(&self, other: &Self) -> bool {
         if self.vv.len() + other.vv.len() <= VERSION_VECTOR_LEN_MAX
             && self.siblings.len() + other.siblings.len() <= SIBLINGS_LEN_MAX
@@ -385,11 +386,11 @@ impl Record {
     }
 }
 
-/// A sibling or a part, as a merge sees it.
+/// A sibling or a part, reduced to what a merge needs.
 trait Dotted: Clone {
     fn dot(&self) -> Dot;
 
-    /// Whether a server has found it long expired.
+    /// Whether a server has found it long expired, and has dropped its bytes or marked it.
     fn is_over(&self) -> bool;
 }
 
@@ -413,7 +414,8 @@ impl Dotted for Part {
     }
 }
 
-/// Passes to `keep`, in the order of their dots, what both sides have and what the other side has not heard of.
+/// Passes the survivors of a merge to `keep`, in the order of their dots. An item survives if both sides have it, or if
+/// the other side's vector does not cover it.
 fn survivors<T: Dotted>(
     ours: impl IntoIterator<Item = T>,
     our_vv: &VersionVector,
@@ -433,7 +435,7 @@ fn survivors<T: Dotted>(
             Some(same) if same.is_over() => keep(same.clone()),
             Some(_) => keep(own),
             None if !their_vv.covers(own.dot()) => keep(own),
-            // They know its dot and no longer have it, so a write has replaced it.
+            // The other side covers this dot and no longer holds it, so a write has replaced it.
             None => {}
         }
     }

@@ -11,9 +11,9 @@ use crate::causal::version::Dot;
 /// Identifies a client's operation, so that retries can be deduplicated. 16 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OpId {
-    /// Drawn at random by each client.
+    /// The client's id, which it draws at random.
     pub client: u64,
-    /// Counted by the client.
+    /// The operation's sequence number at that client.
     pub sequence: u64,
 }
 
@@ -33,7 +33,7 @@ pub enum Body {
 }
 
 impl Body {
-    /// The value's bytes, if it is one.
+    /// The value's bytes; `None` for a tombstone.
     #[must_use]
     pub fn value(&self) -> Option<&Bytes> {
         match self {
@@ -81,22 +81,23 @@ pub struct Write {
 /// A value or tombstone that no later write has replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sibling {
-    /// The event that wrote it.
+    /// The event that wrote the sibling.
     pub dot: Dot,
     /// The value or deletion.
     pub write: Write,
 }
 
 impl Sibling {
-    /// Concurrent siblings are shown latest first.
+    /// The sort key by which concurrent siblings are shown, latest first.
     ///
-    /// A change of the expiry keeps the timestamp of its value, so concurrent ones tie. The longest life wins then, or
-    /// a session would end although it was renewed. The dot breaks the remaining ties, so that all replicas agree.
+    /// A change of the expiry keeps the timestamp of its value, so concurrent changes of it tie. The later expiry wins
+    /// then, or a session would end although it was renewed. The dot breaks the remaining ties, so that all replicas
+    /// agree.
     pub(crate) fn recency(&self) -> (Hlc, WallMs, Dot) {
         (self.write.hlc, self.write.expires.unwrap_or(WallMs::MAX), self.dot)
     }
 
-    /// Whether the sibling has expired at `now`. One whose bytes were dropped has expired at any time.
+    /// Whether the sibling has expired at `now`. A sibling whose bytes were dropped is expired at any time.
     #[must_use]
     pub fn is_expired(&self, now: WallMs) -> bool {
         self.write.expires.is_some_and(|at| at <= now) || self.is_dropped()

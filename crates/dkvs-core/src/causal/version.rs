@@ -102,7 +102,7 @@ impl VersionVector {
         self.entries.is_empty()
     }
 
-    /// How many actors it names.
+    /// The number of actors in the vector.
     #[must_use]
     pub fn len(&self) -> usize {
         self.entries.len()
@@ -168,7 +168,7 @@ impl VersionVector {
         other.iter().all(|dot| self.covers(dot))
     }
 
-    /// The entries are all real or all initial, so the first one decides.
+    /// Whether the vector has a real event. The entries are all real or all initial, so the first one decides.
     fn knows_a_put(&self) -> bool {
         self.entries.first().is_some_and(|dot| !dot.actor.is_initial())
     }

@@ -25,7 +25,7 @@ pub use self::range::{Direction, SortRange};
 pub const MARK: [u8; 16] =
     [0xff, 0xe2, 0x75, 0xa7, 0xe3, 0x0f, 0xa2, 0x35, 0x30, 0xee, 0x2f, 0x77, 0xa0, 0xc3, 0x31, 0x17];
 
-/// Longest partition key, in bytes. Each of its items stores it again.
+/// Longest partition key, in bytes. Each item stores its own copy of the partition key.
 pub const PARTITION_KEY_LEN_MAX: usize = 1_024;
 
 /// Longest sort key, in bytes.
@@ -84,7 +84,7 @@ impl<'a> ItemName<'a> {
         Some(Self { partition_key, sort_key })
     }
 
-    /// The key of the item's record. If the lengths are wrong, so are those of the result.
+    /// The key of the item's record. Invalid lengths are not refused here: they stay invalid in the result.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let len = u16::try_from(self.partition_key.len()).unwrap_or(u16::MAX);

@@ -1,7 +1,7 @@
-//! Ranges of sort keys.
+//! Ranges of sort keys, for reading the items of one partition key.
 //!
-//! Each kind of bound becomes one of two: the lowest key in the range, and the lowest key above it. That is possible
-//! because every key has a successor, which is the key with a zero byte appended.
+//! Every range is normalized to a half-open one: the lowest key in the range, and the lowest key above it. That is
+//! possible because every key has a successor, which is the key with a zero byte appended.
 
 use std::cmp::Ordering;
 
@@ -11,15 +11,15 @@ use serde::{Deserialize, Serialize};
 /// The order in which a range is read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Direction {
-    /// From the lowest sort key.
+    /// Ascending by sort key.
     #[default]
     Forward,
-    /// From the highest.
+    /// Descending by sort key.
     Reverse,
 }
 
 impl Direction {
-    /// Which of two sort keys is read first.
+    /// Compares two sort keys in reading order.
     #[must_use]
     pub fn order(self, one: &[u8], other: &[u8]) -> Ordering {
         match self {
@@ -29,41 +29,42 @@ impl Direction {
     }
 }
 
-/// The sort keys from `start` up to, but without, `end`. The default has all. Each method only narrows it.
+/// The sort keys from `start`, inclusive, to `end`, exclusive. The default range has all keys, and each method can only
+/// narrow it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SortRange {
     /// The lowest key in the range.
     pub start: Bytes,
-    /// The lowest key above it, if there is one.
+    /// The lowest key above the range; `None` if there is no upper bound.
     pub end: Option<Bytes>,
 }
 
 impl SortRange {
-    /// Without the keys below `key`.
+    /// Excludes the keys below `key`.
     #[must_use]
     pub fn at_least(self, key: Bytes) -> Self {
         Self { start: self.start.max(key), ..self }
     }
 
-    /// Without `key` and those below.
+    /// Excludes `key` and the keys below it.
     #[must_use]
     pub fn above(self, key: &[u8]) -> Self {
         self.at_least(successor(key))
     }
 
-    /// Without the keys above `key`.
+    /// Excludes the keys above `key`.
     #[must_use]
     pub fn at_most(self, key: &[u8]) -> Self {
         self.below(successor(key))
     }
 
-    /// Without `key` and those above.
+    /// Excludes `key` and the keys above it.
     #[must_use]
     pub fn below(self, key: Bytes) -> Self {
         Self { end: self.end.into_iter().chain([key]).min(), ..self }
     }
 
-    /// Only the keys that begin with `prefix`.
+    /// Excludes the keys that do not begin with `prefix`.
     #[must_use]
     pub fn with_prefix(self, prefix: Bytes) -> Self {
         let Some(last) = prefix.iter().rposition(|&byte| byte < u8::MAX) else {
@@ -73,7 +74,7 @@ impl SortRange {
         self.at_least(prefix).below(end.into())
     }
 
-    /// What is left for a reader that has come to `key`.
+    /// The rest of the range, for a reader that has read up to and including `key`.
     #[must_use]
     pub fn beyond(self, key: &Bytes, direction: Direction) -> Self {
         match direction {

@@ -40,26 +40,26 @@ const START_MAX: Duration = Duration::from_secs(10);
 /// A peer's state in the failure detector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Liveness {
-    /// It answers.
+    /// The peer answers.
     Up,
-    /// It did not answer lately.
+    /// The peer's latest calls timed out, but too few of them to declare it down.
     Suspect,
-    /// It has not answered for a while.
+    /// Several calls in a row timed out, or the peer is excluded.
     Down,
 }
 
 /// The evidence for a peer's liveness. Its text is printed after the peer's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// No call to it has ended yet.
+    /// No call to the peer has ended yet.
     NotAsked,
-    /// It answered the last call.
+    /// The peer answered the last call.
     Answered,
     /// This many consecutive calls timed out.
     TimedOut(u32),
     /// No connection to this TCP port can be opened.
     NoStream(u16),
-    /// It runs, but is excluded from the cluster.
+    /// The peer runs, but is excluded from the cluster.
     Excluded,
 }
 
@@ -81,14 +81,14 @@ impl fmt::Display for Reason {
 /// The outcome of a call, as evidence of the peer's liveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallEnd {
-    /// The server answered, even if the answer was of no use.
+    /// The server answered, if only with an error.
     Answered,
     /// The server answered by datagram, but no connection to this TCP port could be opened.
     NoStream {
         /// Where the server should listen.
         port: u16,
     },
-    /// The server answered a request that excluded servers answer too.
+    /// The server answered a request that excluded servers answer too. So it runs, but may not be serving.
     Runs,
     /// The server is excluded from the cluster.
     Excluded,
@@ -103,7 +103,7 @@ pub enum CallEnd {
 pub enum News {
     /// The server answers again.
     Up {
-        /// How long it was unreachable, if it was reported as down.
+        /// How long the server was unreachable, if it was reported as down.
         away: Option<Duration>,
     },
     /// The server is down.
@@ -113,19 +113,19 @@ pub enum News {
 /// This server's view of another one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct View {
-    /// Whether it answers.
+    /// Whether the peer is up, suspect or down.
     pub liveness: Liveness,
-    /// Why this server thinks so.
+    /// The evidence for `liveness`.
     pub reason: Reason,
-    /// When its liveness last changed.
+    /// When `liveness` last changed.
     pub since: Duration,
-    /// When it last answered, or the start time if it never has.
+    /// When the peer last answered, or the start time if it never has.
     pub heard: Duration,
     /// When the last answer or counted timeout occurred.
     learned: Duration,
-    /// Time and port of the last failed TCP connect while it answered by UDP.
+    /// Time and port of the last TCP connect that failed while the peer answered by UDP.
     no_stream: Option<(Duration, u16)>,
-    /// When it last answered before it was reported as down. `None` unless that outage continues.
+    /// The time of the peer's last answer before it was reported as down. `None` once it is up again.
     away_since: Option<Duration>,
 }
 
@@ -186,7 +186,7 @@ impl View {
 pub struct FailureDetector {
     /// Indexed by `ServerIndex`.
     views: Vec<View>,
-    /// Shorter calls do not count as timeouts.
+    /// An unanswered call counts as a timeout only if it waited at least this long.
     wait_min: Duration,
     start: Duration,
 }
@@ -238,7 +238,7 @@ impl FailureDetector {
         match end {
             CallEnd::Runs if view.reason == Reason::Excluded => {}
             CallEnd::Runs => {
-                // Keep the next ping due: it shows whether the peer serves.
+                // `heard` stays unchanged to keep the next ping due, because only a ping shows whether the peer serves.
                 let heard = view.heard;
                 view.answered(now);
                 view.heard = heard;

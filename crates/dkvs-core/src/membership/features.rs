@@ -1,7 +1,8 @@
 //! The cluster-wide settings that a view holds beside its servers.
 //!
-//! [`ClusterSettings`] has them as fields. Encoded, they share the 16 bits of the view's `protocol`: released programs
-//! refuse a view with further fields, on the wire and in their source, but accept any number there.
+//! [`ClusterSettings`] has the settings as fields. Encoded, they share the 16 bits of the view's `protocol`. A view
+//! cannot get new fields: they would break released programs, both on the wire and in their source. But those programs
+//! accept any number in `protocol`.
 //!
 //! ```text
 //!   bits 0 to 6    the protocol
@@ -10,8 +11,8 @@
 //!        14        no membership change has happened, although the epoch is above 1
 //!        15        Redis database 0 is atomic, or a bundle
 //! ```
-//! Releases without bundles count bit 7 to the protocol. That does no harm, since it is only set beside a protocol that
-//! is above theirs anyway.
+//! Releases without bundles read bit 7 as a part of the protocol. That does no harm, since the bit is only set together
+//! with a protocol that is above theirs anyway.
 //!
 //! A server reports its own protocol and setting in the same way: see [`Wish`].
 
@@ -23,17 +24,17 @@ pub const FIRST_PROTOCOL: u16 = 1;
 /// The first protocol with registers.
 pub const REGISTERS_PROTOCOL: u16 = 2;
 
-/// The protocol in which transactions run on the proposer's clock. It also brings the counts of registers, and the
-/// purposes for which a full disk accepts a state.
+/// The protocol in which transactions run on the proposer's clock. It also adds register counts to reports, and lets a
+/// proposal state its purpose, by which a full disk decides whether to accept it.
 pub const REGISTER_CLOCKS_PROTOCOL: u16 = 3;
 
-/// The protocol in which servers tell their neighbors of failures, and front ends tell each other their subscriptions.
+/// The protocol in which servers report failures to their neighbors, and front ends exchange their subscriptions.
 pub const NEIGHBORS_PROTOCOL: u16 = 4;
 
 /// The protocol with datacenters.
 pub const DATACENTERS_PROTOCOL: u16 = 5;
 
-/// The protocol with watches, locks that queue, and contexts that name their put.
+/// The protocol with watches, locks with a queue of waiters, and contexts that identify their put.
 pub const WATCH_PROTOCOL: u16 = 6;
 
 /// The protocol in which records travel with their digests.
@@ -66,10 +67,11 @@ pub const STREAMS_PROTOCOL: u16 = 15;
 /// The protocol in which servers report their slowest commands, their busiest keys and the capacity of their disks.
 pub const ACTIVITY_PROTOCOL: u16 = 16;
 
-/// The protocol in which a commit tells its effect on the disk, so that the workers of a queue go on when that is full.
+/// The protocol in which a commit declares its effect on disk usage, so that a queue's workers can continue on a full
+/// disk.
 pub const EFFECTS_PROTOCOL: u16 = 17;
 
-/// The protocol in which a long step holds its register for as long as it runs, and uploads its pages ahead.
+/// The protocol in which a long step reserves its register while it runs, and uploads its pages before its commit.
 pub const LONG_STEPS_PROTOCOL: u16 = 17;
 
 /// The protocol in which long strings are trees of pages.
@@ -79,7 +81,7 @@ pub const PAGED_STRINGS_PROTOCOL: u16 = 17;
 #[doc(hidden)]
 pub const SCRIPT_KILL_PROTOCOL: u16 = 18;
 
-/// The protocol in which front ends tell each other of the writes that their clients have abandoned.
+/// The protocol in which front ends notify each other of the writes that their clients have abandoned.
 #[doc(hidden)]
 pub const RESENDS_PROTOCOL: u16 = 18;
 
@@ -137,7 +139,7 @@ pub enum Db0 {
 }
 
 impl Db0 {
-    /// Its name in settings and JSON.
+    /// The mode's name in settings and JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -147,7 +149,7 @@ impl Db0 {
         }
     }
 
-    /// The first protocol in which servers can agree on it.
+    /// The first protocol that supports this mode.
     fn protocol(self) -> u16 {
         match self {
             Self::Quorum | Self::Atomic => REGISTERS_PROTOCOL,
@@ -162,7 +164,8 @@ impl Db0 {
 pub struct ClusterSettings {
     /// The newest protocol that all servers speak.
     pub protocol: u16,
-    /// How often an operator has let all servers vote with the registers that they hold.
+    /// The number of register recoveries. In each, an operator lets all servers vote with the registers that they hold,
+    /// even after a rollback or corruption.
     pub recoveries: u16,
     /// The mode of Redis database 0.
     pub redis_db0: Db0,
@@ -171,7 +174,8 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// Those that all servers agree on. The protocol never falls, and a mode waits for the protocol that has it.
+    /// The settings after applying `wish`, which all servers share. The protocol never decreases, and the mode of
+    /// database 0 changes only if the resulting protocol supports the new mode.
     #[must_use]
     pub fn granted(self, wish: Wish) -> Self {
         let protocol = self.protocol.max(wish.protocol);
@@ -182,7 +186,7 @@ impl ClusterSettings {
         Self { protocol, redis_db0, ..self }
     }
 
-    /// After one more recovery. `None` without registers, or if the count is at its limit.
+    /// The settings after one more recovery. `None` if the protocol has no registers, or the count is at its limit.
     pub(crate) fn recovered(self) -> Option<Self> {
         if self.protocol < REGISTERS_PROTOCOL || self.recoveries >= RECOVERIES_MAX {
             return None;
@@ -190,7 +194,7 @@ impl ClusterSettings {
         Some(Self { recoveries: self.recoveries + 1, has_first_layout: false, ..self })
     }
 
-    /// The number that a view holds.
+    /// Packs the settings into the 16 bits of a view's `protocol`.
     #[must_use]
     pub fn encode(self) -> u16 {
         let layout = if self.has_first_layout { FIRST_LAYOUT } else { 0 };
@@ -261,7 +265,7 @@ impl Features {
     }
 }
 
-/// What a server, or all servers, would have in the view.
+/// The protocol and the mode of database 0 that a server wants the view to have, or that all servers agree on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wish {
     /// The newest protocol spoken.
@@ -278,14 +282,14 @@ impl Wish {
         Self { protocol: bits & PROTOCOL, db0 }
     }
 
-    /// The number that a server reports.
+    /// Encodes the wish as the number that a server reports.
     #[must_use]
     pub fn bits(self) -> u16 {
         let wished = WISHES.into_iter().find(|(_, db0)| self.db0 == Some(*db0));
         self.protocol | wished.map_or(0, |(flag, _)| flag)
     }
 
-    /// What two servers have in common.
+    /// The wish that two servers share: the lower protocol, and the mode of database 0 if they agree on it.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         let db0 = if self.db0 == other.db0 { self.db0 } else { None };

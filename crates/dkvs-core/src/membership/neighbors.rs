@@ -1,6 +1,7 @@
 //! Keeps a server's background traffic constant, however large the cluster is.
 //!
-//! A server talks regularly only to its four *neighbors*. It visits the others round robin, and when work needs them.
+//! A server talks regularly only to its four *neighbors*. It contacts the other servers round robin, and whenever its
+//! work involves them.
 //!
 //! ```text
 //!   the list of 13 servers     0  1  2  3  4  5  6  7  8  9  10  11  12
@@ -21,8 +22,8 @@ pub fn are_neighbors(one: usize, other: usize, servers: usize) -> bool {
     [1, (servers * 382 / 1_000).max(2)].contains(&distance.min(servers - distance))
 }
 
-/// The intervals in one *cycle* of the round robin over `peers`, which visits about [`NEIGHBORS_MAX`] of them in each
-/// interval. At least 1.
+/// The number of intervals in one *cycle* of the round robin over `peers`, which visits about [`NEIGHBORS_MAX`] of them
+/// in each interval. The result is at least 1.
 #[must_use]
 pub fn intervals_per_cycle(peers: usize) -> u32 {
     u32::try_from(peers / NEIGHBORS_MAX).unwrap_or(u32::MAX).max(1)

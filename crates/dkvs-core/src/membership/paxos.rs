@@ -25,7 +25,7 @@ pub use crate::membership::view::is_enough;
 pub struct Ballot {
     /// One more than the highest number that the proposer has seen.
     pub number: u64,
-    /// Drawn for each attempt.
+    /// A random number, drawn for each attempt, that makes the ballot unique.
     pub random: u64,
 }
 
@@ -96,7 +96,8 @@ impl<V> Votes<V> {
     }
 }
 
-/// The value to propose once a majority has promised: that of the highest accepted ballot, or else `own`.
+/// The value to propose once a majority has promised: the accepted value with the highest ballot, or `own` if there is
+/// none.
 #[must_use]
 pub fn chosen<B: Ord + Copy, V>(promises: impl IntoIterator<Item = Option<(B, V)>>, own: V) -> V {
     let latest = promises.into_iter().flatten().max_by_key(|(ballot, _)| *ballot);

@@ -84,7 +84,7 @@ impl Layout {
         Self { copies: N_DEFAULT.min(layout.copies_max()), ..layout }
     }
 
-    /// Whether it has a server with this name.
+    /// Whether the layout has a server with this name.
     #[must_use]
     pub fn has(&self, name: &ServerName) -> bool {
         self.servers.position(name).is_some()
@@ -123,9 +123,9 @@ pub enum ChangeError {
          fewer copies"
     )]
     TooFew {
-        /// Servers.
+        /// The number of servers in the new layout.
         servers: usize,
-        /// Copies.
+        /// The number of copies in the new layout.
         copies: usize,
     },
     /// N would be 0.
@@ -143,9 +143,9 @@ pub enum ChangeError {
     /// No recovery is needed: enough servers are left to vote.
     #[error("{left} of {servers} servers are left, and can decide by themselves")]
     Enough {
-        /// Servers with their disks.
+        /// The number of servers that still have their disks.
         left: usize,
-        /// All servers.
+        /// The number of servers in the old layout.
         servers: usize,
     },
     /// There is no change under way.
@@ -157,7 +157,7 @@ pub enum ChangeError {
     /// A datacenter would have fewer servers than copies.
     #[error(transparent)]
     Datacenter(ServersFault),
-    /// A server would change its datacenter, and so take its clients away from their latest writes.
+    /// A server would move to another datacenter, where its clients might not see their latest writes.
     #[error("{0} cannot move to another datacenter: remove it, and then add it there")]
     Moved(ServerName),
 }
@@ -178,7 +178,7 @@ impl View {
         self.features().decode()
     }
 
-    /// The same, encoded.
+    /// The [settings](View::settings), encoded.
     #[must_use]
     pub fn features(&self) -> Features {
         Features(self.protocol)
@@ -218,7 +218,7 @@ impl View {
         (self.epoch <= 1 || self.settings().has_first_layout) && self.new.is_none()
     }
 
-    /// Whether it has a single server, and no change is under way.
+    /// Whether the cluster has a single server, and no change is under way.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.old.servers.len() == 1 && self.new.is_none()
@@ -230,15 +230,16 @@ impl View {
         self.old.has(name) && !self.lost.contains(name)
     }
 
-    /// Whether both views name disks, and share none. They are of two clusters, or all disks were replaced in between.
+    /// Whether both views name disks, but share none. Such views belong to different clusters, or all disks were
+    /// replaced between them.
     #[must_use]
     pub fn is_foreign_to(&self, other: &Self) -> bool {
         let is_shared = |(name, disk): (&ServerName, &DiskId)| other.disks.get(name) == Some(disk);
         !self.disks.is_empty() && !other.disks.is_empty() && !self.disks.iter().any(is_shared)
     }
 
-    /// Whether a server that comes from this view to `later` has skipped a whole membership change. A change ends only
-    /// when every server has confirmed it, so that server's disk was rolled back.
+    /// Whether the server `name` would skip a whole membership change by moving from this view to `later`. A change
+    /// ends only when every server has confirmed it, so that server's disk must have been rolled back.
     #[must_use]
     pub fn skips_a_change(&self, later: &Self, name: &ServerName) -> bool {
         later.is_settled(name) && later.old.servers.iter().any(|entry| !self.lists(&entry.name))
@@ -253,9 +254,10 @@ impl View {
 
     /// Whether `votes` old servers suffice to decide the next view. `proposed` is the proposer's own value.
     ///
-    /// That takes a majority, with two exceptions:
+    /// A decision needs a majority, with two exceptions:
     /// - In epoch 0 a voter may have lost its votes unnoticed, so all servers not declared lost must agree.
-    /// - If a majority needs every voter, the others alone may decide that one has a new disk. Every majority has them.
+    /// - If a majority needs every voter, the other voters alone may decide that one server has a new disk. That is
+    ///   safe, because every majority includes them.
     #[must_use]
     pub fn is_decided_by(&self, votes: usize, proposed: &Self) -> bool {
         let servers = self.old.servers.len();
@@ -294,7 +296,8 @@ impl View {
         if let Some(unknown) = lost.iter().find(|name| !self.lists(name)) {
             return Err(ChangeError::Unknown(unknown.clone()));
         }
-        // A new disk can be lost too, but only losses in the old layout count: it alone may hold the only copies.
+        // A new disk can be lost too, but only losses in the old layout are recorded: only an old disk can hold the
+        // sole copy of a write.
         let has_new_disk = lost.iter().any(|name| goal.has(name));
         let lost: BTreeSet<ServerName> =
             self.lost.union(lost).filter(|name| self.old.has(name)).cloned().collect();
@@ -312,7 +315,8 @@ impl View {
         Ok(next)
     }
 
-    /// A server that `goal` has in another datacenter. A cluster with at most one may name its datacenters freely.
+    /// Finds a server that `goal` moves to another datacenter. A cluster with at most one datacenter may name its
+    /// datacenters freely.
     fn moved_in<'a>(&self, goal: &'a Layout) -> Option<&'a ServerName> {
         let old = Some(&self.old.servers).filter(|old| old.datacenters().len() > 1)?;
         let moves = |entry: &&ServerEntry| {
@@ -327,7 +331,7 @@ impl View {
     /// There is no vote. If a lost server is in fact running, the result is a split brain.
     ///
     /// # Errors
-    /// When that is impossible, or not needed.
+    /// When recovery is impossible, or not needed.
     pub fn recovered(
         &self,
         lost: &BTreeSet<ServerName>,
@@ -389,7 +393,7 @@ impl View {
         self.granted(Wish { protocol, db0: None })
     }
 
-    /// [`View::upgraded`] for all that the servers agree on.
+    /// Like [`View::upgraded`], but also records the mode of database 0 that all servers agree on.
     #[must_use]
     pub fn granted(&self, wish: Wish) -> Option<Self> {
         let before = self.settings();
@@ -426,8 +430,8 @@ impl View {
     }
 }
 
-/// Whether `votes` are a majority of the old servers, including lost ones. If too many are lost for that, a majority of
-/// the rest suffices. Only [`View::recovered`] leads to that case.
+/// Whether `votes` are a majority of the old servers, including lost ones. If so many are lost that no such majority is
+/// left, a majority of the rest suffices. Only [`View::recovered`] leads to that case.
 #[must_use]
 pub fn is_enough(votes: usize, servers: usize, lost: usize) -> bool {
     let left = servers - lost;

@@ -1,27 +1,27 @@
-//! Decides when enough servers have confirmed that a disk has all its votes on registers.
+//! Rollback detection for registers: decides when enough servers have confirmed that a disk still has all its votes.
 //!
-//! Every other server is a *witness*: it stores the highest vote counter that it has heard from the disk. One witness
-//! with a higher counter than the disk's proves a rollback. No number of witnesses proves the opposite, so the rule is
-//! a compromise between safety and availability:
+//! Every other server is a *witness*: it stores the highest vote counter that it has received from the disk's server.
+//! One witness with a higher counter than the disk's proves a rollback. No number of witnesses proves the opposite, so
+//! the rule is a compromise between safety and availability:
 //!
-//! - Every witness that is up is heard. The first answers may come from those that know least.
-//! - With its witnesses, the server is a majority of all servers.
-//! - One of its [neighbors](super::neighbors) confirms it, since only they are told each rise at once. The caller
-//!   checks that.
-//! - If the disk may be a copy, all witnesses confirm it.
+//! - Every witness that is up must answer, because the first answers may come from those that know least.
+//! - The server and its confirming witnesses must be a majority of all servers.
+//! - One of the server's [neighbors](super::neighbors) must confirm, since only they learn of each increase of the
+//!   counter at once. The caller checks that.
+//! - If the disk may be a copy, all witnesses must confirm.
 
-/// What a server has heard from one witness.
+/// One witness's answer to the server that is being checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Testimony {
-    /// Its answer is still due.
+    /// The witness has not answered yet.
     Awaited,
-    /// It is down, or does not serve in this view.
+    /// The witness is down, or does not serve in this view.
     Absent,
-    /// It knows of no vote that the disk lacks.
+    /// The witness knows of no vote that the disk lacks.
     Confirms,
 }
 
-/// Whether a disk may vote, after these testimonies of all other servers.
+/// Whether a disk may vote, given the testimonies of all other servers.
 #[must_use]
 pub fn is_confirmed(testimonies: &[Testimony], may_be_copy: bool) -> bool {
     let needed = if may_be_copy { testimonies.len() } else { testimonies.len().div_ceil(2) };

@@ -1,7 +1,7 @@
 //! Edits: writes that replace only some parts of a record.
 //!
-//! Each edit first removes the parts that will never count again, then changes elements or shares, and then writes the
-//! heads again. The caller has checked that the edit fits the key's type.
+//! Each edit first removes the parts that can never be visible again, then changes elements or shares, and then
+//! rewrites the heads. The caller has checked that the edit fits the key's type.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::causal::record::{Body, OpId, Record, Write};
 use crate::causal::version::{Actor, Dot, VersionVector};
 use crate::register::Kind;
 
-/// Gives this server's next dot on a record with this vector.
+/// Returns this server's next dot for a record with the given vector.
 pub type NextDot<'a> = &'a mut dyn FnMut(&VersionVector) -> Dot;
 
 /// Edits one record, at one moment.
@@ -26,32 +26,32 @@ pub struct Editor<'a> {
     next_dot: NextDot<'a>,
     /// The actor of the next dot, if that is known.
     pub(super) actor: Option<Actor>,
-    /// What has expired before this time has ended for good.
+    /// Parts that expired before this time have *ended*: no owner can have extended them, so edits may remove them.
     pub(super) ended_before: WallMs,
-    /// So many shares of one number need no folding.
+    /// The most shares that a number may have before an increment prepares to fold them.
     pub(super) shares_max: usize,
 }
 
 impl<'a> Editor<'a> {
-    /// The edits are dated `hlc`, or later than all that the record holds.
+    /// An editor whose edits get the timestamp `hlc`, or a later one if that is needed to follow all of the record's.
     pub fn new(record: &'a mut Record, now: WallMs, hlc: Hlc, next_dot: NextDot<'a>) -> Self {
         Self { record, now, hlc, next_dot, actor: None, ended_before: 0, shares_max: usize::MAX }
     }
 
-    /// Says that the next dot is one of this actor.
+    /// Sets the actor that the next dot will have, if the caller knows it.
     #[must_use]
     pub fn with_actor(self, actor: Option<Actor>) -> Self {
         Self { actor, ..self }
     }
 
-    /// Lets edits remove what has expired before `time`. The record must include a majority of each datacenter, which
-    /// was read when the cluster's time was well past that.
+    /// Lets edits remove the parts that expired before `time`. The record must include the copies of a majority in each
+    /// datacenter, read when the cluster's time was well past `time`.
     #[must_use]
     pub fn with_ended_before(self, time: WallMs) -> Self {
         Self { ended_before: time, ..self }
     }
 
-    /// Lets an increment prepare the folding of a number that has so many shares. All owners must speak protocol 11.
+    /// Lets an increment prepare a fold once its number has `shares_max` shares. All owners must speak protocol 11.
     #[must_use]
     pub fn with_shares_max(self, shares_max: usize) -> Self {
         Self { shares_max, ..self }
@@ -63,7 +63,7 @@ impl<'a> Editor<'a> {
         self.record
     }
 
-    /// The time by which values have expired.
+    /// The wall time against which expiries are checked.
     #[must_use]
     pub fn now(&self) -> WallMs {
         self.now
@@ -97,13 +97,13 @@ impl<'a> Editor<'a> {
         self.finish(heads);
     }
 
-    /// Writes members with distinct names. One that exists is written anew, so that it beats a concurrent removal.
+    /// Writes members with distinct names. An existing member is rewritten, so that it wins over a concurrent removal.
     pub fn insert(&mut self, kind: Kind, members: Vec<Member>) {
         let heads = self.begin(kind);
         let names: BTreeSet<&Bytes> = members.iter().map(|member| &member.name).collect();
         let mut positions = BTreeMap::new();
-        // An expired member of a set stays, since it may be alive elsewhere, and outlive the new one. An old value
-        // must not do that.
+        // An expired member of a set is kept, since it may be alive on another owner and outlive the new one. An
+        // expired value of another type is replaced, because an old value must not outlive a new one.
         let is_replaced = |element: &Element| {
             names.contains(&element.name) && (kind != Kind::SET || has_head(&heads, element.head))
         };
@@ -127,7 +127,7 @@ impl<'a> Editor<'a> {
     /// Removes members by their names.
     pub fn remove(&mut self, kind: Kind, is_removed: impl Fn(&[u8]) -> bool) {
         let heads = self.begin(kind);
-        // Of the expired elements, only those go that would bring a removed name back.
+        // An expired element is removed only if it could bring a removed name back.
         let shown = self.elements().filter(|element| has_head(&heads, element.head));
         let names: BTreeSet<Bytes> =
             shown.filter(|element| is_removed(&element.name)).map(|element| element.name.clone()).collect();
@@ -135,7 +135,7 @@ impl<'a> Editor<'a> {
         self.finish(heads);
     }
 
-    /// Removes these names from the expired elements, which may be alive elsewhere.
+    /// Removes the expired elements with these names, since they may still be alive on another owner.
     pub fn remove_expired(&mut self, kind: Kind, names: &BTreeSet<&[u8]>) {
         let expired = self.expired_heads(kind);
         let is_removed =
@@ -157,7 +157,7 @@ impl<'a> Editor<'a> {
     pub fn expire(&mut self, kind: Kind, expires: Option<WallMs>) {
         let is_text = |plain: &Write| plain.body.value().and_then(|value| number(value)).is_none();
         if let Some(Write { body, hlc, .. }) = self.plain_value().filter(is_text) {
-            // With its old timestamp, it hides no concurrent write.
+            // The value keeps its old timestamp, so that it hides no concurrent write.
             return self.write_plain(body, hlc, expires);
         }
         let mut heads = self.begin(kind);
@@ -172,9 +172,9 @@ impl<'a> Editor<'a> {
         self.finish(heads);
     }
 
-    // ------------------------------------------------------------------------------------- the steps of an edit
+    // ------------------------------------------------------------------------------------ the phases of an edit
 
-    /// Returns the heads that count, the one that lives longest first. If there is none, it makes one.
+    /// Starts an edit, and returns the unexpired heads, longest-lived first. Creates a head if there is none.
     pub(super) fn begin(&mut self, kind: Kind) -> Vec<CrdtHeader> {
         self.tick();
         let heads = MergedValue::of(self.record, self.now).map(|merged| merged.heads).unwrap_or_default();
@@ -189,7 +189,7 @@ impl<'a> Editor<'a> {
         heads
     }
 
-    /// Makes the head of a key that shows no parts.
+    /// Creates the head for a key that has no visible parts.
     fn begin_anew(&mut self, kind: Kind) -> CrdtHeader {
         if let Some(number) = self.plain_value() {
             self.record.discard(&self.record.vv().clone());
@@ -204,13 +204,14 @@ impl<'a> Editor<'a> {
         new_head(kind, self.hlc, None)
     }
 
-    /// Writes the heads that still have elements, or else a tombstone. They get the edit's last dots, so that no
-    /// context covers a head without its elements.
+    /// Ends an edit: writes the heads that still have elements, or a tombstone if there are none. The heads get the
+    /// edit's last dots, so that no context covers a head without its elements.
     pub(super) fn finish(&mut self, mut heads: Vec<CrdtHeader>) {
         self.record.remove_parts(|part| part.head().is_some_and(|copy| has_head(&heads, copy.id)));
         heads.retain(|head| self.elements().any(|element| element.head == head.id));
         if heads.is_empty() {
-            // A tombstone would replace the expired elements that are in doubt. Their heads carry the edit instead.
+            // A tombstone would replace the expired elements that may be alive elsewhere. So their heads are rewritten
+            // to record the edit instead.
             heads = united_heads(self.record.parts());
             self.record.remove_parts(|part| part.head().is_some());
         }
@@ -233,7 +234,8 @@ impl<'a> Editor<'a> {
         self.record.add_part(Part { dot, body: PartBody::Share(Share { element, total }) });
     }
 
-    /// Makes a counter of a plain number. All servers make the same head and value of it, so it counts once.
+    /// Converts a plain number to a counter. All servers derive the same head and start value from it, so concurrent
+    /// conversions count the number once.
     fn convert(&mut self, Write { hlc, expires, body, .. }: Write) -> CrdtHeader {
         let head = new_head(Kind::STRING, hlc, expires);
         let value = body.value().cloned();
@@ -247,7 +249,7 @@ impl<'a> Editor<'a> {
         head
     }
 
-    /// Removes all other heads, with their elements.
+    /// Removes the heads that `stays` rejects, with their elements.
     fn keep_heads(&mut self, stays: impl Fn(HeadId) -> bool) {
         self.remove_elements(|element| !stays(element.head));
         self.record.remove_parts(|part| part.head().is_some_and(|head| !stays(head.id)));
@@ -258,7 +260,7 @@ impl<'a> Editor<'a> {
         self.remove_void_shares();
     }
 
-    /// Removes the shares that have no element.
+    /// Removes the shares whose element is gone.
     pub(super) fn remove_void_shares(&mut self) {
         let shared = self.record.parts().iter().filter_map(Part::share).map(|share| share.element);
         let gone: BTreeSet<Dot> = shared.filter(|element| !self.record.holds(*element)).collect();
@@ -274,7 +276,7 @@ impl<'a> Editor<'a> {
     pub(super) fn write_plain(&mut self, body: Body, hlc: Hlc, expires: Option<WallMs>) {
         let all = self.record.vv().clone();
         let dot = self.draw_dot();
-        // No edit is ever repeated, so its operation only has to differ from those of other actors.
+        // An edit is never retried, so its operation id only has to differ from those of other actors.
         let op = OpId { client: dot.actor.incarnation, sequence: dot.actor.epoch.into() };
         self.record.event(&all, dot, Write { op, hlc, expires, body });
     }
@@ -289,7 +291,7 @@ impl<'a> Editor<'a> {
         self.hlc = self.hlc.max(self.record.last_written().unwrap_or_default().next());
     }
 
-    // ----------------------------------------------------------------------------------- questions to the record
+    // ------------------------------------------------------------------------------------ queries on the record
 
     /// The plain value that the key shows, or to which its counter adds.
     fn plain_value(&self) -> Option<Write> {
@@ -305,7 +307,7 @@ impl<'a> Editor<'a> {
             && MergedValue::of(self.record, self.now).is_some_and(|it| it.has_base())
     }
 
-    /// Of the elements with a name, the newest under the earliest of these heads.
+    /// The newest element called `name`, under the first of `heads` that has such an element.
     fn longest_lived(&self, name: &[u8], heads: &[CrdtHeader]) -> Option<Dot> {
         heads.iter().find_map(|head| {
             let all = self.record.parts().iter().filter_map(|part| Some((part.element()?, part.dot)));
@@ -314,8 +316,9 @@ impl<'a> Editor<'a> {
         })
     }
 
-    /// The timestamp of a new counter's zero. It beats what it replaces, but no value that is set concurrently, and
-    /// none that has only expired here: zero loses a tie.
+    /// The timestamp for the zero at which a new counter starts. The zero wins over what it replaces. It loses against
+    /// a value that is set concurrently, and, since zero loses a tie, against a value that has expired only on this
+    /// server.
     fn start_of_counter(&self) -> Hlc {
         let after_plain = match self.expired_plain() {
             Some(expired) => Some(expired.write.hlc),

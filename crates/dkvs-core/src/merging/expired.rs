@@ -1,8 +1,8 @@
-//! What becomes of parts that have expired.
+//! Decides when an edit may remove expired parts, and when it must keep them.
 //!
-//! That a key has expired is only one server's belief. Its clock may be wrong, or it may have missed an extension. So
-//! an edit of such a key makes a new head, and keeps the expired one *in doubt*. If that turns out to be alive, their
-//! elements are united, like those of concurrent creators.
+//! A server cannot be sure that a key has expired: its clock may be wrong, or it may have missed an extension of the
+//! expiry. So an edit of such a key makes a new head, and keeps the expired one *in doubt*. If the old head proves to
+//! be alive, the elements of both are combined, like those of concurrent creators.
 //!
 //! A head has *ended* when the cluster's time is well past its expiry, and a majority of each datacenter has shown no
 //! extension. Only then are its elements removed.
@@ -14,12 +14,13 @@ use crate::causal::part::{CrdtHeader, united_heads};
 use crate::causal::record::{Body, Sibling};
 use crate::register::Kind;
 
-/// A rate limiter begins anew every second, also during a long cut. The other side can only have extended what it knew
-/// before the cut, so the oldest heads stay. So does the newest, whose extension may be under way.
+/// The most expired heads that a record keeps in doubt. A limit is needed because a key such as a rate limiter's is
+/// recreated every second, even during a long network partition. The other side can only have extended the heads that
+/// it knew before, so the oldest are kept. So is the newest, whose extension may be in flight.
 const HEADS_IN_DOUBT_MAX: usize = 4;
 
 impl Editor<'_> {
-    /// Whether [`Editor::remove_ended`] would remove something, if all that has expired before `time` had ended.
+    /// Whether [`Editor::remove_ended`] would remove something, if all parts that expired before `time` had ended.
     #[must_use]
     pub fn has_expired_before(&self, time: WallMs) -> bool {
         if !self.record.heads().any(|head| head.end() < time) {
@@ -40,7 +41,7 @@ impl Editor<'_> {
         }
         let Some(merged) = MergedValue::of(self.record, self.now) else { return };
         if merged.has_expired() {
-            // As of a plain value, what remains is an expiry and not a deletion.
+            // The tombstone keeps the expiry, as that of a plain value does, so it reads as expired and not as deleted.
             let expired = merged.expires();
             self.write_plain(Body::Tombstone, self.record.removal_time(), expired);
         } else {
@@ -57,7 +58,7 @@ impl Editor<'_> {
         if expired.is_empty() || hides_plain() { expired } else { self.heads_in_doubt(kind) }
     }
 
-    /// The heads that have expired here, and may be alive elsewhere.
+    /// The heads that have expired on this server, but may be alive on another owner.
     pub(super) fn heads_in_doubt(&self, kind: Kind) -> Vec<CrdtHeader> {
         let mut heads = self.expired_heads(kind);
         heads.retain(|head| head.end() >= self.ended_before);
@@ -68,7 +69,7 @@ impl Editor<'_> {
         heads
     }
 
-    /// Whether a new counter would add to a plain value that has expired here, if that is alive elsewhere.
+    /// Whether a plain value has expired here but may be alive elsewhere, in which case a new counter would add to it.
     pub(super) fn has_plain_in_doubt(&self, kind: Kind) -> bool {
         let Some(plain) = self.expired_plain() else { return false };
         kind == Kind::STRING
@@ -76,7 +77,7 @@ impl Editor<'_> {
             && plain.write.expires >= Some(self.ended_before)
     }
 
-    /// The plain value that the key would show, had it not expired. One that parts hide stays hidden.
+    /// The plain value that the key would show if it had not expired. `None` if parts hide that value.
     pub(super) fn expired_plain(&self) -> Option<&Sibling> {
         let plain = last_plain(self.record)?;
         if !plain.is_expired(self.now) || MergedValue::of(self.record, self.now).is_some() {

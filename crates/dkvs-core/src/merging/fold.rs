@@ -1,7 +1,8 @@
-//! Folds the shares of a number into one, so that it does not grow with each crash of its coordinators.
+//! Folds the shares of a number into one. Each crash of a coordinator creates a new actor, so without folding a record
+//! would collect shares without bound.
 //!
 //! A share cannot simply be added to another. Its actor may have written a later total that has not arrived yet, which
-//! would then count twice. So the fold removes the share's element too, which voids all that comes late:
+//! would then count twice. So the fold removes the share's element too, which invalidates any total that arrives late:
 //!
 //! ```text
 //!   at first        element "10"   shares: A +2, B +5
@@ -12,11 +13,12 @@
 //! the older ones: they are *sealed*.
 //!
 //! # Invariants
-//! - A fold needs the records that all owners had after they held the newest element. What those lack is on no owner,
-//!   so it was never acknowledged.
-//! - Only the actor of the newest element folds. If it dies, the next one seals that element too, and so voids a fold
-//!   that comes late.
-//! - A put with an old context cannot remove the folded sum. So a later plain sibling voids the seals of a counter.
+//! - A fold needs each owner's record, read after that owner held the newest element. An increment that these records
+//!   lack is on no owner, so it was never acknowledged.
+//! - Only the actor of the newest element folds. If it dies, the next actor seals that element too, and so invalidates
+//!   a fold that arrives late.
+//! - A put with an old context cannot remove the folded sum. So a later plain sibling invalidates a counter's *seals*,
+//!   the elements that seal older ones.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +34,7 @@ use crate::register::Kind;
 /// Elements with their dots.
 type DottedElements<'a> = Vec<(Dot, &'a Element)>;
 
-/// The sealed elements of a name, and the element that takes their sum.
+/// The sealed elements of a name, and the element that receives their sum.
 struct Fold {
     sealed: Vec<Dot>,
     newest: Dot,
@@ -46,8 +48,8 @@ impl Editor<'_> {
         !self.folds().is_empty()
     }
 
-    /// Folds what this actor has sealed. All owners have known the events `held_by_all`, and the record includes what
-    /// each of them held afterwards.
+    /// Folds the shares that this actor has sealed. Every owner must have known the events in `held_by_all`, and the
+    /// record must include what each owner held after that.
     pub fn fold_shares(&mut self, held_by_all: &VersionVector) {
         let mut folds = self.folds();
         folds.retain(|fold| fold.sealed.iter().chain([&fold.newest]).all(|dot| held_by_all.covers(*dot)));
@@ -72,7 +74,8 @@ impl Editor<'_> {
         self.finish(heads);
     }
 
-    /// Writes an element that seals the `newest` one, if this actor's first share of the number would be one too many.
+    /// Writes a new element that seals `newest`, if this actor has no share in the number yet and another share would
+    /// exceed `shares_max`. Returns the new element's dot.
     pub(super) fn seal_if_crowded(&mut self, newest: Dot, name: &[u8]) -> Option<Dot> {
         let rivals: DottedElements<'_> =
             self.dotted_elements().filter(|(_, element)| element.name == name).collect();
@@ -89,7 +92,8 @@ impl Editor<'_> {
             return None;
         }
         self.start_of(head, &rivals)?;
-        // It has the timestamp of the latest value, and loses against that until the fold has replaced it.
+        // The seal copies the timestamp of the latest value. As a zero it loses that tie, until the fold removes the
+        // value.
         let written = latest_of(head, &rivals)?.written;
         let position = self.next_position();
         let name = Bytes::copy_from_slice(name);
@@ -113,7 +117,8 @@ impl Editor<'_> {
         folds
     }
 
-    /// `rivals` are all elements of one name, the newest last.
+    /// Plans the fold of one name under `head`, if one is possible. `rivals` are all elements of that name, newest
+    /// last.
     fn fold_of(&self, head: HeadId, rivals: &[(Dot, &Element)]) -> Option<Fold> {
         let mut sealed: DottedElements<'_> =
             rivals.iter().filter(|(_, element)| element.head == head).copied().collect();
@@ -121,7 +126,7 @@ impl Editor<'_> {
         if sealed.is_empty() || !self.is_own_zero((newest, element)) {
             return None;
         }
-        // Only a seal may hold the sum of a counter, and it must hide each plain sibling that the others have hidden.
+        // Only a seal may hold a counter's sum, and it must hide every plain sibling that the sealed elements hid.
         let is_latest = sealed.iter().all(|(_, older)| older.written <= element.written);
         if head.kind == Kind::STRING && !(is_seal(element) && is_latest) {
             return None;
@@ -139,7 +144,8 @@ impl Editor<'_> {
         if values.next().is_none() {
             return Some(0);
         }
-        // A value competes with those of other heads, and a counter's with plain siblings. In a share it could not.
+        // A start value competes with the values under other heads, and a counter's also with plain siblings. Folded
+        // into a share, it would be added to them instead.
         let has_plain = head.kind == Kind::STRING && !self.record.siblings().is_empty();
         if has_plain || rivals.iter().any(|(_, element)| element.head != head) {
             return None;

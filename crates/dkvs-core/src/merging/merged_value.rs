@@ -1,11 +1,12 @@
-//! What the parts of a record add up to. That depends only on the record and the time.
+//! Computes the value that a reader sees from the parts of a record. It depends only on the record and the time.
 //!
 //! 1. The latest string or head decides the type, even if it has expired. Tombstones hide no parts.
-//! 2. Elements count while their head has not expired. Those of concurrent creators are united.
+//! 2. An element is visible while its head has not expired. The elements of concurrent creators are combined.
 //! 3. A name's value is that of its latest element, plus the shares of all its elements.
 //! 4. In a counter, the latest plain sibling competes with the elements. A deleted or expired one is zero.
 //! 5. A counter to which nobody has added is only a number with an expiry. A later plain sibling hides it.
-//! 6. Such a sibling also voids a counter's seals. They may hold the sum of an element that its context has covered.
+//! 6. A later plain sibling also invalidates a counter's seals (see `fold.rs`). A seal may hold the sum of an element
+//!    that the sibling's context has covered.
 
 use std::cmp::Reverse;
 
@@ -22,9 +23,9 @@ use crate::register::Kind;
 pub struct MergedValue<'a> {
     record: &'a Record,
     now: WallMs,
-    /// The head of its type that was written last. It may have expired.
+    /// The most recently written head of the value's type. It may have expired.
     latest: CrdtHeader,
-    /// The heads of its type that have not expired, the one that lives longest first.
+    /// The unexpired heads of the value's type, longest-lived first.
     pub(super) heads: Vec<CrdtHeader>,
     /// The plain sibling that is later than all elements of a counter.
     base: Option<&'a Sibling>,
@@ -35,11 +36,11 @@ pub struct MergedValue<'a> {
 pub struct Member {
     /// The field or member.
     pub name: Bytes,
-    /// A sum is in decimal digits, and may pass 64 bits.
+    /// The value. A sum is in decimal digits, and may exceed 64 bits.
     pub value: Bytes,
 }
 
-/// An element that counts, and the sum of its shares.
+/// A visible element, and the sum of its shares.
 struct Counted<'a> {
     dot: Dot,
     element: &'a Element,
@@ -47,7 +48,7 @@ struct Counted<'a> {
 }
 
 impl<'a> MergedValue<'a> {
-    /// `None` if the key is a plain one, whose siblings say everything.
+    /// The record's value at `now`. `None` if the key is a plain one, which is read from its siblings alone.
     #[must_use]
     #[inline]
     pub fn of(record: &'a Record, now: WallMs) -> Option<Self> {
@@ -72,19 +73,19 @@ impl<'a> MergedValue<'a> {
         Some(merged)
     }
 
-    /// The type. That of a counter is [`Kind::STRING`].
+    /// The type. A counter has [`Kind::STRING`].
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.latest.id.kind
     }
 
-    /// Whether no element counts any more.
+    /// Whether all heads have expired, so that no element is visible.
     #[must_use]
     pub fn has_expired(&self) -> bool {
         self.heads.is_empty()
     }
 
-    /// When the last of it expires, or has expired.
+    /// When the longest-lived part of the value expires, or has expired. `None` if it never does.
     #[must_use]
     pub fn expires(&self) -> Option<WallMs> {
         let of_parts = self.heads.first().unwrap_or(&self.latest).expires?;
@@ -94,8 +95,9 @@ impl<'a> MergedValue<'a> {
         }
     }
 
-    /// The timestamp that clients are told. A counter's is just before its start. So a sum that is written back with
-    /// it, as by an import, loses against this counter, and the shares are not added to it again.
+    /// The timestamp that is reported to clients. For a counter it is just before that of its start value. So a sum
+    /// that is written back with this timestamp, as by an import, loses against the counter, and the shares are not
+    /// added to it a second time.
     #[must_use]
     pub fn written(&self) -> Hlc {
         if self.kind() != Kind::STRING {
@@ -117,7 +119,8 @@ impl<'a> MergedValue<'a> {
         by_name.into_iter().map(|rivals| self.member(rivals)).collect()
     }
 
-    /// The number with this name, which increments may have taken beyond 64 bits. `None` if it is absent, or a text.
+    /// The number with this name, which increments may have pushed beyond 64 bits. `None` if it is absent, or not a
+    /// number.
     #[must_use]
     pub fn sum_of(&self, name: &[u8]) -> Option<i128> {
         let mut rivals = self.counted();
@@ -127,7 +130,7 @@ impl<'a> MergedValue<'a> {
         Some(added(&rivals).saturating_add(start.into()))
     }
 
-    /// `rivals` are the elements of one name, the latest first.
+    /// Combines `rivals`, the elements of one name with the latest first, into a member.
     fn member(&self, rivals: &[Counted<'_>]) -> Member {
         let latest = rivals[0].element;
         Member { name: latest.name.clone(), value: sum(self.start(latest), added(rivals)) }
@@ -164,7 +167,7 @@ impl<'a> MergedValue<'a> {
         self.kind() == Kind::STRING && self.base.is_none() && Some((plain.write.hlc, true)) > latest_live
     }
 
-    /// The elements that count, in the order of their dots.
+    /// The visible elements, in the order of their dots.
     fn elements(&self) -> impl Iterator<Item = (Dot, &'a Element)> {
         let all = self.record.parts().iter().filter_map(|part| Some((part.dot, part.element()?)));
         all.filter(|(_, element)| {
@@ -192,7 +195,7 @@ pub(super) fn is_live(sibling: &Sibling, now: WallMs) -> bool {
     sibling.write.body.value().is_some() && !sibling.is_expired(now)
 }
 
-/// A number as Redis takes it: 64 bits, in its shortest form.
+/// Parses an integer as Redis does: it must fit 64 bits, and be in its shortest form.
 pub(super) fn number(text: &[u8]) -> Option<i64> {
     let number: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     if number.to_string().as_bytes() != text {
@@ -201,7 +204,8 @@ pub(super) fn number(text: &[u8]) -> Option<i64> {
     Some(number)
 }
 
-/// A string loses against the element that was made from it. Expired elements compete too, or the string would return.
+/// Whether a plain sibling is later than all elements of a counter. It loses against an element that was converted from
+/// it. Expired elements compete too, or the plain value would reappear when they expire.
 fn beats_elements(plain: &Sibling, record: &Record) -> bool {
     Some((plain.write.hlc, true)) > counter_elements(record).map(precedence).max()
 }
@@ -210,12 +214,13 @@ fn counter_elements(record: &Record) -> impl Iterator<Item = &Element> {
     record.parts().iter().filter_map(Part::element).filter(|element| element.head.kind == Kind::STRING)
 }
 
-/// Whether an element of a counter has sealed earlier ones. The one that creates a counter has position 0.
+/// Whether a counter's element is a seal, which closes the earlier elements for a fold. The element that creates a
+/// counter has position 0.
 pub(super) fn is_seal(element: &Element) -> bool {
     element.head.kind == Kind::STRING && element.position > 0
 }
 
-/// Zero loses a tie.
+/// The rank of an element among those with its name: the latest wins, and the zero of an increment loses a tie.
 pub(super) fn precedence(element: &Element) -> (Hlc, bool) {
     (element.written, element.value.is_some())
 }
@@ -224,7 +229,7 @@ fn added(rivals: &[Counted<'_>]) -> i128 {
     rivals.iter().map(|rival| rival.added).fold(0, i128::saturating_add)
 }
 
-/// A value that is no number stays as it is.
+/// Adds the shares to a start value. A start value that is not a number is returned unchanged.
 fn sum(start: Option<&Bytes>, added: i128) -> Bytes {
     match start {
         None => added.to_string().into(),

@@ -15,7 +15,7 @@ const BLOCK_WORDS: usize = 8;
 pub struct PartitionSet {
     /// For each block of the bitmap, its index in `blocks`.
     block_indices: Box<[u8; WORDS / BLOCK_WORDS]>,
-    /// The first stays empty, and stands for all that were never written.
+    /// The blocks of the bitmap. Block 0 stays empty, and is shared by all blocks that were never written.
     blocks: Vec<[u64; BLOCK_WORDS]>,
 }
 
@@ -30,7 +30,7 @@ impl PartitionSet {
         set
     }
 
-    /// The set without partitions.
+    /// The empty set.
     #[must_use]
     pub fn empty() -> Self {
         Self { block_indices: Box::new([0; _]), blocks: vec![[0; _]] }
@@ -50,7 +50,7 @@ impl PartitionSet {
         }
     }
 
-    /// Whether it has the partition.
+    /// Whether the set contains the partition.
     #[must_use]
     pub fn contains(&self, partition: Partition) -> bool {
         let number = usize::from(partition.number());
@@ -67,13 +67,13 @@ impl PartitionSet {
         was_member
     }
 
-    /// How many it has.
+    /// The number of partitions in the set.
     #[must_use]
     pub fn len(&self) -> usize {
         self.blocks.iter().flatten().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Whether it has none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.blocks.iter().flatten().all(|&word| word == 0)
@@ -85,13 +85,13 @@ impl PartitionSet {
         (0..WORDS).any(|word| self.word(word) & other.word(word) != 0)
     }
 
-    /// The first of its partitions at or after this one.
+    /// The first partition in the set at or after `from`.
     #[must_use]
     pub fn next_from(&self, from: Partition) -> Option<Partition> {
         first_bit(&(from.number()..=u16::MAX), |index| self.word(index))
     }
 
-    /// The first partition of a run that it lacks.
+    /// The first partition of `run` that is not in the set.
     pub(super) fn first_missing(&self, run: &RangeInclusive<u16>) -> Option<Partition> {
         first_bit(run, |index| !self.word(index))
     }

@@ -8,7 +8,7 @@
 //!                            read from       B  C
 //! ```
 //! [`route`] picks the coordinator, [`slots`] tracks owners and stand-ins, and [`mod@write`] and [`read`] are the
-//! coordinator's state machines. With datacenters, a request's [`scope`] says where its numbers count.
+//! coordinator's state machines. A request's [`scope`] says in which datacenters it needs a quorum.
 
 pub mod read;
 pub mod route;
@@ -43,7 +43,7 @@ pub enum QuorumError {
         name: &'static str,
         /// The requested value.
         value: usize,
-        /// The copies.
+        /// The number of copies, N.
         n: usize,
     },
     /// More copies than servers.
@@ -54,7 +54,7 @@ pub enum QuorumError {
         /// Servers on the ring.
         servers: usize,
     },
-    /// A request in the scope `global` has its own N.
+    /// A request in the scope `global` sets N, which that scope does not allow.
     #[error(
         "n is a number for each datacenter, so the scope global has none: leave it out, or use local or each"
     )]
@@ -73,7 +73,7 @@ impl Quorum {
     /// `n` copies, of which a read waits for `r` and a write for `w`.
     ///
     /// # Errors
-    /// When one is zero, or `r` or `w` exceeds `n`.
+    /// When a number is zero, or `r` or `w` exceeds `n`.
     pub fn new(n: usize, r: usize, w: usize) -> Result<Self, QuorumError> {
         for (name, value) in [("n", n), ("r", r), ("w", w)] {
             if value == 0 {
@@ -137,11 +137,11 @@ pub enum Progress {
 /// One owner's outcome, as reported to the client. `E` is the reason of a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer<E> {
-    /// It has not answered.
+    /// The owner has not answered.
     Waiting,
-    /// It succeeded.
+    /// The owner succeeded.
     Ok,
-    /// It failed, or its outcome is unknown.
+    /// The owner failed, or its outcome is unknown.
     Failed(E),
 }
 

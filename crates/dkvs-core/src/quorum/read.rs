@@ -8,7 +8,7 @@
 //!   R = 2    B: {1}  C: {2}      target {1, 2}, Repair(B), Repair(C)     both acknowledge: Answer
 //!            B: {1}  C: {1, 2}   target {1, 2}, Repair(B)                B acknowledges:   Answer
 //! ```
-//! [`Read`] decides each step. The caller carries out the steps, reports the results, and then asks for steps
+//! [`Read`] decides each action. The caller carries out the actions, reports the results, and then asks for actions
 //! until it gets [`ReadStep::Wait`] or [`ReadStep::Answer`].
 //!
 //! In a sloppy get, a stand-in ([`crate::quorum::slots`]) replies with the hints that it holds for the key. They are
@@ -28,7 +28,7 @@ use crate::quorum::slots::{Needed, Slots};
 use crate::quorum::{Answer, Progress};
 use crate::ring::servers::ServerIndex;
 
-/// The coordinator's next step.
+/// The coordinator's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadStep {
     /// Ask this owner for its record. It is never the coordinator.
@@ -71,21 +71,21 @@ struct Owner<E> {
 #[derive(Clone, Debug)]
 enum OwnerReply<E> {
     Waiting,
-    /// It replied before the target was known.
+    /// The owner replied before the target was known.
     Replied(Record),
-    /// Its record does not include the target.
+    /// The owner's record does not include the target.
     Stale,
-    /// It holds the target.
+    /// The owner holds the target.
     Holds,
-    /// It did not reply.
+    /// The fetch failed.
     Failed(E),
-    /// It is stale, and read repair failed.
+    /// The owner is stale, and read repair failed.
     RepairFailed(E),
 }
 
 impl<E> Read<E> {
     /// A get that waits for `r` owners. If the coordinator is an owner, report its own record with [`Read::replied`] or
-    /// [`Read::failed`] before the first step. With R = 1, a local reply then suffices.
+    /// [`Read::failed`] before the first action. With R = 1, a local reply then suffices.
     #[must_use]
     pub fn new(slots: Slots, r: impl Into<Needed>, coordinator: ServerIndex) -> Self {
         let owner = |owner| (owner, Owner { reply: OwnerReply::Waiting, is_asked: owner == coordinator });
@@ -102,7 +102,7 @@ impl<E> Read<E> {
 
     // ----------------------------------------------------------------------------------------------- reports
 
-    /// `owner` holds `record`. It is the empty record if the owner has never heard of the key.
+    /// Reports that `owner` holds `record`, which is empty if the owner does not have the key.
     pub fn replied(&mut self, owner: ServerIndex, record: Record) {
         if let Some(Owner { reply: reply @ (OwnerReply::Waiting | OwnerReply::Failed(_)), .. }) =
             self.owners.get_mut(&owner)
@@ -155,7 +155,7 @@ impl<E> Read<E> {
         self.is_impatient = true;
     }
 
-    /// The deadline has passed: the next step answers the client.
+    /// The deadline has passed: the next action answers the client.
     pub fn time_is_up(&mut self) {
         self.is_time_up = true;
     }
@@ -182,9 +182,9 @@ impl<E> Read<E> {
         }
     }
 
-    // ------------------------------------------------------------------------------------------------- steps
+    // ----------------------------------------------------------------------------------------------- actions
 
-    /// The next step. `is_up` says which servers seem to answer.
+    /// The next action. `is_up` says which servers seem to answer.
     pub fn next(&mut self, is_up: impl Fn(ServerIndex) -> bool) -> ReadStep {
         if self.progress() == Progress::Pending
             && let Some(step) = self.next_to_ask().or_else(|| self.next_stand_in(is_up))
@@ -244,7 +244,7 @@ impl<E> Read<E> {
         self.owners.iter().map(|(&server, owner)| (server, owner.reply.answer()))
     }
 
-    /// The slots that count only through a stand-in: the owner, and the server that stood in for it.
+    /// The slots that only a stand-in has filled, as pairs of the owner and its stand-in.
     pub fn stand_ins(&self) -> impl Iterator<Item = (ServerIndex, ServerIndex)> {
         let silent = self.answers().filter(|(_, answer)| !matches!(answer, Answer::Ok));
         silent.filter_map(|(owner, _)| Some((owner, self.slots.stand_in(owner)?)))

@@ -38,23 +38,23 @@ pub enum RouteReply {
     Coordinated,
     /// The server refuses the operation, and every other server would refuse it too. It has done nothing.
     Refused,
-    /// The server cannot take the operation now. Another one may. It has done nothing.
+    /// The server cannot accept the operation now, but another one may. It has done nothing.
     Unable,
     /// The reply does not match the request. The server may have done anything.
     Nonsense,
     /// The server has not answered.
     Unanswered {
-        /// Whether it may have begun the operation.
+        /// Whether the server may have begun the operation.
         maybe_done: bool,
-        /// Whether it may begin the operation from now on.
+        /// Whether the server may still begin the operation.
         may_begin: bool,
     },
 }
 
-/// How an operation ends for which no reply was final.
+/// The outcome of an operation that got no final reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// No server has done the operation, and none will. Reads always end so.
+    /// No server has done the operation, and none will. This is always the outcome of a read.
     NotDone,
     /// A server may have done the write. None will begin it any more.
     MaybeDone,

@@ -1,4 +1,4 @@
-//! Scopes: where a request's R and W count, in a cluster with datacenters.
+//! Scopes: in which datacenters a request must reach its R or W.
 //!
 //! ```text
 //!                 eu: A B C      us: D E F         a client in eu, default quorums
@@ -6,11 +6,12 @@
 //!   each          two of these   and two of these
 //!   global        └──────── four of all ───────┘
 //! ```
-//! Each of these conditions is a [`Count`]. During a membership change a request has its counts in both layouts. A
-//! layout that lacks the client's datacenter counts in its [substitute](crate::ring::datacenters::substitute). So while
-//! a datacenter comes or goes, its clients need quorums in two, and never move ahead of their own writes.
+//! Each of these conditions is a [`Count`]. During a membership change a request must meet the counts of both layouts.
+//! A layout that lacks the client's datacenter uses its [substitute](crate::ring::datacenters::substitute) instead. So
+//! while a datacenter is added or removed, its clients need quorums in two datacenters, and never switch to one that
+//! lacks their own writes.
 //!
-//! All owners get every write. Those outside the scope get it after the answer, and count for nothing.
+//! All owners get every write. Owners outside the scope get it after the answer, and do not count towards W.
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,16 +24,16 @@ use crate::ring::position::Partition;
 use crate::ring::servers::ServerIndex;
 use crate::ring::{Placed, Ring};
 
-/// Where a request's quorum counts. Without datacenters, all scopes are the same.
+/// The datacenters in which a request needs a quorum. Without datacenters, all scopes are the same.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Scope {
-    /// In the client's datacenter.
+    /// A quorum in the client's datacenter.
     #[default]
     Local,
-    /// In every datacenter.
+    /// A quorum in every datacenter.
     Each,
-    /// Among all owners, wherever they are.
+    /// One quorum among all owners, wherever they are.
     Global,
 }
 
@@ -42,7 +43,7 @@ pub enum Scope {
 #[non_exhaustive]
 pub struct ScopeError;
 
-/// A request's scope, and where it comes from.
+/// A request's scope, and the datacenter of its client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scoped {
     /// The scope.
@@ -51,7 +52,7 @@ pub struct Scoped {
     pub home: Option<u8>,
 }
 
-/// N, R and W of a request. `None` takes the default.
+/// N, R and W of a request. `None` selects the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Numbers {
     /// The copies in each datacenter.
@@ -62,18 +63,18 @@ pub struct Numbers {
     pub w: Option<usize>,
 }
 
-/// Some owners of one layout, of which R or W must answer.
+/// One condition of a request: a set of owners in one layout, of which R or W must answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Count {
     /// The position in [`Ring::layouts`].
     pub layout: usize,
     /// The position in [`Placed::datacenters`]; `None` for all owners.
     pub datacenter: Option<usize>,
-    /// Their numbers.
+    /// N, R and W among these owners.
     pub quorum: Quorum,
 }
 
-/// All that a request waits for, on one ring.
+/// All conditions that a request must meet, on one ring.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quorums {
     counts: SmallVec<[Count; 2]>,
@@ -82,10 +83,10 @@ pub struct Quorums {
 }
 
 impl Scope {
-    /// All of them.
+    /// All scopes.
     pub const ALL: [Self; 3] = [Self::Local, Self::Each, Self::Global];
 
-    /// Its name in settings, arguments and JSON.
+    /// The scope's name in settings, arguments and JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -117,7 +118,7 @@ impl Scoped {
         ring.datacenters().get(usize::from(self.home?)).map(String::as_str)
     }
 
-    /// The same on another ring.
+    /// Translates the number of the client's datacenter from the ring `from` to the ring `to`.
     #[must_use]
     pub fn moved(self, from: &Ring, to: &Ring) -> Self {
         Self { home: self.home_in(from).and_then(|name| to.datacenter_named(name)), ..self }
@@ -125,7 +126,7 @@ impl Scoped {
 }
 
 impl Count {
-    /// Its owners of a partition, in order of preference.
+    /// The owners of a partition that this count covers, in order of preference.
     pub fn owners(self, ring: &Ring, partition: Partition) -> impl Iterator<Item = ServerIndex> {
         ring.layouts()[self.layout].owners_in(partition, self.datacenter, self.quorum.n())
     }
@@ -142,8 +143,8 @@ impl Quorums {
 
     /// The quorums of a request in a scope. A number that is too large for some of its counts is capped there.
     ///
-    /// The cluster's `defaults` apply where their N is kept. Elsewhere, and in the scope `global`, R and W are
-    /// majorities. During a membership change they are at least that.
+    /// The cluster's `defaults` apply to each count that has the same N. In other counts, and in the scope `global`, R
+    /// and W default to majorities. During a membership change the defaults are at least majorities.
     ///
     /// # Errors
     /// When the numbers fit no count.
@@ -193,14 +194,14 @@ impl Quorums {
         self.extra
     }
 
-    /// R or W, as `number` selects, in all counts of the old layout together.
+    /// The sum of R or W, as `number` selects, over the counts of the old layout.
     #[must_use]
     pub fn total(&self, number: fn(Quorum) -> usize) -> usize {
         self.counts.iter().filter(|count| count.layout == 0).map(|count| number(count.quorum)).sum()
     }
 }
 
-/// The servers that one count draws on.
+/// The servers among which one count needs its quorum.
 struct QuorumGroup {
     layout: usize,
     datacenter: Option<usize>,

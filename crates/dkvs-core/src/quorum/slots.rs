@@ -13,7 +13,7 @@
 //! in for the first owner ([`Slots::take_over`]).
 //!
 //! With datacenters, only the owners in the request's [scope](super::scope) have slots. A stand-in comes from the
-//! owner's datacenter if it can, and else from another one, where it may own the key.
+//! owner's datacenter if possible. Otherwise it comes from another datacenter, where it may be an owner of the key.
 //!
 //! # Invariants
 //! - A slot counts once, and a server fills at most one slot.
@@ -34,7 +34,7 @@ const COUNTS_MAX: usize = 2 * DATACENTERS_MAX;
 
 const _: () = assert!(COUNTS_MAX <= u16::BITS as usize, "a slot has a bit for each count");
 
-/// The number of slots to fill in each [count](super::scope::Count). A plain number converts to the case of one.
+/// The number of slots to fill in each [count](super::scope::Count). A plain number converts to a single count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Needed([u16; COUNTS_MAX]);
 
@@ -65,7 +65,7 @@ impl Needed {
         Self(all)
     }
 
-    /// The bit of each count, and its number.
+    /// Each count's bit in a slot's `counts`, and the number of slots that it needs.
     fn counts(self) -> impl Iterator<Item = (u16, usize)> {
         let counts = self.0.into_iter().enumerate().take_while(|(_, needed)| *needed > 0);
         counts.map(|(index, needed)| (1 << index, needed.into()))
@@ -80,7 +80,7 @@ pub struct Slots {
     slots: SmallVec<[Slot; 3]>,
     /// The servers that may still stand in, in the order in which they are asked.
     spare: Vec<Located>,
-    /// The coordinator's datacenter, if owners in others are reached through a relay.
+    /// The coordinator's datacenter, if owners in other datacenters are reached through a relay.
     near: Option<u8>,
 }
 
@@ -164,7 +164,7 @@ impl Slots {
         Self { slots, spare, near: None }
     }
 
-    /// Has a write reach the owners outside the coordinator's datacenter through one relay in each of theirs.
+    /// Makes a write reach the owners outside the coordinator's datacenter, `near`, through one relay per datacenter.
     #[must_use]
     pub fn relayed_from(self, near: Option<u8>) -> Self {
         Self { near, ..self }
@@ -176,7 +176,8 @@ impl Slots {
         self.slots.iter().any(|slot| self.is_far(slot))
     }
 
-    /// The owners that share a relay with this one, itself included, in order of preference. Empty for a near owner.
+    /// The owners that share a relay with `owner`, itself included, in order of preference. Empty if `owner` needs no
+    /// relay.
     pub(crate) fn relayed_with(&self, owner: ServerIndex) -> SmallVec<[ServerIndex; 4]> {
         let Some(own) = self.slots.iter().find(|slot| slot.owner == owner && self.is_far(slot)) else {
             return SmallVec::new();
@@ -199,8 +200,9 @@ impl Slots {
         self.slots.iter().map(|slot| slot.owner)
     }
 
-    /// Makes the coordinator of a sloppy put stand in for the first owner, because no owner took the put. Returns that
-    /// owner, in whose hint the event is made. `None` if the request is strict or the coordinator is an owner.
+    /// Makes the coordinator of a sloppy put stand in for the first owner, because no owner accepted the put. Returns
+    /// that owner: the coordinator applies the put to its hint for it. `None` if the request is strict or the
+    /// coordinator is an owner.
     pub fn take_over(&mut self, coordinator: ServerIndex) -> Option<ServerIndex> {
         let position = self.spare.iter().position(|&(server, _)| server == coordinator)?;
         let first = self.slots.first_mut()?;
@@ -220,13 +222,13 @@ impl Slots {
         self.slots.iter().find(is_it).map(|slot| slot.owner)
     }
 
-    /// Whether some slot may yet get a stand-in. None of a strict request does.
+    /// Whether some slot may yet get a stand-in. Always false for a strict request.
     pub(crate) fn takes_stand_ins(&self) -> bool {
         self.slots.iter().any(|slot| slot.stand_in == StandIn::Possible)
     }
 
-    /// Picks the next stand-in, and returns `(owner, stand-in)`. `is_away` tells which owners have failed or stay
-    /// silent. `None` when each of those has a stand-in, or no server is left.
+    /// Picks the next stand-in, and returns `(owner, stand-in)`. `is_away` says which owners have failed or stay
+    /// silent. `None` when each such owner has a stand-in, or no server is left.
     ///
     /// A slot for which no server was up is not retried, so that the request can fail early.
     pub fn next_stand_in(
@@ -249,12 +251,12 @@ impl Slots {
         None
     }
 
-    /// `server` stands in for `owner`. Returns whether it was asked to, and had not answered before.
+    /// Records that `server` has stood in for `owner`. Returns whether it was asked to, and had not answered before.
     pub fn stood_in(&mut self, owner: ServerIndex, server: ServerIndex) -> bool {
         self.answered(owner, server, StandIn::Done(server))
     }
 
-    /// `server` does not stand in for `owner`. The next server may.
+    /// Records that `server` failed to stand in for `owner`, so that the next server may be asked.
     pub fn stand_in_failed(&mut self, owner: ServerIndex, server: ServerIndex) {
         self.answered(owner, server, StandIn::Possible);
     }
@@ -302,7 +304,7 @@ impl Slots {
         needed.counts().any(|(count, needed)| counts & count != 0 && self.tally(count, &answer).0 < needed)
     }
 
-    /// The slots of a count that are filled, and those that may still be.
+    /// The number of a count's slots that are filled, and the number that may still be filled.
     fn tally<E>(&self, count: u16, answer: impl Fn(ServerIndex) -> Answer<E>) -> (usize, usize) {
         let mut filled = 0;
         let mut may_come = 0;

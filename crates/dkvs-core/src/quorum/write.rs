@@ -1,7 +1,7 @@
 //! The coordinator's state machine for a put, with hinted handoff (DeCandia et al. 2007, §4.5 and §4.6).
 //!
 //! The coordinator applies the put locally and replicates the resulting record to every owner. It answers the client
-//! once W owners hold it. [`Write`] decides each step. The caller carries out the steps and reports the results:
+//! once W owners hold it. [`Write`] decides each action. The caller carries out the actions and reports the results:
 //!
 //! ```text
 //!   caller                              Write
@@ -10,7 +10,7 @@
 //!   acked(B)                ──────>     Answer, Wait                     tell the client
 //!   failed(C)               ──────>     Hint(C), Done                    store a hint for C
 //! ```
-//! After each report, the caller asks for steps until it gets [`WriteStep::Wait`] or [`WriteStep::Done`].
+//! After each report, the caller asks for actions until it gets [`WriteStep::Wait`] or [`WriteStep::Done`].
 //!
 //! # A second event
 //! A put without a context is *blind*: it replaces every value acknowledged before it. An owner may hold such a value
@@ -19,15 +19,16 @@
 //! values. A second round replicates the new record, and only then is the client answered.
 //!
 //! # Other datacenters
-//! The record crosses once to each other datacenter of the put's scope. One owner there, the *relay*, spreads it, names
-//! those that have it, and keeps hints for the rest. A hint for the relay stands for all of them. They are asked
-//! directly only if the quorum still needs them when the relay has answered, has failed, or is late.
+//! The record is sent once to each other datacenter of the put's scope. One owner there, the *relay*, forwards it to
+//! the other owners there, reports which of them have it, and keeps hints for the rest. A hint for the relay covers all
+//! of them. The coordinator asks them directly only if the quorum still needs them when the relay has answered, has
+//! failed, or is late.
 //!
 //! # Invariants
-//! - The client is answered once, and [`Write::progress`] keeps that answer.
+//! - The client is answered once, and [`Write::progress`] does not change afterwards.
 //! - The coordinator's own copy counts like any other, once its commit is done.
 //! - Every owner acknowledges the record or gets a hint. The exception is the slot that the coordinator fills: the
-//!   record is its own copy, or is in a hint from the start. An owner behind a relay is left to that.
+//!   record is its own copy, or is in a hint from the start. For an owner behind a relay, the relay is responsible.
 //! - There is at most one second event, and none after the client was answered.
 //!
 //! Values reported in the second round are concurrent with the put, so they remain as siblings.
@@ -39,7 +40,7 @@ use crate::quorum::slots::{Needed, Slots};
 use crate::quorum::{Answer, Progress};
 use crate::ring::servers::ServerIndex;
 
-/// The coordinator's next step.
+/// The coordinator's next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WriteStep {
     /// Have this owner merge the record. It is never the coordinator.
@@ -59,9 +60,9 @@ pub enum WriteStep {
     Hint(ServerIndex),
     /// Wait for the next reply or timer.
     Wait,
-    /// The client was answered, and every owner has acknowledged the record, or has had its `Hint` step.
+    /// The client was answered, and every owner has acknowledged the record, or has had its `Hint` action.
     Done,
-    /// Have this owner in another datacenter merge the record, and spread it there.
+    /// Have this owner in another datacenter merge the record, and forward it to the other owners there.
     Relay(ServerIndex),
 }
 
@@ -73,7 +74,7 @@ pub struct Write<E> {
     slots: Slots,
     /// The slots before anybody was asked. The second round begins with them.
     slots_at_start: Slots,
-    /// Sorted by index. They are too few for a map.
+    /// Each owner's state, sorted by server index. There are too few owners to justify a map.
     owners: Owners<E>,
     /// Values that the owners reported as not covered by the record.
     missed: VersionVector,
@@ -95,7 +96,7 @@ struct Owner<E> {
     answer: Answer<E>,
     is_asked: bool,
     is_hint_requested: bool,
-    /// The other owner through which it gets the record.
+    /// The relay through which this owner gets the record, if any.
     behind: Option<ServerIndex>,
 }
 
@@ -118,7 +119,7 @@ impl<E> Write<E> {
             needed: w.into(),
             coordinator,
             owners: Self::nobody_asked(&slots, coordinator),
-            // No owner took the put, so they have been silent long enough.
+            // A coordinator stands in only if no owner accepted the put, so the owners have been silent long enough.
             is_impatient: slots.stands_in_for(coordinator).is_some(),
             slots_at_start: slots.clone(),
             slots,
@@ -176,7 +177,7 @@ impl<E> Write<E> {
         }
     }
 
-    /// A relay reports the owners that hold the record, and the values that they hold beside it.
+    /// Records a relay's report: the owners that hold the record, and the values that they hold beside it.
     pub fn relayed(&mut self, holders: &[ServerIndex], missed: &[Dot]) {
         for &holder in holders {
             self.acked(holder, missed);
@@ -218,9 +219,9 @@ impl<E> Write<E> {
     /// Restarts replication after a membership change. All owners are asked and counted again, and the caller must
     /// report the own copy again.
     ///
-    /// An answer already given stands. No second event follows it, because that could replace a later write.
+    /// An answer already given remains valid. No second event follows it, because that could replace a later write.
     pub fn moved(&mut self, mut slots: Slots, needed: impl Into<Needed>, coordinator: ServerIndex) {
-        // The coordinator's own copy is no hint for any of the new owners.
+        // The coordinator must not stand in, because its own copy is not a hint for any of the new owners.
         slots.leave_out(coordinator);
         self.needed = needed.into();
         self.coordinator = coordinator;
@@ -241,7 +242,7 @@ impl<E> Write<E> {
         self.own_failure = Some(reason);
     }
 
-    /// Lets stand-ins replace the owners that have not answered yet, if the put is sloppy. Passes over silent relays.
+    /// Lets stand-ins replace the owners that have not answered yet, if the put is sloppy. Also bypasses silent relays.
     pub fn impatient(&mut self) {
         self.is_impatient = true;
     }
@@ -251,9 +252,9 @@ impl<E> Write<E> {
         self.is_time_up = true;
     }
 
-    // ------------------------------------------------------------------------------------------------- steps
+    // ----------------------------------------------------------------------------------------------- actions
 
-    /// The next step. `is_up` says which servers seem to answer.
+    /// The next action. `is_up` says which servers seem to answer.
     pub fn next(&mut self, is_up: impl Fn(ServerIndex) -> bool) -> WriteStep {
         if let Some(step) = self.next_to_ask(&is_up) {
             return step;
@@ -265,7 +266,7 @@ impl<E> Write<E> {
             if let Some((owner, server)) = self.next_stand_in(is_up) {
                 return WriteStep::StandIn { owner, server };
             }
-            // A blind put replaces all acknowledged values, so those that it missed must go before the answer.
+            // A blind put replaces all acknowledged values, so any that it missed must be replaced before the answer.
             if self.second_event == SecondEvent::Possible && self.lacks_second_event() && !self.is_time_up {
                 self.second_event = SecondEvent::UnderWay;
                 return WriteStep::SecondEvent(std::mem::take(&mut self.missed));
@@ -302,7 +303,7 @@ impl<E> Write<E> {
         Some(WriteStep::Relay(relay))
     }
 
-    /// The next owner that the quorum needs, and of which its relay will tell no more, or not soon.
+    /// The next owner to ask directly: the quorum still needs it, and its relay has answered, has failed, or is late.
     fn next_past_relay(&mut self) -> Option<ServerIndex> {
         if self.is_time_up {
             return None;
@@ -402,13 +403,13 @@ impl<E> Write<E> {
         }
     }
 
-    /// The copies of this round against W.
+    /// Whether this round has W copies, regardless of a second event.
     fn counted(&self) -> Progress {
         self.slots.progress(self.needed, |owner| answer_of(&self.owners, owner))
     }
 
-    /// Each owner's outcome. While a second event is outstanding, only the coordinator's: no other has the final
-    /// record.
+    /// Each owner's outcome. While a second event is outstanding, only the coordinator is listed, because no other
+    /// owner has the final record.
     pub fn answers(&self) -> impl Iterator<Item = (ServerIndex, Answer<&E>)> {
         let lacks_second = self.lacks_second_event();
         let owners = if lacks_second { [].iter() } else { self.owners.iter() };
@@ -421,7 +422,7 @@ impl<E> Write<E> {
         owners.map(|(server, owner)| (*server, owner.answer.by_reference())).chain(own)
     }
 
-    /// The slots that count only through a stand-in: the owner, and the server that holds its hint.
+    /// The slots that only a stand-in has filled, as pairs of the owner and the server that holds its hint.
     pub fn stand_ins(&self) -> impl Iterator<Item = (ServerIndex, ServerIndex)> {
         let lacks_second = self.lacks_second_event();
         let is_open = move |owner: &Owner<E>| !lacks_second && !matches!(owner.answer, Answer::Ok);

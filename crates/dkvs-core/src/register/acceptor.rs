@@ -1,15 +1,15 @@
 //! The acceptor's rules: what one server has promised, for all its registers.
 //!
-//! A promise covers a [group](crate::ring::groups), so a proposer's first phase seldom needs a sync. Two more numbers
-//! stand in for the keys that tombstone GC has removed:
+//! A promise covers a whole [group](crate::ring::groups), so a proposer's first phase seldom needs a sync. Two more
+//! numbers summarize the keys that tombstone GC has removed:
 //!
-//! - The *fence* is the last ballot of such a key. A key without a state accepts nothing up to it, or a late datagram
-//!   would bring the value back.
-//! - The *floor* is the last time of such a key. New keys begin there, so versions grow across deletions, and a late
-//!   repetition is recognized.
+//! - The *fence* is the highest ballot of a removed key. A key without a state accepts only higher ballots, or a late
+//!   datagram could resurrect the value.
+//! - The *floor* is the latest time of a removed key. New keys begin at that time, so versions grow across deletions,
+//!   and a late retry is recognized.
 //!
-//! An acceptor may always refuse more than it has to. So only the [`Highest`] numbers go to disk, and after a restart
-//! or in a new view every group begins with them.
+//! It is always safe for an acceptor to refuse more than it has to. So only the [`Highest`] numbers are persisted, and
+//! after a restart or in a new view every group begins with them.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +19,14 @@ use super::{Ballot, Round};
 use crate::membership::paxos::TooLate;
 use crate::ring::groups::GroupId;
 
-/// The highest numbers of any group. They must be on disk before a vote is told.
+/// The highest numbers of any group. They must be on disk before a vote is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Highest {
-    /// The promise.
+    /// The highest round promised.
     pub promise: Round,
-    /// The fence.
+    /// The highest ballot of a key that tombstone GC has removed.
     pub fence: Ballot,
-    /// The floor.
+    /// The latest time of a key that tombstone GC has removed.
     pub floor: u64,
 }
 
@@ -34,7 +34,7 @@ pub struct Highest {
 #[derive(Clone, Debug)]
 pub struct Promises {
     highest: Highest,
-    /// The groups that have not voted since the last restart or view.
+    /// The promise of each group that has not voted since the last restart or change of view.
     untouched: Promise,
     groups: BTreeMap<GroupId, Promise>,
 }
@@ -59,13 +59,13 @@ impl Promises {
         self.highest
     }
 
-    /// The round that a group has promised.
+    /// The round that this server has promised for a group.
     #[must_use]
     pub fn promised(&self, group: GroupId) -> Round {
         self.groups.get(&group).unwrap_or(&self.untouched).round
     }
 
-    /// Enters a view, which groups the keys anew.
+    /// Resets all groups to the highest numbers, as a new view requires: it groups the keys differently.
     pub fn regroup(&mut self) {
         *self = Self::new(self.highest);
     }
@@ -75,7 +75,7 @@ impl Promises {
     /// # Errors
     /// When a higher round was promised.
     pub fn prepare(&mut self, group: GroupId, round: Round, held: Option<Ballot>) -> Result<(), TooLate> {
-        // Only after a recovery is a state newer than the promise.
+        // A state can be newer than the promise, but only after a recovery.
         held.unwrap_or_default().round.raise(round)?;
         self.group(group).round.raise(round)?;
         self.highest.promise = self.highest.promise.max(round);
@@ -97,7 +97,7 @@ impl Promises {
     }
 
     /// Admits the copy of a decided state that is newer than the key's own. After `Ok` the caller stores it. No promise
-    /// stands in its way, because every later proposal builds on a decided state.
+    /// forbids that, because every later proposal builds on a decided state.
     ///
     /// # Errors
     /// When the key's tombstone may have been collected since.
@@ -112,7 +112,7 @@ impl Promises {
         Ok(())
     }
 
-    /// Takes over the ballot and the time of a tombstone that the caller removes.
+    /// Raises the fence and the floor to the ballot and the time of a tombstone that the caller removes.
     pub fn forget(&mut self, group: GroupId, ballot: Ballot, time: u64) {
         let fence = &mut self.group(group).fence;
         *fence = ballot.max(*fence);
@@ -126,8 +126,9 @@ impl Promises {
         self.regroup();
     }
 
-    /// Takes over the promise and the floor of a server of the old layout. Otherwise the new owners could decide in a
-    /// round below a proposal that was abandoned there, and that one would win if its server became an owner again.
+    /// Adopts the promise and the floor of a server of the old layout. Otherwise the new owners could decide in a round
+    /// below a proposal that was abandoned on that server. The abandoned proposal would then win if the server became
+    /// an owner again.
     pub fn inherit(&mut self, promise: Round, floor: u64) {
         self.highest.promise = self.highest.promise.max(promise);
         self.highest.floor = self.highest.floor.max(floor);

@@ -1,7 +1,7 @@
 //! The cluster's time: the median of several wall clocks, so that one wrong clock decides nothing.
 //!
-//! A proposer sets and ends expiries, and makes versions from the time. So each server asks a few others, its
-//! *witnesses*, for their clocks now and then, and lets their answers run on with its own monotonic clock:
+//! A proposer sets and checks expiries, and derives versions from the time. So each server periodically samples the
+//! clocks of a few others, its *witnesses*, and extrapolates the samples with its own monotonic clock:
 //!
 //! ```text
 //!   own clock   witnesses         time
@@ -10,10 +10,11 @@
 //!   12:00       14:00  12:00      12:00 by its own clock
 //!   14:00       12:00             no majority: expiries count from 14:00, and end by 12:00
 //! ```
-//! An answer bounds a clock to within the call's round trip. As in TrueTime (Corbett et al. 2012), the result is a
-//! range too: expiries count from its end, and values expire by its start. So doubt makes a lock end late, not early.
+//! A sample bounds a clock to within the call's round trip. As in TrueTime (Corbett et al. 2012), the result is a range
+//! too: new expiries are computed from its upper end, and checked against its lower end. So uncertainty makes a lock
+//! expire late, not early.
 //!
-//! Not covered: half of these clocks or more are wrong, or the monotonic clock stands still.
+//! The median does not help if at least half of these clocks are wrong, or if the monotonic clock stops.
 
 use std::time::Duration;
 
@@ -21,24 +22,24 @@ use smallvec::SmallVec;
 
 use crate::causal::hlc::WallMs;
 
-/// Five clocks outvote two wrong ones.
+/// The most witnesses of a server. With its own that makes five clocks, which outvote two wrong ones.
 pub const WITNESSES_MAX: usize = 4;
 
 /// A server uses its own clock while that is this close to the median.
 pub const TOLERANCE_MS: u64 = 100;
 
-/// An answer drifts, so it goes once another one is this much newer.
+/// Samples drift, so a sample is dropped when one arrives that is this much newer.
 const AGE_MAX: Duration = Duration::from_secs(100);
 
 /// The time on one server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Time {
-    /// The time that commands see, and from which expiries count.
+    /// The time that commands see, and from which new expiries are computed.
     pub now: WallMs,
-    /// The time by which values expire. It is not after `now`.
+    /// The time against which expiries are checked. It is not after `now`.
     pub earliest: WallMs,
-    /// How far the own clock is ahead of the median at least. Negative if it is behind.
+    /// A lower bound on how far this server's clock is ahead of the median. Negative if it is behind.
     pub error_ms: i64,
 }
 
@@ -50,8 +51,8 @@ impl Time {
     }
 }
 
-/// What one server knows about the clocks of its witnesses, whom `W` names. Durations are readings of its monotonic
-/// clock.
+/// One server's samples of its witnesses' clocks. `W` identifies a witness. Durations are readings of this server's
+/// monotonic clock.
 #[derive(Clone, Debug)]
 pub struct Clocks<W> {
     /// Oldest first.
@@ -62,7 +63,7 @@ pub struct Clocks<W> {
 struct ClockSample<W> {
     witness: W,
     heard: Duration,
-    /// What its clock showed when the monotonic one showed 0.
+    /// The witness's wall time at the moment when this server's monotonic clock showed 0.
     origin: Bounds,
 }
 
@@ -79,14 +80,14 @@ impl<W> Default for Clocks<W> {
 }
 
 impl<W: PartialEq> Clocks<W> {
-    /// A witness has told its clock, in a call from `sent` to `heard`.
+    /// Records a witness's wall time, from a call that was sent at `sent` and answered at `heard`.
     pub fn hear(&mut self, witness: W, wall_ms: WallMs, sent: Duration, heard: Duration) {
         // All three clocks are rounded down to milliseconds.
         let low = signed(wall_ms).saturating_sub(ms(heard) + 1);
         let high = signed(wall_ms).saturating_sub(ms(sent) - 1);
         let mut origin = Bounds { low, high };
         if let Some(at) = self.answers.iter().position(|answer| answer.witness == witness) {
-            // A slow call must not spoil the bounds of a quick one.
+            // Intersecting with the previous sample keeps a slow call from widening the bounds of a quick one.
             let before = self.answers.remove(at).origin;
             let both = Bounds { low: low.max(before.low), high: high.min(before.high) };
             if both.low <= both.high {
@@ -100,7 +101,7 @@ impl<W: PartialEq> Clocks<W> {
         self.answers.push(ClockSample { witness, heard, origin });
     }
 
-    /// Forgets the witnesses that do not `stay`.
+    /// Drops the samples of the witnesses that `stays` rejects.
     pub fn retain(&mut self, stays: impl Fn(&W) -> bool) {
         self.answers.retain(|answer| stays(&answer.witness));
     }
@@ -111,11 +112,11 @@ impl<W: PartialEq> Clocks<W> {
         self.answers.is_empty()
     }
 
-    /// The time, if the own clocks show `wall_ms` and `monotonic`.
+    /// The cluster's time, given that this server's clocks show `wall_ms` and `monotonic`.
     #[must_use]
     pub fn time(&self, wall_ms: WallMs, monotonic: Duration) -> Time {
         let own = signed(wall_ms);
-        // If every witness may show the own time, so may their median.
+        // If this server's time is within every witness's bounds, it is within those of the median too.
         if self.bounds(monotonic).all(|bounds| (bounds.low..=bounds.high).contains(&own)) {
             return Time { now: wall_ms, earliest: wall_ms, error_ms: 0 };
         }
@@ -132,7 +133,7 @@ impl<W: PartialEq> Clocks<W> {
         }
     }
 
-    /// Whether every witness is known to be close to the own clock.
+    /// Whether every witness's clock is known to be close to this server's.
     #[must_use]
     pub fn all_agree(&self, wall_ms: WallMs, monotonic: Duration) -> bool {
         let is_close = |bound: i64| bound.abs_diff(signed(wall_ms)) <= TOLERANCE_MS;
@@ -149,7 +150,7 @@ impl<W: PartialEq> Clocks<W> {
     }
 }
 
-/// The two times in the middle. They are the same if their number is odd.
+/// The lower and the upper median. They are equal for an odd number of times.
 fn medians(own: i64, others: impl Iterator<Item = i64>) -> (i64, i64) {
     let mut times: SmallVec<[i64; WITNESSES_MAX + 1]> = others.chain([own]).collect();
     times.sort_unstable();

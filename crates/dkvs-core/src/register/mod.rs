@@ -1,15 +1,17 @@
 //! Registers: linearizable keys, by CASPaxos (Rystsov 2018, *CASPaxos: Replicated State Machines without logs*).
 //!
-//! Quorums cannot count or compare, because two writers may build on the same value. So a register runs Paxos on its
-//! whole state. The key's owners are the *acceptors*, and the first one that is up is the *proposer*:
+//! Quorums alone cannot implement an increment or a compare-and-set, because two writers may build on the same value.
+//! So a register runs Paxos on its whole state. The key's owners are the *acceptors*, and the first one that is up is
+//! the *proposer*:
 //!
 //! ```text
-//!   client ──INCR──> A ──prepare, round 8──> A B C   each refuses older rounds from now on, and tells its state: 41
-//!                      ──accept, state 42──> A B C   computed from the newest state that a quorum has told
+//!   client ──INCR──> A ──prepare, round 8──> A B C   each refuses older rounds from now on, and reports its state: 41
+//!                      ──accept, state 42──> A B C   computed from the newest state that a quorum has reported
 //!          <──42─────┘                               a quorum has synced it: the state is decided
 //! ```
-//! There is no election. Two proposers at once are slow, but safe. Within its round a proposer knows its last proposal
-//! for a key, and skips the first phase. A client reads from a quorum itself, and is done if all have one ballot.
+//! There is no election. Two proposers at once are slow, but safe. A proposer keeps its *round* for many proposals,
+//! until it is outbid. Within its round it knows its last proposal for a key, and skips the first phase. A client reads
+//! from a quorum itself, and is done if all replies have the same ballot.
 //!
 //! - [`state`] applies commands to a state, each of them once.
 //! - [`acceptor`] keeps promises, and [`proposer`] runs the two phases.
@@ -17,14 +19,14 @@
 //! - [`crate::ring::groups`] has the quorums.
 //!
 //! # Invariants
-//! 1. A vote is on disk before a message tells it. An acceptor takes nothing older than its promise or its state.
+//! 1. A vote is on disk before any message reveals it. An acceptor accepts nothing older than its promise or its state.
 //! 2. A ballot names one state. Within a round, each proposal for a key builds on the one before, decided or not.
 //! 3. An answer comes from a state that a quorum holds under one ballot.
 //! 4. A repeated command takes effect once, or ends as unknown.
-//! 5. A key is forgotten only when all owners hold its tombstone, and no other server holds anything.
+//! 5. Tombstone GC removes a key only when all owners hold its tombstone, and no other server holds anything.
 //! 6. States spread only by proposals. Anti-entropy finds differences, and copies nothing.
 //! 7. An acceptor that may have lost votes casts no more.
-//! 8. Votes count in one view, and need a quorum in each of its layouts.
+//! 8. A vote is valid in one view only, and a decision needs a quorum in each layout of that view.
 //!
 //! docs/internals/decisions/0026 says what breaks without each of them. This module does not know what commands do.
 
@@ -84,7 +86,7 @@ impl Features {
         }
     }
 
-    /// The longest element of a collection there, in bytes.
+    /// The longest element of a collection in a register or a bundle, in bytes.
     #[doc(hidden)]
     #[must_use]
     pub fn element_len_max(self) -> usize {
@@ -101,9 +103,10 @@ pub const ANSWER_LEN_MAX: usize = 32;
 /// Identifies and orders the proposals for a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The round. Its random part is unique, so it has one proposer, in one run of that server.
+    /// The round. Its random part is unique, so a round belongs to one proposer, and to one run of that server's
+    /// process.
     pub round: Round,
-    /// Counts the proposer's proposals for all keys, so one key's steps have gaps.
+    /// The proposal's sequence number. The proposer has one sequence for all keys, so the numbers of one key have gaps.
     pub step: u64,
 }
 
@@ -113,7 +116,7 @@ impl fmt::Display for Ballot {
     }
 }
 
-/// The type of a value. Acceptors store it without knowing it.
+/// The type of a value. Acceptors store it without interpreting it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Kind(pub u8);
 
@@ -146,14 +149,14 @@ impl Kind {
         (Self::STREAM, "stream"),
     ];
 
-    /// The type that users see, which does not tell how a string is stored.
+    /// The type that users see, which does not reveal how a string is stored.
     #[doc(hidden)]
     #[must_use]
     pub fn shown(self) -> Self {
         if self == Self::PAGED_STRING { Self::STRING } else { self }
     }
 
-    /// Its name, as Redis has it.
+    /// The type's name in Redis.
     #[must_use]
     pub fn name(self) -> &'static str {
         Self::NAMES.into_iter().find(|(kind, _)| *kind == self.shown()).map_or("unknown", |(_, name)| name)
@@ -169,11 +172,11 @@ impl Kind {
 /// The value of a register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
-    /// Its type.
+    /// The value's type.
     pub kind: Kind,
-    /// Its encoding. A string is its own.
+    /// The encoded value. A string is stored as it is.
     pub bytes: Bytes,
-    /// When it expires.
+    /// The expiry time, if any.
     pub expires: Option<WallMs>,
 }
 

@@ -1,6 +1,6 @@
 //! The proposer's state machine: one attempt to decide some commands for one register, in one round.
 //!
-//! [`Proposer`] decides each step. The caller carries out the steps and reports the results:
+//! [`Proposer`] decides each action. The caller carries out the actions and reports the results:
 //!
 //! ```text
 //!   caller                      Proposer on A
@@ -11,18 +11,18 @@
 //!   accepted(B)       ──────>   Wait
 //!   accepted(A)       ──────>   Answer                 tell the clients
 //! ```
-//! After each report, the caller asks for steps until it gets [`ProposerStep::Wait`] or a step that ends the attempt.
+//! After each report, the caller asks for actions until it gets [`ProposerStep::Wait`] or one that ends the attempt.
 //!
 //! # Two shortcuts
 //! - The proposer is an acceptor too, and accepts each proposal before it sends it. So if its own state has a ballot of
-//!   its present round, that is its last proposal. It builds on it without a first phase.
-//! - Commands that change nothing need no second phase, if a quorum has told one ballot in the first.
+//!   its present round, that state is its last proposal. It builds on that state without a first phase.
+//! - Commands that change nothing need no second phase, if a quorum has reported the same ballot in the first.
 //!
-//! An attempt takes at most one of them, so it always hears from a quorum.
+//! An attempt takes at most one shortcut, so it always gets replies from a quorum.
 //!
 //! # Invariants
 //! - An answer follows a quorum of votes that were asked for in this attempt, all for the ballot of the answer's state.
-//! - A proposal builds on the newest state that a quorum has told in this round, or on the round's last proposal.
+//! - A proposal builds on the newest state that a quorum has reported in this round, or on the round's last proposal.
 //! - An owner counts once in a phase, and only in the phase that it has answered.
 //! - An attempt proposes at most once.
 
@@ -32,12 +32,12 @@ use super::{Ballot, Round};
 use crate::ring::groups::Group;
 use crate::ring::servers::ServerIndex;
 
-/// The proposer's next step. `S` is a state as the caller keeps it.
+/// The proposer's next action. `S` is the caller's representation of a state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposerStep<S> {
-    /// Ask all owners for their promises. This server's own counts once it is synced.
+    /// Ask all owners for their promises. This server's own promise counts once it is synced.
     Prepare {
-        /// Only states with higher ballots have to be sent.
+        /// The ballot of the newest state that the proposer has. Acceptors need to send only newer states.
         known: Option<Ballot>,
     },
     /// Run the commands on this state, and report with [`Proposer::applied`]. It replaces any earlier run.
@@ -46,13 +46,13 @@ pub enum ProposerStep<S> {
     Accept(Ballot),
     /// Wait for the next vote, or for the deadline.
     Wait,
-    /// The end: the results of the last run are decided.
+    /// The attempt is over: the results of the last run are decided.
     Answer,
-    /// The end: a higher round or a later proposal is in the way. The next attempt may succeed.
+    /// The attempt is over: a higher round or a later proposal has preempted it. The next attempt may succeed.
     Outbid,
-    /// The end: too few owners have voted.
+    /// The attempt is over: too few owners have voted.
     NoQuorum {
-        /// Whether another attempt would end the same way. Otherwise only the time was too short.
+        /// Whether another attempt would end the same way. If false, this attempt only ran out of time.
         is_final: bool,
     },
 }
@@ -60,11 +60,11 @@ pub enum ProposerStep<S> {
 /// The state on which commands run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Base<S> {
-    /// One that an acceptor holds.
+    /// A state that an acceptor holds.
     Held(S),
-    /// No acceptor holds one: see [`State::absent`](super::state::State::absent).
+    /// No acceptor holds a state: see [`State::absent`](super::state::State::absent).
     Absent {
-        /// The highest floor that an acceptor has told.
+        /// The highest floor that an acceptor has reported.
         floor: u64,
     },
 }
@@ -72,11 +72,11 @@ pub enum Base<S> {
 /// An acceptor's answer in the first phase.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Promise<S> {
-    /// The ballot of its state; `None` without one.
+    /// The ballot of the acceptor's state; `None` if it has no state.
     pub ballot: Option<Ballot>,
-    /// That state, unless the proposer has said that it knows one that is as new.
+    /// The acceptor's state. It is omitted if the proposer already has one that is as new.
     pub state: Option<S>,
-    /// Its floor.
+    /// The acceptor's floor: the latest time of a key that its tombstone GC has removed.
     pub floor: u64,
 }
 
@@ -87,7 +87,7 @@ pub struct Proposer<'a, S> {
     round: Round,
     is_cut_off: bool,
     stage: Stage,
-    /// The state with the highest ballot that was told.
+    /// The state with the highest ballot reported so far.
     newest: Option<(Ballot, S)>,
     floor: u64,
     /// The votes of the present phase.
@@ -101,22 +101,22 @@ enum Stage {
     Begun,
     MustPrepare,
     Preparing,
-    /// The caller runs the commands on a state of this standing.
+    /// The caller is running the commands. The field says what is known about their base state.
     Applying(Standing),
     MustAccept,
     Accepting(Ballot),
-    /// A quorum holds the state with this ballot, and the commands' results rest on it.
+    /// A quorum holds the state with this ballot, from which the commands' results were computed.
     Decided(Option<Ballot>),
 }
 
 /// What is known about the state on which the commands run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Standing {
-    /// It is this round's last proposal. A higher round may have replaced it since.
+    /// The state is this round's last proposal. A higher round may have replaced it since.
     LastProposal,
-    /// It is the newest one of a quorum, but no quorum is known to hold it.
+    /// The state is the newest that a quorum has reported, but no quorum is known to hold it.
     Newest,
-    /// A quorum holds it.
+    /// A quorum holds the state.
     Decided,
 }
 
@@ -146,7 +146,8 @@ impl<'a, S: Clone> Proposer<'a, S> {
 
     // ----------------------------------------------------------------------------------------------- reports
 
-    /// `owner` has its promise on disk. One that withholds a state which the proposer needs counts as a failure.
+    /// Reports that `owner` has its promise on disk. A promise that omits a state which the proposer needs counts as a
+    /// failure.
     pub fn promised(&mut self, owner: ServerIndex, Promise { ballot, state, floor }: Promise<S>) {
         if self.stage != Stage::Preparing || !self.awaits(owner) {
             return;
@@ -162,7 +163,7 @@ impl<'a, S: Clone> Proposer<'a, S> {
     /// The commands have run. `must_write` says that they have changed the state, or want it written again.
     ///
     /// # Panics
-    /// Unless the last step was [`ProposerStep::Apply`].
+    /// Unless the last action was [`ProposerStep::Apply`].
     pub fn applied(&mut self, must_write: bool) {
         let Stage::Applying(standing) = self.stage else { panic!("commands ran without a state to run on") };
         self.stage = match (standing, must_write) {
@@ -188,7 +189,7 @@ impl<'a, S: Clone> Proposer<'a, S> {
         }
     }
 
-    /// An owner has answered "too late".
+    /// Reports that an owner has refused, because it has seen a higher round or a later proposal.
     pub fn outbid(&mut self) {
         self.is_outbid = true;
     }
@@ -198,9 +199,9 @@ impl<'a, S: Clone> Proposer<'a, S> {
         self.is_time_up = true;
     }
 
-    // ------------------------------------------------------------------------------------------------- steps
+    // ----------------------------------------------------------------------------------------------- actions
 
-    /// The next step. `rounds` are those that the attempt's round came from.
+    /// The next action. `rounds` must be the [`Rounds`] that supplied this attempt's round.
     ///
     /// # Panics
     /// If the caller has not reported its run of the commands.
@@ -235,8 +236,8 @@ impl<'a, S: Clone> Proposer<'a, S> {
         &self.tally
     }
 
-    /// Without a quorum, a first phase ends as "nothing done", but a second one as "unknown". So a proposer that seems
-    /// cut off begins with the first.
+    /// Whether the attempt may begin with the second phase. Without a quorum, a first phase ends as "nothing done", but
+    /// a second one as "unknown". So a proposer that seems cut off begins with the first.
     fn may_skip_first_phase(&self) -> bool {
         self.has_proposed_before() && !self.is_cut_off
     }

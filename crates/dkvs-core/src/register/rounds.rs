@@ -1,8 +1,9 @@
-//! Which round a proposer uses.
+//! Chooses a proposer's rounds, and backs off when proposers duel.
 //!
-//! A proposer keeps its round in a group until an acceptor names a higher one. Then it pauses for a random time, which
-//! doubles with each refusal until it has decided something. From the second refusal on, the pause is long enough for
-//! the rival's two phases, however far away the acceptors are. So of two proposers, one soon wins.
+//! A proposer keeps its round in a group until an acceptor reports a higher one. Then it pauses for a random time,
+//! whose bound doubles with each refusal until the proposer has decided something. From the second refusal on, the
+//! pause is long enough for the rival's two phases, however far away the acceptors are. So one of two dueling proposers
+//! soon wins.
 //!
 //! Times are durations since an origin that the caller chooses.
 
@@ -15,11 +16,11 @@ use crate::ring::groups::GroupId;
 const PAUSE_US_MIN: u64 = 2_000;
 const PAUSE_US_MAX: u64 = 100_000;
 
-/// A longer round trip is a stall, and says nothing about the distance.
+/// Caps the measured round trip. A longer one is a stall, and says nothing about the distance.
 const ROUND_TRIP_US_MAX: u64 = 500_000;
 
-/// A refusal that comes this long after the last pause begins a new duel. The loser of the old one may not have had
-/// anything to decide since.
+/// A refusal that comes this long after the last pause resets the backoff. Only a decision resets it otherwise, and the
+/// loser of the last duel may have had nothing to decide since.
 const DUEL_GAP: Duration = Duration::from_micros(4 * ROUND_TRIP_US_MAX);
 
 /// One server's rounds in one view.
@@ -34,18 +35,18 @@ pub struct Rounds {
 #[derive(Clone, Copy, Debug, Default)]
 struct Lead {
     round: Option<Round>,
-    /// The highest round that an acceptor has named.
+    /// The highest round that an acceptor has reported.
     seen: Round,
     pause_us: u64,
     not_before: Duration,
 }
 
 impl Rounds {
-    /// The round for a proposal. `promised` is the promise of this server's own acceptor, which must get the round
-    /// before any other does.
+    /// The round for a proposal. `promised` is the promise of this server's own acceptor, which must receive the round
+    /// before any other acceptor does.
     ///
     /// # Errors
-    /// The end of the pause after a refusal.
+    /// While the proposer pauses after a refusal. The error is the time at which the pause ends.
     pub fn round(
         &mut self,
         group: GroupId,
@@ -67,12 +68,12 @@ impl Rounds {
         Ballot { round, step: self.step }
     }
 
-    /// Notes the time from a question to its refusal by another server.
+    /// Records the round trip of a request that another server refused.
     pub fn measured(&mut self, round_trip: Duration) {
         self.round_trip_us = u64::try_from(round_trip.as_micros()).unwrap_or(u64::MAX).min(ROUND_TRIP_US_MAX);
     }
 
-    /// An acceptor has promised `later`. Returns whether that ends the present round.
+    /// Records that an acceptor has promised the round `later`. Returns whether that ends the present round.
     pub fn refused(&mut self, group: GroupId, later: Round, now: Duration, random: u64) -> bool {
         let lead = self.groups.entry(group).or_default();
         lead.seen = lead.seen.max(later);
@@ -89,7 +90,8 @@ impl Rounds {
         true
     }
 
-    /// This server has decided a proposal. Promises alone do not count: two rivals may outbid each other for ever.
+    /// Resets the backoff, because this server has decided a proposal. Collecting promises is not enough, since two
+    /// rivals may outbid each other for ever.
     pub fn won(&mut self, group: GroupId) {
         self.groups.entry(group).or_default().pause_us = 0;
     }

@@ -1,8 +1,9 @@
 //! The state of a register, and how commands change it.
 //!
-//! A client that hears nothing repeats its command, at the same proposer or another. So the state lists its last
+//! A client that gets no reply repeats its command, at the same proposer or another. So the state lists its last
 //! changes with their answers, and a listed command is answered again instead of applied again. As in RIFL (Lee et al.
-//! 2015), each command says up to where its client has all answers, and those entries go. So most lists are short.
+//! 2015), each command carries the sequence number below which its client needs no more answers, and those entries are
+//! removed. So most lists are short.
 //!
 //! ```text
 //!   a command that is listed                                        gets its answer again
@@ -10,11 +11,12 @@
 //!     it is a repetition, and its entry may have left the full list
 //!   otherwise                                                       is applied, and listed if it changes the value
 //! ```
-//! A repetition is listed even if it changes nothing. Otherwise its client would hear "not set", and the first copy
-//! could still set the key.
+//! A repetition is listed even if it changes nothing. Otherwise its client could get the answer "not set", and a
+//! delayed first copy of the command could still set the key.
 //!
 //! A full list drops the commits of transactions last. A commit may be a pop, whose elements are lost unless its client
-//! learns that it was applied, and a client that was cut off for seconds comes back after thousands of other changes.
+//! learns that it was applied. And a client that was cut off for a few seconds may retry after thousands of other
+//! changes.
 //!
 //! Times and versions are hybrid: microseconds since 1970, but always above the state's last time and above the time at
 //! which the command was first sent. They stay below 2^53, so JSON and Lua keep them exactly.
@@ -34,14 +36,14 @@ pub const CHANGES_MAX: usize = 64;
 /// Most commands in one proposal, so that they do not push each other off the list.
 pub const COMMANDS_MAX: usize = CHANGES_MAX / 2;
 
-/// Set in the sequence number of a transaction's commit.
+/// The bit that marks a sequence number as that of a transaction's commit.
 #[doc(hidden)]
 pub const COMMIT_FLAG: u64 = 1 << 62;
 
 /// A proposer waits this much longer for an expiry that another server's clock has set. So a lock ends late, not early.
 pub const EXPIRY_GRACE_MS: u64 = 500;
 
-/// The timekeeper of an expiry that no server's own clock has set. Every proposer gives it the grace.
+/// Marks an expiry that was not set by any one server's own clock. Every proposer adds [`EXPIRY_GRACE_MS`] to it.
 pub const NO_TIMEKEEPER: u64 = 0;
 
 /// The hybrid time at the start of a millisecond.
@@ -57,7 +59,7 @@ pub struct State {
     pub value: Option<Value>,
     /// The time of the value's last change, or of its deletion; 0 if there was none.
     pub version: u64,
-    /// The last time that was used, also for entries that changed nothing.
+    /// The latest hybrid time issued for this key, including those of list entries that changed nothing.
     pub time: u64,
     /// The server whose clock has set the value's expiry, or [`NO_TIMEKEEPER`].
     pub timekeeper: u64,
@@ -68,7 +70,8 @@ pub struct State {
 }
 
 impl State {
-    /// The state of a key that no acceptor holds. `floor` is the last time of any key that they have forgotten.
+    /// The state of a key that no acceptor holds. `floor` is the latest time of any key that their tombstone GC has
+    /// removed.
     #[must_use]
     pub fn absent(floor: u64) -> Self {
         Self { time: floor, forgotten: floor, ..Self::default() }
@@ -83,21 +86,23 @@ impl State {
         if !stamp.is_repeated || time_at(stamp.sent_ms) > self.forgotten {
             return false;
         }
-        // A commit would have removed the entries that it acknowledges. So if one from before its read is still listed,
-        // the commit was never applied.
+        // A commit removes the entries that it acknowledges. So if such an entry from before the transaction's read is
+        // still listed, the commit was never applied.
         let Condition::Unchanged(read) = condition else { return true };
         !of_client().any(|change| {
             change.op.sequence < stamp.acknowledged && (1..=read).contains(&change.answer.version)
         })
     }
 
-    /// Drops the oldest change that is no commit. The newer half of the list always stays.
+    /// Drops the oldest change that is not a commit, or the oldest commit if the older half of the list has only
+    /// commits. The newer half always stays.
     fn forget_one(&mut self) {
         let mut older_half = self.changes.iter().take(CHANGES_MAX - COMMANDS_MAX);
         let index = older_half.position(|change| change.op.sequence & COMMIT_FLAG == 0).unwrap_or(0);
         let Some(dropped) = self.changes.remove(index) else { return };
         self.forgotten = dropped.time;
-        // Dropping one of these later must not take `forgotten` back, also on a server of an earlier release.
+        // The skipped commits take the dropped change's time, so that dropping them later cannot lower `forgotten`,
+        // even on a server of an earlier release.
         for commit in self.changes.iter_mut().take(index) {
             commit.time = dropped.time;
         }
@@ -109,31 +114,31 @@ impl State {
 pub struct Change {
     /// The command.
     pub op: OpId,
-    /// As in its [`Stamp`].
+    /// The command's [`Stamp::acknowledged`].
     pub acknowledged: u64,
-    /// When it was applied, or when a later change was that has left the list before it.
+    /// When the command was applied. If a later change has left the list first, this is the time of that change.
     pub time: u64,
-    /// Its answer.
+    /// The command's answer, which a repetition gets again.
     pub answer: Answer,
 }
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// The version after the command. After a conflict it is that of the value, or 0 without one.
+    /// The version after the command. After a conflict it is the current value's version, or 0 if there is no value.
     pub version: u64,
     /// The encoded reply. It is empty after a conflict: the command's condition did not hold.
     pub reply: SmallVec<[u8; ANSWER_LEN_MAX]>,
 }
 
-/// Identifies a command in all its copies.
+/// Identifies a command across its retries, each of which is a *copy* of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Its client, and its number there.
+    /// The command's client and sequence number.
     pub op: OpId,
-    /// The client waits for none of its commands with lower numbers.
+    /// The client needs no more answers to its commands with sequence numbers below this one.
     pub acknowledged: u64,
-    /// When it was first sent, by the client's clock.
+    /// When the command was first sent, by the client's clock.
     pub sent_ms: WallMs,
     /// Whether another copy may have been applied, or may be later.
     pub is_repeated: bool,
@@ -142,7 +147,7 @@ pub struct Stamp {
 /// What must hold for a command to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Condition {
-    /// Nothing.
+    /// No condition.
     Always,
     /// There is no value.
     Absent,
@@ -171,18 +176,18 @@ impl Condition {
 pub struct Ran {
     /// The value afterwards.
     pub value: Option<Value>,
-    /// Whether it was written.
+    /// Whether the command wrote the value.
     pub is_changed: bool,
     /// The encoded reply, which is not empty.
     pub reply: SmallVec<[u8; ANSWER_LEN_MAX]>,
 }
 
-/// The fate of a command in a proposal.
+/// The result of applying a command to a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Applied {
-    /// It has entered the list. If the proposal fails, the command may still take effect.
+    /// The command has entered the list. If the proposal fails, the command may still take effect.
     Listed(Answer),
-    /// It leaves no trace: it changes nothing, or was listed before.
+    /// The command leaves no trace: it changes nothing, or was listed before.
     Answered(Answer),
     /// Another copy may have been applied, and its answer is gone.
     Forgotten,
@@ -193,7 +198,7 @@ pub enum Applied {
 pub struct Now {
     /// The time that commands see.
     pub wall_ms: WallMs,
-    /// Names its server, if the time is that of its own clock. Otherwise [`NO_TIMEKEEPER`].
+    /// The proposer's server, if the time comes from its own clock. Otherwise [`NO_TIMEKEEPER`].
     pub timekeeper: u64,
     /// Changes stay listed for this long: the longest timeout of a command.
     pub listed_ms_max: u64,
@@ -203,22 +208,22 @@ pub struct Now {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reading {
-    /// The time from which expiries count.
+    /// The time from which new expiries are computed.
     pub now: WallMs,
-    /// The time by which they end.
+    /// The time against which expiries are checked.
     pub earliest: WallMs,
-    /// Names the server, if this is its own clock. Otherwise [`NO_TIMEKEEPER`].
+    /// The server, if the time comes from its own clock. Otherwise [`NO_TIMEKEEPER`].
     pub timekeeper: u64,
 }
 
 impl Reading {
-    /// A time that no server vouches for.
+    /// A time that is not attributed to any server's clock.
     #[must_use]
     pub fn anonymous(now: WallMs) -> Self {
         Self { now, earliest: now, timekeeper: NO_TIMEKEEPER }
     }
 
-    /// Whether an expiry is over. One that another `timekeeper` has set gets the grace.
+    /// Whether an expiry has passed. If another server's clock has set it, [`EXPIRY_GRACE_MS`] is added.
     #[must_use]
     #[inline]
     pub fn has_passed(&self, expires: WallMs, timekeeper: u64) -> bool {
@@ -233,7 +238,7 @@ impl Reading {
 pub struct Proposal {
     /// The state so far.
     pub state: State,
-    /// Whether it differs from the one that it began with.
+    /// Whether `state` differs from the state that the proposal began with.
     pub is_changed: bool,
     now: Now,
 }
@@ -245,7 +250,8 @@ impl Proposal {
         Self::expiring_by(state, now, now.wall_ms)
     }
 
-    /// The same for a proposer that is only sure that it is `earliest` or later: see [`clocks`](super::clocks).
+    /// Like [`Self::new`], for a proposer that only knows that the time is `earliest` or later: see
+    /// [`clocks`](super::clocks).
     #[must_use]
     pub fn expiring_by(state: State, now: Now, earliest: WallMs) -> Self {
         let clock = Reading { now: now.wall_ms, earliest, timekeeper: now.timekeeper };
@@ -258,7 +264,7 @@ impl Proposal {
         proposal
     }
 
-    /// Applies a command, unless another copy of it was applied. Its answer counts once the proposal is decided.
+    /// Applies a command, unless another copy of it was applied. Its answer is valid once the proposal is decided.
     pub fn apply(
         &mut self,
         stamp: Stamp,
@@ -326,7 +332,7 @@ impl Proposal {
 
     fn list(&mut self, Stamp { op, acknowledged, .. }: Stamp, answer: Answer) -> Applied {
         let State { changes, forgotten, .. } = &mut self.state;
-        // The new entry stands in for those that go, so it takes over what they have acknowledged.
+        // The new entry replaces the client's acknowledged entries, so it inherits their highest `acknowledged`.
         let of_client = changes.iter().filter(|change| change.op.client == op.client);
         let acknowledged = of_client.map(|change| change.acknowledged).fold(acknowledged, u64::max);
         changes.retain(|change| change.op.client != op.client || change.op.sequence >= acknowledged);

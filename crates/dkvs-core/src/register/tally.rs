@@ -6,7 +6,7 @@ use super::Ballot;
 use crate::ring::groups::Group;
 use crate::ring::servers::ServerIndex;
 
-/// The answers to one question: a phase of Paxos, or a client's read.
+/// The acceptors' answers to one request: a phase of Paxos, or a client's read.
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
     /// The acceptors that have voted, each with the ballot of its state.
@@ -48,8 +48,8 @@ impl Tally {
         !group.is_quorum(|server| !self.failed.contains(&server))
     }
 
-    /// Whether a quorum holds the state with this ballot, or none if it is `None`. Only then may a command that
-    /// changes nothing be answered from it. Otherwise the state must be accepted again.
+    /// Whether a quorum holds the state with this ballot, or holds no state if `ballot` is `None`. Only then may a
+    /// command that changes nothing be answered from that state. Otherwise the state must be accepted again.
     #[must_use]
     pub fn has_decided(&self, group: &Group, ballot: Option<Ballot>) -> bool {
         group.is_quorum(|server| self.votes.contains(&(server, ballot)))

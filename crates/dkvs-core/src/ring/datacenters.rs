@@ -20,7 +20,7 @@ use crate::ring::servers::{ServerIndex, ServersFault};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Datacenter {
-    /// Its name.
+    /// The datacenter's name.
     pub name: String,
     /// The number of its servers.
     pub servers: usize,
@@ -29,7 +29,7 @@ pub struct Datacenter {
 }
 
 impl Layout {
-    /// Its datacenters, by name. Empty if its servers are in none.
+    /// The layout's datacenters, sorted by name. Empty if its servers are in none.
     #[must_use]
     pub fn datacenters(&self) -> Vec<Datacenter> {
         let datacenter = |name: &str| {
@@ -49,7 +49,8 @@ impl Layout {
             .unwrap_or(self.copies)
     }
 
-    /// The most copies that a datacenter could keep: the servers of the largest, or all.
+    /// The most copies that a datacenter could keep: the number of servers in the largest one, or in the whole layout
+    /// if it has no datacenters.
     #[must_use]
     pub fn copies_max(&self) -> usize {
         self.datacenters().iter().map(|datacenter| datacenter.servers).max().unwrap_or(self.servers.len())
@@ -58,7 +59,7 @@ impl Layout {
     /// Checks that each datacenter has a server for each of its copies.
     ///
     /// # Errors
-    /// The first that has too few.
+    /// For the first datacenter that has too few servers.
     pub fn check_datacenters(&self) -> Result<(), ServersFault> {
         let too_small = self.datacenters().into_iter().find(|it| it.copies < self.copies_in(&it.name));
         too_small.map_or(Ok(()), |Datacenter { name, servers, .. }| {
@@ -66,7 +67,7 @@ impl Layout {
         })
     }
 
-    /// Lowers the numbers of copies that exceed their datacenters' servers.
+    /// Caps each number of copies at the number of servers in its datacenter.
     pub(crate) fn capped(self) -> Self {
         let copies = self.copies.min(self.copies_max());
         let others = self.datacenters().into_iter().filter(|datacenter| datacenter.copies != copies);
@@ -80,28 +81,30 @@ impl Layout {
     }
 }
 
-/// Which of these datacenters serves the clients of one that is not among them: the first with the most copies.
+/// The position of the *substitute*: the datacenter that serves clients whose own is not among `datacenters`. It is the
+/// first of those with the most copies.
 #[must_use]
 pub fn substitute(datacenters: &[Datacenter]) -> Option<usize> {
     (0..datacenters.len()).min_by_key(|&index| Reverse(datacenters[index].copies))
 }
 
 impl Placed {
-    /// Its datacenters, by name. Empty if its servers are in none.
+    /// The layout's datacenters, sorted by name. Empty if its servers are in none.
     #[must_use]
     pub fn datacenters(&self) -> &[Datacenter] {
         &self.datacenters
     }
 
-    /// The position in [`Placed::datacenters`] of the one that serves the clients of `home`: itself, or the substitute.
+    /// The position in [`Placed::datacenters`] of the datacenter that serves the clients of `home`: `home` itself, or
+    /// the substitute.
     #[must_use]
     pub fn serving(&self, home: Option<&str>) -> Option<usize> {
         let own = self.datacenters.iter().position(|datacenter| Some(datacenter.name.as_str()) == home);
         own.or_else(|| substitute(&self.datacenters))
     }
 
-    /// The owners of a partition in one of [`Placed::datacenters`], if that keeps `n` copies. With `None`, the same as
-    /// [`Placed::owners`].
+    /// The first `n` owners of a partition in one of [`Placed::datacenters`]. With `None` for the datacenter, the same
+    /// as [`Placed::owners`].
     pub fn owners_in(
         &self,
         partition: Partition,
@@ -119,13 +122,14 @@ impl Placed {
         owners.filter(|server| !self.lost.contains(server))
     }
 
-    /// The servers that hold a partition's key if a request has asked for `n` copies in each datacenter, or for none.
+    /// The servers that hold a partition's keys at `n` copies in each datacenter. `None` selects the layout's own
+    /// numbers.
     pub fn holders(&self, partition: Partition, n: Option<usize>) -> impl Iterator<Item = ServerIndex> {
         self.parts()
             .flat_map(move |(datacenter, copies)| self.owners_in(partition, datacenter, n.unwrap_or(copies)))
     }
 
-    /// Each datacenter with its copies, or `None` for a layout without datacenters.
+    /// Each datacenter's position, with its copies. A layout without datacenters yields one pair, with `None`.
     pub(crate) fn parts(&self) -> impl Iterator<Item = (Option<usize>, usize)> {
         let named = self.datacenters.iter().enumerate().map(|(index, it)| (Some(index), it.copies));
         let undivided = if self.datacenters.is_empty() { Some((None, self.copies)) } else { None };
@@ -169,12 +173,12 @@ impl Ring {
         self.goal().holders(Partition::of_key(key), Some(n))
     }
 
-    /// The same for a partition, where `None` stands for the layout's own numbers.
+    /// Like [`Ring::holders`], for a partition. `None` selects the layout's own numbers of copies.
     pub fn holders_in(&self, partition: Partition, n: Option<usize>) -> impl Iterator<Item = ServerIndex> {
         self.goal().holders(partition, n)
     }
 
-    /// The owners of a partition in all layouts, and behind them the holders of extra copies, up to `copies` in each
+    /// The owners of a partition in all layouts, followed by the holders of extra copies, up to `copies` in each
     /// datacenter.
     #[must_use]
     pub fn all_holders(&self, partition: Partition, copies: u16) -> Vec<ServerIndex> {

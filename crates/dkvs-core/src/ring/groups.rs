@@ -15,7 +15,7 @@ pub type GroupId = usize;
 /// The acceptors of some registers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// Its number.
+    /// The group's number.
     pub id: GroupId,
     /// The owners in all layouts. The first one that is up proposes.
     pub owners: Vec<ServerIndex>,
@@ -32,7 +32,7 @@ pub struct Acceptors {
 }
 
 impl Acceptors {
-    /// A majority of the copies. If too many are lost for that, all the others.
+    /// The size of a quorum: a majority of the copies, or all remaining owners if too many are lost for that.
     #[must_use]
     pub fn needed(&self) -> usize {
         (self.copies / 2 + 1).min(self.owners.len())
@@ -52,20 +52,21 @@ impl Group {
         Self { id, owners, layouts }
     }
 
-    /// Whether the servers that `count` are a quorum in each layout.
+    /// Whether the servers that `counts` selects are a quorum in each layout.
     pub fn is_quorum(&self, counts: impl Fn(ServerIndex) -> bool) -> bool {
         let votes = |layout: &Acceptors| layout.owners.iter().filter(|&&owner| counts(owner)).count();
         self.layouts.iter().all(|layout| votes(layout) >= layout.needed())
     }
 
-    /// The owners in the old layout, or in the only one. They have all registers.
+    /// The owners in the old layout, or in the only one. They already hold the group's registers.
     #[must_use]
     pub fn settled(&self) -> &Acceptors {
         &self.layouts[0]
     }
 }
 
-/// The last partition of each run, and its group. A server uses few of the thousands, so each is made at its first use.
+/// For each run of partitions with the same owners, its last partition and its group. A server uses few of the
+/// thousands of groups, so each is built at its first use.
 pub(super) type Groups = Box<[(u16, OnceLock<Box<Group>>)]>;
 
 impl Ring {
@@ -88,7 +89,7 @@ impl Ring {
         })
     }
 
-    /// Whether the servers that `vote` are a quorum for every register, in each layout.
+    /// Whether the servers that `votes` selects are a quorum for every register, in each layout.
     pub fn has_quorums(&self, votes: impl Fn(ServerIndex) -> bool) -> bool {
         self.ranges().all(|run| Group::new(0, self.acceptors(Partition::new(*run.start()))).is_quorum(&votes))
     }

@@ -1,4 +1,4 @@
-//! The id by which two processes tell whether they place keys alike.
+//! The id that two processes compare to check that they place keys alike.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ use crate::membership::view::View;
 /// get different ids.
 const PLACEMENT_RULE: &str = "dkvs ring 1\n";
 
-/// The same for a ring of a later epoch.
+/// Replaces [`PLACEMENT_RULE`] in the ids of rings after epoch 0.
 const VIEW_RULE: &str = "dkvs view 1\n";
 
 /// A digest of a ring: its servers, their node counts and the placement rule. Rings with equal ids agree on all owners

@@ -5,8 +5,9 @@
 //! Random Trees*): servers and keys are hashed onto a circle, and a key belongs to the first servers clockwise from it.
 //! Virtual nodes even out the shares, and spread a failed server's load (DeCandia et al. 2007, *Dynamo*, §4.2).
 //!
-//! The *token* of a server's node `i`, in 1..=COUNT, is the SHA-1 of `IP PORT i`. The distinct servers in the order of
-//! the walk are a key's *preference list*: the first N are its owners, the rest its fallbacks.
+//! The *token* of a server's node `i`, in 1..=COUNT, is the SHA-1 of `IP PORT i`. A key's *walk* visits the tokens
+//! clockwise from its hash. The distinct servers in the order of the walk are the key's *preference list*: the first N
+//! are its owners, the rest its fallbacks.
 //!
 //! ```text
 //!   token     25  48  60  83  96  128  170  188  224        a ring of 256, servers A to E
@@ -112,7 +113,7 @@ pub struct Ring {
     /// The number of each server's datacenter. Empty without datacenters.
     datacenter_of: Vec<Option<u8>>,
     features: Features,
-    /// Computed at the first use.
+    /// The groups of registers, computed at the first use.
     groups: OnceLock<Groups>,
 }
 
@@ -121,12 +122,13 @@ pub struct Ring {
 pub struct Placed {
     copies: usize,
     datacenters: Vec<Datacenter>,
-    /// Its servers, if they are in datacenters. Another number of copies then needs another table.
+    /// The layout's servers, if they are in datacenters. They are kept to rebuild the table, which then depends on the
+    /// number of copies.
     listed: Option<ServerList>,
     table: Table,
     /// Servers that lost their disks. They stay in the lists, but count in no quorum.
     lost: Vec<ServerIndex>,
-    /// Whether it has each server of the ring, with its disk.
+    /// For each server of the ring, whether it is in this layout and has not lost its disk.
     members: Vec<bool>,
 }
 
@@ -176,7 +178,7 @@ impl Placed {
 }
 
 impl Ring {
-    /// So many servers of each preference list are always at hand. The rest are computed when they are first needed.
+    /// This many servers of each preference list are precomputed. The rest are computed when they are first needed.
     pub const QUICK_OWNERS: usize = table::HEAD_LEN;
 
     /// The ring of these servers, each with as many nodes as its COUNT says.
@@ -274,7 +276,7 @@ impl Ring {
         Self { datacenter_of, ..ring }
     }
 
-    /// The same ring, with another number of copies. Datacenters that have their own keep it.
+    /// The same ring, with another number of copies. Datacenters that have their own number keep it.
     #[must_use]
     pub fn with_copies(mut self, copies: usize) -> Self {
         for placed in &mut self.layouts {
@@ -294,7 +296,7 @@ impl Ring {
         Self { features, ..self }
     }
 
-    /// The protocol and the settings of its view.
+    /// The protocol and the settings of the ring's view.
     #[must_use]
     pub fn features(&self) -> Features {
         self.features
@@ -306,7 +308,7 @@ impl Ring {
         self.id
     }
 
-    /// The epoch of its view.
+    /// The epoch of the ring's view.
     #[must_use]
     pub fn epoch(&self) -> u64 {
         self.epoch
@@ -395,7 +397,7 @@ impl Ring {
         self.ranges().map(|run| (run.clone(), self.all_owners(Partition::new(*run.start()))))
     }
 
-    /// Those runs in which a server is an owner.
+    /// The [runs](Ring::runs) in which `server` is an owner.
     fn runs_of(&self, server: ServerIndex) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
         self.ranges().filter_map(move |run| {
             let first = Partition::new(*run.start());
@@ -446,7 +448,7 @@ impl Ring {
     }
 }
 
-/// Without the table, which has tens of thousands of rows.
+/// Omits the table, which has tens of thousands of rows.
 impl fmt::Debug for Ring {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let servers = self.servers.len();

@@ -83,8 +83,9 @@ pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
     shared
 }
 
-/// The partitions of which `me` and a `far` server are the first owners in their datacenters. Anti-entropy between two
-/// datacenters begins with such pairs, so that a record crosses once. A new datacenter is filled from the substitute.
+/// The partitions of which `me` and `far`, a server in another datacenter, are each the first owner in their
+/// datacenter. Anti-entropy between two datacenters begins with such pairs, so that a record crosses once. A new
+/// datacenter is filled from its [substitute](super::datacenters::substitute) only.
 #[must_use]
 pub fn led_partitions(ring: &Ring, me: ServerIndex, far: ServerIndex) -> PartitionSet {
     let old = &ring.layouts()[0];
@@ -102,7 +103,7 @@ pub fn led_partitions(ring: &Ring, me: ServerIndex, far: ServerIndex) -> Partiti
     led
 }
 
-/// Whether a membership change adds a server's datacenter.
+/// Whether the membership change under way adds the datacenter that `server` is in.
 #[must_use]
 pub fn is_in_new_datacenter(ring: &Ring, server: ServerIndex) -> bool {
     let name = ring.servers()[server].datacenter();

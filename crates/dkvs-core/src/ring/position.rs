@@ -23,8 +23,8 @@ use sha1::{Digest, Sha1};
 
 use crate::item::ItemName;
 
-/// How many partitions the ring is cut into. Enough that thousands of nodes rarely share one, few enough that a
-/// table with an entry for each costs 128 KiB.
+/// The number of partitions. It is large enough that thousands of virtual nodes rarely share a partition, and small
+/// enough that a table with an entry for each costs 128 KiB.
 pub const PARTITIONS: usize = 1 << 16;
 
 /// A place on the ring: 160 bits, compared as a big-endian number.
@@ -51,7 +51,7 @@ impl Position {
         &self.0
     }
 
-    /// The partition it falls into: its top 16 bits.
+    /// The partition that the position falls into: its top 16 bits.
     #[must_use]
     pub const fn partition(self) -> Partition {
         let [high, low, ..] = self.0;
@@ -72,8 +72,8 @@ impl fmt::Debug for Position {
     }
 }
 
-/// One of the ring's [`PARTITIONS`] equal slices, numbered from 0 clockwise. Every number is a partition, so one
-/// that comes from the network needs no check.
+/// One of the ring's [`PARTITIONS`] equal slices, numbered from 0 clockwise. Every `u16` is a valid partition, so a
+/// number from the network needs no check.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Partition(u16);
 

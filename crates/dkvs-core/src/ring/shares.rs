@@ -15,7 +15,8 @@ impl Ring {
         shares
     }
 
-    /// The most copies of any one key that are on the chosen servers, in the old layout. Lost disks count too.
+    /// The most copies of any one key that are on the chosen servers, in the old layout. Servers that have lost their
+    /// disks are included.
     pub fn most_copies_on(&self, is_chosen: impl Fn(ServerIndex) -> bool) -> usize {
         let Placed { table, copies, .. } = &self.layouts[0];
         let chosen =

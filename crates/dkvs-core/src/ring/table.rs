@@ -8,13 +8,13 @@ use super::datacenters::Datacenter;
 use crate::ring::position::{PARTITIONS, Partition};
 use crate::ring::servers::{DATACENTERS_MAX, ServerIndex, ServerList};
 
-/// So many servers of each list are computed with the ring. Few requests need more.
+/// This many servers of each preference list are computed with the ring. Few requests need more.
 pub(super) const HEAD_LEN: usize = 8;
 
 /// The preference list of every partition. Partitions whose walks start at one node share a row.
 #[derive(Clone)]
 pub(super) struct Table {
-    /// In ring order.
+    /// The virtual nodes, in ring order.
     pub(super) nodes: Box<[Node]>,
     zones: Zones,
     /// The row of each partition.
@@ -28,7 +28,8 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// `nodes` in ring order, with at least one of each of the `members`. Their indices refer to `all`.
+    /// Builds the table. `nodes` are in ring order, with at least one for each of the `members`. Their indices refer to
+    /// `all`.
     pub(super) fn new(
         nodes: Vec<Node>,
         members: &ServerList,
@@ -115,7 +116,8 @@ fn walk(nodes: &[Node], servers: usize) -> Vec<ServerIndex> {
 struct Zones {
     /// For each server of the ring, the first member of its zone.
     firsts: Vec<usize>,
-    /// Where each round of the walk begins in a preference list. That is the same in all lists.
+    /// Where each round begins in a preference list: round `i` takes the `i`-th server of each zone. The positions are
+    /// the same in all lists.
     round_starts: Vec<usize>,
     /// For each server of the ring, the position of its datacenter.
     datacenters: Vec<usize>,

@@ -1,4 +1,5 @@
-//! How [`Watches`](super::Watches) finds keys. Clients choose those, so each hash is a SipHash with a random key.
+//! The hashing of keys for [`Watches`](super::Watches). Clients choose the keys, so each hash is a SipHash with a
+//! random seed.
 
 use std::hash::{BuildHasher, Hasher, RandomState};
 
@@ -8,11 +9,11 @@ use hashbrown::HashTable;
 /// Hash tables per round. Sharding bounds the pause when a table grows and rehashes.
 pub(super) const SHARDS: usize = 256;
 
-/// Stands for a key in a watch. Two keys with one digest would share a watch, so it has 128 bits.
+/// Identifies a key in a watch. Two keys with the same digest would share a watch, so the digest has 128 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct KeyDigest([[u8; 8]; 2]);
 
-/// Makes the digests of one process.
+/// Computes key digests, which are comparable only within one process.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Digester([RandomState; 2]);
 
@@ -63,7 +64,7 @@ impl Operations {
     }
 }
 
-/// Unlike `hash_one`, it does not hash the length first.
+/// Hashes a key's bytes. Unlike `hash_one`, it does not hash the length first.
 fn hash(state: &RandomState, key: &[u8]) -> u64 {
     let mut hasher = state.build_hasher();
     hasher.write(key);

@@ -11,11 +11,11 @@ pub const DATACENTERS_MAX: usize = 8;
 /// The first word of the line that sets the copies of datacenters.
 pub(super) const COPIES_WORD: &str = "copies";
 
-/// The copies of those datacenters that do not keep the cluster's N.
+/// The number of copies for each datacenter that overrides the cluster's N.
 pub type OwnCopies = BTreeMap<String, usize>;
 
 impl ServerEntry {
-    /// The datacenter that its zone names.
+    /// The datacenter that the server's zone names.
     #[must_use]
     pub fn datacenter(&self) -> Option<&str> {
         self.zone.as_ref()?.datacenter()
@@ -29,7 +29,7 @@ impl ServerList {
         self.iter().filter_map(ServerEntry::datacenter).collect()
     }
 
-    /// The datacenters that have a number of copies of their own.
+    /// The datacenters that override the cluster's N, with their numbers of copies.
     #[must_use]
     pub fn own_copies(&self) -> &OwnCopies {
         &self.copies
@@ -55,7 +55,7 @@ impl ServerList {
         Self { copies: OwnCopies::new(), ..self }
     }
 
-    /// A list of other servers. The datacenters that remain keep their numbers of copies.
+    /// A list of `entries` that replaces this one. The datacenters that remain keep their numbers of copies.
     ///
     /// # Errors
     /// As [`ServerList::new`] and [`ServerList::with_own_copies`].
@@ -73,7 +73,7 @@ impl ServerList {
     /// The number of servers in a datacenter.
     ///
     /// # Errors
-    /// If it has none.
+    /// If no server is in that datacenter.
     pub fn check_datacenter(&self, name: &str) -> Result<usize, ServersFault> {
         match self.iter().filter(|entry| entry.datacenter() == Some(name)).count() {
             0 => Err(ServersFault::UnknownDatacenter {
@@ -88,7 +88,7 @@ impl ServerList {
 /// Reads words such as `eu=3`.
 ///
 /// # Errors
-/// If one has another form, or repeats a name.
+/// If a word has another form, or repeats a name.
 pub fn parse_copies<'a>(words: impl IntoIterator<Item = &'a str>) -> Result<OwnCopies, ServersFault> {
     let mut all = OwnCopies::new();
     for word in words {
@@ -100,7 +100,8 @@ pub fn parse_copies<'a>(words: impl IntoIterator<Item = &'a str>) -> Result<OwnC
     Ok(all)
 }
 
-/// Checks a server against those that are listed before it.
+/// Checks that a server is in a datacenter exactly if the `first` one is, and adds its datacenter to `names`, which is
+/// limited.
 pub(super) fn check_next(
     entry: &ServerEntry,
     first: &ServerEntry,

@@ -19,8 +19,8 @@
 //! has brackets before `:PORT`, and only there. Anything else is an error that gives the line, the text found and the
 //! allowed values. There are no warnings, because one misread line would send keys to the wrong servers.
 //!
-//! If one zone names a datacenter, all must. A line such as `copies eu=3 us=2` gives datacenters numbers of copies of
-//! their own.
+//! If one zone names a datacenter, all must. A line such as `copies eu=3 us=2` sets the number of copies for each
+//! datacenter that it names.
 //!
 //! # Invariants
 //! A list has 1..=[`SERVERS_MAX`] servers, no two with one name, each with 1..=[`NODES_PER_SERVER_MAX`] nodes and
@@ -59,7 +59,7 @@ pub const NODES_PER_SERVER_MAX: u32 = 65_536;
 /// fraction of a second and 24 MiB. It leaves 2,048 for each of [`SERVERS_MAX`] servers.
 pub const NODES_MAX: u32 = 1 << 20;
 
-/// What errors call a list that is not from a file.
+/// The file name that errors use for a list that is not from a file.
 const LIST: &str = "server list";
 
 const _: () = assert!(SERVERS_MAX < u16::MAX as usize, "every server must have a ServerIndex");
@@ -76,13 +76,13 @@ impl ServerIndex {
         Self(number)
     }
 
-    /// Its number.
+    /// The index as a `u16`.
     #[must_use]
     pub const fn number(self) -> u16 {
         self.0
     }
 
-    /// Its number, to index with.
+    /// The index as a `usize`.
     #[must_use]
     pub const fn as_usize(self) -> usize {
         self.0 as usize
@@ -102,7 +102,8 @@ pub struct ServerEntry {
     pub name: ServerName,
     /// COUNT: its virtual nodes. A server with twice the nodes of another gets about twice the keys.
     pub nodes: u32,
-    /// Its failure domain. A key's copies go to different zones where possible. A server without a zone fails alone.
+    /// The server's failure domain. A key's copies go to different zones where possible. A server without a zone is a
+    /// zone of its own.
     pub zone: Option<Zone>,
 }
 
@@ -139,7 +140,7 @@ impl ServerList {
         Draft::default().read((1..).zip(entries.into_iter().map(Ok)), LIST)
     }
 
-    /// These servers, and those that only the `old` list has. One of the two may be without datacenters.
+    /// The servers of this list, plus those that only `old` has. One of the two lists may be without datacenters.
     pub(crate) fn union(&self, old: &Self) -> Result<Self, ServersError> {
         let leaving = old.iter().filter(|entry| self.position(&entry.name).is_none());
         let entries = (1..).zip(self.iter().chain(leaving).cloned().map(Ok));
@@ -235,7 +236,7 @@ pub fn parse(text: &str, file: &str) -> Result<ServerList, ServersError> {
     list.map_err(|fault| ServersError { file: file.to_owned(), line, fault })
 }
 
-/// A host may be called `copies` too. Its next word is a port, while that of the setting begins with a datacenter.
+/// Whether a line is the `copies` setting. A host may be called `copies` too, but then its next word is a port.
 fn is_copies_line(line: &str) -> bool {
     let mut words = line.split_whitespace();
     let begins_so = words.next().is_some_and(|word| word.eq_ignore_ascii_case(COPIES_WORD));
@@ -246,9 +247,9 @@ fn is_copies_line(line: &str) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{file}{}: {fault}", line.map(|line| format!(" line {line}")).unwrap_or_default())]
 pub struct ServersError {
-    /// The file, as its reader called it.
+    /// The file's name, as the caller gave it.
     pub file: String,
-    /// The line, from 1; `None` if it is about the whole file.
+    /// The line, from 1; `None` if the error concerns the whole file.
     pub line: Option<usize>,
     /// The mistake.
     pub fault: ServersFault,
@@ -280,7 +281,7 @@ pub enum ServersFault {
         /// The line without its comment, shortened if it is long.
         content: String,
     },
-    /// ZONE has letters that are not allowed, or too many.
+    /// ZONE has characters that are not allowed, or is too long.
     #[error(
         "ZONE is {value:?}; allowed are 1 to 32 letters, digits, dots, hyphens and underscores, also after a \
          datacenter and a slash"
@@ -289,7 +290,7 @@ pub enum ServersFault {
         /// The text found, shortened if it is long.
         value: String,
     },
-    /// The line goes on after ZONE.
+    /// The line has another field after ZONE.
     #[error("surplus field {value:?} after ZONE; expected IP PORT COUNT [ZONE]")]
     Surplus {
         /// The fifth field, shortened if it is long.
@@ -303,7 +304,7 @@ pub enum ServersFault {
         /// The line it was first listed on.
         first_line: usize,
     },
-    /// One server too many.
+    /// The list has more than [`SERVERS_MAX`] servers.
     #[error("too many servers; allowed are {SERVERS_MAX}")]
     TooManyServers,
     /// The sum of all COUNTs is too large.
@@ -314,7 +315,7 @@ pub enum ServersFault {
         /// The sum of this and all earlier COUNTs.
         total: u32,
     },
-    /// Nothing but comments and empty lines.
+    /// The file has only comments and empty lines.
     #[error("lists no server; expected at least one line IP PORT COUNT")]
     Empty,
     /// Only some servers are in a datacenter.
@@ -323,12 +324,12 @@ pub enum ServersFault {
          {datacenter}/rack-1"
     )]
     NoDatacenter {
-        /// A server without one.
+        /// A server that is in no datacenter.
         name: ServerName,
-        /// That of another server.
+        /// The datacenter of another server.
         datacenter: String,
     },
-    /// One datacenter too many.
+    /// The list has more than [`DATACENTERS_MAX`] datacenters.
     #[error("too many datacenters; allowed are {DATACENTERS_MAX}")]
     TooManyDatacenters,
     /// No server is in this datacenter.
@@ -345,14 +346,14 @@ pub enum ServersFault {
          add servers there, or set its copies, as in `copies {datacenter}={servers}`"
     )]
     Copies {
-        /// Its name.
+        /// The datacenter's name.
         datacenter: String,
         /// The copies asked for.
         copies: usize,
-        /// Its servers.
+        /// The number of servers in the datacenter.
         servers: usize,
     },
-    /// A word of the line of copies has another form, or repeats a name.
+    /// A word in the `copies` line is not `DATACENTER=COPIES`, or repeats a datacenter.
     #[error("found {value:?}; expected DATACENTER=COPIES, once for each datacenter")]
     CopiesWord {
         /// The text found, shortened if it is long.
@@ -397,7 +398,7 @@ struct Draft {
     nodes_total: u32,
     first: Option<ServerEntry>,
     datacenters: BTreeSet<String>,
-    /// Whether it joins two lists, each of which has passed the checks of datacenters.
+    /// Whether the draft joins two lists. Each has passed the datacenter checks already, so those are skipped.
     is_union: bool,
 }
 

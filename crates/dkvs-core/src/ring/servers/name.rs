@@ -30,7 +30,7 @@ const LABEL_LEN_MAX: usize = 63;
 /// Why a server's name was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// The host is no address and no host name.
+    /// The host is neither a valid address nor a host name.
     #[error(
         "IP is {value:?}, which {fault}; allowed are an IPv4 address, an IPv6 address without brackets or zone, \
          or a host name"
@@ -38,7 +38,7 @@ pub enum NameError {
     Host {
         /// The text found, shortened if it is long.
         value: String,
-        /// The mistake, to follow "which".
+        /// The mistake, worded to follow "which" in the message.
         fault: &'static str,
     },
     /// The port is not a number a server can listen on.
@@ -62,7 +62,7 @@ pub struct ServerName {
     port: u16,
 }
 
-/// A host in its canonical spelling. Only one from a [`ServerName`] is known to be valid.
+/// A host in its canonical spelling. Only a host from a [`ServerName`] is known to be valid.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Host {
     /// An address; never an IPv4-mapped IPv6 one.

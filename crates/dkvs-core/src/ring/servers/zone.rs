@@ -31,7 +31,8 @@ impl Zone {
         if is_allowed { Some(Self(name.into())) } else { None }
     }
 
-    /// A zone, or none, moved to a datacenter. `None` if the datacenter's name is not allowed.
+    /// Moves a zone into `datacenter`. Without a zone, the result is `DATACENTER/`. `None` if the datacenter's name is
+    /// not allowed.
     #[must_use]
     pub fn in_datacenter(datacenter: &str, zone: Option<&Self>) -> Option<Self> {
         Self::new(&format!("{datacenter}/{}", zone.map_or("", Self::local_name)))
@@ -43,13 +44,13 @@ impl Zone {
         self.0.split_once('/').map(|(datacenter, _)| datacenter)
     }
 
-    /// The name without its datacenter. If that is empty, each of its servers fails alone.
+    /// The name without its datacenter. If that is empty, each of the zone's servers is a zone of its own.
     #[must_use]
     pub fn local_name(&self) -> &str {
         self.0.split_once('/').map_or(&self.0, |(_, zone)| zone)
     }
 
-    /// The zone of a machine's servers, if the operator names none: the host, or its start and a hash.
+    /// The default zone of a machine's servers: its host, or a prefix of the host and a hash if the host is too long.
     #[must_use]
     pub fn of_host(host: &Host) -> Self {
         let name = host.to_string().replace(':', "_");
