@@ -11,24 +11,25 @@ use crate::terminal::{key_text, keys_were};
 /// How many refused keys are reported individually.
 pub(crate) const REFUSED_SHOWN: u64 = 10;
 
-/// A `String` is the whole message. The caller words the other variants, and chooses the exit status.
+/// An operation's error. A `String` payload is the whole message. The caller formats the other variants, and chooses
+/// the exit status.
 #[derive(Debug)]
 pub enum Error {
-    /// An option or a name of a file is wrong.
+    /// An option or a file name is invalid.
     Usage(String),
     /// A write was refused, or would lose data.
     NotChanged(String),
-    /// A backup or an export is malformed, corrupt or cut off.
+    /// A backup or an export is malformed, corrupt or truncated.
     BadFile(String),
-    /// The Redis to import from does not answer as it should.
+    /// The source Redis is unreachable, or has replied unexpectedly.
     Redis(String),
     /// A request has failed.
     Cluster(dkvs::Error),
-    /// The same for registers, where no smaller quorum would help.
+    /// A request on registers has failed. Unlike for quorum keys, no smaller quorum would help.
     Registers(dkvs::Error),
-    /// An error of the cluster, with a message that tells how to go on.
+    /// A cluster error, with a message that tells the user what to do next.
     Explained { error: Box<dkvs::Error>, message: String },
-    /// A restore has ended after it had changed at least so many keys.
+    /// A restore has failed after changing at least `changed` keys.
     PartlyRestored { cause: Box<Error>, changed: u64 },
     /// This release cannot decode the register with this key.
     UnknownType(Bytes),
@@ -42,7 +43,7 @@ pub enum Error {
     Interrupted { can_resume: bool },
 }
 
-/// Why a value from a file or from Redis was not taken. The caller adds where it is from.
+/// Why a value from a file or from Redis was not accepted. The caller adds where the value came from.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InputError {
     #[error("{0}")]
@@ -52,7 +53,7 @@ pub(crate) enum InputError {
 }
 
 impl Error {
-    /// Gives up one key or bundle, as if the cluster had refused it.
+    /// An error that skips one key or bundle, as if the cluster had refused it.
     pub(crate) fn refusal(reason: impl Into<String>) -> Self {
         Self::Cluster(dkvs::Error::Usage(reason.into()))
     }
@@ -61,13 +62,14 @@ impl Error {
         if let Self::Cluster(error) = self { Self::Registers(error) } else { self }
     }
 
-    /// As the end of an import after so many keys.
+    /// Adds to a cluster error that the import has stopped after `keys` keys.
     pub(crate) fn after(self, keys: u64) -> Self {
         let Self::Cluster(error) = self else { return self };
         Self::Explained { message: with_progress(&error.to_string(), keys), error: error.into() }
     }
 
-    /// As the end of an operation at a quorum key, or at a register in `db`.
+    /// Classifies a cluster error on a quorum key, or on a register in `db`. Corruption gets advice on how to repair
+    /// the key.
     pub(crate) fn at_key(self, db: Option<u8>, key: &Bytes) -> Self {
         let Self::Cluster(error) = self else { return self };
         if error.is_corruption() {
@@ -97,7 +99,7 @@ impl From<RegisterError> for Error {
     }
 }
 
-/// For temporary files. An error of any other file must name that file.
+/// Treats an I/O error as one of a temporary file. An error of any other file must name that file.
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
         Self::Spool(error)
@@ -119,7 +121,7 @@ impl From<String> for InputError {
     }
 }
 
-/// Adds to the reason for the end of an import how far that has come.
+/// Appends to the reason why an import has stopped how many keys it has imported, and how to resume.
 pub(crate) fn with_progress(reason: &str, keys: u64) -> String {
     format!("{reason}; {} imported. Run the same command again to go on", keys_were(keys))
 }
@@ -149,7 +151,7 @@ pub(crate) fn is_transient(error: &dkvs::Error) -> bool {
     }
 }
 
-/// Whether the error is about one key, so that the work on the others can go on.
+/// Whether the error concerns only one key, so that the work on the others can continue.
 pub(crate) fn is_refusal(error: &dkvs::Error) -> bool {
     matches!(error, dkvs::Error::Usage(_) | dkvs::Error::Refused { .. } | dkvs::Error::TooManySiblings { .. })
 }

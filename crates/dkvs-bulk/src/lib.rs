@@ -1,8 +1,8 @@
 //! Moves all data of a DKVS cluster: export and backup, import from a file or from Redis, and restore.
 //!
 //! This crate serves `dkvs-cli` only. Its items are hidden, and any release may change them. It does not know the
-//! command line: the caller opens the cluster, passes plain options, asks the user, and prints the answer. Only
-//! remarks and progress go to stderr from here, through `terminal`.
+//! command line: the caller opens the cluster, passes plain options, prompts the user, and prints the result. This
+//! crate prints only notes and progress, to stderr, through `terminal`.
 //!
 //! ```text
 //!   export    sorted runs, and gets of the keys that differ ──> lines ──> file
@@ -57,12 +57,12 @@ pub use self::{
 const DB0_IS_QUORUM: &str =
     "--db 0 means registers, but in this cluster Redis database 0 has the keys of put and get";
 
-/// What an operation has done, for people and for programs.
+/// The result of an operation, as text and as JSON.
 #[doc(hidden)]
 pub struct Report<J> {
     pub words: String,
     pub json: J,
-    /// The keys that an import has left out, and that make it a failure.
+    /// The number of keys that an import has left out and that make it a failure.
     pub refused: u64,
 }
 

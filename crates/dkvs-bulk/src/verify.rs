@@ -1,4 +1,4 @@
-//! `verify`: reads a whole backup or export, and tells what it holds.
+//! `verify`: reads a whole backup or export, and summarizes its contents.
 
 use std::collections::BTreeMap;
 
@@ -21,11 +21,11 @@ pub struct Summary {
     pub(crate) header: Header,
     /// Registers by database.
     pub(crate) databases: BTreeMap<u8, u64>,
-    /// The first line whose key does not come after the one before it.
+    /// The number of the first line whose key is out of order.
     pub(crate) out_of_order: Option<u64>,
     pub(crate) items: u64,
     has_checksum: bool,
-    /// Items and registers included.
+    /// The number of keys, including items and registers.
     keys: u64,
     with_siblings: u64,
     /// Bytes of keys and values.
@@ -84,7 +84,7 @@ impl Summary {
         format!("{what} from {time}{}", age.unwrap_or_default())
     }
 
-    /// Says on stderr what the file does not promise.
+    /// Warns on stderr of the guarantees that the file lacks.
     pub fn note_caveats(&self) {
         if !self.has_checksum {
             note("only a backup has a checksum of every byte: in an export, a changed byte may go unnoticed");

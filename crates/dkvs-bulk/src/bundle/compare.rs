@@ -1,4 +1,4 @@
-//! Tells for each key what it would mean to replace a bundle.
+//! Compares a bundle in the cluster with the bundle that would replace it, key by key.
 
 use std::cmp::Ordering;
 use std::io;
@@ -16,16 +16,16 @@ use crate::large::{Fetched, Fingerprint, Outgoing};
 pub(crate) enum Difference {
     Same,
     Changed,
-    /// The cluster lacks it.
+    /// The cluster lacks the key.
     Missing,
-    /// Only the cluster has it.
+    /// Only the cluster has the key.
     Extra,
 }
 
 /// Whether two expiries count as equal.
 type SameExpiry = fn(Option<WallMs>, Option<WallMs>) -> bool;
 
-/// Passes each key of either bundle to `take`.
+/// Passes each key of either bundle to `take`, with how it differs.
 pub(crate) async fn compare(
     wanted: &IncomingBundle,
     found_keys: &mut OutgoingBundle<'_>,
@@ -57,7 +57,7 @@ pub(crate) async fn compare(
     }
 }
 
-/// The revision of the `wanted` record is the digest of its value.
+/// Compares two values of one key. The `revision` field of `wanted` holds the digest of its value.
 async fn of_values(
     wanted: &KeyRecord,
     found: &Fetched<Outgoing>,

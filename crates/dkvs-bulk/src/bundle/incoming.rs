@@ -1,8 +1,9 @@
-//! Collects the keys of a bundle from a file or from Redis, and stores them in one step.
+//! Collects the keys of a bundle from a file or from Redis, and stores them atomically.
 //!
-//! Keys are sorted as entries of the directory. Until the upload, the revision of such an entry is the digest of its
-//! value, and the value begins with a tag: a short value follows, or else the place of the value in a second file. The
-//! sort holds an entry of each of its runs, so entries must be short.
+//! Keys are sorted as entries of the bundle's directory, in one temporary file. The merge sort holds one entry of each
+//! sorted run in memory, so entries must be short, and long values go to a second file. Until the upload, an entry's
+//! value begins with a tag, followed by either a short value or the value's byte range in the second file. Meanwhile
+//! the entry's revision holds the digest of its value.
 
 use std::cell::LazyCell;
 use std::fs::File;
@@ -26,15 +27,15 @@ use crate::{has_expired, now_ms};
 const SHORT_TAG: u8 = 1;
 /// The second file has the entries of a large collection.
 const LARGE_TAG: u8 = 2;
-/// It has a flat value, as one entry.
+/// The second file has a long flat value, as one entry.
 const LONG_TAG: u8 = 3;
 
 const SHORT_LEN_MAX: usize = 32 << 10;
 
-/// The least that the directory adds to a name and its value.
+/// The minimum bytes that the directory adds to a key's name and value.
 const KEY_OVERHEAD_MIN: usize = 15;
 
-/// Takes the keys of a bundle in any order.
+/// Collects the keys of a bundle, in any order.
 pub(crate) struct BundleCollector {
     pub(crate) db: u8,
     keep: Keep,
@@ -53,7 +54,7 @@ struct Totals {
     len_min: usize,
 }
 
-/// What a collector has in its two files.
+/// The sorted runs in a collector's two files, and its totals: the state from which it can resume.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Collected {
     keys: Vec<Range<u64>>,
@@ -61,13 +62,13 @@ pub(crate) struct Collected {
     totals: Totals,
 }
 
-/// All keys that a bundle is to have.
+/// The complete new contents of a bundle, sorted and ready to upload.
 pub(crate) struct IncomingBundle {
     pub(crate) db: u8,
     pub(crate) key_count: u64,
     /// Keys that were dropped, because they had expired.
     pub(crate) expired: u64,
-    /// A key that has come twice. Only one of its values counts.
+    /// A key that was collected twice. Only one of its values is kept.
     pub(super) repeated: Option<Bytes>,
     keep: Keep,
     keys: Sorted,
@@ -104,7 +105,7 @@ impl BundleCollector {
         Self { db, keep, keys, values: Sorter::new(None), totals: Totals::default() }
     }
 
-    /// Goes on after what these files have, in place of temporary ones.
+    /// Resumes collecting in the given files, instead of temporary ones. `collected` describes their contents.
     pub(crate) fn in_files(db: u8, [keys, values]: &[File; 2], collected: Collected) -> io::Result<Self> {
         Ok(Self {
             db,
@@ -120,7 +121,7 @@ impl BundleCollector {
         Ok(Collected { keys: self.keys.flush()?, values: self.values.flush()?, totals: self.totals })
     }
 
-    /// Servers do not look into an upload, so this checks what they would check in a command.
+    /// Adds a key. Servers do not validate an upload, so this checks the limits that they would check in a command.
     pub(crate) async fn push(&mut self, key: ImportedKey) -> Result<(), InputError> {
         let ImportedKey { key, kind, value, expires } = key;
         if kind == Kind::STRING && value.len() > STRING_LEN_MAX {
@@ -133,7 +134,8 @@ impl BundleCollector {
         self.totals.has_streams |= kind == Kind::STREAM;
         self.totals.has_long_values |= value.needs_long_values();
         let fingerprint = value.fingerprint(kind);
-        // The tree of a list does not count the lengths of its elements. A stream has up to two for each.
+        // The size of a list's tree excludes the length prefix of each element. For a stream it excludes up to two per
+        // element.
         let count = usize::try_from(fingerprint.count).unwrap_or(0);
         let lengths = match kind {
             Kind::LIST => count,
@@ -194,7 +196,7 @@ impl BundleCollector {
         })
     }
 
-    /// Returns its place.
+    /// Appends a large collection to the second file, and returns its byte range there.
     async fn add_collection(&mut self, key: &[u8], large: &Incoming) -> Result<Range<u64>, InputError> {
         let mut pacer = Pacer::default();
         for entries in large.halves() {
@@ -212,7 +214,7 @@ impl BundleCollector {
 }
 
 impl IncomingBundle {
-    /// Fails if the cluster is too old for one of its values.
+    /// Fails if the cluster is too old to store one of the bundle's values.
     pub(crate) async fn check_types(&self, cluster: &Cluster) -> Result<(), Error> {
         if self.has_streams {
             cluster.require_streams().await?;
@@ -229,10 +231,10 @@ impl IncomingBundle {
         self.check_types(cluster).await?;
         let register = cluster.client.bundle(self.db);
         let version = snapshot.map(|snapshot| snapshot.version);
-        // An id has its time, and an upload may take longer than servers remember ids.
+        // The id is created lazily: it contains a timestamp, and an upload may take longer than servers remember ids.
         let id = LazyCell::new(|| cluster.client.operation_id());
         let write = async || {
-            // They are a setting, and no data, so they stay as they are.
+            // The flags for keyspace notifications are a setting, not data, so they are preserved.
             let flags = EventFlags::of(register.open().await?.slot.value.as_ref());
             if self.key_count == 0 && flags.is_empty() {
                 assert!(snapshot.is_none(), "only an operation that may delete keys empties a bundle");

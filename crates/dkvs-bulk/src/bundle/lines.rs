@@ -1,4 +1,4 @@
-//! Gathers the bundles of a file. Only its end tells that they are whole.
+//! Collects the bundles of a file from its lines. They are known to be complete only at the end of the file.
 
 use dkvs::Bytes;
 
@@ -8,7 +8,7 @@ use crate::format::RegisterLine;
 use crate::large::{ImportedKey, Keep};
 use crate::terminal::key_text;
 
-/// To bound the memory, it sorts one bundle at a time.
+/// The bundles read so far. To bound memory, only one is being sorted at a time.
 pub(crate) struct BundleLines {
     keep: Keep,
     sorted: Vec<IncomingBundle>,

@@ -1,4 +1,4 @@
-//! Bundles: the databases 16 to 31, which are read as one version and written in one step.
+//! Bundles: the databases 16 to 31. Each is read at a single version, and written atomically.
 //!
 //! ```text
 //!   a file, or Redis ──> incoming ──> sort, as the directory does ──> upload ──> one change stores the descriptor
@@ -9,8 +9,8 @@
 //! In a file, each key has the same lines as a register. The keys of a bundle belong together, like the jobs of a
 //! queue and its counter. So no operation mixes two states of a bundle: it replaces all keys, or none.
 //!
-//! As with a [large collection](crate::large), no upload waits for a pipe, and each can begin anew. A download may
-//! wait, because a thread keeps its version pinned.
+//! As with a [large collection](crate::large), an upload never waits for a pipe, and can be restarted. A download may
+//! wait, because a thread keeps its version pinned on the owners.
 
 mod outgoing;
 

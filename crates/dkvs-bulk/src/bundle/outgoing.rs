@@ -16,15 +16,15 @@ use crate::large::{Fetched, Outgoing};
 /// The keys that a bundle had at one moment, in the order of its directory.
 pub(crate) struct OutgoingBundle<'a> {
     cluster: &'a Cluster,
-    /// `None` if its register had no value.
+    /// The version of the bundle's register. `None` if the register had no value.
     pub(super) version: Option<u64>,
     download: Option<Mutex<Download>>,
-    /// The rest of what the download has given last.
+    /// The unread entries of the last batch that was downloaded.
     entries: vec::IntoIter<Bytes>,
 }
 
 pub(crate) struct OutgoingKey {
-    /// Keys sort by this, and then by name. It has 52 bits.
+    /// Keys sort by this 52-bit number, and then by name.
     pub(crate) order: u64,
     pub(crate) name: Bytes,
     pub(crate) value: Fetched<Outgoing>,
@@ -70,7 +70,7 @@ impl<'a> OutgoingBundle<'a> {
         Ok(Some(OutgoingKey { order, name: Bytes::copy_from_slice(name), value }))
     }
 
-    /// The entry of a key, or of an element of the key before it.
+    /// Returns the next entry: a key, or an element of the preceding key.
     async fn next_entry(&mut self) -> Result<Option<Bytes>, Error> {
         let Some(download) = &self.download else { return Ok(None) };
         while self.entries.len() == 0 {

@@ -1,4 +1,4 @@
-//! Lists the keys of a cluster, and finds the sections that have any.
+//! Lists the keys of a cluster, and finds out which kinds of keys and which databases are in use.
 
 use std::ops::RangeInclusive;
 
@@ -16,7 +16,7 @@ pub const PARTITIONS: u64 = 1 << 16;
 /// Records in the first page of a search for any key.
 const PROBE_RECORDS: usize = 256;
 
-/// The keys of so many partitions.
+/// One page of a listing, with the number of partitions that it completes.
 pub struct ListedKeys {
     pub keys: Vec<Bytes>,
     pub partitions: u64,
@@ -49,13 +49,13 @@ impl Cluster {
         pages
     }
 
-    /// Lists up to the first key.
+    /// Whether the listing has any key. Stops at the first one.
     pub(crate) async fn has_keys(&self, listing: Listing) -> Result<bool, Error> {
         let pages = self.client.walk_keys(KeyWalk { records: PROBE_RECORDS, ..walk_of(listing) });
         Ok(pages.try_any(|page| std::future::ready(!page.keys.is_empty())).await?)
     }
 
-    /// The view must be fresh.
+    /// Whether the cluster holds any item. The view must be fresh.
     pub(crate) async fn has_items(&self) -> Result<bool, Error> {
         Ok(self.client.has_items() && self.has_keys(Listing::Items).await?)
     }

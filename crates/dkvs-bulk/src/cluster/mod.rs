@@ -25,14 +25,15 @@ use crate::error::{Error, is_transient};
 /// How long a request is retried, as a multiple of the client's timeout.
 const RETRY_TIMEOUTS: u32 = 10;
 
-/// Servers try each second to repair a corrupt key. One that outlasts this will stay corrupt.
+/// How long a read of a corrupt key is retried. Servers attempt a repair every second, so a key that is still corrupt
+/// after this time will stay corrupt.
 const REPAIR_TIME: Duration = Duration::from_secs(3);
 
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub struct Cluster {
-    /// It must take the names of items as keys.
+    /// The client, which must be configured to accept the encoded names of items as keys.
     pub client: Client,
     pub durability: Durability,
 }
@@ -58,7 +59,7 @@ impl Cluster {
         }
     }
 
-    /// Fetches the view. A list of servers from a file does not tell what the cluster supports or holds.
+    /// Fetches the current view. A server list from a file does not say what the cluster supports or holds.
     pub async fn refresh(&self) -> Result<(), Error> {
         self.retry(|| self.client.refresh()).await.map(drop)
     }
@@ -68,17 +69,17 @@ impl Cluster {
         self.retry(|| self.client.with_collections().get(key.clone())).await
     }
 
-    /// The view must be fresh.
+    /// Whether the cluster can have bundles. The view must be fresh.
     pub(crate) fn supports_bundles(&self) -> bool {
         self.client.ring().features().speaks(BUNDLES_PROTOCOL)
     }
 
-    /// The view must be fresh.
+    /// Whether the cluster can have streams. The view must be fresh.
     pub(crate) fn supports_streams(&self) -> bool {
         self.client.ring().features().speaks(STREAMS_PROTOCOL)
     }
 
-    /// The view must be fresh.
+    /// The features that the cluster supports. The view must be fresh.
     pub(crate) fn features(&self) -> Features {
         self.client.ring().features()
     }
@@ -96,14 +97,14 @@ impl Cluster {
         self.require(STREAMS_PROTOCOL, "streams").await
     }
 
-    /// Fails if the cluster has the lower limits of an older release. Servers do not look into an upload.
+    /// Fails if the cluster has the lower size limits of an older release. Servers do not validate an upload.
     pub(crate) async fn require_long_values(&self) -> Result<(), Error> {
         self.require(LONG_VALUES_PROTOCOL, "strings above 8 MiB and elements above 1 MiB").await
     }
 
     async fn require(&self, protocol: u16, features: &str) -> Result<(), Error> {
         if !self.features().speaks(protocol) {
-            // The read of any register waits for a new cluster, and brings the view up to date.
+            // Reading any register waits until a new cluster is ready, and refreshes the view.
             let register = self.client.register(1, Bytes::new());
             self.retry(|| register.open()).await?;
         }

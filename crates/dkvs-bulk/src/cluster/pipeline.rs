@@ -1,11 +1,14 @@
-//! Keeps many keys under way: in runs where the cluster may have nothing, and otherwise one by one.
+//! Writes many keys concurrently. A *run* is a batch of writes, each of which applies only if its key has no value.
+//! Short values are tried in a run first. All other keys, and those that a run did not write, are handled *alone*, with
+//! requests of their own.
 //!
 //! ```text
 //!   push ──a short value──> a run ──written──────────────────> next
 //!     └──any other──> waiting <──────┘ not written               ^
 //!                        └──the window has room──> the key alone─┘
 //! ```
-//! A file may have a key twice. The later job then follows the run that has the earlier one, and goes alone after it.
+//! A file may have a key twice. The later job is then a *follower*: it waits for the run that has the earlier job, and
+//! then runs alone.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -20,14 +23,16 @@ use super::{Cluster, Window};
 const RUN_KEYS_MAX: usize = 1_024;
 const RUN_LEN_MAX: usize = 256 << 10;
 
-/// So many runs keep all owners busy, while others wait for their commits.
+/// The most runs in flight. This many keep all owners busy, even while some runs wait for their commits.
 const RUNS_MAX: usize = 8;
 
-/// No job is taken while those that follow runs have this many bytes. Each counts some beside its values.
+/// The pipeline accepts no job while the followers hold this many bytes. Each is charged [`JOB_LEN`] on top of its
+/// values.
 const FOLLOWERS_LEN_MAX: usize = 16 << 20;
 const JOB_LEN: usize = 256;
 
-/// After a run that has written nothing, so many times its keys go alone. The cluster probably has those too.
+/// After a run that has written nothing, this many jobs per key of that run skip runs and are handled alone. The
+/// cluster probably has their keys too.
 const SKIPPED_PER_KEY: usize = 16;
 
 /// The work on one key.
@@ -37,10 +42,10 @@ pub(crate) trait KeyJob {
     /// The bytes of its values.
     fn value_len(&self) -> usize;
 
-    /// Its database, which is `None` for a quorum key or an item, and its key.
+    /// The job's database and key. The database is `None` for a quorum key or an item.
     fn name(&self) -> (Option<u8>, Bytes);
 
-    /// Its change, if the job only has to write a short value to a key that has none.
+    /// The job as a change in a run, if it only has to write a short value to a key that has none.
     fn change(&self) -> Option<RunChange>;
 
     /// The outcome once a run has made that change.
@@ -52,13 +57,13 @@ pub(crate) trait KeyJob {
 
 pub(crate) struct Pipeline<'a, J: KeyJob> {
     cluster: &'a Cluster,
-    /// The run that takes the next key of each database.
+    /// For each database, the run that is being filled.
     open: BTreeMap<Option<u8>, OpenRun<J>>,
     runs: FuturesUnordered<LocalBoxFuture<'a, (Vec<J>, Vec<RunOutcome>)>>,
-    /// The names in open and sent runs, each with the jobs that follow it.
+    /// The keys in open and sent runs, each with its followers.
     followers: HashMap<(Option<u8>, Bytes), Vec<J>>,
     followers_len: usize,
-    /// How many of the next jobs try no run.
+    /// How many of the next jobs are handled alone, without trying a run.
     to_skip: usize,
     written: Vec<J>,
     waiting: VecDeque<(J, RunOutcome)>,
@@ -132,7 +137,7 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
         self.runs.push(outcomes.map(|outcomes| (jobs, outcomes)).boxed_local());
     }
 
-    /// The next job that ends. `None` if only those of open runs are left. Cancel safe.
+    /// Waits for the next job to finish. `None` if only jobs in open runs are left. Cancel safe.
     pub(crate) async fn next(&mut self) -> Option<J::Outcome> {
         loop {
             if let Some(job) = self.written.pop() {

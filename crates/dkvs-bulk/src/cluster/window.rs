@@ -5,10 +5,10 @@ use std::time::Duration;
 /// The maximum of requests in flight. More do not raise the throughput.
 const REQUESTS_MAX: usize = 128;
 
-/// So many reads keep near servers busy. More would only queue in front of other clients' requests.
+/// Enough reads in flight to keep nearby servers busy. More would only queue in front of other clients' requests.
 const NEAR_READS: usize = 32;
 
-/// A distant cluster gets one more read for each such part of its round trip.
+/// The window grows by one read for each such interval in the round trip to a distant cluster.
 const READ_TIME: Duration = Duration::from_micros(50);
 
 /// The initial window. The first answers show how long the values are.
@@ -41,7 +41,7 @@ impl Window {
         self.len = self.len.max(len);
     }
 
-    /// Records how long a read has taken. The quickest has waited for nothing but the network.
+    /// Records a read's latency. The fastest read has not queued, so it measures the network's round trip.
     pub(crate) fn saw_read(&mut self, took: Duration) {
         let on_the_wire = usize::try_from(took.as_micros() / READ_TIME.as_micros()).unwrap_or(REQUESTS_MAX);
         self.requests_max = self.requests_max.min(NEAR_READS.saturating_add(on_the_wire));

@@ -13,10 +13,10 @@ use crate::format::{Content, Holds, RegisterLine, Sibling};
 use crate::large::Payload;
 use crate::{has_expired, now_ms};
 
-/// A longer value gains nothing from a run.
+/// The longest value in a run (a batch of writes). A longer one gains nothing from batching.
 const RUN_VALUE_LEN_MAX: usize = 32 << 10;
 
-/// The change that adds a line in a run. `None` if it has to be written alone.
+/// Converts a line of a file to a change in a run. `None` if it has to be written alone.
 pub(crate) fn change_for(key: &Bytes, holds: &Holds, name: Option<u128>) -> Option<RunChange> {
     match holds {
         Holds::Siblings(values) => {
@@ -30,7 +30,7 @@ pub(crate) fn change_for(key: &Bytes, holds: &Holds, name: Option<u128>) -> Opti
     }
 }
 
-/// What [`put`] does to a key without a value. `name` replaces the one that is derived from the value.
+/// The change in a run that equals [`put`] on a key without a value. `name` overrides the name derived from the value.
 pub(crate) fn put_in_run(key: &Bytes, value: &Sibling, name: Option<u128>) -> Option<RunChange> {
     let Content::Value(bytes) = &value.content else { return None };
     let Sibling { written, expires, .. } = *value;
@@ -39,7 +39,7 @@ pub(crate) fn put_in_run(key: &Bytes, value: &Sibling, name: Option<u128>) -> Op
     fits_run(&new).then(|| RunChange { key: key.clone(), value: Some(new), name: Some(name()) })
 }
 
-/// What [`set`] does to a register without a value.
+/// The change in a run that equals [`set`] on a register without a value.
 pub(crate) fn set_in_run(
     key: &Bytes,
     kind: Kind,
@@ -75,7 +75,7 @@ pub(crate) fn put(cluster: &Cluster, key: &Bytes, value: &Sibling) -> Put {
     }
 }
 
-/// Makes a quorum key a collection that merges. Returns `false`, and changes nothing, if it has a value.
+/// Creates a collection that merges at a quorum key. Returns `false`, and changes nothing, if the key has a value.
 pub(crate) async fn create_collection(
     cluster: &Cluster,
     key: &Bytes,
@@ -93,7 +93,7 @@ pub(crate) async fn store_collection(
     edit(cluster, key, Command::Store { value: Some(value), ttl_ms: None }).await.map(drop)
 }
 
-/// Runs a command that is harmless if it runs twice.
+/// Runs a command on a key that merges. The command must be idempotent, because it is retried.
 async fn edit(cluster: &Cluster, key: &Bytes, command: Command) -> Result<Reply, Error> {
     let key = cluster.client.merging(key.clone()).durability(cluster.durability);
     let commands = [command];

@@ -1,4 +1,4 @@
-//! `backup`: an export that reads with a strict quorum, is checksummed, and always begins anew.
+//! `backup`: an export that reads with a strict quorum, is checksummed, and is never resumed.
 
 use std::io::Write;
 use std::path::Path;
@@ -20,7 +20,8 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// It has every write that was acknowledged before `started`, if the reads of `cluster` find all writes.
+    /// Prepares a backup. It will contain every write acknowledged before `started`, provided that the read quorum of
+    /// `cluster` overlaps every write's quorum.
     pub async fn of(cluster: Cluster, accepts_minority: bool, started: WallMs) -> Result<Self, Error> {
         let redis_db0 = Some(cluster.client.redis_db0().name().into());
         let export = Export::of(cluster, accepts_minority, "backup").await?;
@@ -29,7 +30,7 @@ impl Backup {
     }
 
     pub async fn to_stdout(&self, stdout: &mut dyn Write) -> Result<(), Error> {
-        // Other operations succeed when their reader closes the pipe, but half a backup is none.
+        // Other operations succeed when their reader closes the pipe, but a partial backup is useless.
         let failed = |error| Error::File { path: "stdout".into(), error };
         let write = |bytes: &[u8]| stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(failed);
         note(&self.save(write).await?.words);

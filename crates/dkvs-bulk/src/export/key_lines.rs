@@ -1,4 +1,4 @@
-//! The lines of keys that an export has read, with what its report counts.
+//! The lines of keys that an export has read, with the counts for its report.
 
 use dkvs::Got;
 use dkvs::register::{Kind, Versioned};
@@ -9,10 +9,10 @@ use crate::format::line;
 /// The lines of one or more keys, or one line of a large collection.
 pub(super) struct KeyLines {
     pub(super) bytes: Vec<u8>,
-    /// How many keys end in these lines. A part of a collection that others follow ends none.
+    /// The number of keys that these lines complete. Only the last part of a collection completes its key.
     pub(super) keys: u64,
     pub(super) with_siblings: u64,
-    /// Whether the first line is that of a stream.
+    /// Whether the first line holds a stream.
     pub(super) is_stream: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Reads a section from several owners at once, and makes its lines.
+//! Reads a section (one kind of keys) from several owners concurrently, and formats its lines.
 //!
 //! The partitions are cut into *slices* of a few pages. Each *lane* reads one slice at a time. A file has its keys in
 //! order, so the lines of later slices wait in short queues.
@@ -17,7 +17,7 @@ use crate::format::Section;
 
 const LANES: usize = 4;
 
-/// A lane waits once it is so many pages ahead. A slice should have about half as many.
+/// The pages that a lane may buffer before it waits. A slice should have about half as many.
 const PAGES_AHEAD_MAX: usize = 8;
 
 const FIRST_SLICE_PARTITIONS: u16 = 64;
@@ -34,7 +34,7 @@ pub(super) struct Lanes {
     section: Section,
     idle: Vec<RunReader>,
     busy: VecDeque<Lane>,
-    /// The first partition that no lane has taken.
+    /// The first partition that is not yet assigned to a lane.
     next: Option<Partition>,
     slice_partitions: u16,
     /// How many partitions lie before the slice that is being returned.
@@ -93,7 +93,7 @@ impl Lanes {
     }
 }
 
-/// Ends early after an error, or once nobody takes its pages.
+/// Sends the pages of one slice. Ends early after an error, or once the receiver is dropped.
 async fn read_slice(
     mut reader: RunReader,
     section: Section,
@@ -130,7 +130,7 @@ fn pieces_of(section: Section, keys: Vec<(Bytes, RunValue)>) -> Result<Vec<Piece
         };
         match (lines, pieces.last_mut()) {
             (None, _) => {}
-            // The format is raised right before the first stream, so a stream begins a piece.
+            // The format is raised right before the first stream, so each stream starts a new piece.
             (Some(lines), Some(Piece::Lines(before))) if !lines.is_stream => before.append(&lines),
             (Some(lines), _) => pieces.push(Piece::Lines(lines)),
         }

@@ -41,15 +41,15 @@ pub struct Export {
     cluster: Cluster,
     /// The sections that have keys.
     sections: Vec<Section>,
-    /// Whether the export goes on without a majority, and cannot tell which databases have registers.
+    /// Whether the export proceeds without a majority, and so cannot know which databases have registers.
     registers_left_out: bool,
-    /// Whether it has the copies of one server, and reads no quorum.
+    /// Whether the export reads one server's own copies instead of a quorum.
     is_of_server: bool,
-    /// Whether some collection is known to take several lines.
+    /// Whether some collection is known to need several lines.
     has_parts: bool,
 }
 
-/// What a page, or the first read of a key, has found.
+/// The result of reading a key, from a page of the listing or with a first get.
 enum FirstRead {
     /// `None` if the key was deleted since its page was read.
     Whole(Option<KeyLines>),
@@ -61,7 +61,7 @@ enum FirstRead {
 #[derive(Default, Serialize)]
 struct Exported {
     ok: bool,
-    /// Keys that this run has written. An interrupted run before may have written others.
+    /// The keys that this run has written. An earlier, interrupted run may have written others.
     keys: u64,
     with_siblings: u64,
     /// Items among the keys.
@@ -75,7 +75,7 @@ struct Exported {
 }
 
 impl Export {
-    /// The copies on the only server of `cluster`, which may be one of a larger ring.
+    /// Prepares an export of the copies on the only server of `cluster`, which may belong to a larger ring.
     pub async fn of_server(cluster: Cluster) -> Result<Self, Error> {
         let mut sections = vec![Section::Keys];
         if has_item_copies(&cluster).await? {
@@ -84,7 +84,8 @@ impl Export {
         Ok(Self { cluster, sections, registers_left_out: true, is_of_server: true, has_parts: false })
     }
 
-    /// With `accepts_minority` it leaves out registers that have no majority. `op` names the operation in remarks.
+    /// Prepares an export of the whole cluster. If `accepts_minority` is set and there is no majority, registers are
+    /// left out. `op` names the operation in notes.
     pub async fn of(cluster: Cluster, accepts_minority: bool, op: &str) -> Result<Self, Error> {
         let databases = match cluster.databases_in_use().await {
             Ok(databases) => Some(databases),
@@ -116,7 +117,7 @@ impl Export {
         Ok(Self { cluster, sections, registers_left_out, is_of_server: false, has_parts })
     }
 
-    /// On a terminal the lines take the place of the progress bar.
+    /// Writes the export to stdout. On a terminal the progress bar is hidden, because the lines appear there.
     pub async fn to_stdout(&self, stdout: &mut dyn Write, is_terminal: bool) -> Result<(), Error> {
         let write = |line: &[u8]| stdout.write_all(line).map_err(Error::Stdout);
         let exported = self.run(&self.header(now_ms()), Cursor::FIRST, is_terminal, write).await?;
@@ -125,7 +126,7 @@ impl Export {
         Ok(())
     }
 
-    /// Resumes a recent export that was interrupted.
+    /// Writes the export to a file. Resumes a recent export that was interrupted.
     pub async fn to_file(&self, path: &Path) -> Result<Report<impl Serialize>, Error> {
         let now = now_ms();
         let header = self.header(now);
@@ -236,7 +237,7 @@ async fn read_all(
     let mut has_pages = true;
     let mut waiting = Vec::new().into_iter();
     let mut in_flight = FuturesOrdered::new();
-    // Reads that were completed early, because nothing polls them during that of a large collection.
+    // `ended` holds reads that were completed early, because nothing polls them while a large collection is read.
     let mut ended = VecDeque::new();
     let mut window = Window::new();
     loop {
@@ -273,7 +274,7 @@ async fn read_all(
     }
 }
 
-/// Reads a key that its page has not settled, and tells how long that took.
+/// Reads a key that its page has left unsettled, and returns the read's latency too.
 async fn complete(
     cluster: &Cluster,
     db: Option<u8>,

@@ -15,7 +15,7 @@ use crate::format::{Cursor, Header, Line, line};
 /// Bytes that are read at a time, from the end of the file. The amount doubles while it holds no whole line.
 const TAIL_LEN: u64 = 1 << 20;
 
-/// No export has such a long line. One that ends with it begins anew.
+/// No export has a line this long. If the file ends with one, the export starts over.
 const TAIL_LEN_MAX: u64 = 1 << 29;
 
 /// The longest interruption after which an export resumes.
@@ -36,7 +36,7 @@ pub(super) struct ResumePoint {
 impl ResumePoint {
     pub(super) const BEGINNING: Self = Self { len: 0, from: Cursor::FIRST, started: None };
 
-    /// Whether the export is recent enough to resume, given its file's mtime. A start in the future does not count.
+    /// Whether the export is recent enough to resume, given its file's mtime. A start time in the future is not recent.
     pub(super) fn is_recent(&self, modified: WallMs, now: WallMs) -> bool {
         let age = self.started.and_then(|started| now.checked_sub(started));
         age.is_some_and(|age| age <= AGE_MS_MAX) && now.abs_diff(modified) <= PAUSE_MS_MAX
@@ -80,12 +80,12 @@ pub(super) fn resume_point(file: &mut File, header: &Header) -> io::Result<Resul
             return Ok(Ok(ResumePoint { len: end, from, started }));
         }
     }
-    // All whole lines are of one partition, or there is none.
+    // The file has no whole line, or all its lines are of one partition.
     Ok(Ok(ResumePoint::BEGINNING))
 }
 
-/// Whether the first line of a file, which cannot be changed, also holds for the export that would go on with it. A
-/// restore deletes what a file lacks, so the line must not claim keys that this export leaves out.
+/// Whether the file's header, which cannot be changed, is also true of the export that would resume the file. A restore
+/// deletes what a file lacks, so the header must not claim keys that this export leaves out.
 fn describes_rest(first: &Header, rest: &Header) -> bool {
     let scope = |it: &Header| [it.registers_left_out, it.may_lack_keys, it.with_items, it.with_bundles];
     first.format >= rest.format && scope(first) == scope(rest)
@@ -95,13 +95,13 @@ fn describes_rest(first: &Header, rest: &Header) -> bool {
 struct LinesBackward<'a> {
     file: &'a mut File,
     start: u64,
-    /// The last bytes before the lines that were returned, and their offset.
+    /// The buffered bytes before the lines returned so far. `tail_start` is their offset in the file.
     tail: Vec<u8>,
     tail_start: u64,
 }
 
 impl LinesBackward<'_> {
-    /// A line, and the offset of its end.
+    /// Returns the previous line, and the offset of its end.
     fn previous(&mut self) -> io::Result<Option<(Vec<u8>, u64)>> {
         let end = self.tail_start + self.tail.len() as u64;
         while end > self.start && end - self.tail_start < TAIL_LEN_MAX {

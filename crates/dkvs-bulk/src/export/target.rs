@@ -18,7 +18,7 @@ use crate::{now_ms, wall_ms};
 /// The suffix of an unfinished export.
 const PARTIAL: &str = ".partial";
 
-/// Most symbolic links in a row, as in Linux.
+/// The most symbolic links that are followed in a chain, as in Linux.
 const LINKS_MAX: usize = 40;
 
 /// Extensions that promise a format which an export does not write.
@@ -132,7 +132,7 @@ impl Target {
     }
 }
 
-/// Whether the name asks for gzip. Fails if it asks for a format that the file would not have.
+/// Whether the file name implies gzip. Fails if it implies a format that an export does not write.
 fn is_gzip(path: &Path) -> Result<bool, Error> {
     let extension = extension(path);
     if OTHER_FORMATS.contains(&extension.as_str()) {

@@ -20,14 +20,14 @@ const BLOCK_LEN: usize = 1 << 20;
 /// Longest line. The values of a key have up to 64 MiB, and JSON makes text at most twice as long.
 const LINE_LEN_MAX: usize = 256 << 20;
 
-/// The least by which a block grows for the rest of its last line.
+/// The minimum growth of a block that needs room for the rest of its last line.
 const LINE_REST_LEN: usize = 4 << 10;
 
 /// A backup or an export, opened for reading.
 pub struct Input {
-    /// Its name in messages.
+    /// The name for messages.
     pub(crate) name: String,
-    /// Only a regular file has one.
+    /// The size in bytes. Only a regular file has one.
     pub(crate) size: Option<u64>,
     /// `None` for stdin.
     pub(crate) file: Option<File>,
@@ -124,7 +124,7 @@ fn read_lines(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
     let mut lines = reader.fill_buf()?.to_vec();
     reader.consume(lines.len());
     if !lines.ends_with(b"\n") {
-        // A vector that doubles would ask for twice the limit.
+        // The vector grows by bounded increments, because doubling would allocate twice the limit.
         let mut is_within_line = true;
         while is_within_line && lines.len() <= LINE_LEN_MAX {
             let more = (lines.len() / 2).clamp(LINE_REST_LEN, LINE_LEN_MAX / 8);

@@ -5,9 +5,9 @@
 //!   gzip member   comment "dkvs crc32 1a2b3c4d"    empty: the trailer, with the CRC of all bytes before it
 //! ```
 //!
-//! The checksum of gzip covers neither its header nor its padding bits. The trailer covers those too, and every reader
-//! of gzip skips it. A file counts as a backup if it has either comment, so one changed byte cannot make it pass for a
-//! compressed export, which has no trailer.
+//! The checksum of gzip covers neither its header nor its padding bits. The trailer covers those too, and every gzip
+//! reader skips it. A file is treated as a backup if it has either comment, so one changed byte cannot make it pass for
+//! a compressed export, which has no trailer.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ pub(crate) struct BackupWriter {
     crc: Crc,
 }
 
-/// Passes a file's bytes on. At the end of a backup it fails unless the trailer fits.
+/// A reader that verifies the checksum. At the end of a backup it fails unless the trailer matches.
 pub(super) struct Checked<R> {
     reader: R,
     head: Vec<u8>,
@@ -55,7 +55,7 @@ impl BackupWriter {
         Self { header: [HEADER, MARK, b"\0"].concat(), deflater: Deflater::new(), crc: Crc::new() }
     }
 
-    /// Takes lines, and returns the next bytes of the file. Mostly there are none.
+    /// Compresses lines, and returns the next bytes of the file. Most calls return none.
     pub(crate) fn pack(&mut self, lines: &[u8]) -> Vec<u8> {
         let mut packed = std::mem::take(&mut self.header);
         packed.append(&mut self.deflater.push(lines));

@@ -1,6 +1,7 @@
 //! Reads the keys of a backup or an export, and fails unless the file is whole.
 //!
-//! A restore deletes what the file lacks. So the keys end only after the last line and all checksums have been seen.
+//! A restore deletes what the file lacks. So the end of the keys is reported only after the last line and all checksums
+//! have been verified.
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::terminal::one_line;
 
 const OTHER_COPY: &str = "Use another copy, or an older backup";
 
-/// A quorum key, an item or a register. Exports and listings have them in this order.
+/// The name of a quorum key, an item or a register. Names sort in the order of exports and listings.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Name {
     cursor: Cursor,
@@ -40,7 +41,7 @@ pub(crate) struct Contents {
     joiner: Joiner,
     header: Option<Header>,
     has_ended: bool,
-    /// What is wrong with a line. The rest is still read, because a wrong checksum would explain it better.
+    /// The first error in a line. The rest of the file is still read, because a wrong checksum would explain it better.
     mistake: Option<String>,
     has_checksum: Arc<AtomicBool>,
 }
@@ -54,7 +55,7 @@ impl Name {
         self.cursor.section
     }
 
-    /// Whether it may follow `other` in a file. The keys of a bundle may have any order.
+    /// Whether this name may follow `other` in a file. The keys of a bundle may have any order.
     pub(crate) fn may_follow(&self, other: &Self) -> bool {
         self > other || (self.section().is_bundle() && self.section() == other.section())
     }
@@ -91,7 +92,7 @@ impl Contents {
                     Err(error) => self.reject(error)?,
                 }
             }
-            // The next block is mostly ready. Without a yield, requests would stall and Ctrl-C go unnoticed.
+            // The next block is usually ready. Without a yield, requests would stall and Ctrl-C would go unnoticed.
             tokio::task::yield_now().await;
             match self.blocks.recv().await {
                 Some(Ok(block)) => {
@@ -104,7 +105,7 @@ impl Contents {
         }
     }
 
-    /// Takes an error of the last line. After a mistake, the next read fails.
+    /// Records an error in the line last read. If the line is invalid, the next read fails.
     pub(crate) fn reject(&mut self, error: InputError) -> Result<(), Error> {
         match error {
             InputError::Invalid(reason) => {
@@ -143,7 +144,7 @@ impl Contents {
         if line.is_empty() {
             return Ok(None);
         }
-        // `None` is a part before the last, or raises the format. It may stand only where a key may.
+        // `None` means a part before the last, or a line that raises the format. Both are valid only where a key is.
         let line = self.joiner.read(line)?;
         match (line, self.header.is_some(), self.has_ended) {
             (Some(Line::Start(header)), false, _) => self.header = Some(header),

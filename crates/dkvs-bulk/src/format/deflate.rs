@@ -1,7 +1,7 @@
-//! Compresses one member of gzip on several cores.
+//! Compresses one gzip member on several cores.
 //!
-//! Each piece of the text is compressed alone, and ends on a byte boundary without a final block. So the pieces in a
-//! row are one stream of deflate, as in pigz.
+//! Each piece of the text is compressed independently, and ends on a byte boundary without a final block. So the
+//! concatenated pieces form one deflate stream, as in pigz.
 
 use std::collections::VecDeque;
 use std::num::NonZero;
@@ -16,7 +16,7 @@ const PIECE_LEN: usize = 1 << 20;
 /// More threads would only wait for the cluster.
 const THREADS_MAX: usize = 8;
 
-/// The end of the empty block with which a flush fills the last byte.
+/// The last bytes of the empty block that a sync flush writes to reach a byte boundary.
 const FLUSH_END: [u8; 4] = [0, 0, 0xff, 0xff];
 
 /// An empty block that ends the stream.
@@ -33,7 +33,7 @@ pub(super) struct Deflater {
 
 enum Piece {
     InThread(JoinHandle<(Vec<u8>, Crc)>),
-    /// The system has refused a thread, so the caller's has to compress this text.
+    /// No thread could be spawned, so the calling thread has to compress this text.
     Waiting(Arc<Vec<u8>>),
 }
 
@@ -43,7 +43,7 @@ impl Deflater {
         Self { text: Vec::new(), under_way: VecDeque::new(), threads, crc: Crc::new() }
     }
 
-    /// Takes text, and returns the next compressed bytes. It waits for them only while all threads are busy.
+    /// Adds text, and returns the next compressed bytes. Blocks only while all threads are busy.
     pub(super) fn push(&mut self, text: &[u8]) -> Vec<u8> {
         self.text.extend_from_slice(text);
         if self.text.len() < PIECE_LEN {
@@ -87,7 +87,7 @@ impl Deflater {
 fn compress(text: &[u8]) -> (Vec<u8>, Crc) {
     let mut crc = Crc::new();
     crc.update(text);
-    // A flush is lost if the output fills up meanwhile. No byte takes more than nine bits, so there is room for all.
+    // The flush is incomplete if the output fills up. No byte needs more than nine bits, so this capacity is enough.
     let mut packed = Vec::with_capacity(2 * text.len() + 1_024);
     let mut compressor = Compress::new(Compression::fast(), false);
     compressor.compress_vec(text, &mut packed, FlushCompress::Sync).expect("any bytes can be compressed");

@@ -20,7 +20,7 @@ pub(crate) const FORMAT_PARTS: u32 = 4;
 /// The format that adds the databases 16 to 31.
 const FORMAT_BUNDLES: u32 = 5;
 
-/// The format that adds streams. An export [raises](Header::raised_to) its format when it meets the first.
+/// The format that adds streams. An export [raises](Header::raised_to) its format at the first stream.
 pub(crate) const FORMAT_STREAMS: u32 = 6;
 
 /// The format, the cluster and the time of an export.
@@ -37,19 +37,21 @@ pub(crate) struct Header {
     /// Whether the cluster had no majority. The file then says nothing about registers, and a restore keeps them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) registers_left_out: bool,
-    /// Whether it read from too few owners to find every write. A restore then keeps quorum keys that it lacks.
+    /// Whether the export read from too few owners to find every write. A restore then keeps the quorum keys that the
+    /// file lacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) may_lack_keys: bool,
-    /// Whether it has looked for items. Otherwise a restore keeps those that it lacks: older clients do not see them.
+    /// Whether the export has searched for items, which older clients do not see. If not, a restore keeps the items
+    /// that the file lacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) with_items: bool,
-    /// The same for bundles.
+    /// Whether the export has searched for bundles. If not, a restore keeps the bundles that the file lacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) with_bundles: bool,
     /// The mode of Redis database 0, in a backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) redis_db0: Option<String>,
-    /// Whether the line stands within an export, and only raises its format.
+    /// Whether the line is in the middle of an export, and only raises its format.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) continues: bool,
 }
@@ -68,9 +70,9 @@ impl Header {
         Self { format, ring: ring.id().to_string(), servers, started: Some(started), ..Self::default() }
     }
 
-    /// A line for the middle of the export, at which clients stop that do not know `format`.
+    /// A header for the middle of the export. Clients that do not know `format` stop there.
     ///
-    /// Listings do not tell types. So the first line could name streams only after a read of all registers.
+    /// Listings do not include types. So the first line could announce streams only after a read of all registers.
     pub(crate) fn raised_to(&self, format: u32) -> Self {
         Self { format, ring: self.ring.clone(), continues: true, ..Self::default() }
     }

@@ -1,23 +1,25 @@
 //! Bounds what a line costs to parse, and to quote in an error.
 //!
-//! A line may have 256 MiB, from a gzip of 250 kB. Parsed JSON takes up to a hundred times its text, and serde's errors
-//! quote whole strings. So one pass, which allocates nothing, first refuses lines that no export has.
+//! A line may have 256 MiB, from a gzip of 250 kB. Parsed JSON needs up to a hundred times the memory of its text, and
+//! serde's errors quote whole strings. So one pass, which allocates nothing, first rejects lines that no export could
+//! contain.
 
 use dkvs::register::{ELEMENT_LEN_MAX, VALUE_LEN_MAX};
 
-/// Commas, brackets and braces. An element of a collection takes 4 bytes of a register or more, and has two of these.
+/// The most commas, opening brackets and opening braces in a line. An element of a collection has two of these marks,
+/// and occupies at least 4 bytes of a register.
 const MARKS_MAX: usize = VALUE_LEN_MAX / 2 + 1_024;
 
-/// The same in a line with an entry of a stream, which may consist of short fields.
+/// The most marks in a line with a stream's entry, which may consist of many short fields.
 const STREAM_MARKS_MAX: usize = MARKS_MAX + ELEMENT_LEN_MAX / 2;
 
-/// A string other than a value. JSON may write a byte of an element as `\u0000`.
+/// The longest JSON string other than a value. JSON may write a byte of an element as `\u0000`.
 const STRING_LEN_MAX: usize = 6 * ELEMENT_LEN_MAX;
 
-/// An error keeps so many characters of its start, and as many of its end.
+/// A long error keeps this many characters of its start, and as many of its end.
 const QUOTED_MAX: usize = 300;
 
-/// Refuses a line with too many parts, or with a long string that is no value.
+/// Rejects a line with too many marks, or with a long string that is not a value.
 pub(super) fn check(line: &[u8]) -> Result<(), String> {
     if line.len() <= MARKS_MAX {
         return Ok(());

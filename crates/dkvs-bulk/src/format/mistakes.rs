@@ -1,4 +1,4 @@
-//! Says why a line is not one of an export.
+//! Explains to the user why a line is not a valid line of an export.
 
 /// Names the format of a line that does not begin like an object.
 pub(super) fn other_format(line: &[u8]) -> &'static str {

@@ -6,7 +6,8 @@
 //!   or stdin  backup       split               long key  file is whole
 //! ```
 //!
-//! An import takes any lines, so it uses neither `checksum` nor `contents`. Every later release must read these files.
+//! An import accepts any sequence of lines, so it uses neither `checksum` nor `contents`. Every later release must read
+//! these files.
 
 pub(crate) mod line;
 

@@ -1,10 +1,10 @@
-//! A collection above 1 MiB takes several lines of an export, so that no line is hard to parse.
+//! A collection above 1 MiB is split into *parts*, one line each, so that no line is expensive to parse.
 //!
 //! ```text
 //!   {"db":1,"key":"l","type":"list","part":[1,2],"elements":["a","b"],"version":N}
 //!   {"db":1,"key":"l","type":"list","part":[2,2],"elements":["c"],"version":N}
 //! ```
-//! The lines follow each other, and count only as a whole.
+//! The parts must be consecutive, and are valid only if all are present.
 
 use dkvs::Bytes;
 use dkvs::register::{COLLECTION_LEN_MAX, Kind, VALUE_LEN_MAX};
@@ -34,7 +34,7 @@ enum Joined {
     Stream(Box<StreamCollector>),
 }
 
-/// Fails if two parts of a large collection have the same name. That takes too long for [`Joiner::read`].
+/// Fails if a large collection has a field or member twice. This check is too slow for [`Joiner::read`].
 pub(crate) async fn check_names(key: &[u8], holds: &Holds) -> Result<(), InputError> {
     if let Holds::Register(register) = holds
         && register.value.has_repeats().await?
@@ -83,7 +83,7 @@ impl Joiner {
         }
     }
 
-    /// Fails within a collection.
+    /// Fails if a collection still lacks parts.
     pub(crate) fn check_end(&self) -> Result<(), String> {
         match &self.unfinished {
             Some(Unfinished { key, .. }) => Err(format!(

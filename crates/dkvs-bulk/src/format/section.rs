@@ -1,16 +1,16 @@
-//! The kinds of keys that bulk operations take one after another.
+//! Sections: the kinds of keys that bulk operations process one after another.
 
 use dkvs::register::BUNDLES;
 use dkvs::{Listing, Partition};
 use dkvs_core::item::has_mark;
 
-/// Files and listings have them in this order.
+/// A kind of keys. Files and listings have the sections in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Section {
     Keys,
-    /// Their keys are their encoded names, and they are read and written like quorum keys.
+    /// Items, whose keys are their encoded names. They are read and written like quorum keys.
     Items,
-    /// From database 16 on they are the keys of a [bundle](crate::bundle), which no listing has.
+    /// The registers of a database. From database 16 on, the keys of a [bundle](crate::bundle), which listings omit.
     Registers(u8),
 }
 
@@ -19,7 +19,7 @@ impl Section {
         if has_mark(key) { Self::Items } else { Self::Keys }
     }
 
-    /// The database, if they are registers.
+    /// The database, for a section of registers.
     pub(crate) fn db(self) -> Option<u8> {
         if let Self::Registers(db) = self { Some(db) } else { None }
     }
@@ -28,7 +28,7 @@ impl Section {
         self.db().is_some_and(|db| BUNDLES.contains(&db))
     }
 
-    /// Where a key stands in the section. A bundle counts as one partition, so no export resumes within it.
+    /// The key's partition within the section. A bundle is treated as one partition, so no export resumes within it.
     pub(crate) fn partition_of(self, key: &[u8]) -> Partition {
         if self.is_bundle() { Partition::new(0) } else { Partition::of_key(key) }
     }

@@ -1,4 +1,4 @@
-//! Bytes in a [line](super::line): text in one field, or base64 in its twin.
+//! Bytes in a [line](super::line): text in the field `NAME`, or base64 in the field `NAME_base64`.
 
 use std::borrow::Cow;
 

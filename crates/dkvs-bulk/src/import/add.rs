@@ -1,6 +1,6 @@
 //! Writes what the cluster lacks of an imported key.
 //!
-//! A short value is first tried in a run, which writes it if the key has none.
+//! A short value is first tried in a run: a batch of writes, each of which applies only if its key has no value.
 //!
 //! Otherwise the key is read. A value that the cluster has with the same timestamp is skipped, so importing a line
 //! is idempotent. The other values are written with an empty context, and become siblings. The only thing replaced is
@@ -38,7 +38,7 @@ pub(super) enum Added {
     Taken,
 }
 
-/// The values to write, and whether they replace the deletions that the cluster has.
+/// The values to write, and whether they replace the key's tombstones.
 #[derive(Debug, PartialEq, Eq)]
 struct Missing {
     values: Vec<Sibling>,
@@ -113,7 +113,7 @@ async fn add_siblings(cluster: &Cluster, key: &Bytes, mut values: Vec<Sibling>) 
     }
     let got = cluster.get(key).await?;
     if got.is_merged() {
-        // A counter would add its shares to a sibling.
+        // A put cannot add a sibling here: a counter would add its shares to it.
         let is_same =
             |value: &Sibling| got.latest().is_some_and(|sum| value.content == Content::Value(sum.clone()));
         return if values.iter().all(is_same) { Ok(Added::Known) } else { Err(no_siblings()) };
@@ -163,14 +163,14 @@ async fn add_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Res
         cluster.require_long_values().await?;
     }
     let register = cluster.client.register(db, key.clone());
-    // The condition would fail only after the upload.
+    // This read saves an upload: `if_absent` would fail only after it.
     if matches!(value, Payload::Large(_)) && cluster.retry(|| fetch(&register)).await?.is_some() {
         return Ok(Added::Taken);
     }
     let write = async || match set(&register, kind, &value, expires).await?.if_absent().above(version).await {
         Ok(_) => Ok(Added::Register),
         Err(RegisterError::Conflict { .. }) => Ok(Added::Taken),
-        // The server would blame the client's clock.
+        // The server's own message would blame the client's clock.
         Err(RegisterError::Failed(dkvs::Error::Refused { .. })) if version > time_at(now) => {
             let seconds = (version - time_at(now)) / time_at(1_000);
             Err(Error::refusal(format!(
@@ -225,7 +225,7 @@ fn missing(mut values: Vec<Sibling>, found: &[Version]) -> Missing {
     values.retain(|value| {
         !take(&|version| value.is_equal(version) && value.written.is_none_or(|time| time == version.written))
     });
-    // A server replaces a timestamp from its future by its own time.
+    // A server replaces a timestamp in its future with its own time, so an earlier timestamp also matches.
     values.retain(|value| !take(&|version| value.is_equal(version) && value.written > Some(version.written)));
     Missing { values, replaces: false }
 }

@@ -51,7 +51,7 @@ pub async fn import(cluster: &Cluster, input: Input) -> Result<Report<impl Seria
 
 async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error> {
     let begun = Instant::now();
-    // A list of servers from a file does not tell whether they take runs. If none answers, the first key reports that.
+    // Only the view says whether the servers support runs. If no server answers, the first key reports that.
     let _ = cluster.client.refresh().await;
     let name = input.name.clone();
     let mut progress = Progress::new(input.size);
@@ -117,7 +117,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
             pipeline.push(AddJob { key, holds });
             progress.update(read, || format!("{} keys", grouped(imported.keys)));
         }
-        // A pipe may be silent for long.
+        // The open runs are sent now, because a pipe may deliver nothing for a long time.
         pipeline.flush();
     };
     // Drain after a bad line too, so that the error can say what was imported.
@@ -155,7 +155,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     Ok(imported)
 }
 
-/// `None` for a line that is kept for later.
+/// Parses a line. `None` if it is kept for later, as a part of a collection or a key of a bundle.
 async fn read_line(
     joiner: &mut Joiner,
     bundles: &mut BundleLines,
@@ -173,7 +173,7 @@ async fn read_line(
     }
 }
 
-/// The error for a malformed line, before which so many keys were imported.
+/// The error for a malformed line, before which `keys` keys were imported.
 fn bad_file(name: &str, number: u64, reason: &str, keys: u64) -> Error {
     let before = match keys {
         0 => "Nothing was imported".into(),
@@ -195,7 +195,7 @@ fn unreadable(error: &io::Error) -> String {
     }
 }
 
-/// Says so if the mode of Redis database 0 hides keys of the file from Redis clients.
+/// Warns if the mode of Redis database 0 hides keys of the file from Redis clients.
 async fn note_hidden(cluster: &Cluster, modes: &[Db0]) {
     if modes.is_empty() || cluster.client.refresh().await.is_err() {
         return;

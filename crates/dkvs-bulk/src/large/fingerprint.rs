@@ -1,4 +1,4 @@
-//! Tells whether two collections are equal, without holding either.
+//! Fingerprints, which compare two collections without holding either in memory.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::OnceLock;
@@ -6,10 +6,10 @@ use std::sync::OnceLock;
 use dkvs::register::Kind;
 use dkvs_commands::{Element, StreamDecoder, StreamElement};
 
-/// It is random, so nobody can write a collection that a restore would take for that of its backup.
+/// A random salt, so that nobody can craft a collection that a restore would mistake for the one in its backup.
 static SALT: OnceLock<u64> = OnceLock::new();
 
-/// The sum of the elements' hashes. Their order counts only in a list and in a hash.
+/// The sum of the elements' hashes. The order of elements matters only in a list and in a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint {
     pub(super) kind: Kind,
@@ -17,8 +17,8 @@ pub(crate) struct Fingerprint {
     sum: u64,
 }
 
-/// Makes a fingerprint from stored elements. A stream is decoded, so that neither the layout of its records nor the
-/// order of its groups counts.
+/// Computes a fingerprint from stored elements. A stream is decoded first, so that neither the layout of its records
+/// nor the order of its groups matters.
 pub(super) struct Fingerprinter {
     pub(super) fingerprint: Fingerprint,
     decoder: StreamDecoder,
@@ -31,7 +31,7 @@ impl Fingerprint {
         Self { kind, count: 0, sum: 0 }
     }
 
-    /// That of an encoded collection. A string counts as one element.
+    /// The fingerprint of an encoded collection. A string is treated as one element.
     pub(crate) fn of_flat(kind: Kind, bytes: &[u8]) -> Self {
         let mut hasher = Fingerprinter::new(kind);
         let elements = if kind == Kind::STRING { None } else { Element::all_of(kind, bytes) };
@@ -42,7 +42,7 @@ impl Fingerprint {
         hasher.fingerprint
     }
 
-    /// All of it in one number.
+    /// The whole fingerprint, hashed to one number.
     pub(crate) fn digest(self) -> u64 {
         hash_of((self.kind.0, self.count, self.sum))
     }
@@ -92,7 +92,8 @@ pub(crate) fn salt() -> u64 {
     *SALT.get_or_init(rand::random)
 }
 
-/// Makes this process's fingerprints comparable with those of an earlier one. Returns `false` if it is too late.
+/// Makes this process's fingerprints comparable with those of an earlier process. Returns `false` if another salt is
+/// already in use.
 pub(crate) fn adopt_salt(earlier: u64) -> bool {
     *SALT.get_or_init(|| earlier) == earlier
 }

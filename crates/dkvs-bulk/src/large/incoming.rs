@@ -11,7 +11,7 @@ use super::fingerprint::Fingerprint;
 use super::sort::{Sorted, Sorter};
 use crate::error::Error;
 
-/// A value on its way into a register.
+/// A value to be stored in a register.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Payload {
     /// A string, or an encoded collection.
@@ -19,7 +19,7 @@ pub(crate) enum Payload {
     Large(Box<Incoming>),
 }
 
-/// A key in Redis, or of a bundle in a file.
+/// A key from Redis, or a bundle's key from a file.
 pub(crate) struct ImportedKey {
     pub(crate) key: Bytes,
     pub(crate) kind: Kind,
@@ -27,18 +27,18 @@ pub(crate) struct ImportedKey {
     pub(crate) expires: Option<WallMs>,
 }
 
-/// How much is kept of a large collection. Each choice allows what those before it allow.
+/// How much is kept of a large collection. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keep {
-    /// To compare it.
+    /// Enough to compare the collection.
     Fingerprint,
-    /// To find a repeated field or member.
+    /// Enough to find a repeated field or member.
     Names,
-    /// To store it.
+    /// Enough to store the collection.
     Elements,
 }
 
-/// Takes the elements of a collection of any size.
+/// Collects the elements of a collection of any size.
 pub(crate) struct Collector {
     kind: Kind,
     keep: Keep,
@@ -76,7 +76,7 @@ pub(crate) struct Incoming {
 }
 
 impl Payload {
-    /// Its bytes as one value.
+    /// The length of its flat encoding.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Flat(bytes) => bytes.len(),
@@ -84,7 +84,7 @@ impl Payload {
         }
     }
 
-    /// Whether it is a string above 8 MiB, or has an element above 1 MiB. An older cluster takes neither.
+    /// Whether this is a string above 8 MiB, or has an element above 1 MiB. An older cluster accepts neither.
     pub(crate) fn needs_long_values(&self) -> bool {
         match self {
             Self::Flat(bytes) => bytes.len() > SHORT_STRING_LEN_MAX,
@@ -111,7 +111,8 @@ impl Payload {
         Ok(reader.has_repeats)
     }
 
-    /// The bytes for a change that follows at once. A large collection is uploaded, and gives its descriptor.
+    /// Returns the bytes to store, in a change that must follow at once. A large collection is uploaded first, and the
+    /// bytes are its descriptor.
     pub(crate) async fn prepare(&self, register: &Register<impl Socket>) -> Result<Bytes, Error> {
         match self {
             Self::Flat(bytes) => Ok(bytes.clone()),
@@ -133,7 +134,7 @@ impl Collector {
         }
     }
 
-    /// The bytes that the elements so far would have as one value.
+    /// The length that the flat encoding of the elements so far would have.
     pub(crate) fn flat_len(&self) -> usize {
         self.flat_len
     }
@@ -153,8 +154,8 @@ impl Collector {
         large.push(element)
     }
 
-    /// `None` if there is no element, or a flat collection has a name twice. For a large one that takes long to tell,
-    /// and is left to [`Payload::has_repeats`].
+    /// Returns the collection. `None` if it has no element, or is flat and has a name twice. For a large collection
+    /// that check is slow, and is left to [`Payload::has_repeats`].
     pub(crate) fn finish(self) -> io::Result<Option<Payload>> {
         let flat_len = self.flat_len;
         let Some(Sorting { keep, fingerprint, ordered, hashed }) = self.large else {
@@ -229,7 +230,7 @@ impl Incoming {
             while let Some(entry) = reader.next()? {
                 upload.push(entry).await?;
             }
-            // Servers do not look into the leaves of an upload.
+            // Servers do not validate the leaves of an upload.
             if reader.has_repeats {
                 return Err(Error::refusal("the collection has a field or member twice"));
             }

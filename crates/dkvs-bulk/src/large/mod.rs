@@ -1,4 +1,4 @@
-//! Collections above 1 MiB, which pass through temporary files, so that their size does not decide the memory.
+//! Collections above 1 MiB. They pass through temporary files, so that memory use does not depend on their size.
 //!
 //! ```text
 //!   a file, or Redis ──> incoming ──> sort, as the tree does ──> upload ──> one change stores the descriptor
@@ -6,8 +6,9 @@
 //!   the cluster ──> outgoing ──> sort a hash by insertion ──> the parts of an export
 //! ```
 //!
-//! Owners keep a tree for only ten seconds after the last request about it. So an upload begins when all elements are
-//! sorted, and a download ends before the first part is written. Neither waits for a pipe, and each can begin anew.
+//! Owners keep a tree pinned for only ten seconds after the last request about it. So an upload begins when all
+//! elements are sorted, and a download ends before the first part is written. Neither waits for a pipe, and each can be
+//! restarted.
 
 mod incoming;
 
@@ -31,7 +32,7 @@ pub(crate) use self::stream_parts::StreamParts;
 /// A long loop yields after this many bytes of entries.
 const STEP_LEN: usize = 1 << 20;
 
-/// Yields now and then in a long loop, so that other requests go on and Ctrl-C is noticed.
+/// Yields periodically in a long loop, so that other requests make progress and Ctrl-C is noticed.
 #[derive(Default)]
 pub(crate) struct Pacer {
     len: usize,

@@ -14,7 +14,7 @@ use crate::error::Error;
 /// A part ends after this many bytes.
 pub(super) const PART_LEN: usize = 512 << 10;
 
-/// What an element counts as, beside its bytes.
+/// The bytes charged for each element on top of its name and value.
 const ELEMENT_LEN: usize = 16;
 
 /// A register's value. By default, only the descriptor of a large collection has been read.
@@ -25,7 +25,7 @@ pub(crate) enum Fetched<L = Box<Download>> {
 
 /// A register's value, compared with the one that it should have.
 pub(crate) struct Found {
-    /// Of a large collection it has the descriptor.
+    /// The stored value. For a large collection, only its descriptor.
     pub(crate) stored: Versioned,
     /// Whether type and content are the same.
     pub(crate) is_equal: bool,
@@ -33,7 +33,7 @@ pub(crate) struct Found {
 
 /// A large collection that was downloaded.
 pub(crate) struct Outgoing {
-    /// Its value is the descriptor.
+    /// The register's state, whose value is the descriptor.
     pub(crate) stored: Versioned,
     pub(super) entries: Sorted,
 }
@@ -42,7 +42,7 @@ pub(crate) struct Outgoing {
 pub(crate) struct Parts<'a> {
     kind: Kind,
     reader: SortedReader<'a>,
-    /// Those of the current part.
+    /// The entries of the current part.
     entries: Vec<Vec<u8>>,
 }
 
@@ -52,7 +52,7 @@ pub(crate) async fn fetch(register: &Register) -> Result<Option<Fetched>, Error>
             Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
             got => return Ok(got?.map(Fetched::Flat)),
         }
-        // It may have shrunk or become a string between the two reads.
+        // The value may have shrunk or become a string between the two reads.
         if let Some(large) = Download::of(register.open().await?)
             && large.flat_len > VALUE_LEN_MAX
             && large.stored.kind != Kind::PAGED_STRING
@@ -62,7 +62,7 @@ pub(crate) async fn fetch(register: &Register) -> Result<Option<Fetched>, Error>
     }
 }
 
-/// Downloads a large collection only if it has the type and the length of the `wanted` one.
+/// Reads a register and compares it with `wanted`. A large collection is downloaded only if its type and length match.
 pub(crate) async fn find(
     register: &Register,
     wanted: Option<(Kind, &Payload)>,
@@ -97,7 +97,7 @@ impl Outgoing {
         Ok(Self::new(large.stored, sorter)?)
     }
 
-    /// Takes the entries of a collection for [`new`](Self::new).
+    /// Returns the sorter that collects a collection's entries for [`new`](Self::new).
     pub(crate) fn sorter(kind: Kind) -> Sorter {
         // Lists, streams and sorted sets come in their order, and a set has none.
         Sorter::new((kind == Kind::HASH).then_some(EntryOrder::Insertion))
@@ -132,7 +132,7 @@ impl Outgoing {
 
 impl Parts<'_> {
     pub(crate) async fn next(&mut self) -> io::Result<Option<impl Iterator<Item = Element<'_>>>> {
-        // Lets other requests go on, and Ctrl-C be noticed.
+        // Yielding lets other requests make progress, and Ctrl-C be noticed.
         yield_now().await;
         self.entries.clear();
         let kind = self.kind;

@@ -1,10 +1,10 @@
 //! An external merge sort of a tree's entries.
 //!
 //! Entries are sorted in memory in *runs*, which follow each other in one temporary file. A reader merges all runs at
-//! once, and holds a buffer and one entry of each. The largest collection has 200, and the largest bundle 1,000.
+//! once, and holds a buffer and one entry of each. The largest collection has 200 runs, and the largest bundle 1,000.
 //!
-//! The file is in `TMPDIR` and has no name. So no other user can open it, and it ends with the process.
-//! Only an import that can be resumed brings a file of its own.
+//! The file is in `TMPDIR` and has no name. So no other user can open it, and it disappears with the process. Only a
+//! resumable import supplies a file of its own.
 
 use std::cell::RefCell;
 use std::cmp::{Ordering, Reverse};
@@ -17,10 +17,11 @@ use std::ops::Range;
 use dkvs_commands::EntryOrder;
 use tempfile::SpooledTempFile;
 
-/// The memory of a run. Sorting one blocks the thread, and must take far less than the ten seconds of a pin.
+/// The memory of a run. Sorting one blocks the thread, and must take far less than the ten seconds for which owners
+/// keep a tree pinned.
 const RUN_LEN_MAX: usize = 32 << 20;
 
-/// So many bytes need no file.
+/// Up to this many bytes stay in memory, without a file.
 const IN_MEMORY_LEN_MAX: usize = 8 << 20;
 
 const BUFFER_LEN: usize = 64 << 10;
@@ -30,7 +31,7 @@ trait Spool: Read + Write + Seek + Debug + Send {}
 impl<T: Read + Write + Seek + Debug + Send> Spool for T {}
 
 pub(crate) struct Sorter {
-    /// Without one, the entries stay as they come.
+    /// The sort order. `None` keeps the entries in arrival order.
     order: Option<EntryOrder>,
     run_len_max: usize,
     /// The entries of the current run.
@@ -80,7 +81,7 @@ impl Sorter {
         Self::with_spool(order, Box::new(SpooledTempFile::new(IN_MEMORY_LEN_MAX)), Vec::new())
     }
 
-    /// Goes on after the runs that [`flush`](Self::flush) has returned for this file.
+    /// Resumes after the runs that [`flush`](Self::flush) has returned for this file.
     pub(crate) fn in_file(
         order: Option<EntryOrder>,
         mut file: File,
@@ -118,7 +119,7 @@ impl Sorter {
         Ok(self.runs.clone())
     }
 
-    /// Returns where the entries since the last call are.
+    /// Sorts and writes the entries since the last call, and returns their byte range in the file.
     pub(crate) fn end_run(&mut self) -> io::Result<Range<u64>> {
         let name = |place: &Place| self.order.map(|order| order.name(&self.bytes[place.bytes.clone()]));
         self.places.sort_unstable_by(|a, b| a.key.cmp(&b.key).then_with(|| name(a).cmp(&name(b))));

@@ -1,7 +1,7 @@
-//! Streams on their way into a cluster.
+//! Collects and validates the elements of a Redis stream for an import or a restore.
 //!
-//! A file or a Redis gives [elements](StreamElement). They become records, which are sorted and stored like the entries
-//! of any other collection. Servers do not look into such a value, so all checks are here.
+//! A file or a Redis supplies [elements](StreamElement). They become records, which are sorted and stored like the
+//! entries of any other collection. Servers do not validate such a value, so all checks are here.
 
 use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::{Element, StreamElement, StreamEncoder};
@@ -10,7 +10,7 @@ use super::fingerprint::Fingerprinter;
 use super::{Collector, Keep, Payload};
 use crate::error::InputError;
 
-/// Takes the elements of a stream of any size.
+/// Collects the elements of a stream of any size.
 pub(crate) struct StreamCollector {
     encoder: StreamEncoder,
     hasher: Fingerprinter,
@@ -29,7 +29,7 @@ impl StreamCollector {
         }
     }
 
-    /// The bytes that the elements so far would have as one value.
+    /// The length that the flat encoding of the elements so far would have.
     pub(crate) fn flat_len(&self) -> usize {
         self.records.flat_len()
     }
@@ -52,7 +52,7 @@ impl StreamCollector {
         self.encoder.finish().map_err(|reason| reason.to_string())?;
         let mut value = self.records.finish()?.expect("a whole stream has the record of its counters");
         if let Payload::Large(large) = &mut value {
-            // Those of the records would depend on their layout.
+            // Both are taken from the elements, because values computed from the records would depend on their layout.
             large.has_long_element = self.has_long_entry;
             large.fingerprint = self.hasher.fingerprint;
         }

@@ -30,9 +30,10 @@ impl<'a> StreamParts<'a> {
         Ok(count)
     }
 
-    /// A long entry gets a part of its own, because its fields alone may be nearly as many as a line can have.
+    /// Returns the next part. A long entry gets a part of its own, because its fields alone may nearly reach a line's
+    /// limit.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<StreamElement>>, Error> {
-        // Lets other requests go on, and Ctrl-C be noticed.
+        // Yielding lets other requests make progress, and Ctrl-C be noticed.
         yield_now().await;
         while let Some(record) = self.records.next()? {
             let decoded = self.decoder.decode(&record).map_err(|_| Error::UnknownType(self.key.clone()))?;

@@ -1,7 +1,7 @@
-//! Decides how many bytes to ask of a Redis at a time.
+//! Decides how many bytes to request from a Redis at a time.
 //!
-//! A reply waits in the memory of Redis until the client has taken it. It counts against `maxmemory`, so that Redis
-//! evicts keys or refuses writes for it. It also counts against `client-output-buffer-limit` and `maxmemory-clients`,
+//! A reply stays in the memory of Redis until the client has read it. It counts against `maxmemory`, so it can make
+//! Redis evict keys or refuse writes. It also counts against `client-output-buffer-limit` and `maxmemory-clients`,
 //! beyond which Redis closes connections.
 
 use super::info::{Info, Settings};
@@ -9,10 +9,10 @@ use super::info::{Info, Settings};
 /// Replies of this length fit into the buffer that Redis has for each connection anyway.
 pub(super) const WINDOW_LEN_MIN: usize = 16 << 10;
 
-/// The window for a Redis that does not tell its memory.
+/// The window for a Redis that does not report its memory.
 const WINDOW_LEN_GUESSED: usize = 256 << 10;
 
-/// Replies may take a third of what is free. The rest is for errors of our estimates, and for other clients.
+/// Replies may use a third of the free memory. The rest is for errors in our estimates, and for other clients.
 const SHARES: usize = 3;
 
 /// Free memory that is not for replies. Redis allocates about 25 kB of statistics at the first call of each command.
@@ -28,22 +28,22 @@ pub(super) struct Budget {
     pub(super) window_len: usize,
     /// The bytes of a reply that cannot be divided, and so has a pipeline to itself.
     pub(super) reply_len_max: usize,
-    /// The bytes beyond which replies evict keys. `None` if Redis does not evict, or does not tell.
+    /// The reply size above which Redis evicts keys. `None` if Redis does not evict, or does not report its memory.
     pub(super) eviction_len: Option<usize>,
-    /// Whether Redis has told its memory.
+    /// Whether Redis has reported its memory.
     pub(super) is_known: bool,
-    /// Whether any reader may make it evict keys.
+    /// Whether Redis is so full that any reader may make it evict keys.
     pub(super) is_exhausted: bool,
-    /// Whether it is so full that it may refuse to queue commands, even reads.
+    /// Whether Redis is so full that it may refuse to queue commands in a transaction, even reads.
     pub(super) refuses_transactions: bool,
 }
 
 impl Budget {
-    /// `memory` is the current section of that name, and `server` has the others.
+    /// `memory` is a fresh `INFO memory`, and `server` has the other sections of `INFO`.
     pub(super) fn new(memory: &Info, settings: &Settings, server: &Info) -> Self {
         let number = |name| memory.number(name).map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         let maxmemory = number("maxmemory");
-        // DKVS reports the limit of a cache on its disk under that name.
+        // A DKVS source reports the disk budget of its caches as `maxmemory`, which replies do not use.
         let is_ignored = memory.text("dkvs_evict_from").is_some()
             || (server.is_replica() && settings.get("replica-ignore-maxmemory") != Some("no"));
         let free = match maxmemory.zip(number("used_memory")) {
@@ -55,7 +55,7 @@ impl Budget {
             .map(|limit| limit.saturating_sub(number("mem_clients_normal").unwrap_or(0)));
         let buffer_max =
             output_limit(settings).into_iter().chain(free_for_clients).min().unwrap_or(usize::MAX);
-        // A Redis that does not evict only refuses writes, and only until we have taken the reply.
+        // A Redis that does not evict only refuses writes, and only until we have read the reply.
         let policy = memory.text("maxmemory_policy").unwrap_or_default();
         let evicts =
             policy != "noeviction" && !(policy.starts_with("volatile") && server.has_only_lasting_keys());

@@ -45,7 +45,7 @@ pub(super) fn of_server(source: &Source) -> Vec<String> {
     caveats
 }
 
-/// The caveat for so many hashes that have fields with expiries.
+/// The caveat for a database in which `hashes` hashes have fields with expiries.
 pub(super) fn of_field_expiries(hashes: u64, database: i64) -> Option<String> {
     (hashes > 0).then(|| {
         format!(

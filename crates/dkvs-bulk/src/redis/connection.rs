@@ -21,7 +21,7 @@ use crate::terminal::note;
 /// Longest wait for a connection, and for a busy Redis. Replies have no timeout, because long values are slow.
 const CONNECT_MAX: Duration = Duration::from_secs(30);
 
-/// The pause before a busy Redis is asked again.
+/// The pause before retrying a busy Redis.
 const BUSY_PAUSE: Duration = Duration::from_millis(250);
 
 /// A Redis server, and the certificates for it.
@@ -40,7 +40,7 @@ pub(super) struct Redis {
 }
 
 impl RedisServer {
-    /// Reads the files. It does not connect yet.
+    /// Reads the TLS files, but does not connect yet.
     pub fn new(url: &RedisUrl, files: &TlsFiles) -> Result<Self, Error> {
         Ok(Self { url: url.clone(), certificates: Certificates::read(files)?.into() })
     }
@@ -91,7 +91,8 @@ impl RedisServer {
 }
 
 impl Redis {
-    /// Hosted services with a single database may refuse `SELECT`, so it is sent only for another one.
+    /// Switches the database. Hosted services with a single database may refuse `SELECT`, so it is sent only if the
+    /// database changes.
     pub(super) async fn select(&mut self, database: i64) -> Result<(), Error> {
         if std::mem::replace(&mut self.peer.url.database, database) == database {
             return Ok(());
@@ -101,7 +102,8 @@ impl Redis {
 
     /// Replaces the connection by one to the same address and database.
     pub(super) async fn reconnect(&mut self) -> Result<(), Error> {
-        // Redis frees its replies and its place among `maxclients`. It may have closed it already.
+        // Closing lets Redis free our replies and our slot in `maxclients`. Redis may have closed the connection
+        // already.
         let _closed = self.socket.get_mut().writer.shutdown().await;
         *self = RedisServer { url: self.peer.url.clone(), certificates: self.certificates.clone() }
             .connect()
@@ -133,7 +135,7 @@ impl Redis {
         self.exchange(commands, async |replies| replies.several(commands.len()).await).await
     }
 
-    /// Pipelines commands, while `read` takes all their replies. After a failure the connection is of no use.
+    /// Pipelines commands, while `read` consumes all their replies. After a failure the connection is unusable.
     pub(super) async fn exchange<T>(
         &self,
         commands: &[Vec<impl AsRef<[u8]>>],
@@ -156,7 +158,7 @@ impl Redis {
         Ok(result)
     }
 
-    /// Sends one command. Its error is a reply.
+    /// Sends one command. A Redis error is returned as a reply.
     pub(super) async fn reply_to(&self, command: &[&[u8]]) -> Result<Reply, Error> {
         self.ask_all(&[command.to_vec()]).await?.pop().ok_or_else(|| self.peer.bad_reply())
     }

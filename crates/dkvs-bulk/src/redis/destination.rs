@@ -1,4 +1,4 @@
-//! Where the keys of a Redis go: the limits there, and the write that replaces a value unless it is equal.
+//! The destination of a Redis import: its limits, and the write that replaces a value unless it is equal.
 
 use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, ELEMENT_LEN_MAX, Kind, STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs::{Bytes, ClientConfig, RunChange, RunOutcome, WallMs};
@@ -11,7 +11,7 @@ use crate::large::{ImportedKey, Payload, find};
 /// Expiries this close count as equal, to allow for clock skew between Redis, this machine and the servers.
 const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
-/// The two kinds of keys, with their limits. A reason is the end of "left out 3 keys, …".
+/// The two kinds of keys, with their limits. Methods that return a *reason* complete the sentence "left out 3 keys, …".
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keyspace {
     Quorum,
@@ -27,14 +27,14 @@ pub(super) struct Destination<'a> {
     pub(super) may_replace: bool,
 }
 
-/// A key of Redis on its way to the quorum keys, or to a database.
+/// Copies one Redis key to the quorum keys, or to a database.
 pub(super) struct CopyJob {
     pub(super) db: Option<u8>,
     pub(super) entry: ImportedKey,
 }
 
 impl Keyspace {
-    /// Those of this release.
+    /// Registers with the limits of this release.
     pub(super) const REGISTERS: Self = Self::Registers {
         string_len_max: STRING_LEN_MAX,
         element_len_max: ELEMENT_LEN_MAX,
@@ -113,7 +113,7 @@ impl Destination<'_> {
 }
 
 impl KeyJob for CopyJob {
-    /// Whether it was written.
+    /// Whether the key was written.
     type Outcome = Result<bool, Error>;
 
     fn value_len(&self) -> usize {

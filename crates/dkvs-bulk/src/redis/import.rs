@@ -34,11 +34,11 @@ struct Imported {
     ok: bool,
     written: u64,
     known: u64,
-    /// Keys of a bundle that Redis lacks.
+    /// The keys deleted from a bundle because Redis lacks them.
     deleted: u64,
     left_out: LeftOut,
     seconds: f64,
-    /// Whether registers would have taken a type that was left out.
+    /// Whether some key was left out because of a type that registers would accept.
     #[serde(skip)]
     needs_registers: bool,
     /// The keys for a bundle wait here until all are read.
@@ -56,8 +56,8 @@ struct Affected {
     example: Option<Bytes>,
 }
 
-/// Copies into the database `db`, or without one into quorum keys. `may_replace` allows a bundle that has keys.
-/// With `resume_in`, an import into a bundle keeps its progress in that directory.
+/// Copies into the database `db`, or into quorum keys if `db` is `None`. `may_replace` allows replacing a bundle that
+/// has keys. An import into a bundle saves its progress in the directory `resume_in`, if given.
 pub async fn import_redis(
     cluster: &Cluster,
     seed: &RedisServer,
@@ -99,14 +99,14 @@ pub async fn import_redis(
     } else {
         note("this is no snapshot: if clients still write to Redis, stop them and import again with --yes");
     }
-    // Without a database only strings were asked for, and scripts rely on status 0 then.
+    // Without a database the user has requested only strings, and scripts rely on exit status 0 despite other types.
     let refused =
         if into.db.is_some() { imported.left_out.keys() } else { imported.left_out.keys_for(KEPT_CHANGING) };
     imported.ok = refused == 0;
     Ok(Report { words: imported.in_words(), json: imported, refused })
 }
 
-/// The database that holds the keys of `db` for Redis clients. It warns if they will not see the keys.
+/// Resolves `--db` to the database in which Redis clients find those keys. Warns if they will not see the keys.
 async fn database_for(cluster: &Cluster, db: Option<u8>) -> Result<Option<u8>, Error> {
     if db.is_none() {
         if cluster.client.refresh().await.is_ok() && cluster.client.redis_db0() != Db0::Quorum {
@@ -168,7 +168,7 @@ async fn import(
         evicted = source.finish(position.evicted_before).await?.saturating_add(evicted);
         position = ScanPosition { server: server + 1, ..ScanPosition::default() };
         if evicted > 0 {
-            // No later run may go on from keys among which some are missing.
+            // A later run must not resume from this progress, because it may lack the evicted keys.
             imported.resume.take().into_iter().for_each(Resume::remove);
         }
         imported.save_progress(position)?;
@@ -253,7 +253,7 @@ impl Affected {
 }
 
 impl Imported {
-    /// Prepares to collect the keys of a bundle, if they are for one. Returns where the scan begins.
+    /// Prepares to collect the keys, if the destination is a bundle. Returns the position at which the scan begins.
     async fn begin_bundle(
         &mut self,
         bundle: Option<u8>,
@@ -278,7 +278,8 @@ impl Imported {
         Ok(self.resume.insert(resume).position())
     }
 
-    /// Once a key is left out, it saves no more. So the next run reads that key again.
+    /// Saves the progress of a resumable import. It stops saving once a key is left out, so that the next run reads
+    /// that key again.
     fn save_progress(&mut self, position: ScanPosition) -> Result<(), Error> {
         match (&mut self.resume, &mut self.bundled) {
             (Some(resume), Some(collector)) if self.left_out.keys() == 0 => resume.save(position, collector),
@@ -368,7 +369,7 @@ impl Imported {
         self.deleted += extra.keys;
         let db = wanted.db;
         let refuse = |reason: String| Err(Error::refusal(reason));
-        // More likely than a wish to delete all keys are a wrong URL, and a Redis that has restarted empty.
+        // A wrong URL, or a Redis that has restarted empty, is more likely than a wish to delete all keys.
         if wanted.key_count == 0 && extra.keys > 0 {
             return refuse(format!(
                 "the database in Redis is empty, and database {db} here has {}. Check the URL and its database \

@@ -1,11 +1,11 @@
-//! What a Redis tells about itself through `INFO` and `CONFIG GET`. Hosted services deny either, or leave out fields.
+//! What a Redis reports about itself through `INFO` and `CONFIG GET`. Hosted services may deny either, or omit fields.
 
 use std::collections::BTreeMap;
 
 use super::connection::Redis;
 use crate::error::Error;
 
-/// The settings that matter to a reader. Before Redis 7, `CONFIG GET` takes only one at a time.
+/// The settings that affect how we read. Before Redis 7, `CONFIG GET` accepts only one at a time.
 const SETTINGS: [&str; 5] = [
     "client-output-buffer-limit",
     "list-compress-depth",
@@ -18,7 +18,7 @@ const SETTINGS: [&str; 5] = [
 #[derive(Default)]
 pub(super) struct Info(pub(super) String);
 
-/// Those of [`SETTINGS`] that Redis has revealed.
+/// The values of those [`SETTINGS`] that Redis has revealed.
 #[derive(Default)]
 pub(super) struct Settings(pub(super) BTreeMap<String, String>);
 

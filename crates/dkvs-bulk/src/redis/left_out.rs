@@ -12,7 +12,7 @@ const NAMES_SHOWN: usize = 3;
 /// The reason for a key that had another type when it was read than when it was measured.
 pub(super) const CHANGED: &str = "whose type changed during the import";
 
-/// The reason for a stream with such a name.
+/// The reason for a stream with a group or consumer whose name is too long.
 pub(super) const LONG_NAME: &str = "which have a group or consumer with a name of more than 1048576 bytes";
 
 /// The reason for a stream in a cluster of an older release.
@@ -26,7 +26,7 @@ pub(super) const NO_MEMORY: &str = "for whose elements Redis has too little memo
 pub(super) const KEPT_CHANGING: &str =
     "which changed during each read (stop their writers, or give Redis the memory to send them at once)";
 
-/// A reason is the end of "3 keys, …".
+/// The left-out keys by reason. A reason completes the sentence "3 keys, …".
 #[derive(Default, Serialize)]
 pub(super) struct LeftOut(BTreeMap<String, Keys>);
 

@@ -1,8 +1,8 @@
 //! Finds the type and the length of keys, without downloading long ones.
 //!
-//! Redis tells the length of a string. Of a collection it tells only the number of elements and their memory, which
-//! may be far more or less than their length. That settles most collections. The others are read piece by piece, until
-//! they end or have become too long.
+//! Redis reports the length of a string. For a collection it reports only the number of elements and their memory,
+//! which may be far more or less than their length. That is enough to decide whether most collections fit. The others
+//! are *probed*: read piece by piece, until they end or prove too long.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -29,13 +29,13 @@ const SUMMED_MAX: usize = 1 << 18;
 /// A collection with less memory fits, although Redis packs small numbers into two bytes.
 const SHORT_MEMORY: usize = VALUE_LEN_MAX / 16;
 
-/// The same for a list, if Redis does not tell whether it compresses lists. That may leave about a ninetieth.
+/// Like [`SHORT_MEMORY`], for a list that Redis may have compressed. Compression may shrink it to about a ninetieth.
 const SHORT_LIST_MEMORY: usize = VALUE_LEN_MAX / 128;
 
 /// A collection is too long if its memory, besides that for bookkeeping, is this many times the limit.
 const LONG_MEMORY: usize = 4;
 
-/// More than Redis needs to keep track of an element.
+/// An upper bound on the memory that Redis needs to keep track of one element.
 const BOOKKEEPING_MAX: usize = 256;
 
 /// What a pending entry adds to a stream, if its consumer's name has 16 bytes.
@@ -44,13 +44,14 @@ const PENDING_LEN: usize = 88;
 /// What a pending entry adds to a reply, which lists it for its group and for its consumer.
 const PENDING_REPLY_LEN: usize = 192;
 
-/// The length expected of an element, if Redis does not tell the memory of its collection.
+/// The assumed length of an element, if Redis does not report the memory of its collection.
 const ELEMENT_LEN_GUESSED: usize = 4 << 10;
 
-/// A command with a longer name might exceed `proto-max-bulk-len` or `client-query-buffer-limit`.
+/// The longest key that is sent in a command. A longer one might exceed `proto-max-bulk-len` or
+/// `client-query-buffer-limit`.
 const NAME_LEN_ASKED_MAX: usize = 512 << 10;
 
-/// The maximum of collections that are read piece by piece at a time.
+/// The most collections that are probed in one pipeline.
 const PROBES_MAX: usize = 16;
 
 /// A key that existed when it was measured.
@@ -59,7 +60,8 @@ pub(super) struct Measured {
     pub(super) key: Bytes,
     /// Its type, as Redis names it.
     pub(super) type_name: String,
-    /// The length of a string. Of other types it is an estimate, or 0 if the keyspace does not take them.
+    /// The length in bytes: exact for a string, an estimate for other types, and 0 for a type that the keyspace does
+    /// not accept.
     pub(super) len: usize,
     /// The length of its longest element if it was read, and otherwise an estimate.
     element_len: usize,
@@ -85,7 +87,7 @@ impl Measured {
         Kind::named(&self.type_name)
     }
 
-    /// The type of a key that fits. Otherwise the reason why not, as the end of "3 keys, …".
+    /// Returns the key's type if it fits. Otherwise returns the reason why not, which completes "3 keys, …".
     pub(super) fn fit(&self, into: Keyspace) -> Result<Kind, String> {
         if let Some(reason) = into.misfit_of_name(&self.key) {
             return Err(reason);
@@ -109,24 +111,24 @@ impl Measured {
         }
     }
 
-    /// About the length of the replies that fetch it as a whole.
+    /// The approximate length of the replies that fetch the whole key.
     pub(super) fn reply_len(&self) -> usize {
         let framing_len = self.elements.saturating_add(1).saturating_mul(FRAMING_LEN);
         let pending_len = self.pending.saturating_mul(PENDING_REPLY_LEN - PENDING_LEN);
         self.len.saturating_add(framing_len).saturating_add(pending_len)
     }
 
-    /// Begins a walk through it, with what measuring has shown.
+    /// Begins a piecewise read of the collection, with the element lengths that were measured.
     pub(super) fn pieces(&self, kind: Kind, into: Keyspace) -> Pieces {
         Pieces::new(self.key.clone(), kind, into, self.len / self.elements.max(1), self.element_len)
     }
 
-    /// The `COUNT` that gets all pending entries of a stream, also if they have become some more.
+    /// The `COUNT` that fetches all pending entries of a stream, with a margin in case their number has grown.
     pub(super) fn pending_asked(&self) -> usize {
         self.pending.saturating_add(self.pending / 8 + 1)
     }
 
-    /// About the length of the longest reply, if it is read in the shortest pieces.
+    /// The approximate length of the longest reply, if the key is read in the shortest possible pieces.
     fn piece_len(&self) -> usize {
         // The pending entries of a stream come in one reply, together with as many entries.
         let elements = self.pending_asked().min(self.elements);
@@ -135,7 +137,7 @@ impl Measured {
             .saturating_add(self.pending.saturating_mul(PENDING_REPLY_LEN))
     }
 
-    /// Whether it is known not to fit.
+    /// Whether the key is known not to fit.
     fn is_settled(&self) -> bool {
         self.is_too_long || self.has_long_element || self.lacks_memory
     }
@@ -145,7 +147,7 @@ impl Measured {
     }
 }
 
-/// Measures the keys that still exist. Collections are measured only if the keyspace takes them.
+/// Measures the keys that still exist. Collections are measured only if the keyspace accepts them.
 pub(super) async fn measure(source: &Source, keys: &[Bytes], into: Keyspace) -> Result<Vec<Measured>, Error> {
     let redis = &source.redis;
     let mut measured = types(redis, keys).await?;
@@ -190,7 +192,7 @@ async fn types(redis: &Redis, keys: &[Bytes]) -> Result<Vec<Measured>, Error> {
     Ok(measured)
 }
 
-/// The bytes of each string, and the elements of each collection. It is 0 for other types.
+/// Returns the length of each string and the element count of each collection, and 0 for other types.
 async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Error> {
     let command = |found: &Measured| -> Option<&[u8]> {
         match found.kind()? {
@@ -212,13 +214,14 @@ async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Err
     keys.iter().map(count).collect()
 }
 
-/// Returns the collections whose memory does not tell whether they fit.
+/// Estimates the lengths of collections from `MEMORY USAGE`. Returns probes for those that may or may not fit.
 async fn settle_by_memory<'a>(
     source: &Source,
     keys: Vec<&'a mut Measured>,
     into: Keyspace,
 ) -> Result<Vec<Probe<'a>>, Error> {
-    // A sample could miss the one giant element. But Redis blocks while it adds up all elements.
+    // All elements are summed, because a sample could miss one giant element. But that blocks Redis, so the largest
+    // collections are sampled.
     let samples =
         |found: &Measured| if found.kind().is_some() && found.elements <= SUMMED_MAX { b"0" } else { b"5" };
     let commands =
@@ -240,7 +243,7 @@ async fn settle_by_memory<'a>(
         let Some(kind) = found.kind() else { continue };
         let short = match kind {
             Kind::LIST => short_list,
-            // Redis stores the names of its entries' fields once, and a reply repeats them.
+            // A stream is always probed: Redis stores the field names of its entries once, and a reply repeats them.
             Kind::STREAM => 0,
             _ => SHORT_MEMORY,
         };
@@ -294,7 +297,7 @@ async fn add_pending(source: &Source, measured: &mut [Measured], into: Keyspace)
     let commands: Vec<_> = streams.iter().map(|found| vec![&b"XINFO"[..], b"GROUPS", &found.key]).collect();
     let replies = redis.ask_all(&commands).await?;
     for (found, reply) in streams.into_iter().zip(replies) {
-        // If the key has changed or may not be read, the read of its value will tell.
+        // If the key has changed or may not be read, the later read of its value reports that.
         let groups: Vec<HashMap<String, Reply>> = redis.peer.parse(reply).unwrap_or_default();
         for count in groups.into_iter().filter_map(|mut group| group.remove("pending")) {
             found.pending = found.pending.saturating_add(redis.peer.parse(count)?);
@@ -307,10 +310,10 @@ async fn add_pending(source: &Source, measured: &mut [Measured], into: Keyspace)
 }
 
 impl Probe<'_> {
-    /// Notes what the pieces so far have shown, and returns whether another one is needed.
+    /// Records what the pieces so far have shown, and returns whether another one is needed.
     fn needs_more(&mut self, budget: Budget, into: Keyspace) -> bool {
         let Self { found, kind, pieces } = self;
-        // The read of its value will tell.
+        // The later read of the value reports that the type has changed.
         if pieces.state == Walk::Replaced {
             return false;
         }

@@ -6,11 +6,11 @@
 //!                         length
 //! ```
 //!
-//! `SCAN` does not block Redis. It may return a key twice, but misses none that exists throughout. Each step pipelines
-//! its commands for one page of keys, and no step reads a value before it knows that the value is short enough.
+//! `SCAN` does not block Redis. It may return a key twice, but misses none that exists throughout. Each stage pipelines
+//! its commands for one page of keys, and no stage reads a value before it knows that the value is short enough.
 //!
-//! The source is often nearly full. So no pipeline asks for more than the `budget` allows, and a key that is longer
-//! comes in `pieces`.
+//! The source is often nearly full. So no pipeline requests more bytes than the `budget` allows, and a longer key is
+//! read in `pieces`.
 
 // The two operations.
 mod check;

@@ -1,4 +1,4 @@
-//! What the read of a key in Redis has found.
+//! The outcome of reading one key from Redis.
 
 use dkvs::register::Kind;
 use dkvs::{Bytes, EXPIRES_MAX, WallMs};
@@ -12,9 +12,9 @@ const GONE: i64 = -2;
 pub(super) enum Outcome {
     Value(Payload, Option<WallMs>),
     Gone,
-    /// The reason why it is left out. It may have changed since it was measured.
+    /// The key is left out, for this reason. It may have changed since it was measured.
     Misfit(String),
-    /// The read has not shown the key at one moment, but another one may.
+    /// The read was not a consistent snapshot of the key. A retry may succeed.
     Torn,
 }
 
@@ -26,7 +26,7 @@ impl Outcome {
         Self::Value(Payload::Flat(value), None)
     }
 
-    /// Adds the reply to a `PTTL` that ran at this time.
+    /// Applies `ttl_ms`, the reply to a `PTTL` that ran at `ran_at`.
     pub(super) fn expiring(self, ran_at: WallMs, ttl_ms: i64) -> Self {
         let expires = u64::try_from(ttl_ms).ok().map(|ttl_ms| ran_at.saturating_add(ttl_ms).min(EXPIRES_MAX));
         match self {

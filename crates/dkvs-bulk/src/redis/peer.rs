@@ -1,4 +1,4 @@
-//! Puts the errors of one Redis server into words.
+//! Classifies the errors of one Redis server, and words them for the user.
 
 use std::cell::Cell;
 use std::io;
@@ -16,10 +16,10 @@ pub(super) const MOVING: &str =
 pub(super) const STALE: &str = "it is a replica that has lost its master, and may lack keys: import from the master, \
                                 or promote it with REPLICAOF NO ONE";
 
-/// The beginnings of the errors that end by themselves.
+/// The prefixes of transient errors.
 const TRANSIENT: [&str; 3] = ["LOADING ", "BUSY ", "ERR max number of clients"];
 
-/// A cause of a failure that a new connection may not meet.
+/// A cause of failure that may be gone on a new connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Transient {
     /// Redis loads its data, runs a long script, or has too many clients.
@@ -44,7 +44,7 @@ impl Peer {
         self.transient.take()
     }
 
-    /// Fails if an error reply is about the server as a whole. Callers would take it for the refusal of one command.
+    /// Fails if an error reply concerns the server as a whole. Callers would mistake it for the refusal of one command.
     pub(super) fn check_error(&self, error: &str) -> Result<(), Error> {
         let error = error.trim_start_matches("EXECABORT Transaction discarded because of: ");
         if TRANSIENT.iter().any(|start| error.starts_with(start)) {
@@ -59,7 +59,7 @@ impl Peer {
         }
     }
 
-    /// From now on, the end of the connection does not suggest a wrong URL or certificate.
+    /// Records that the server has replied. A closed connection then no longer suggests a wrong URL or certificate.
     pub(super) fn note_answer(&self) {
         self.has_answered.set(true);
     }

@@ -1,8 +1,9 @@
 //! Walks through a collection in Redis, in pieces that fit a budget.
 //!
-//! A piece is a number of elements, whose lengths nobody knows beforehand. So the first piece is short, and the number
-//! at most doubles. A scan returns elements in the order of their hashes, so its pieces stay near the mean. A list or
-//! stream may have all its long elements in a row, so its pieces must allow for that.
+//! A piece is a number of elements, whose lengths are not known beforehand. So the first piece is short, and each has
+//! at most twice the elements of the one before. A scan returns elements in the order of their hashes, so its pieces
+//! stay near the mean length. A list or stream may have all its long elements in a row, so its pieces must allow for
+//! that.
 
 use dkvs::Bytes;
 use dkvs::register::Kind;
@@ -15,14 +16,14 @@ use super::source::Source;
 use super::stream::{ReceivedEntry, read_entry};
 use crate::error::Error;
 
-/// About the most that the protocol adds to an element, with the digits of a score.
+/// The approximate maximum that RESP adds to an element, including the digits of a score.
 pub(super) const FRAMING_LEN: usize = 48;
 
-/// The length of unseen elements in a row that must not evict keys. The limit of an element would make most pieces
-/// tiny.
+/// The worst-case length assumed for each unseen element: a piece of such elements must not evict keys. Assuming the
+/// real limit of an element would make most pieces tiny.
 const ELEMENT_LEN_FEARED: usize = 128 << 10;
 
-/// A piece of a scan has capacity for so many of the longest element, because they may meet by chance.
+/// A piece of a scan has room for this many copies of the longest element, because outliers may coincide by chance.
 const OUTLIERS: usize = 16;
 
 /// The most elements in the first piece.
@@ -31,7 +32,7 @@ const PIECE_FIRST: usize = 8;
 /// The most elements in any piece.
 const PIECE_MAX: usize = 1_024;
 
-/// A walk through one collection. If that changes meanwhile, an element may come twice or not at all.
+/// A walk through one collection. If the collection changes meanwhile, an element may be returned twice or not at all.
 pub(super) struct Pieces {
     key: Bytes,
     kind: Kind,
@@ -41,11 +42,12 @@ pub(super) struct Pieces {
     next_id: EntryId,
     /// About how many elements the next piece has.
     count: usize,
-    /// The estimate for the mean element that the walk began with.
+    /// The initial estimate of the mean element length.
     element_len: usize,
     /// The number of elements so far.
     seen: usize,
-    /// The most bytes that may lie in elements longer than expected. It is 0 if an earlier walk has seen all.
+    /// An upper bound on the bytes in elements that are longer than expected. 0 if an earlier walk has seen all
+    /// elements.
     pub(super) unseen_len: usize,
     /// The longest element so far.
     pub(super) longest_len: usize,
@@ -69,7 +71,7 @@ pub(super) enum Received<'a> {
 }
 
 impl Pieces {
-    /// `longest_len` is 0 unless an earlier walk has told it.
+    /// `longest_len` is 0 unless an earlier walk has measured it.
     pub(super) fn new(
         key: Bytes,
         kind: Kind,
@@ -94,7 +96,7 @@ impl Pieces {
         }
     }
 
-    /// Fits the next piece into the window, and returns how much of that it takes.
+    /// Sizes the next piece to fit the budget's window, and returns how many bytes of the window it uses.
     pub(super) fn plan(&mut self, budget: Budget) -> usize {
         let window_len = budget.window_len;
         let is_ordered = matches!(self.kind, Kind::LIST | Kind::STREAM);
@@ -105,7 +107,7 @@ impl Pieces {
             element_len = element_len.min(mean_len.saturating_mul(margin));
         }
         self.count = self.count.min(window_len / element_len).max(1);
-        // If Redis has not told the collection's memory, nothing is known of a scan's first piece either.
+        // If Redis has not reported the collection's memory, nothing is known about a scan's first piece either.
         let is_blind = self.seen == 0 && self.unseen_len == usize::MAX;
         let Some(eviction_len) = budget.eviction_len.filter(|_| is_ordered || is_blind) else {
             return (self.count * element_len).max(self.longest_len);
@@ -157,7 +159,7 @@ impl Pieces {
         Ok(())
     }
 
-    /// Asks for one piece after the other, until the collection ends or is longer than `len_max`.
+    /// Requests one piece after another, until the collection ends or is longer than `len_max`.
     pub(super) async fn read_all(
         &mut self,
         source: &Source,
@@ -174,7 +176,7 @@ impl Pieces {
         Ok(())
     }
 
-    /// Returns whether more follow.
+    /// Reads the elements of one piece, and returns whether more follow.
     async fn read_elements(
         &mut self,
         replies: &mut Replies<'_>,
@@ -205,7 +207,7 @@ impl Pieces {
         Ok(self.cursor != 0)
     }
 
-    /// Returns whether more follow.
+    /// Reads the stream entries of one piece, and returns whether more follow.
     async fn read_entries(
         &mut self,
         replies: &mut Replies<'_>,

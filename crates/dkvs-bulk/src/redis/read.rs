@@ -1,4 +1,4 @@
-//! Reads values from Redis, each with its expiry, as they were at one moment.
+//! Reads values from Redis, each atomically with its expiry.
 //!
 //! | the key | how it is read |
 //! |---|---|
@@ -27,7 +27,7 @@ use crate::large::{Collector, Keep};
 use crate::now_ms;
 use crate::terminal::key_text;
 
-/// The most reads of a key that changes during each.
+/// The most attempts to read a key that keeps changing.
 const READS_MAX: usize = 5;
 
 /// A key that fits, with its type when it was measured.
@@ -36,14 +36,14 @@ pub(super) struct Wanted {
     pub(super) kind: Kind,
 }
 
-/// What ties a value and its expiry to one moment.
+/// How a value and its expiry are read atomically.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Guard {
     Transaction,
     Watch,
 }
 
-/// Returns the outcome of each key, in their order. It is [`Outcome::Torn`] only if all attempts were.
+/// Returns the outcome of each key, in order. An outcome is [`Outcome::Torn`] only if all attempts were torn.
 pub(super) async fn read(source: &Source, keys: &[Wanted], into: Keyspace) -> Result<Vec<Outcome>, Error> {
     let mut outcomes = Vec::from_iter(keys.iter().map(|_| Outcome::Torn));
     for attempt in 0..READS_MAX {
@@ -81,7 +81,7 @@ async fn read_once(
         let budget = source.budget().await?;
         let count = budget.fitting(keys.iter().map(|wanted| wanted.found.reply_len()));
         let (now, later) = keys.split_at(count.max(1));
-        // Pieces take long, so a key that was torn once would probably be again.
+        // A retry reads the key whole if it can: pieces are slow, so the read would probably be torn again.
         let is_second_try_whole = guard == Guard::Watch && now[0].found.reply_len() <= budget.reply_len_max;
         if count == 0 && !is_second_try_whole && watch_for_pieces(source, &now[0].found).await? {
             outcomes.push(Box::pin(read_in_pieces(source, now[0], into)).await?);
@@ -172,7 +172,7 @@ async fn value_and_expiry(
     into: Keyspace,
 ) -> Result<Outcome, Error> {
     let key = &wanted.found.key;
-    // The time to live comes after the elements, which may take minutes.
+    // The clock is read now, because the TTL arrives after the elements, which may take minutes.
     let ran_at = now_ms();
     let outcome = match wanted.kind {
         Kind::STRING => string(replies, key, into).await?,
@@ -212,7 +212,7 @@ async fn collection(
     })
 }
 
-/// `None` if there is no element, or one has come twice.
+/// Finishes a collection. `None` if there is no element, or one was received twice.
 fn collected(elements: Collector, kind: Kind, into: Keyspace) -> Result<Option<Outcome>, Error> {
     if elements.flat_len() > into.value_len_max(kind) {
         return Ok(Some(Outcome::Misfit(into.too_long(kind))));
@@ -225,7 +225,8 @@ async fn read_ttl_ms(replies: &mut Replies<'_>, key: &[u8]) -> Result<i64, Error
     if let Reply::Integer(ttl_ms) = ttl { Ok(ttl_ms) } else { Err(replies.peer.unreadable(key, &[ttl])) }
 }
 
-/// Returns false if the user may not watch the key, and no known limit forbids to read it as a whole.
+/// Watches a key for a read in pieces. Returns false if `WATCH` is denied and no known limit forbids reading the key
+/// whole.
 async fn watch_for_pieces(source: &Source, found: &Measured) -> Result<bool, Error> {
     let reply_len_max = source.budget().await?.reply_len_max;
     match error_in(&source.redis.reply_to(&[b"WATCH", &found.key]).await?) {
@@ -303,7 +304,8 @@ async fn stream_in_pieces(source: &Source, found: &Measured, into: Keyspace) -> 
     source.redis.exchange(&[command], async |replies| stream.read_rest(replies, &found.key).await).await
 }
 
-/// A lock must not get the expiry of another holder, so registers insist on the transaction.
+/// The error for a denied `MULTI`. Registers require the transaction, because a lock must not get another holder's
+/// expiry.
 fn needs_multi(peer: &Peer, reason: &str) -> Error {
     peer.failed(&format!(
         "allow this user MULTI and EXEC, to read a value together with its expiry: {reason}"

@@ -1,7 +1,7 @@
 //! Reads the replies of Redis as they arrive.
 //!
-//! Only a single reply shows a collection at one moment, and it may have a gigabyte. So a caller can take the elements
-//! of an array one at a time.
+//! Only a single reply is a consistent snapshot of a collection, and it may have a gigabyte. So a caller can read the
+//! elements of an array one at a time.
 
 use dkvs::register::{ELEMENT_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs_commands::Element;
@@ -14,10 +14,10 @@ use crate::error::Error;
 /// Longest status or error.
 const LINE_LEN_MAX: u64 = 1 << 20;
 
-/// Most memory for a reply that is read as a whole. By default, a key or a string of Redis has at most half of that.
+/// The memory limit of a reply that is read whole. By default, Redis limits a key or a string to half of that.
 const WHOLE_LEN_MAX: usize = 1 << 30;
 
-/// Most arrays within each other.
+/// The deepest nesting of arrays.
 const DEPTH_MAX: usize = 16;
 
 pub(super) struct Replies<'a> {
@@ -31,9 +31,9 @@ pub(super) struct Replies<'a> {
 /// The first line of a reply.
 #[derive(PartialEq)]
 pub(super) enum ReplyStart {
-    /// So many replies follow.
+    /// An array header. This many replies follow.
     Array(usize),
-    /// So many bytes follow.
+    /// A bulk string header. This many bytes follow.
     Bulk(usize),
     Whole(Reply),
 }
@@ -77,7 +77,7 @@ impl<'a> Replies<'a> {
 
     pub(super) async fn start(&mut self) -> Result<ReplyStart, Error> {
         let peer = self.peer;
-        // Another kind of server may never end its line.
+        // The first byte is checked alone, because a server that is not Redis may never end its line.
         let mark = self.reader.read_u8().await.map_err(|error| peer.ended(&error))?;
         if !b"*$+-:".contains(&mark) {
             return Err(peer.bad_reply());
@@ -96,7 +96,8 @@ impl<'a> Replies<'a> {
         Ok(start)
     }
 
-    /// Begins the array that a command on a key replies, and returns its length. `None` if the key has another type.
+    /// Reads the header of the array that a command on `key` returns, and returns its length. `None` if the key has
+    /// another type.
     pub(super) async fn array_of(&mut self, key: &[u8]) -> Result<Option<usize>, Error> {
         match self.start().await? {
             ReplyStart::Array(len) => Ok(Some(len)),
@@ -105,8 +106,8 @@ impl<'a> Replies<'a> {
         }
     }
 
-    /// Passes the elements in an array of so many `words` to `take`. It skips those of more than `len_max` bytes, and
-    /// returns their flat length.
+    /// Reads an array of `words` strings, and passes its elements to `take`. Skips elements of more than `len_max`
+    /// bytes, and returns their total flat length.
     pub(super) async fn elements(
         &mut self,
         kind: Kind,
@@ -179,7 +180,7 @@ impl<'a> Replies<'a> {
         Ok(replies)
     }
 
-    /// Reads a string, and returns its length. One that no element can have is skipped.
+    /// Reads a string, and returns its length. A string that is too long for any element is discarded.
     pub(super) async fn word(&mut self, into: &mut Vec<u8>) -> Result<usize, Error> {
         let ReplyStart::Bulk(len) = self.start().await? else { return Err(self.peer.bad_reply()) };
         into.clear();
@@ -194,7 +195,7 @@ impl<'a> Replies<'a> {
         Ok(len)
     }
 
-    /// This also notices a connection that has ended within the string.
+    /// Reads the CR LF after a string. This also detects a connection that has ended within the string.
     async fn end_bulk(&mut self) -> Result<(), Error> {
         let mut end = [0; 2];
         self.reader.read_exact(&mut end).await.map_err(|error| self.peer.ended(&error))?;

@@ -1,12 +1,12 @@
-//! Lets an import into a bundle go on after an interruption. A bundle is stored in one step, so the cluster has no
-//! progress to go on from. It lies in a directory of the user's instead:
+//! Lets an import into a bundle resume after an interruption. A bundle is stored atomically, so the cluster has no
+//! partial progress. The progress is saved in a directory that the user names:
 //!
 //! ```text
 //!   keys, values     what has been read, as the sort of a bundle writes it
 //!   progress.json    how much of those files counts, its checksums, and the cursor of the scan at that point
 //! ```
-//! A cursor means something only to the process that gave it. So the import begins anew if a Redis has restarted.
-//! It also does if the progress is old, or if Redis has lost most of its keys since.
+//! A `SCAN` cursor is valid only in the Redis process that returned it. So the import starts over if a Redis has
+//! restarted. It also does if the progress is old, or if Redis has lost most of its keys since.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
@@ -31,10 +31,10 @@ const KEYS: &str = "keys";
 const VALUES: &str = "values";
 const PROGRESS: &str = "progress.json";
 
-/// Progress is saved whenever the run has lasted twice as long, but at least this often.
+/// The longest pause between two saves. Below it, progress is saved each time the run's duration has doubled.
 const SAVE_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// An older progress is more likely a leftover than an interruption.
+/// The maximum age of saved progress. Anything older is more likely a leftover than an interruption.
 const IDLE_MS_MAX: u64 = 3_600_000;
 
 const CHECKSUM_BUFFER_LEN: usize = 1 << 20;
@@ -50,15 +50,15 @@ pub(super) struct Resume {
     next_save: Duration,
 }
 
-/// How far the scans of a Redis have come.
+/// How far the scan of a Redis's servers has come.
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct ScanPosition {
-    /// The servers before this one are read whole.
+    /// The index of the server being scanned. Those before it are complete.
     pub(super) server: usize,
     pub(super) cursor: u64,
-    /// The keys that its scan has found so far.
+    /// The number of keys found on that server so far.
     pub(super) seen: u64,
-    /// Its count of evicted keys when its scan began.
+    /// That server's count of evicted keys when its scan began.
     pub(super) evicted_before: Option<u64>,
 }
 
@@ -67,7 +67,7 @@ struct Saved {
     identity: Identity,
     started: WallMs,
     saved_at: WallMs,
-    /// The keys that Redis had when the first run began.
+    /// The number of keys that Redis had when the first run began.
     source_keys: u64,
     salt: u64,
     position: ScanPosition,
@@ -82,7 +82,7 @@ struct Checksum {
     crc: u32,
 }
 
-/// What has to be the same for a run to go on.
+/// What must be unchanged for an import to resume.
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 struct Identity {
     release: String,
@@ -122,7 +122,8 @@ impl Resume {
         let directory = directory.into();
         let resume =
             Self { directory, files, saved, has_resumed, opened: Instant::now(), next_save: Duration::ZERO };
-        // Progress that does not count must not outlast the bytes that it describes.
+        // The progress is written before the files are truncated: discarded progress must not outlast the bytes that it
+        // describes.
         resume.write_saved().map_err(at_directory)?;
         let collector = BundleCollector::in_files(db, &resume.files, resume.saved.collected.clone());
         Ok((resume, collector.map_err(at_directory)?))
@@ -141,7 +142,7 @@ impl Resume {
         self.opened.elapsed() >= self.next_save
     }
 
-    /// The collector must have exactly the keys before this position.
+    /// Saves the progress durably. The collector must hold exactly the keys before `position`.
     pub(super) fn save(
         &mut self,
         position: ScanPosition,
@@ -168,7 +169,7 @@ impl Resume {
         Error::File { path: self.directory.clone(), error }
     }
 
-    /// Deletes its files, and the directory unless that has others.
+    /// Deletes the import's files, and the directory unless it contains others.
     pub(super) fn remove(self) {
         for name in [PROGRESS, KEYS, VALUES] {
             if let Err(error) = fs::remove_file(self.directory.join(name)) {
@@ -188,7 +189,7 @@ impl Resume {
 }
 
 impl Checksum {
-    /// That of the file's first `len` bytes. It reads only those that it does not cover yet.
+    /// The checksum of the file's first `len` bytes. Reads only the bytes that `self` does not cover yet.
     fn extended(self, file: &File, len: u64) -> io::Result<Self> {
         let mut hasher = crc32fast::Hasher::new_with_initial(self.crc);
         let mut buffer = vec![0; CHECKSUM_BUFFER_LEN];
@@ -224,7 +225,8 @@ impl Identity {
     }
 }
 
-/// They hold all values, so only their owner may read them. It overwrites no file of another program.
+/// Opens and locks the two files. They hold all values, so only their owner may read them. Files of another program are
+/// never overwritten.
 fn open_files(directory: &Path) -> io::Result<[File; 2]> {
     if directory.is_file() {
         return Err(io::Error::other("it is a file, and --resume needs a directory"));
@@ -249,7 +251,7 @@ fn open_files(directory: &Path) -> io::Result<[File; 2]> {
     Ok([keys, open(VALUES)?])
 }
 
-/// The progress of an earlier run, if this one can go on from it. Otherwise it says why not.
+/// The progress of an earlier run, if this run can resume from it. Otherwise prints why not.
 fn read_saved(
     directory: &Path,
     identity: &Identity,

@@ -17,12 +17,12 @@ use super::url::RedisUrl;
 use crate::error::Error;
 use crate::terminal::read_file;
 
-/// Longest file of certificates. A system's bundle has about 200 kB.
+/// The longest PEM file. A system's CA bundle has about 200 kB.
 const PEM_LEN_MAX: usize = 4 << 20;
 
 const BUFFER_LEN: usize = 64 << 10;
 
-/// Replies have no timeout, so only this ends the wait for a machine that has vanished.
+/// TCP keepalive. Replies have no timeout, so nothing else ends the wait for a machine that has vanished.
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5));
 
@@ -40,7 +40,7 @@ pub(super) struct RedisSocket {
 }
 
 pub(super) struct Certificates {
-    /// `None` for those of the system.
+    /// The trusted certificate authorities. `None` for the system's.
     authorities: Option<Vec<CertificateDer<'static>>>,
     client: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }

@@ -1,7 +1,7 @@
-//! One Redis server for the length of a scan: its budget, its evictions, and a connection that is renewed.
+//! One Redis server for the duration of a scan: its budget, its evictions, and a connection that reconnects.
 //!
-//! A cursor of `SCAN` means something only to the process that gave it. So a new connection goes on only if `run_id`
-//! proves that it leads to the same process.
+//! A `SCAN` cursor is valid only in the process that returned it. So the scan continues on a new connection only if
+//! `run_id` proves that it leads to the same process.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -16,37 +16,37 @@ use super::info::{Info, Settings};
 use super::peer::{STALE, Transient};
 use crate::error::Error;
 
-/// The least `timeout` that Redis can have is a second.
+/// The interval of keep-alive pings. The shortest idle `timeout` that Redis can have is a second.
 const PING_EVERY: Duration = Duration::from_millis(500);
 
-/// A budget holds so long, before Redis is asked for its memory again.
+/// How long a budget is cached before the memory of Redis is queried again.
 const BUDGET_AGE_MAX: Duration = Duration::from_millis(100);
 
-/// The most attempts at one step. They suffice to shrink the window to its minimum.
+/// The most attempts at one operation. They suffice to shrink the window to its minimum.
 const ATTEMPTS_MAX: usize = 10;
 
-/// The window after Redis has closed the connection twice. It shrinks to a quarter with each further time.
+/// The window after Redis has closed the connection twice. Each further close shrinks it to a quarter.
 const WINDOW_LEN_SHRUNK: usize = 16 << 20;
 
 /// The largest `COUNT` for `SCAN`.
 const SCAN_COUNT_MAX: usize = 1_000;
 
-/// What a name is taken to add to the reply to `SCAN`, unless those of the last page were longer.
+/// The assumed bytes per key in the reply to `SCAN`, unless the keys of the last page were longer on average.
 const NAME_LEN_GUESSED: usize = 256;
 
 pub(super) struct Source {
     pub(super) redis: Redis,
-    /// What Redis told when the scan began.
+    /// The reply to `INFO` when the scan began.
     pub(super) info: Info,
     pub(super) settings: Settings,
     budget: Cell<Option<(Instant, Budget)>>,
-    /// Stands in for the limits that Redis enforces, but does not tell.
+    /// A cap on the window, learned from closed connections, for limits that Redis enforces but does not report.
     window_len_max: usize,
     name_len: Cell<usize>,
 }
 
 impl Source {
-    /// Fails if the scan would make Redis evict keys, however little it asks for at a time.
+    /// Fails if the scan would make Redis evict keys, however little it requests at a time.
     pub(super) async fn new(redis: Redis) -> Result<Self, Error> {
         let source = Self {
             info: Info::of(&redis, "default").await?,
@@ -99,7 +99,7 @@ impl Source {
         Ok((next, keys))
     }
 
-    /// Runs `step`, and repeats it on a new connection if Redis is busy or closes this one.
+    /// Runs `operation`, and repeats it on a new connection if Redis is busy or closes this one.
     pub(super) async fn retry<T>(
         &mut self,
         step: impl AsyncFn(&Self) -> Result<T, Error>,
@@ -117,7 +117,7 @@ impl Source {
             if attempts == ATTEMPTS_MAX || self.info.text("run_id").is_none() {
                 return Err(failure);
             }
-            // The first time may have any cause. If it happens again, our replies are too long for some limit.
+            // The first close may have any cause. A second one suggests that our replies exceed some limit.
             if transient == Transient::Closed && std::mem::replace(&mut was_closed, true) {
                 self.window_len_max = (self.window_len_max / 4).clamp(WINDOW_LEN_MIN, WINDOW_LEN_SHRUNK);
             }
@@ -125,7 +125,8 @@ impl Source {
         }
     }
 
-    /// Runs `work`, which does not use Redis. Meanwhile neither Redis nor a proxy finds the connection idle.
+    /// Runs `work`, which does not use Redis, and pings meanwhile so that neither Redis nor a proxy closes the
+    /// connection as idle.
     pub(super) async fn keep_alive<T>(&self, work: impl Future<Output = T>) -> T {
         let (working, mut ended) = oneshot::channel::<()>();
         let work = async {
@@ -135,19 +136,19 @@ impl Source {
         };
         let ping = async {
             while timeout(PING_EVERY, &mut ended).await.is_err() {
-                // A refusal is activity too, and the next step notices a closed connection.
+                // An error reply is activity too, and the next operation notices a closed connection.
                 let _any_reply = self.redis.reply_to(&[b"PING"]).await;
             }
         };
         tokio::join!(work, ping).0
     }
 
-    /// The count of keys that Redis had ever evicted when the scan began.
+    /// The server's total of evicted keys when the scan began.
     pub(super) fn evicted_keys(&self) -> Option<u64> {
         self.info.number("evicted_keys")
     }
 
-    /// Ends the scan, and returns the number of keys that Redis has evicted since it told the count `before`.
+    /// Ends the scan, and returns the number of keys that Redis has evicted since its total was `before`.
     pub(super) async fn finish(mut self, before: Option<u64>) -> Result<u64, Error> {
         let now = self.retry(async |source| Info::of(&source.redis, "default").await).await?;
         if now.text("master_link_status") == Some("down") {

@@ -1,7 +1,8 @@
 //! Reads a stream from the reply to `XINFO STREAM … FULL`, as it arrives.
 //!
-//! Only that reply has the entries, the groups and the pending entries of one moment. Its maps have gained fields with
-//! the releases of Redis. So unknown fields are skipped, and those that an older release lacks get a default.
+//! Only that reply is a consistent snapshot of the entries, the groups and the pending entries. Its maps have gained
+//! fields with the releases of Redis. So unknown fields are skipped, and those that an older release lacks get a
+//! default.
 
 use dkvs::register::{ELEMENT_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs_commands::{EntryId, ReadableBuf, StreamElement};
@@ -18,20 +19,21 @@ use crate::large::{Keep, StreamCollector};
 /// An entry in a reply.
 pub(super) struct ReceivedEntry {
     pub(super) id: EntryId,
-    /// The bytes of its fields and values, as its limit counts them.
+    /// The size of its fields and values, measured as for the limit of an entry.
     pub(super) len: usize,
-    /// Those within the limit.
+    /// The fields and values. Those beyond the limit are dropped.
     fields: Vec<(ReadableBuf, ReadableBuf)>,
 }
 
-/// Collects a stream from one reply, or first its entries from several.
+/// Collects a stream from one `XINFO` reply. For a long stream, the entries are pushed first, from several `XRANGE`
+/// replies.
 pub(super) struct StreamReader {
     into: Keyspace,
     collector: StreamCollector,
     entries: u64,
-    /// Whether the entries have come before the reply, whose `COUNT` then cuts all its lists short.
+    /// Whether the entries were pushed before the `XINFO` reply. Its `COUNT` then truncates all its lists.
     has_entries: bool,
-    /// Whether that `COUNT` has cost pending entries, or the entries are not those of the reply's moment.
+    /// Whether `COUNT` has cut off pending entries, or the entries do not match the stream's length in the reply.
     is_torn: bool,
     /// Why the stream is left out. The rest of its reply is still read, because other replies follow.
     misfit: Option<String>,
@@ -44,7 +46,7 @@ pub(super) async fn read_stream(
     into: Keyspace,
 ) -> Result<Outcome, Error> {
     match StreamReader::new(into).read_reply(replies, key).await? {
-        // A server that does not take `COUNT 0` for all entries must not lose any.
+        // The server does not treat `COUNT 0` as all entries. Failing is better than losing some.
         Outcome::Torn => Err(replies.peer.bad_reply()),
         content @ (Outcome::Value(..) | Outcome::Gone | Outcome::Misfit(_)) => Ok(content),
     }
@@ -80,7 +82,7 @@ impl StreamReader {
         self.push(&StreamElement::Entry { id: entry.id, fields: entry.fields })
     }
 
-    /// After all entries were pushed, takes the groups and counters from a reply.
+    /// Reads the groups and counters from an `XINFO` reply, after all entries were pushed.
     pub(super) async fn read_rest(mut self, replies: &mut Replies<'_>, key: &[u8]) -> Result<Outcome, Error> {
         self.has_entries = true;
         self.read_reply(replies, key).await
@@ -196,7 +198,7 @@ impl StreamReader {
                 "name" => name = Some(self.name(replies).await?),
                 "seen-time" => seen = Some(read(replies).await?),
                 "active-time" => active = Some(read_if_set(replies).await?),
-                // Its pending entries repeat those of the group.
+                // The consumer's pending entries repeat those of the group.
                 _ => skip(replies).await?,
             }
         }
@@ -247,12 +249,12 @@ async fn read_id(replies: &mut Replies<'_>) -> Result<EntryId, Error> {
     read::<String>(replies).await?.try_into().map_err(|_| replies.peer.bad_reply())
 }
 
-/// Redis has nil or -1 for a number that it does not know.
+/// Reads a number that may be unknown, for which Redis sends nil or -1.
 async fn read_if_set(replies: &mut Replies<'_>) -> Result<Option<u64>, Error> {
     Ok(read::<Option<i64>>(replies).await?.and_then(|number| u64::try_from(number).ok()))
 }
 
-/// Drops a reply. Of an array it holds one element at a time.
+/// Discards a reply. Holds only one element of an array in memory at a time.
 async fn skip(replies: &mut Replies<'_>) -> Result<(), Error> {
     let start = replies.start().await?;
     let ReplyStart::Array(count) = start else { return replies.rest(start).await.map(drop) };
@@ -271,7 +273,7 @@ async fn begin_tuple(replies: &mut Replies<'_>, count: usize) -> Result<(), Erro
     if begin_array(replies).await? == count { Ok(()) } else { Err(replies.peer.bad_reply()) }
 }
 
-/// Returns the number of its pairs.
+/// Reads the header of a map, and returns the number of pairs.
 async fn begin_map(replies: &mut Replies<'_>) -> Result<usize, Error> {
     let words = begin_array(replies).await?;
     if words.is_multiple_of(2) { Ok(words / 2) } else { Err(replies.peer.bad_reply()) }

@@ -16,7 +16,7 @@ use crate::error::Error;
 /// Slots of a Redis Cluster.
 const SLOTS: u32 = 16_384;
 
-/// So many databases are tried if a server does not list them.
+/// The most databases that are tried with `SELECT` if a server does not list them.
 const DATABASES_TRIED: i64 = 1_024;
 
 /// The servers that together have all keys.
@@ -31,7 +31,7 @@ pub(super) struct Topology {
 struct Master {
     slots: Vec<(u32, u32)>,
     id: String,
-    /// Whether it is the node that has told this.
+    /// Whether this is the node that answered `CLUSTER NODES`.
     is_myself: bool,
     /// The host and port that it announces. A node that has never met another one has no host.
     address: (String, u16),
@@ -63,7 +63,8 @@ impl Topology {
         self.masters.iter().flatten().map(|master| master.slots.clone()).collect()
     }
 
-    /// Connects to one of them. A master must prove who it is, because a load balancer's address leads to any node.
+    /// Connects to the server with this index. A master's id is verified, because a load balancer's address may lead to
+    /// any node.
     pub(super) async fn connect(&self, server: usize) -> Result<Redis, Error> {
         let Some(ours) = &self.masters else { return self.seed.connect().await };
         let Master { id, is_myself, address: (host, port), .. } = &ours[server];
@@ -78,7 +79,7 @@ impl Topology {
         for candidate in candidates {
             let redis = candidate.connect().await?;
             let theirs = masters(&redis).await?.unwrap_or_default();
-            // Only the two ends of a migration know of it.
+            // Each master's list of slots is compared, because only the two ends of a migration know of it.
             if !theirs.iter().map(|master| &master.slots).eq(ours.iter().map(|master| &master.slots)) {
                 return Err(redis.peer.failed(MOVING));
             }
@@ -169,7 +170,8 @@ fn masters_in(nodes: &str, url: &RedisUrl) -> Result<Vec<Master>, String> {
     Ok(masters)
 }
 
-/// Reads `IP:PORT@BUS[,HOSTNAME]`. If the seed's certificate is for a name, those of the others will be too.
+/// Parses `IP:PORT@BUS[,HOSTNAME]`. Prefers the host name if the seed is reached by name over TLS, because the other
+/// certificates are then for names too.
 fn host_and_port<'a>(address: &'a str, seed: &RedisUrl) -> Option<(&'a str, u16)> {
     let (ip, port) = address.split('@').next()?.rsplit_once(':')?;
     let wants_name = seed.is_tls && seed.host.parse::<IpAddr>().is_err();
@@ -180,7 +182,7 @@ fn host_and_port<'a>(address: &'a str, seed: &RedisUrl) -> Option<(&'a str, u16)
 /// Checks that a server which reports no cluster has all keys. It may leave database 1 selected.
 async fn check_standalone(redis: &Redis) -> Result<(), Error> {
     let info = redis.text_if_allowed(&[b"INFO"]).await?.unwrap_or_default();
-    // A user without INFO and CLUSTER can still tell a cluster by its answer to SELECT.
+    // A user without INFO and CLUSTER can still recognize a cluster by its reply to SELECT.
     let refusal = error_in(&redis.reply_to(&[b"SELECT", b"1"]).await?).unwrap_or_default();
     if info.contains("cluster_enabled:1") || refusal.contains("cluster mode") {
         let reason = "it is one node of a Redis Cluster: allow this user CLUSTER NODES, to find the others";

@@ -41,8 +41,9 @@ impl RedisUrl {
         Self::parse(scheme, address, query).ok_or_else(|| MALFORMED.into())
     }
 
-    /// The length of all before the query or the fragment. People paste passwords unescaped, so a `?` or `#` counts
-    /// only after a valid address. A mistyped one shows by its `@` or `/`, and by the option after it.
+    /// The length of the part before the query or the fragment. People paste passwords unescaped, so a `?` or `#` ends
+    /// the address only if that is valid. A mistyped address is recognized by its `@` or `/`, and by the option that
+    /// follows it.
     fn address_len(scheme: &str, rest: &str) -> usize {
         let is_end = |&at: &usize| {
             let (address, query) = rest.split_at(at);
@@ -72,7 +73,7 @@ impl RedisUrl {
             Host::Ipv6(address) => address.to_string(),
         };
         let port = url.port().unwrap_or(PORT_DEFAULT);
-        // redis-py also takes the database as `?db=2`, and prefers that.
+        // redis-py also accepts the database as `?db=2`, and prefers that.
         let in_query = url.query_pairs().find(|(name, value)| name == "db" && !value.is_empty());
         let number = match &in_query {
             Some((_, value)) => value.as_ref(),

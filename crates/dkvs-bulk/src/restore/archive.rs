@@ -10,7 +10,8 @@ use crate::error::Error;
 use crate::format::Input;
 use crate::verify::{Summary, out_of_order, verify};
 
-/// It stays open, so a newer backup that takes its name has no effect on the restore.
+/// The file to restore. It stays open, so a newer backup that replaces it under the same name does not affect the
+/// restore.
 pub(super) struct Archive {
     pub(super) name: String,
     file: File,
@@ -44,7 +45,8 @@ impl Archive {
         }
     }
 
-    /// Reads from the start. All readers share one offset, so the one before must have reached the end.
+    /// Returns a reader from the start of the file. All readers share one offset, so the previous one must have
+    /// finished.
     pub(super) fn input(&self) -> Result<Input, Error> {
         let unreadable = |error: io::Error| self.bad(&error.to_string());
         if stamp(&self.file).map_err(unreadable)? != (self.len, self.modified) {

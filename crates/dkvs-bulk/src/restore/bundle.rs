@@ -1,4 +1,4 @@
-//! Gives whole bundles the state of the backup, each in one step.
+//! Restores whole bundles, each atomically.
 
 use super::Restore;
 use super::compare::Effect;
@@ -11,7 +11,8 @@ use crate::format::{Holds, Name, Section};
 use crate::terminal::{Progress, grouped, note};
 
 impl Restore {
-    /// Fails before the first write if the cluster cannot take the file's bundles, and names those that stay.
+    /// Fails before the first write if the cluster cannot store the file's bundles. Warns of bundles that are not
+    /// restored.
     pub(super) async fn check_bundles(&self) -> Result<(), Error> {
         let saved = self.summary.databases.keys().copied().filter(|db| Section::Registers(*db).is_bundle());
         let saved: Vec<_> = saved.filter(|db| self.has_db(Some(*db))).collect();
@@ -31,7 +32,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Visits each bundle of the cluster, and of the file. `merge` must have given all other keys.
+    /// Visits each bundle of the cluster, and of the file. `merge` must have returned all other keys.
     pub(super) async fn walk_bundles(
         &self,
         mut merge: Merge<'_>,
@@ -78,7 +79,7 @@ impl Restore {
         self.selection.prefix.is_none() && self.has_db(Some(db))
     }
 
-    /// Those of the cluster that `--db` allows.
+    /// The cluster's bundles that have keys and that `--db` selects.
     async fn bundles_in_use(&self) -> Result<Vec<u8>, Error> {
         if self.summary.header.registers_left_out {
             return Ok(Vec::new());
@@ -87,7 +88,7 @@ impl Restore {
         Ok(in_use.into_iter().filter(|db| self.has_db(Some(*db))).collect())
     }
 
-    /// Returns the tally with its keys, which count only if the whole bundle is written.
+    /// Restores one bundle. Returns a copy of `before` with the bundle's keys added, so that a failed write adds none.
     async fn visit_bundle(&self, saved: &IncomingBundle, pass: Pass, before: &Tally) -> Result<Tally, Error> {
         saved.check_types(&self.cluster).await?;
         let mut found = OutgoingBundle::open(&self.cluster, saved.db).await?;

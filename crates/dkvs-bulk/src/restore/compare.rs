@@ -17,24 +17,25 @@ pub(super) enum Effect {
     Delete,
     /// The key is as in the backup.
     Same,
-    /// Neither has a value: that of the backup has expired, or another client has just deleted the key.
+    /// The key has no value on either side: the backup's has expired, or another client has just deleted the key.
     Gone,
     /// Another client has written the key while the restore filled an empty cluster.
     Kept,
 }
 
-/// `saved` and `found` have the latest sibling first. The order counts, because Redis clients see only the first.
+/// The effect on a quorum key. `saved` and `found` have the latest sibling first. The order matters, because Redis
+/// clients see only the first.
 pub(super) fn of_key(saved: &[Sibling], found: &[Version], now: WallMs) -> Effect {
     let is_equal = saved.len() == found.len() && saved.iter().zip(found).all(|(a, b)| is_same_sibling(a, b));
     effect(is_wanted(saved, now), found.iter().any(|version| version.value.is_some()), is_equal)
 }
 
-/// The cluster has the key, but cannot read it.
+/// The effect on a key that the cluster has, but cannot read.
 pub(super) fn of_corrupt_key(saved: &[Sibling], now: WallMs) -> Effect {
     if is_wanted(saved, now) { Effect::Replace } else { Effect::Delete }
 }
 
-/// For a collection that merges.
+/// The effect on a collection that merges.
 pub(super) fn of_collection(saved: &register::Value, found: &Got, now: WallMs) -> Effect {
     effect(!has_expired(saved.expires, now), has_live(found), found.last_write().as_ref() == Some(saved))
 }
@@ -65,7 +66,7 @@ fn effect(is_wanted: bool, exists: bool, is_equal: bool) -> Effect {
 
 fn is_same_sibling(saved: &Sibling, found: &Version) -> bool {
     let has_expired_since = saved.content != Content::Deleted && found.has_expired();
-    // A server replaces a timestamp from its future by its own time.
+    // A server replaces a timestamp in its future with its own time, so an earlier timestamp also matches.
     let is_same_write = saved.written.is_none_or(|written| written >= found.written);
     (saved.is_equal(found) || has_expired_since) && saved.expires == found.expires && is_same_write
 }

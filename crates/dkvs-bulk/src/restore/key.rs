@@ -1,10 +1,11 @@
-//! Gives one key the state of the backup. One that the cluster has not listed is first tried in a run.
+//! Restores one key. A key that the cluster has not listed is first tried in a run: a batch of writes, each of which
+//! applies only if its key has no value.
 //!
-//! Any other is read. The first put has the context of the get, so it replaces all siblings and tombstones. A
-//! corrupt key gives no context, so that put is blind. Further puts add the other siblings.
+//! Any other key is read first. The first put has the context of the get, so it replaces all siblings and tombstones. A
+//! corrupt key yields no context, so that put is blind. Further puts add the other siblings.
 //!
-//! Each write has an id, so a retry after an unknown outcome counts once. The id is random: a server ignores
-//! a put whose id one of the key's siblings has, such as one from an earlier import.
+//! Each write has an id, so a retry after an unknown outcome takes effect only once. The id is random, because a server
+//! ignores a put with the same id as one of the key's siblings, such as one from an earlier import.
 
 use std::cell::LazyCell;
 use std::cmp::Reverse;
@@ -26,7 +27,7 @@ use crate::now_ms;
 pub enum Pass {
     /// Writes nothing.
     Plan,
-    /// Only adds. The cluster was empty, so nobody has agreed to lose what was written since.
+    /// Only adds keys. The cluster was empty, so the user has not agreed to overwrite anything written since.
     Fill,
     Overwrite,
 }
@@ -128,7 +129,8 @@ impl Visit<'_> {
             (_, Effect::Add | Effect::Replace) => saved,
             (_, Effect::Delete) => vec![Sibling { content: Content::Deleted, written: None, expires: None }],
         };
-        // Oldest first, which keeps the order also if a server replaces the timestamps by its own time.
+        // The oldest sibling is written first, which keeps the order even if a server replaces the timestamps with its
+        // own time.
         for (index, value) in (0..).zip(values.iter().rev()) {
             let mut put = put(cluster, key, value).named(self.put_name.wrapping_add(index));
             if let Some(context) = &context {
@@ -156,7 +158,7 @@ impl Visit<'_> {
             (Pass::Fill, Effect::Add) => {
                 Ok(if create_collection(cluster, key, saved).await? { effect } else { Effect::Kept })
             }
-            // To store an expired value deletes the key.
+            // Storing an expired value deletes the key.
             (Pass::Overwrite, Effect::Add | Effect::Replace | Effect::Delete) => {
                 store_collection(cluster, key, saved).await.map(|()| effect)
             }
@@ -166,7 +168,7 @@ impl Visit<'_> {
     async fn register(&mut self, db: u8, saved: Option<RegisterLine>) -> Result<Effect, Error> {
         let cluster = self.cluster;
         let register = cluster.client.register(db, self.key.clone());
-        // This fails in the plan, and so before the first write.
+        // These checks already fail in the plan, and so before the first write.
         if saved.as_ref().is_some_and(|saved| saved.kind == Kind::STREAM) {
             cluster.require_streams().await?;
         }
@@ -193,7 +195,7 @@ impl Visit<'_> {
     /// Returns false if the pass only adds, and the register has a value.
     async fn set(&self, register: &Register, saved: &RegisterLine) -> Result<bool, Error> {
         let RegisterLine { kind, ref value, version, expires, .. } = *saved;
-        // An id has its time, and an upload may take longer than servers remember ids.
+        // The id is created lazily: it contains a timestamp, and an upload may take longer than servers remember ids.
         let id = LazyCell::new(|| self.cluster.client.operation_id());
         let write = async || {
             let set = set(register, kind, value, expires).await?.above(version).id(*id);
@@ -205,7 +207,7 @@ impl Visit<'_> {
             }
         };
         match (self.cluster.retry(write).await, version.checked_sub(time_at(now_ms()))) {
-            // The server would blame the client's clock.
+            // The server's own message would blame the client's clock.
             (Err(Error::Cluster(dkvs::Error::Refused { .. })), Some(ahead)) => Err(Error::refusal(format!(
                 "its version {version} is a time {} s from now, and versions never go back: check the clocks, or \
                  restore it then",

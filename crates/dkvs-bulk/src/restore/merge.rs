@@ -1,4 +1,4 @@
-//! Joins the keys of a file with those of the cluster. Both come by section, then partition, then key.
+//! A merge join of the keys of a file with those of the cluster. Both are sorted by section, then partition, then key.
 
 use std::cmp::Ordering;
 use std::vec;
@@ -43,7 +43,8 @@ impl<'a> Merge<'a> {
         Self { contents, listing, saved: None, listed: None, is_file_read: false }
     }
 
-    /// Ends before the bundles. Cancel safe: a key that was read stays in `self` until it is returned.
+    /// Returns the next key of either side, and ends before the bundles. Cancel safe: a key that was read stays in
+    /// `self` until it is returned.
     pub(super) async fn next(&mut self) -> Result<Option<Pair>, Error> {
         if self.saved.is_none() && !self.is_file_read {
             self.saved = self.contents.next().await?;

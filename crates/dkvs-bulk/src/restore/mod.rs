@@ -32,13 +32,13 @@ use crate::format::{Contents, Input, Section};
 use crate::terminal::{Progress, grouped, note, one_line, until_ctrl_c};
 use crate::verify::{MAY_LACK_KEYS, Summary};
 
-/// The keys to restore. A prefix leaves out all bundles.
+/// The keys to restore. A prefix excludes all bundles.
 pub struct Selection {
     pub prefix: Option<Bytes>,
     pub db: Option<u8>,
 }
 
-/// A verified file, and the cluster that it goes to.
+/// A verified file, and the cluster that it is restored to.
 pub struct Restore {
     selection: Selection,
     archive: Archive,
@@ -47,7 +47,7 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// Verifies the file before it awaits `cluster`, whose reads must find all writes.
+    /// Verifies the file, and only then awaits `cluster`. The cluster's reads must find all acknowledged writes.
     pub async fn open<E: From<Error>>(
         input: Input,
         selection: Selection,
@@ -96,7 +96,7 @@ impl Restore {
         format!("{} is {}. Restoring it will\n{}", self.archive.name, self.summary.title(), plan.table())
     }
 
-    /// Fails before the first write if the file has registers, and the cluster cannot take them.
+    /// Fails before the first write if the file has registers, and the cluster cannot store them.
     async fn check_registers(&self) -> Result<(), Error> {
         let Some(&db) = self.summary.databases.keys().find(|db| **db < DATABASES && self.has_db(Some(**db)))
         else {
@@ -105,7 +105,8 @@ impl Restore {
         self.cluster.require_registers(db).await.map_err(Error::of_registers)
     }
 
-    /// Likewise for items.
+    /// Fails before the first write if the file has items, and the cluster cannot list them. Warns if the file predates
+    /// items.
     async fn check_items(&self) -> Result<(), Error> {
         if self.summary.items > 0 && self.has_db(None) {
             self.cluster.has_keys(Listing::Items).await?;
@@ -117,7 +118,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Says what a user may not expect.
+    /// Warns of effects that a user may not expect.
     fn remark(&self) {
         let header = &self.summary.header;
         let mode = self.cluster.client.redis_db0();
@@ -140,7 +141,7 @@ impl Restore {
         }
     }
 
-    /// Whether the restore covers this database, or without one the quorum keys and items.
+    /// Whether the restore covers this database. `None` stands for the quorum keys and items.
     fn has_db(&self, db: Option<u8>) -> bool {
         (self.selection.db.is_none() || self.selection.db == db)
             && !(db.is_some() && self.summary.header.registers_left_out)

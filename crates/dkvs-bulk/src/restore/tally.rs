@@ -30,7 +30,7 @@ pub struct Tally {
 /// The keys with one kind of change.
 #[derive(Clone, Default)]
 struct Group {
-    /// Registers included.
+    /// The number of keys, including registers.
     keys: u64,
     registers: u64,
     names: Vec<Name>,
@@ -146,7 +146,7 @@ impl Group {
     fn add(&mut self, name: Name) {
         self.keys += 1;
         self.registers += u64::from(name.db().is_some());
-        // The first in the file's order, so that a dry run and the restore show the same.
+        // The examples are the first names in the file's order, so that a dry run and the restore show the same ones.
         let index = self.names.partition_point(|other| *other < name);
         self.names.insert(index, name);
         self.names.truncate(NAMES_MAX);
@@ -185,7 +185,7 @@ fn shown(name: &Name) -> String {
     }
 }
 
-/// The quotes keep a key apart from the text around it.
+/// Quotes a key to set it apart from the text around it, and truncates a long one.
 fn quoted(key: &[u8]) -> String {
     let text = |len: usize| escaped(&key[..len]).replace('"', "\\\"");
     let fits = |len: &usize| text(*len).chars().count() <= NAME_LEN_MAX;

@@ -12,7 +12,7 @@ use crate::error::Error;
 /// The exit status after Ctrl-C, as shells report it.
 pub const INTERRUPTED_STATUS: u8 = 130;
 
-/// Whether a Ctrl-C has come that no operation has noticed.
+/// Whether a Ctrl-C has arrived that no operation has handled yet.
 static IS_PENDING: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     let is_pending = Arc::new(AtomicBool::new(false));
     // Handlers run in this order, so a signal sees only the flag of an earlier one.

@@ -1,5 +1,5 @@
-//! What a program needs for the person at its terminal: remarks on stderr, a progress bar, text that is safe to show,
-//! tables, the files that the person names, and Ctrl-C. The other commands of `dkvs-client` use it too.
+//! Terminal helpers: notes on stderr, a progress bar, escaping of untrusted text, tables, reading files that the user
+//! names, and Ctrl-C. The other commands of `dkvs-client` use them too.
 
 mod files;
 mod interrupt;

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use dkvs_core::item::ItemName;
 
-/// Also covers Unicode's bidi controls, which reorder the text around them.
+/// Whether a character is a control character, including Unicode's bidi controls, which reorder the text around them.
 pub fn is_control(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -33,7 +33,7 @@ pub fn one_line(text: &str) -> String {
     escape(text.as_bytes(), is_control)
 }
 
-/// Quotes bytes as one word of a shell. Those that cannot be shown need `$'…'`, which bash and zsh have.
+/// Quotes bytes as one shell word. Unprintable bytes need `$'…'`, which bash and zsh support.
 pub fn shell_word(bytes: &[u8]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/@+".contains(c);
     match std::str::from_utf8(bytes) {

@@ -36,7 +36,7 @@ impl Progress {
         Self { bar, begun: Instant::now(), is_shown: false, may_show: io::stderr().is_terminal() }
     }
 
-    /// Shows no bar, because the answer itself appears on the terminal.
+    /// Hides the bar if `is_hidden`, for operations whose output appears on the terminal.
     pub fn hidden_if(mut self, is_hidden: bool) -> Self {
         self.may_show &= !is_hidden;
         self

@@ -11,7 +11,8 @@ pub fn aligned(rows: &[Vec<String>], numbers: &[usize]) -> impl Iterator<Item = 
     of_columns(rows, numbers, &columns).into_iter()
 }
 
-/// The lines of a table with a heading. Columns that do not fit follow in a further table, with the first one again.
+/// The lines of a table with a heading. Columns that do not fit move to a further table, which repeats the first
+/// column.
 pub fn stacked(rows: &[Vec<String>], numbers: &[usize]) -> Vec<String> {
     let widths = widths(rows);
     let mut parts = vec![vec![0]];
@@ -26,7 +27,7 @@ pub fn stacked(rows: &[Vec<String>], numbers: &[usize]) -> Vec<String> {
     tables.join(&String::new())
 }
 
-/// The lines of a table without a heading. A row that does not fit goes on below its second column.
+/// The lines of a table without a heading. A row that does not fit continues below its second column.
 pub fn wrapped(rows: &[Vec<String>]) -> Vec<String> {
     let indent = " ".repeat(widths(rows).first().map_or(0, |width| width + GAP.len()));
     let mut lines = Vec::new();

@@ -82,12 +82,12 @@ pub(crate) struct RegisterLine {
     pub(crate) db: u8,
     pub(crate) kind: Kind,
     pub(crate) value: Payload,
-    /// 0 in files of other programs.
+    /// The register's version. 0 in files from other programs.
     pub(crate) version: u64,
     pub(crate) expires: Option<WallMs>,
     /// Set if the value has only some of the elements.
     pub(crate) part: Option<Part>,
-    /// The elements of a stream. Its value is empty until a [`Joiner`](super::parts::Joiner) has taken them.
+    /// The elements of a stream. `value` is empty until a [`Joiner`](super::parts::Joiner) has encoded them.
     pub(crate) stream: Vec<StreamElement>,
 }
 
@@ -244,7 +244,7 @@ pub(crate) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>
     Ok(of_part(db, key, got, elements, None))
 }
 
-/// The line of a register with these of its elements.
+/// The line of a register, or of one part of it, with the given elements.
 pub(crate) fn of_part(
     db: u8,
     key: &[u8],
@@ -269,7 +269,7 @@ pub(crate) fn of_part(
     })
 }
 
-/// Redis commands can give a register any expiry. A file has none after [`EXPIRES_MAX`], in the year 10889.
+/// Caps the expiry at [`EXPIRES_MAX`], in the year 10889. Redis commands can give a register a later one.
 pub(crate) fn expiry_in_file(got: &Versioned) -> Option<WallMs> {
     got.expires.map(|time| time.min(EXPIRES_MAX))
 }

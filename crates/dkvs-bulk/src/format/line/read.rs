@@ -18,7 +18,7 @@ use crate::large::Payload;
 /// The earliest expiry accepted, to catch wrong units: 1973 in milliseconds, but the year 5138 in seconds.
 const EXPIRES_MIN: WallMs = 100_000_000_000;
 
-/// The first line of an export lists the servers, and the longest list fits.
+/// The longest first line. That line lists the servers, and the longest possible list fits.
 const START_LEN_MAX: usize = 2 << 20;
 
 /// Appended to the error for a malformed line.
@@ -53,7 +53,7 @@ impl Line {
             }
             return Ok(Self::Start(header));
         }
-        // Serde would also take an array for the fields in their order.
+        // Serde would also accept an array, as the fields in their order.
         if !line.trim_ascii_start().starts_with(b"{") {
             return Err(format!("{}. {RIGHT_LINE}", other_format(line)));
         }
@@ -110,19 +110,19 @@ fn is_first_or_last(line: &[u8]) -> bool {
     }
     match serde_json::from_slice::<Marks>(line) {
         Ok(marks) => marks.dkvs_export.is_some() || marks.dkvs_export_end.is_some(),
-        // The error should be that of a first line.
+        // A malformed first line should get the error message of a first line.
         Err(_) => line.starts_with(b"{\"dkvs_export"),
     }
 }
 
 impl FieldsJson<'_> {
-    /// The checked key, or the name of the item.
+    /// Removes and validates the key, or the encoded name of the item.
     fn take_name(&mut self) -> Result<Bytes, String> {
         let key = bytes(self.key.take(), self.key_base64.take(), "key")?;
         let partition_key = bytes(self.partition.take(), self.partition_base64.take(), "partition")?;
         let sort_key = bytes(self.sort.take(), self.sort_base64.take(), "sort")?;
         let checked = match (key, partition_key, sort_key, self.db) {
-            // A bundle reserves no names.
+            // In a bundle no names are reserved, so only the length is checked.
             (Some(key), None, None, Some(db)) if db >= BUNDLES.start.into() && key.len() <= KEY_LEN_MAX => {
                 Ok(key)
             }
@@ -186,7 +186,7 @@ impl FieldsJson<'_> {
         })
     }
 
-    /// It has the fields of a register, but no database.
+    /// Whether the line, which has no database, holds a collection that merges.
     fn is_merging_collection(&self) -> bool {
         matches!(self.kind.as_deref(), Some("hash" | "set" | "zset"))
             && self.version.is_none()

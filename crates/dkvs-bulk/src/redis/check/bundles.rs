@@ -7,27 +7,28 @@ use dkvs::register::{BUNDLE_LEN_MAX, BUNDLES, DATABASES, Kind};
 use super::Database;
 use crate::redis::measure::Measured;
 
-/// A larger database would have too little space to grow.
+/// The largest database that becomes a bundle. A larger one would have too little space to grow.
 pub(super) const LEN_MAX: u64 = BUNDLE_LEN_MAX / 4 * 3;
 
 /// What the directory adds to a key with an expiry, besides a second copy of its name.
 const KEY_OVERHEAD: usize = 44;
 
-/// About the bytes that a key would take in a bundle.
+/// The approximate size of a key in a bundle.
 pub(super) fn len_of(found: &Measured) -> u64 {
     // The tree of a sorted set has each member twice.
     let copies = if found.kind() == Some(Kind::SORTED_SET) { 2 } else { 1 };
     found.len.saturating_mul(copies).saturating_add(KEY_OVERHEAD + 2 * found.key.len()) as u64
 }
 
-/// The bundle for each database that needs one and fits. Statistics do not tell in which database commands have run.
+/// Chooses a bundle for each database that needs one and fits. Statistics do not say in which database a command has
+/// run, so `uses_several_keys` applies to all.
 pub(super) fn choose(databases: &BTreeMap<i64, Database>, uses_several_keys: bool) -> BTreeMap<i64, u8> {
     let fitting = databases.iter().filter(|(_, database)| database.bundled_len <= LEN_MAX);
     let numbers = fitting.filter_map(|(number, _)| u8::try_from(*number).ok());
     let mut numbers: Vec<_> = numbers
         .filter(|number| BUNDLES.contains(number) || (uses_several_keys && *number < DATABASES))
         .collect();
-    // Those that can keep their number choose first.
+    // Databases that can keep their number choose first.
     numbers.sort_by_key(|number| (1..DATABASES).contains(number));
     let mut chosen = BTreeMap::new();
     for number in numbers {

@@ -12,7 +12,7 @@ use crate::terminal::one_line;
 const OWN: &str = "auth dbsize hlen hscan llen lrange scan scard select sscan strlen type \
                    xinfo|groups xlen xrange zcard zscan";
 
-/// The commands of replicas, monitors and administrators. A name stands for its subcommands too.
+/// The commands of replicas, monitors and administrators. A name also covers its subcommands.
 const NOT_OF_APPLICATIONS: &str = "\
     psync replconf replicaof slaveof sync failover role
     asking cluster migrate readonly readwrite restore-asking

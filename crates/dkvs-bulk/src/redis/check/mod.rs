@@ -1,4 +1,4 @@
-//! `import redis://… --check`: tells whether a Redis would fit into DKVS. It needs no cluster, and writes nothing.
+//! `import redis://… --check`: reports whether a Redis would fit into DKVS. It needs no cluster, and writes nothing.
 //!
 //! This file gathers the facts. Keys are measured as for an import, so both agree on what is too long.
 
@@ -38,12 +38,12 @@ pub struct Check {
 /// What a Redis holds and does, over all its masters.
 #[derive(Default)]
 struct Survey {
-    /// `None` for a single server.
+    /// The number of masters. `None` for a single server.
     masters: Option<usize>,
-    /// Those with keys.
+    /// The databases that have keys.
     databases: BTreeMap<i64, Database>,
     calls: Calls,
-    /// Whether a server has refused to tell its commands.
+    /// Whether a server has refused to report its command statistics.
     lacks_calls: bool,
     is_replica: bool,
     evicted_keys: u64,
@@ -61,7 +61,7 @@ struct Database {
     left_out: LeftOut,
     /// Whether it has a key that quorum keys cannot hold.
     needs_registers: bool,
-    /// About the bytes that it would have as a bundle.
+    /// Its approximate size as a bundle, in bytes.
     bundled_len: u64,
     hashes_with_field_expiries: u64,
 }
@@ -72,7 +72,7 @@ struct Amount {
     bytes: u64,
 }
 
-/// `files` are those of `seed`. The advice repeats their names.
+/// Surveys a Redis, and judges whether it fits. `files` are the TLS files of `seed`, for the suggested commands.
 pub async fn check_redis(seed: &RedisServer, files: &TlsFiles) -> Result<Check, Error> {
     let survey = until_ctrl_c(Box::pin(Survey::take(seed))).await?;
     Ok(Check { verdict: Verdict::of(&survey, &seed.url, files), survey })
@@ -106,7 +106,7 @@ impl Survey {
 
     async fn add_statistics(&mut self, source: &Source) -> Result<(), Error> {
         let statistics = source.redis.text_if_allowed(&[b"INFO", b"commandstats"]).await?;
-        // A server that keeps them has counted this connection's commands at least.
+        // A server that keeps statistics has counted at least this connection's commands.
         match statistics.filter(|statistics| statistics.contains("cmdstat_")) {
             Some(statistics) => self.calls.add(&statistics),
             None => self.lacks_calls = true,

@@ -14,10 +14,10 @@ use crate::redis::measure::Measured;
 use crate::redis::peer::error_in;
 use crate::redis::read::whole_value;
 
-/// If `MULTI` is refused, the commands do run. Then they should find nothing.
+/// The key for the test commands. If `MULTI` is refused they do run, and should then find nothing.
 const ABSENT_KEY: &[u8] = b"dkvs-client:import:check";
 
-/// What the keys of a Redis ask of an import.
+/// The commands that an import needs for the keys of a Redis.
 #[derive(Default)]
 pub(super) struct Needs {
     kinds: Vec<Kind>,
@@ -36,7 +36,7 @@ impl Needs {
         self.ranges |= kind == Kind::STRING && found.reply_len() > budget.window_len;
     }
 
-    /// The names of the refused commands. The connection stays in the transaction, so this uses it up.
+    /// Returns the names of the refused commands. Consumes the connection, which stays in the transaction.
     pub(super) async fn refused(&self, redis: Redis) -> Result<BTreeSet<String>, Error> {
         if self.kinds.is_empty() {
             return Ok(BTreeSet::new());
@@ -59,7 +59,7 @@ impl Needs {
     }
 }
 
-/// Whether an error is about the command. The key may be denied too, or belong to another master.
+/// Whether an error refuses the command itself, rather than a key that is denied or belongs to another master.
 fn is_of_command(error: &str) -> bool {
     error.starts_with("ERR unknown command") || (error.starts_with("NOPERM") && error.contains(" to run "))
 }

@@ -130,7 +130,7 @@ fn next_steps(verdict: &Verdict) -> Vec<String> {
             return vec![format!("Next, start the DKVS servers{mode}. There is nothing to import.")];
         }
         (true, false) => format!("Next, start the DKVS servers{mode}, and run:"),
-        // A bundle takes all keys or none.
+        // An import into a bundle fails if any key does not fit.
         (false, _) if !verdict.bundles.is_empty() => {
             format!("Remove the keys that do not fit, start the DKVS servers{mode}, and run:")
         }

@@ -15,9 +15,9 @@ use crate::terminal::{counted, grouped, one_line};
 
 #[derive(Serialize)]
 pub(super) struct Verdict {
-    /// Why it does not fit.
+    /// The reasons why the Redis does not fit.
     pub(super) obstacles: Vec<String>,
-    /// What the check cannot see, so that the user must.
+    /// What the check cannot verify, and the user must.
     pub(super) caveats: Vec<String>,
     /// The mode that database 0 needs: `quorum`, `atomic` or `bundle`. `None` if nothing seems to use it.
     pub(super) redis_db0: Option<&'static str>,
@@ -27,7 +27,7 @@ pub(super) struct Verdict {
     pub(super) next: Vec<String>,
 }
 
-/// Commands that have no use on a single key.
+/// Commands that are useless on a single key, and so need a bundle.
 const ONLY_IN_BUNDLES: [&str; 3] = ["bitop", "blmove", "brpoplpush"];
 
 impl Verdict {
@@ -63,7 +63,7 @@ impl Verdict {
         number == 0 && self.redis_db0 == Some(Db0::Quorum.name())
     }
 
-    /// The number by which applications will find a database, if it has a place.
+    /// The number by which applications will select a database in DKVS. `None` if DKVS has no database for it.
     fn target(&self, number: i64) -> Option<i64> {
         match self.bundles.get(&number) {
             Some(&bundle) if number != 0 => Some(bundle.into()),
@@ -99,7 +99,7 @@ impl Verdict {
         }
     }
 
-    /// Why the import would fail, even if all keys fit.
+    /// Adds the reasons why the import would fail even if all keys fit.
     fn add_source_obstacles(&mut self, survey: &Survey) {
         if survey.is_evicting {
             self.obstacles.push(
@@ -180,7 +180,8 @@ impl Verdict {
     }
 }
 
-/// Quorum keys are the default and faster, so they are chosen if they are known to do.
+/// Chooses the mode of database 0. Quorum keys are the default and faster, so they are chosen if they are known to
+/// suffice.
 fn db0_mode(survey: &Survey, classes: &Classes<'_>, url: &RedisUrl) -> Option<&'static str> {
     let empty = Database::default();
     // A Redis without keys still needs a mode, which then follows from its commands alone.
@@ -205,7 +206,7 @@ fn options(TlsFiles { cacert, cert, cert_key }: &TlsFiles) -> String {
     files.into_iter().filter_map(option).collect()
 }
 
-/// Makes one word for a shell.
+/// Quotes a word for a shell.
 fn quoted(word: &str) -> String {
     let is_plain = word.chars().all(|c| c.is_alphanumeric() || "/.:@_-".contains(c));
     if is_plain { word.into() } else { format!("'{}'", word.replace('\'', r"'\''")) }
