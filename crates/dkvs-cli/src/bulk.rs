@@ -1,4 +1,4 @@
-//! The commands on all keys. This file opens the cluster, asks the user and prints, and `dkvs-bulk` does the work.
+//! The commands on all keys. This file opens the cluster, prompts the user and prints, and `dkvs-bulk` does the work.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
@@ -123,7 +123,7 @@ async fn check(url: &RedisUrl, files: &TlsFiles, out: &mut Output<impl Write>) -
         out.text(format_args!("{}\n", check.text()))
     };
     let shown = shown.and_then(|()| out.finish());
-    // A reader that has closed the pipe must not turn a no into a yes.
+    // A closed pipe counts as success, so it must not hide that the Redis does not fit.
     failure.map_or(shown, Err)
 }
 
@@ -182,7 +182,8 @@ async fn open_restore(op: &RestoreOp, common: &Common) -> Result<Restore, Failur
     Restore::open(open_input(&op.file)?, selection, open_strict(common)).await
 }
 
-/// Fails unless the user agrees. The editor takes Ctrl-C as a key, so no reader of stdin is left behind at the prompt.
+/// Prompts for confirmation, and fails unless the user agrees. The line editor reads Ctrl-C as a key, so no thread is
+/// left reading stdin when the interactive prompt returns.
 fn ask() -> Result<(), Failure> {
     let editor = DefaultEditor::with_config(Config::builder().behavior(Behavior::PreferTerm).build());
     match editor.and_then(|mut editor| editor.readline("Type yes to restore: ")) {

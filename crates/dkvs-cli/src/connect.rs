@@ -1,4 +1,4 @@
-//! Finds the cluster: its ring, and the quorums to ask for on it.
+//! Connects to the cluster: finds its ring, and checks the requested quorums against it.
 //!
 //! The ring comes from the first of these sources that exists: an option (`--servers` or `--connect`), an
 //! environment variable (`DKVS_SERVERS` or `DKVS_CONNECT`), `servers.txt` in the working directory, the
@@ -35,7 +35,8 @@ const SERVERS_LEN_MAX: u64 = 1 << 20;
 
 /// A client, with the options of the command line applied.
 pub(crate) struct Cluster {
-    /// It takes the names of items as keys. The checks of arguments and files refuse such a name as a plain key.
+    /// The client, which accepts the encoded names of items as keys. The validation of arguments and files rejects such
+    /// a name as a plain key.
     pub(crate) client: Client,
     durability: Durability,
 }
@@ -55,7 +56,7 @@ impl Cluster {
         Self::of(client, common)
     }
 
-    /// One server by itself, whatever its ring is.
+    /// Connects to one server as a cluster of its own, whatever ring it belongs to.
     pub(crate) async fn of_server(common: &Common, server: &ServerName) -> Result<Self, Failure> {
         let list = ServerList::new(vec![ServerEntry::new(server.clone(), 1)]).expect("one server is a list");
         Self::of(Client::with_servers(list, config_with_credential(common)?).await?, common)
@@ -67,7 +68,7 @@ impl Cluster {
         Ok(Self { client: client.with_item_names(), durability })
     }
 
-    /// Opens the cluster for the registers of a database, or without one for quorum keys.
+    /// Opens the cluster for the registers of a database, or for quorum keys if `db` is `None`.
     pub(crate) async fn open_for(common: &Common, db: Option<u8>) -> Result<Self, Failure> {
         let Some(db) = db else { return Self::open(common).await };
         let cluster = Self::open_for_registers(common).await?;
@@ -77,12 +78,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Registers have no N, R or W to choose.
+    /// Opens the cluster, but ignores N, R and W, which do not apply to registers.
     pub(crate) async fn open_for_registers(common: &Common) -> Result<Self, Failure> {
         Self::open(&Common { n: None, r: None, w: None, ..common.clone() }).await
     }
 
-    /// Says so if Redis database 0 is not what `--db 0` means.
+    /// Warns if Redis database 0 does not hold the registers that `--db 0` selects.
     pub(crate) fn note_other_db0(&self) {
         let keys = match self.client.redis_db0() {
             Db0::Quorum => "put and get",
@@ -144,7 +145,7 @@ pub(crate) fn config(common: &Common) -> ClientConfig {
 
 /// The library's configuration, with the credential.
 fn config_with_credential(common: &Common) -> Result<ClientConfig, Failure> {
-    // A backup has values as long as its servers allowed, so the limit is theirs to check.
+    // A backup's values may be as long as its servers allowed, so the limit is left to the servers.
     let mut config = ClientConfig { value_len_max: RECORD_LEN_MAX, ..config(common) };
     if let Some(credential) = credential::find(common)? {
         config.endpoint.keys = Keys::client(credential);

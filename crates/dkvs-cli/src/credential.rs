@@ -16,7 +16,7 @@ use crate::failure::Failure;
 const VARIABLE: &str = "DKVS_CREDENTIAL";
 const FILE_VARIABLE: &str = "DKVS_CREDENTIAL_FILE";
 
-/// Far more than a key with all its secrets.
+/// The longest credential file: far more than a cluster key with all its secrets.
 const FILE_LEN_MAX: usize = 64 << 10;
 
 /// The client's name if its file has the cluster's key.
@@ -33,7 +33,8 @@ pub(crate) fn find(common: &Common) -> Result<Option<Credential>, Failure> {
     found.map(Some).map_err(|reason| Failure::Usage(format!("{source}: {reason}")))
 }
 
-/// Why no server may have answered. A server with a key ignores a caller whose credential it does not accept.
+/// A hint for when no server has answered. A server with a cluster key ignores a caller whose credential it does not
+/// accept.
 pub(crate) fn doubt(common: &Common) -> String {
     match find(common) {
         Ok(Some(credential)) => format!(
@@ -45,10 +46,11 @@ pub(crate) fn doubt(common: &Common) -> String {
     }
 }
 
-/// Reads a credential, or derives one from the cluster's key. Whoever can read that could make any credential.
+/// Reads a credential, or derives an admin's from the cluster key. Anyone who can read that key could make any
+/// credential anyway.
 fn read(path: &Path) -> Result<Credential, String> {
     let shown = path.display();
-    // It is read more than once.
+    // The file is read more than once, so it cannot be a pipe.
     if path.exists() && !path.is_file() {
         return Err(format!("{shown} must be a regular file"));
     }

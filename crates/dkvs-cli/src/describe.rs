@@ -9,7 +9,7 @@ use dkvs_bulk::terminal::{counted, escaped, grouped, shell_word};
 use crate::args::Common;
 use crate::credential;
 
-/// Of a larger collection, the command reads only about so many elements.
+/// For a larger collection, the suggested command reads only about this many elements.
 const ELEMENTS_MAX: u64 = 100;
 
 /// A sentence about the key, and the command on a line of its own.
@@ -24,7 +24,7 @@ pub(crate) fn description(space: Space, summary: &Summary, common: &Common) -> S
     }
 }
 
-/// Further lines, on what `redis-cli` cannot learn from this program's options.
+/// Extra lines about the address and credential, which `redis-cli` does not get from this program's options.
 fn needs_of_redis_cli(common: &Common) -> String {
     let mut lines = String::new();
     if common.connect.is_some() || common.servers.is_some() {
@@ -36,7 +36,8 @@ fn needs_of_redis_cli(common: &Common) -> String {
     lines
 }
 
-/// `None` if the key is unreadable. The key comes from a command line, so it has no zero byte.
+/// The command that reads the key. `None` if the key is unreadable. The key comes from a command line, so it has no
+/// zero byte.
 pub(crate) fn read_command(space: Space, summary: &Summary, common: &Common) -> Option<String> {
     let Summary { key, kind, .. } = summary;
     let is_large = summary.has_more || summary.count.is_some_and(|count| count > ELEMENTS_MAX);
@@ -77,7 +78,7 @@ pub(crate) fn key_command(operation: &str, key: &[u8], common: &Common) -> Strin
     format!("{} {operation} {dashes}{}", program(common), shell_word(key))
 }
 
-/// The program's name, with the options that have led it to this cluster.
+/// The program's name, with the options that selected this cluster.
 fn program(common: &Common) -> String {
     let mut words = vec!["dkvs-client".to_owned()];
     for (option, value) in [

@@ -1,4 +1,4 @@
-//! Tells a person what a name really is, when a read has missed it or has met another kind.
+//! Hints at what a name really is, when a read has found no such key, or a key of another kind.
 //!
 //! Quorum keys, partition keys and each database are separate [spaces](Space) of names. Searching them all takes a read
 //! in each, so only `explain` and people at terminals pay for it. A hint changes neither stdout nor the exit status.
@@ -22,10 +22,11 @@ use crate::args::Common;
 use crate::describe::{description, list_command, read_command};
 use crate::failure::Failure;
 
-/// The answer is known already, so even with a long `--timeout` the search may delay it only briefly.
+/// The time limit of a search. The operation's result is already known, so even with a long `--timeout` the search may
+/// delay it only briefly.
 const SEARCH_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The keys that have one name.
+/// The keys with the same name in different spaces.
 #[derive(Default)]
 pub(crate) struct Namesakes {
     found: Vec<(Space, Summary)>,
@@ -34,7 +35,7 @@ pub(crate) struct Namesakes {
 }
 
 impl Namesakes {
-    /// Looks in all spaces but one. An item stands for its partition key.
+    /// Searches all spaces other than `except`. For an item, it searches for the partition key.
     pub(crate) async fn everywhere(client: &Client, key: &Bytes, except: Option<Space>) -> Self {
         let spaces: Vec<_> = all_spaces().filter(|space| Some(*space) != except).collect();
         let name =
@@ -50,7 +51,7 @@ impl Namesakes {
         let mut namesakes = Self { found: Vec::new(), is_complete: true };
         for (space, answer) in spaces.iter().zip(answers) {
             match answer {
-                // The read has met only deleted items, and has not reached the end.
+                // The read has found only deleted items, and has not reached the end.
                 Ok(Ok(Some(Summary { kind: KeyKind::Items, count: Some(0), .. }))) => {
                     namesakes.is_complete = false;
                 }
@@ -67,7 +68,7 @@ impl Namesakes {
         self.found.iter().find(|(found_in, _)| *found_in == space).map(|(_, summary)| summary.kind)
     }
 
-    /// Says on stderr what each one is, and how to read it.
+    /// Prints to stderr what each key is, and how to read it.
     pub(crate) fn note(&self, common: &Common) {
         if !self.found.is_empty() {
             note(&self.hint(common));
@@ -134,7 +135,7 @@ pub(crate) async fn missing_register(client: &Client, db: u8, key: &Bytes, commo
     Namesakes::everywhere(client, key, Some(Space::Database(db))).await.added_to(Failure::NoRegister, common)
 }
 
-/// If a read has failed because its key is of another kind, adds which one that is.
+/// If a read has failed because its key is of another kind, adds a hint with that kind.
 pub(crate) async fn with_kind(
     failure: Failure,
     client: &Client,
@@ -148,7 +149,7 @@ pub(crate) async fn with_kind(
     Namesakes::within(client, key, &[space]).await.added_to(failure, common)
 }
 
-/// After a read that shows a missing key as empty or as 0, says where else the name is.
+/// After a read that shows a missing key as empty or as 0, notes in which other spaces the name exists.
 pub(crate) async fn note_if_missing(client: &Client, space: Space, key: &Bytes, common: &Common) {
     if is_for_person(common) {
         let namesakes = Namesakes::everywhere(client, key, None).await;
@@ -193,7 +194,7 @@ fn search_time(client: &Client) -> Duration {
     client.timeout().min(SEARCH_TIME_MAX)
 }
 
-/// For a hint that the caller probably does not need.
+/// A shorter time limit, for a hint that the user probably does not need.
 fn brief_search_time(client: &Client) -> Duration {
     (client.timeout() / 10).min(SEARCH_TIME_MAX)
 }

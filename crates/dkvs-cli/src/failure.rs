@@ -25,7 +25,7 @@ pub(crate) enum Exit {
     /// A register's change may have been made. Repeating it is safe only with its id.
     Unknown,
     LockLost,
-    /// That of another program.
+    /// The exit status of the user's program, which is passed on.
     Program(u8),
     /// Ctrl-C, as shells report it.
     Interrupted,
@@ -57,7 +57,7 @@ impl From<Exit> for ExitCode {
 /// Why an operation failed: a message for people, a kind for programs, and an exit status.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Failure {
-    /// The command is wrong, or a file that it names.
+    /// The command, or a file that it names, is invalid.
     #[error("{0}")]
     Usage(String),
     /// The command is well formed, but does not suit the value of its quorum key. Nothing was changed.
@@ -72,7 +72,7 @@ pub(crate) enum Failure {
     /// The register has no value.
     #[error("not found")]
     NoRegister,
-    /// A read has failed, and the hint tells what its name really is.
+    /// A read has failed, and the hint says what kind of key has that name.
     #[error("{cause}")]
     WithHint { cause: Box<Failure>, hint: String },
     /// The condition of a change does not hold. `version` is that of the register's value, if it has one.
@@ -98,7 +98,7 @@ pub(crate) enum Failure {
     /// A program could not be started.
     #[error("cannot run {}: {error}", escaped(program.as_encoded_bytes()))]
     NotRun { program: OsString, error: io::Error },
-    /// A program has failed, and has told why.
+    /// The user's program has failed, and has printed its own reason.
     #[error("exit status {0}")]
     Exited(u8),
     /// The requested part lies outside the value. Nothing was written.
@@ -107,7 +107,7 @@ pub(crate) enum Failure {
     /// The result would be longer than a value may be. Nothing was written.
     #[error("the values together have more than {len_max} bytes, the most that a value may have")]
     TooLong { len_max: usize },
-    /// No server told the client its ring. No operation was sent.
+    /// No server sent the client its ring. No operation was sent.
     #[error("{}", no_ring(*named_by, report))]
     NoRing { named_by: Option<&'static str>, report: QuorumReport },
     /// No server answered an inspection.
@@ -131,7 +131,8 @@ pub(crate) enum Failure {
     /// The library failed. Only after [`dkvs::Error::Unknown`] may something have been written.
     #[error("{}", with_advice(_0))]
     Client(dkvs::Error),
-    /// A membership change, a restore or an import was refused. Nothing has changed, unless this is a `cause`.
+    /// A membership change, a restore or an import was refused. Nothing has changed, unless this is the `cause` of a
+    /// partial failure.
     #[error("{0}")]
     NotChanged(String),
     /// A membership change may have begun.
@@ -150,7 +151,7 @@ pub(crate) enum Failure {
     /// The user pressed Ctrl-C.
     #[error("{}", interrupted(*can_resume))]
     Interrupted { can_resume: bool },
-    /// The terminal does not work as one.
+    /// The terminal cannot be used for a prompt.
     #[error("cannot use the terminal: {0}")]
     Terminal(String),
     /// A file cannot be written.
@@ -162,7 +163,7 @@ pub(crate) enum Failure {
     /// Some keys of an import were refused, or do not fit.
     #[error("{} not imported", keys_were(*.0))]
     NotAllImported(u64),
-    /// An error of the library, with a message that adds its likely cause or how to go on.
+    /// A library error, with a message that adds its likely cause or what to do next.
     #[error("{message}")]
     Explained { error: Box<dkvs::Error>, message: String },
     /// A restore has ended before the last key, or some keys were refused.
@@ -300,7 +301,7 @@ impl Failure {
         error.into()
     }
 
-    /// The ring is wrong, or none of its servers answers. Perhaps it comes `from` the wrong source.
+    /// Explains a wrong ring, or one whose servers do not answer, by naming the source that it came `from`.
     pub(crate) fn of_ring(error: dkvs::Error, from: &str) -> Self {
         let hint =
             if let dkvs::Error::WrongRing { .. } = error { String::new() } else { format!(". {IS_SILENT}") };
@@ -308,7 +309,7 @@ impl Failure {
         Self::Explained { error: error.into(), message }
     }
 
-    /// A word for programs, and the exit status.
+    /// The failure's `kind` in JSON, and its exit status.
     pub(crate) fn class(&self) -> (&'static str, Exit) {
         match self {
             Self::Client(error) => client_class(error),

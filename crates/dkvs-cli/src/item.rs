@@ -86,7 +86,7 @@ async fn open(args: &RangeArgs, common: &Common) -> Result<(Range, Client), Fail
     Ok((range.limit(left(args, 0)), client))
 }
 
-/// The items that the limit allows after so many.
+/// How many more items `--limit` allows after `done`.
 fn left(args: &RangeArgs, done: usize) -> usize {
     args.limit.map_or(usize::MAX, |limit| limit - done)
 }
@@ -134,7 +134,8 @@ async fn list(
     }
 }
 
-/// A script that asks for the latest items gets no remark.
+/// Prints the cursor of the next page, but only on a terminal or with `--verbose`: a script that requests the latest
+/// items gets no note.
 fn note_cursor(next: Option<&RangeCursor>, is_verbose: bool) {
     if let Some(next) = next
         && (is_verbose || io::stderr().is_terminal())

@@ -1,5 +1,6 @@
-//! `keys`: lists the quorum keys, the partition keys or the keys of a database: all, or those with a prefix.
-//! One with a star is a pattern instead. Other wildcards alone are common in prefixes, as in `page?id=`.
+//! `keys`: lists the quorum keys, the partition keys or the keys of a database: all, or those with a prefix. An
+//! argument with a star is a glob pattern instead. Other wildcards alone do not make it one, because they are common in
+//! prefixes, as in `page?id=`.
 //!
 //! Keys are placed by hash, so keys with a common prefix are spread over the ring. The client always scans all keys,
 //! and prints each page as it arrives.

@@ -114,7 +114,7 @@ fn run(args: &Args, is_at_prompt: bool, out: &mut Output<impl io::Write>) -> Res
                 Err(Failure::Usage("lock takes over signals: run it from a shell".into()))
             }
             Op::Lock(op) => {
-                // Stdout belongs to the program.
+                // Stdout belongs to the user's program, so a failure must not print FAIL there.
                 out.begin_list();
                 lock::run(op, common).await
             }

@@ -1,7 +1,7 @@
-//! `lock`: runs a program while it holds a lock, and frees that when the program and its descendants have ended.
+//! `lock`: runs a program while holding a lock, and releases the lock when the program and its descendants have ended.
 //!
-//! `flock` keeps its lock while its job is suspended. A lease needs a process that goes on renewing it, and a shell
-//! needs one that stops with the job. So there are two:
+//! `flock` keeps its lock while its job is suspended. A lease needs a process that keeps renewing it, and a shell needs
+//! a process that stops with the job. So there are two processes:
 //!
 //! ```text
 //!   shell ──> front ──> holder ──> program       all but the holder are in the job's process group
@@ -34,10 +34,11 @@ use crate::register::await_lone_server;
 /// Set in the environment of the holder.
 const IS_HOLDER: &str = "__DKVS_LOCK_HOLDER";
 
-/// A lock is lost with a fifth of its lease left. The program has a tenth between TERM and KILL.
+/// The time between SIGTERM and SIGKILL is the lease divided by this. That fits, because a lock is reported lost with a
+/// fifth of its lease left.
 const KILL_PART: u32 = 10;
 
-/// Descendants that outlast the program by this time are worth a word.
+/// The user gets a note if descendants outlast the program by this time.
 const NOTE_AFTER: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(op: &LockOp, common: &Common) -> Result<(), Failure> {
@@ -85,7 +86,7 @@ async fn hold(op: &LockOp, common: &Common) -> Result<(), Failure> {
         Err(error) => return Err(error.into()),
     };
     let ran = supervise(op, &guard, &mut signals).await;
-    // After one lease, the lock is free anyway.
+    // The release may take at most one lease, after which the lock is free anyway.
     match timeout(op.ttl, guard.release()).await {
         Ok(Err(RegisterError::Conflict { .. })) => return Err(Failure::LockLost),
         Ok(Err(error)) if ran.is_ok() => note(&format!("the lock stays until its lease ends: {error}")),
@@ -102,7 +103,8 @@ async fn supervise(op: &LockOp, guard: &LockGuard, signals: &mut Signals) -> Res
     command.args(&op.command[1..]).env("DKVS_LOCK_TOKEN", guard.token().to_string()).env_remove(IS_HOLDER);
     let mut program = Program::start(&mut command)?;
 
-    // Out of the job, so that Ctrl-Z does not stop the renewals. These calls fail only if the job has ended.
+    // The holder leaves the job's process group, so that Ctrl-Z does not stop the renewals. These calls fail only if
+    // the job has ended.
     let job = getpgrp();
     let _ = setpgid(Pid::this(), Pid::this());
     let ran = tokio::select! {
@@ -127,7 +129,7 @@ async fn await_all(program: &mut Program, signals: &mut Signals) -> ExitStatus {
     }
     let explain = async {
         sleep(NOTE_AFTER).await;
-        // With this setting, the terminal would stop a process outside the job that writes.
+        // With `TOSTOP`, the terminal would stop the holder for writing from outside the job.
         if !tcgetattr(stderr()).is_ok_and(|terminal| terminal.local_modes.contains(LocalModes::TOSTOP)) {
             note("the program has ended; the lock stays held for the processes that it has left behind");
         }

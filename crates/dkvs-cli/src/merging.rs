@@ -21,7 +21,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::register::{show, show_collection};
 
-/// With the name of its field in JSON.
+/// A numeric result. The variant's name is the field's name in JSON.
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Number {
@@ -29,7 +29,7 @@ enum Number {
     Count(u64),
 }
 
-/// A `serde_json::Value` holds no number beyond 64 bits.
+/// The JSON for a number. It is a struct because a `serde_json::Value` holds no number beyond 64 bits.
 #[derive(Serialize)]
 struct NumberAnswer {
     ok: bool,
@@ -43,7 +43,7 @@ enum Outcome {
 }
 
 impl Outcome {
-    /// Whether a missing key reads the same.
+    /// Whether a missing key would give the same result.
     fn is_empty(&self) -> bool {
         match self {
             Self::Number(number) => matches!(number, Number::Sum(0)),
@@ -96,7 +96,7 @@ pub(crate) fn check_plain(key: &[u8], got: &Got, common: &Common) -> Result<(), 
     Err(Failure::Unsuitable(format!("\"{key}\" is a {kind} that merges. Read it with:\n  {reader}")))
 }
 
-/// Reads a key, and tells what its name really is if the key is missing or of another type.
+/// Reads a key, and hints at what the name really is if the key is missing or of another type.
 async fn read(
     key: &Bytes,
     common: &Common,

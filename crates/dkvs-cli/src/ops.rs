@@ -2,7 +2,7 @@
 //! from them.
 //!
 //! Those three read, compute locally, and (except `find`) put the result. They are not transactions: the client does
-//! not notice if a source changes after it was read. Each step uses the quorum of a single get or put.
+//! not notice if a source changes after it was read. Each read and write uses the quorum of a single get or put.
 
 use std::io::Write;
 
@@ -89,7 +89,7 @@ fn show_siblings(key: &[u8], got: Got, out: &mut Output<impl Write>) -> Result<(
     }
 }
 
-/// Reads the value of a key that the operation needs. Of several siblings it takes the latest.
+/// Reads the value of a key that the operation needs. If the key has siblings, it returns the latest.
 async fn read(cluster: &Cluster, key: &Bytes, hint: &'static str, common: &Common) -> Result<Bytes, Failure> {
     let got = cluster.get_any(key).await?;
     check_plain(key, &got, common)?;

@@ -13,7 +13,8 @@ pub(crate) fn without_password(argument: &str) -> String {
     }
 }
 
-/// Hides the passwords of the URLs in a sentence. Only the program's arguments tell where one with a space ends.
+/// Hides the passwords of the URLs in a sentence. A URL may contain a space, so the program's arguments are used to
+/// find where it ends.
 pub(crate) fn without_passwords_in(sentence: &str) -> String {
     let mut sentence = sentence.to_owned();
     for argument in std::env::args_os() {

@@ -31,7 +31,8 @@ use crate::failure::{Exit, Failure};
 use crate::input;
 use crate::output::{Format, Output, ValueJson};
 
-/// How long a command waits for a lone server that has just started, between two questions, and for an answer.
+/// The longest wait for a lone server that has just started. The next two are the polling interval and the timeout of
+/// each poll.
 const LONE_START_MAX: Duration = Duration::from_secs(3);
 const LONE_START_POLL: Duration = Duration::from_millis(20);
 const LONE_ANSWER_MAX: Duration = Duration::from_millis(250);
@@ -68,7 +69,7 @@ pub(crate) async fn run(
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     execute(op, common, out).await.map_err(|failure| match op.command.id() {
-        // A repetition that reaches nobody has done nothing itself, but the first attempt may have.
+        // A retry that reaches no server has done nothing itself, but the first attempt may have taken effect.
         Some(id) if failure.class().1 == Exit::Unavailable => {
             Failure::UnknownOutcome { reason: failure.to_string(), id }
         }
@@ -76,8 +77,8 @@ pub(crate) async fn run(
     })
 }
 
-/// A lone server on a new disk votes only after a wait that is longer than the default timeout. A command that is
-/// started together with it waits too. Any failure here is left to the command.
+/// Waits until a lone server votes. On a new disk it does so only after a delay that exceeds the default timeout, which
+/// would fail a command started at the same time. Any failure here is left for the command to report.
 pub(crate) async fn await_lone_server(client: &Client) {
     let ring = client.ring();
     if ring.servers().len() != 1 {
@@ -238,7 +239,7 @@ pub(crate) fn show(
     }
 }
 
-/// Makes a change under an id that the user can repeat it with.
+/// Applies a change under an operation id, with which the user can safely repeat it.
 async fn apply<S: Socket, T: 'static>(
     client: &Client,
     mut change: Change<S, T>,

@@ -32,7 +32,7 @@ use crate::program::signals::{Signals, die_of};
 use crate::program::{Program, ended_by};
 use crate::register::{GotJson, await_lone_server, collection_of};
 
-/// A state of either kind of key.
+/// One state of a quorum key or a register.
 struct State {
     /// The latest sibling. The elements of a collection are JSON.
     value: Option<Bytes>,
@@ -40,7 +40,7 @@ struct State {
     json: Json,
 }
 
-/// The command of `--exec`. A signal goes to the command first, and then ends the watch.
+/// The command of `--exec`. A signal is forwarded to the command first, and then ends the watch.
 struct Exec<'a> {
     command: &'a OsStr,
     signals: Signals,
@@ -145,7 +145,7 @@ impl State {
 }
 
 impl Exec<'_> {
-    /// The value never becomes a part of the command line.
+    /// Runs the command with `input` on stdin. The value never becomes a part of the command line.
     async fn run(&mut self, cursor: &str, is_found: bool, input: &[u8]) -> Result<(), Failure> {
         let mut shell = Command::new("sh");
         shell.arg("-c").arg(self.command).stdin(Stdio::piped());
@@ -155,7 +155,7 @@ impl Exec<'_> {
         let stdin = stdin.transpose().map_err(Failure::Runtime)?;
         let feed = async {
             if let Some(mut stdin) = stdin {
-                // The command need not read it.
+                // An error is ignored, because the command need not read its stdin.
                 let _ = stdin.write_all(input).await;
             }
             std::future::pending().await

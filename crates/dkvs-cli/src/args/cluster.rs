@@ -256,7 +256,7 @@ pub(super) fn split_names(
         };
         program.get_arguments().any(|option| is_it(option) && option.get_action().takes_values())
     };
-    // The program's name, the operation and the command, as far as they have come.
+    // `path` collects the program's name, the operation and the command, as far as they have been read.
     let mut path: Vec<String> = Vec::new();
     let mut split = Vec::new();
     let mut is_value = false;

@@ -2,7 +2,7 @@
 
 use clap::Command;
 
-/// The texts after the options have their line breaks for this width.
+/// The width of the help. The texts after the options have hard line breaks for it.
 const COLUMNS: usize = 80;
 
 /// The headings and their operations, in the order of the help.
@@ -19,7 +19,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Get help", &["help", "man", "completions"]),
 ];
 
-/// clap adds the operation `help` only when it reads a command line.
+/// The description of `help`, which clap adds only when it parses a command line.
 const ABOUT_HELP: &str = "Explain an operation, as in 'help put' or 'help item range'";
 
 pub(super) const AFTER_HELP: &str = "\

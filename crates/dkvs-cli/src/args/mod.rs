@@ -300,7 +300,7 @@ pub(crate) fn is_key(argument: &Arg) -> bool {
 }
 
 impl Common {
-    /// Whether stand-ins may count; `None` if the cluster decides.
+    /// Whether a sloppy quorum is allowed; `None` if the cluster decides.
     pub(crate) fn sloppy(&self) -> Option<bool> {
         match (self.sloppy, self.strict) {
             (false, false) => None,
@@ -453,7 +453,7 @@ fn escape_arguments(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// Clap would take `--db` for a slip of `--durability`.
+/// Gives tips for a `--db` that the operation lacks. Clap would suggest `--durability` instead.
 fn explain_db(mut error: clap::Error) -> clap::Error {
     if matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(argument)) if argument == "--db")
     {

@@ -9,7 +9,7 @@ use dkvs::register::{BUNDLES, DATABASES};
 /// The longest timeout, small enough that adding it to a clock cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Servers count in milliseconds.
+/// The shortest timeout or TTL, because servers count in milliseconds.
 const DURATION_MIN: Duration = Duration::from_millis(1);
 
 /// Parses a number that is at least 1.

@@ -66,7 +66,7 @@ pub(super) struct Shared {
     next: AtomicU64,
     /// At a fixed rate: a permit for each operation that is due and has not started.
     due: Semaphore,
-    /// Turns true when the user ends the benchmark.
+    /// Becomes true when the user ends the benchmark.
     pub(super) stop: watch::Sender<bool>,
 }
 

@@ -39,7 +39,8 @@ use crate::args::bench::BenchOp;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// The threads wait for each other, and Tokio runs at most 512 blocking tasks at a time.
+/// The most client threads. They all wait for each other at the start, and Tokio runs at most 512 blocking tasks at a
+/// time.
 const THREADS_MAX: usize = 256;
 
 pub(crate) async fn run(op: &BenchOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {

@@ -13,7 +13,7 @@ use crate::args::bench::BenchOp;
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
-/// Only the profiles that are not meant for speed check debug assertions.
+/// Whether this is an optimized build. Only the profiles that are not meant for speed have debug assertions.
 const IS_OPTIMIZED: bool = !cfg!(debug_assertions);
 
 const UNOPTIMIZED: &str =

@@ -14,7 +14,7 @@ const LATENCY_USUAL: Duration = Duration::from_secs(4);
 /// Three significant digits: latencies are exact to one part in a thousand.
 const DIGITS: u8 = 3;
 
-/// The reason why an operation does not count.
+/// Why an operation failed, and so is left out of the latency table.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Fault {
     #[error("{0}")]

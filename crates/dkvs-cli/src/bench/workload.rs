@@ -60,7 +60,7 @@ impl Chooser {
 /// Gray and others, *Quickly generating billion-record synthetic databases*, 1994.
 #[derive(Clone, Debug)]
 struct Zipfian {
-    /// Below this, the rank is 1.
+    /// The cumulative weight of the first two ranks. A share from 1 up to this has rank 1.
     second: f64,
     eta: f64,
 }

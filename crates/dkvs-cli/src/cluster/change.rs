@@ -22,7 +22,7 @@ use crate::output::{self, Format, Output};
 /// An N that is enough for most clusters.
 const COPIES_USUAL: usize = 3;
 
-/// Without all answers in this time, the amount of data is not shown.
+/// The amount of data to move is shown only if all servers answer within this time.
 const STATUS_TIME_MAX: Duration = Duration::from_secs(1);
 
 const GO_BACK: &str =
@@ -170,7 +170,7 @@ pub(super) async fn recover_registers(
     }
 }
 
-/// The epoch that a command has begun.
+/// The epoch that a command has started. An unknown outcome becomes [`Failure::UnknownChange`].
 fn begun(changed: Result<u64, dkvs::Error>) -> Result<u64, Failure> {
     match changed {
         Err(dkvs::Error::Unknown(report)) => Err(Failure::UnknownChange(report)),
@@ -188,7 +188,7 @@ fn has_lost_half(view: &View) -> bool {
     2 * ring.most_copies_on(|server| view.lost.contains(&ring.servers()[server].name)) >= ring.copies()
 }
 
-/// Asks for `--yes`.
+/// The refusal that asks the user for `--yes`.
 fn not_sure(lost: &BTreeSet<ServerName>, next: &View) -> String {
     let lost = output::names(lost).join(", ");
     let left = output::names(next.goal().servers.iter().map(|entry| &entry.name)).join(", ");
@@ -211,7 +211,7 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
             if *is_lost {
                 lost.insert(server.clone());
             }
-            // An earlier command may have removed it already, and now somebody knows that it will not return.
+            // An earlier command may have removed the server already, and only now is it known to be lost.
             if *is_lost && view.old.has(&server) && !latest.has(&server) {
                 Ok(latest.clone())
             } else {
@@ -282,7 +282,7 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
     if let Some(clash) = goal.servers.zone_clashes().iter().find(|clash| !known.contains(clash)) {
         return Err(Failure::NotChanged(format!("{clash}: spell them alike")));
     }
-    // The servers know the disks of those that join.
+    // The old disks suffice for the plan: the servers add those of joining servers themselves.
     let next = view.changed(goal.clone(), &lost, view.disks.clone()).map_err(refused)?;
     Ok(Plan { step: Step::ChangeTo(goal), lost, next })
 }
@@ -320,7 +320,7 @@ async fn bytes_moving(client: &Client, view: &View, moving: Moving) -> Option<u6
     Some((each * moving.copies) as u64)
 }
 
-/// The end of the answer, from the semicolon.
+/// Describes how many keys move, as the end of the answer, from the semicolon on.
 fn in_words(Moving { keys, .. }: Moving, bytes: Option<u64>) -> String {
     if keys == 0.0 {
         return "; no key gets another owner".into();
@@ -346,7 +346,7 @@ fn size(bytes: u64) -> String {
     format!("{number:.1} TB")
 }
 
-/// A line for each server that comes, goes or changes.
+/// A line for each server that joins, leaves or changes.
 fn difference(view: &View, goal: &Layout) -> Vec<String> {
     let before = &view.old.servers;
     let leaving = before.iter().filter(|entry| !goal.has(&entry.name));

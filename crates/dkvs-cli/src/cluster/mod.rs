@@ -23,13 +23,14 @@ pub(crate) async fn run(
     common: &Common,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
-    // N, R and W are for reads and writes.
+    // N, R and W apply only to reads and writes.
     let common = Common { n: None, r: None, w: None, ..common.clone() };
     let client = Cluster::open(&common).await?.client;
     // The list of servers may be old, and name servers that have left.
     let refreshed = client.refresh().await;
     if let ClusterCommand::Status { wait } = op.command {
-        // A client that has learned the view had an answer a moment ago.
+        // With `--wait` a failed refresh is tolerated, if the client knows the view: then a server has answered a
+        // moment ago.
         if !wait || client.ring().epoch() == 0 {
             refreshed?;
         }

@@ -37,7 +37,7 @@ struct StatusJson {
 struct ServerJson {
     server: String,
     nodes: u32,
-    /// The fraction of the keys of which it has a copy, once the change has ended.
+    /// The fraction of all keys that the server owns once the change has ended.
     share: f64,
     zone: Option<String>,
     layout: &'static str,
@@ -166,7 +166,7 @@ fn listed(view: &View, server: &ServerName) -> (u32, Option<String>) {
     entry(view.goal()).or_else(|| entry(&view.old)).unwrap_or_default()
 }
 
-/// The server's part in the change.
+/// The server's role in the membership change.
 fn part(view: &View, server: &ServerName) -> &'static str {
     match (view.old.has(server), view.goal().has(server)) {
         (true, true) if view.lost.contains(server) => "gets a new disk",
@@ -228,7 +228,7 @@ fn advice(status: &ClusterStatus, Member { server, state }: &Member) -> Option<S
     }
 }
 
-/// The server's datacenter, if all of that is silent.
+/// The server's datacenter, if none of its servers answers.
 fn silent_datacenter<'a>(
     ClusterStatus { view, members }: &'a ClusterStatus,
     server: &ServerName,
@@ -240,7 +240,7 @@ fn silent_datacenter<'a>(
     if are_all_silent { Some(name) } else { None }
 }
 
-/// Whether the servers that are up can decide that this one has a new disk.
+/// Whether enough servers are up to vote for a view in which this server has a new disk.
 fn can_replace(ClusterStatus { view, members }: &ClusterStatus, server: &ServerName) -> bool {
     let votes = |Member { server, state }: &&Member| {
         let is_up = matches!(state, MemberState::Follows { .. } | MemberState::Behind { .. });

@@ -1,4 +1,4 @@
-//! `explain --db`: the votes of a register's acceptors side by side. Looking changes none of them.
+//! `explain --db`: the votes of a register's acceptors side by side. Reading them changes none.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -30,7 +30,7 @@ struct ExplainedJson {
     db: u8,
     position: String,
     partition: String,
-    /// `null` if the answers do not tell.
+    /// Whether the newest state is decided. `null` if the answers do not settle that.
     decided: Option<bool>,
     acceptors: Vec<AcceptorJson<u64>>,
     #[serde(flatten)]
@@ -70,7 +70,7 @@ pub(super) async fn run(
     let acceptors: Vec<Acceptor> = join_all(asked).await;
     let errors = || acceptors.iter().filter_map(|(_, report)| report.as_ref().err());
     let has_answer = errors().count() < acceptors.len();
-    // A cluster without registers refuses, and is not down.
+    // A cluster without registers refuses the request, and must not be reported as down.
     let is_refusal =
         |error: &&dkvs::Error| error.kind() == dkvs::ErrorKind::Invalid || !client.has_registers();
     if !has_answer && let Some(refusal) = errors().find(is_refusal) {
@@ -124,7 +124,8 @@ fn are_equal(acceptors: &[Acceptor]) -> bool {
     states.collect::<BTreeSet<_>>().len() == 1
 }
 
-/// The ballot of the acceptor's state, if it has one. The outer `None` is an answer that does not count.
+/// The ballot of the acceptor's state, if it has one. The outer `None` means no valid vote: the acceptor is down,
+/// corrupt or not voting.
 fn vote((_, report): &Acceptor) -> Option<Option<Ballot>> {
     let report = report.as_ref().ok().filter(|report| report.voting == Voting::Yes && !report.is_damaged)?;
     Some(report.state.as_ref().map(|state| state.ballot))
@@ -132,13 +133,14 @@ fn vote((_, report): &Acceptor) -> Option<Option<Ballot>> {
 
 /// Whether a majority holds the newest of these ballots. `None` if that depends on missing votes.
 ///
-/// During a membership change each layout needs a majority. The votes are of both, so only unanimity is proof.
+/// During a membership change each layout needs a majority. The votes come from both layouts, so only unanimity is
+/// proof.
 fn is_decided<B: Ord>(votes: &[Option<B>], is_changing: bool) -> Option<bool> {
     let newest = votes.iter().flatten().max()?;
     let holding = votes.iter().flatten().filter(|ballot| *ballot == newest).count();
     let missing = votes.iter().filter(|vote| vote.is_none()).count();
     if is_changing {
-        // It takes a majority of each layout, which a majority of all these votes need not be.
+        // A majority of all these votes need not include a majority of each layout.
         if holding == votes.len() { Some(true) } else { None }
     } else if 2 * holding > votes.len() {
         Some(true)

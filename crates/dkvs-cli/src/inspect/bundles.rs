@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// A bundle, as the first of its owners that votes holds it.
+/// The size of a bundle, as reported by the first of its owners that votes.
 #[derive(Serialize)]
 pub(super) struct BundleStatus {
     db: u8,
@@ -22,7 +22,7 @@ pub(super) struct BundleStatus {
     owners: Vec<String>,
 }
 
-/// The bundles that are in use. Servers without a status have just been silent, and are not waited for again.
+/// The bundles that are in use. Servers without a status have just failed to answer, and are not queried again.
 pub(super) async fn ask_all(
     client: &Client,
     ring: &Ring,

@@ -70,7 +70,7 @@ fn are_equal(copies: &Copies) -> bool {
     reports.map(|report| (report.is_damaged, report.hash)).collect::<BTreeSet<_>>().len() == 1
 }
 
-/// `noun` is the word for a sibling that has bytes.
+/// Writes the record and hints of each server. `noun` labels the siblings that hold a value.
 fn write_owners(
     key: &Bytes,
     copies: &Copies,
@@ -187,7 +187,7 @@ fn hint_hash(hint: &HintReport) -> String {
     hint.hash.map_or_else(|| "corrupt".into(), |hash| format!("record {hash:?}"))
 }
 
-/// Formats a time in UTC, to the second. Time 0, of pairs given to a server at its start, is shown as `-`.
+/// Formats a time in UTC, to the second. Time 0 marks pairs that a server was given at its start, and is shown as `-`.
 fn utc(ms: u64) -> String {
     if ms == 0 { "-".into() } else { dkvs_core::utc::format(ms) }
 }

@@ -1,7 +1,7 @@
-//! The part of `explain` that tells what a name is, in each space that has it.
+//! The part of `explain` that reports what a name is, in each space that has it.
 //!
-//! That takes reads, and a read repairs copies. `explain` must leave differences as they are, so it reads its own key
-//! only if the copies that it has seen are equal.
+//! That needs reads, and a read triggers read repair. `explain` must leave differences as they are, so it reads its own
+//! key only if the copies that it has seen are equal.
 
 use bytes::Bytes;
 use dkvs::Client;
@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::args::Common;
 use crate::elsewhere::Namesakes;
 
-/// The default stands for no search, as when no server answers.
+/// The result of the search for a name. The default value means that there was no search, as when no server answers.
 #[derive(Default)]
 pub(super) struct Kinds {
     namesakes: Namesakes,

@@ -1,4 +1,4 @@
-//! Commands that look at the ring and its servers.
+//! Commands that inspect the ring and its servers.
 //!
 //! They succeed if at least one server answers. A server that is down appears in the output as such, and the
 //! reason goes to stderr. Only `status` is stricter: it fails if any server is unhealthy, so that scripts can
@@ -41,7 +41,7 @@ use crate::connect::{Cluster, require_admin};
 use crate::failure::Failure;
 use crate::output::{Format, Output};
 
-/// In a longer table of servers, those that need attention come first.
+/// In a table with more servers than this, those that need attention come first.
 const AT_A_GLANCE: usize = 8;
 
 /// Longest wait for a newer list of servers.
@@ -91,7 +91,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Takes the column with this heading out of a table.
+/// Removes the column with this heading from a table.
 fn remove_column(table: &mut [Vec<String>], name: &str) {
     let Some(column) = table[0].iter().position(|heading| heading == name) else { return };
     for row in table.iter_mut().filter(|row| column < row.len()) {

@@ -1,4 +1,4 @@
-//! What servers report about each other. If many report the same about one, that takes a single line.
+//! What servers report about each other. Many reports of one kind about one server are collapsed into a single line.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use dkvs_json::liveness;
 
 use crate::output::uptime;
 
-/// More remarks of one kind about one server, or by one server, are summed up.
+/// If there are more remarks than this of one kind about one server, or by one server, they are collapsed.
 const ALIKE_MAX: usize = 3;
 
 /// A line about two servers.
@@ -42,7 +42,7 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
             format!("{name} and {other} differ in {partitions}, and copy missing records: {moved} so far"),
         );
     }
-    // Writes are always on their way to another datacenter, so the two are seldom equal. The lag tells how they do.
+    // Writes to another datacenter are always in flight, so such peers are seldom equal. The lag measures them instead.
     let is_far = ring.servers().position(name).is_some_and(|me| ring.is_far(me, peer.server));
     if !is_far
         && let Some(within) = status.converges
@@ -62,7 +62,8 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
     remarks
 }
 
-/// Replaces the `cuts` by one line for each two datacenters between which no server reaches any other.
+/// Finds the pairs of datacenters between which no server reaches any other. Removes their remarks from `cuts`, and
+/// returns one line for each pair.
 pub(super) fn take_cut_links(ring: &Ring, cuts: &mut Vec<Remark<'_>>) -> Vec<String> {
     let size = |name| ring.servers().check_datacenter(name).unwrap_or_default();
     let mut counts = far_counts(ring, cuts);
@@ -71,7 +72,7 @@ pub(super) fn take_cut_links(ring: &Ring, cuts: &mut Vec<Remark<'_>>) -> Vec<Str
     counts.into_keys().map(|(_, one, other)| format!("the link between {one} and {other} is cut")).collect()
 }
 
-/// Keeps the first of many remarks of one kind between two datacenters.
+/// Collapses many remarks of one kind between two datacenters into the first.
 pub(super) fn by_datacenter<'a>(ring: &Ring, mut remarks: Vec<Remark<'a>>) -> Vec<Remark<'a>> {
     let mut counts = far_counts(ring, &remarks);
     remarks.retain_mut(|remark| {

@@ -14,7 +14,7 @@ use crate::output::Output;
 
 const HEADING: [&str; 7] = ["SERVER", "VOTES", "REGISTERS", "TOMBSTONES", "DONE", "NOT DONE", "UNKNOWN"];
 
-/// Each server's status, in the ring's order. Servers that have just been silent are not waited for again.
+/// Each server's register status, in the ring's order. Servers that have just failed to answer are not queried again.
 pub(super) async fn ask_all(
     client: &Client,
     ring: &Ring,
@@ -76,7 +76,7 @@ pub(super) fn write_table(
     out.text(format_args!("Redis database 0: {}\n", db0.name()))
 }
 
-/// Names the servers whose votes wait for a server that does not answer.
+/// Names the servers that cannot vote until a server that does not answer has confirmed their disks.
 pub(super) fn unconfirmed(ring: &Ring, statuses: &[Option<RegisterStatus>]) -> Option<String> {
     let names = |is_wanted: fn(Option<Voting>) -> bool| {
         let servers = ring.servers().iter().zip(statuses);
@@ -94,7 +94,8 @@ pub(super) fn unconfirmed(ring: &Ring, statuses: &[Option<RegisterStatus>]) -> O
     ))
 }
 
-/// Names the refused Redis commands, by their reasons. Many libraries swallow those errors, so nobody else may tell.
+/// Lists the refused Redis commands by reason. Many libraries swallow those errors, so the user may not see them
+/// elsewhere.
 pub(super) fn refusals(statuses: &[Option<RegisterStatus>], db0: Db0) -> Vec<String> {
     let mut counts = BTreeMap::<RefusalReason, BTreeMap<&str, u64>>::new();
     for refusal in statuses.iter().flatten().flat_map(|status| &status.refusals) {

@@ -1,4 +1,4 @@
-//! Finds hosts whose failure would take several copies of a key.
+//! Finds hosts that hold several copies of a key, which would fail together.
 //!
 //! Hosts are compared as `servers.txt` spells them, so a machine that is listed under two names counts as two.
 

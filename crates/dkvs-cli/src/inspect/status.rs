@@ -23,7 +23,7 @@ use crate::connect::Cluster;
 use crate::failure::{Exit, Failure};
 use crate::output::{Format, OutcomeJson, Output, uptime};
 
-/// `--wait` looks this often.
+/// The polling interval of `--wait`.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
 
 /// After this time, `--wait` says what it waits for.
@@ -72,7 +72,7 @@ struct StatusJson {
     servers: Vec<ServerJson>,
 }
 
-/// `has_waited_in_vain` makes it fail also for what only `--wait` waits for.
+/// Shows the status. If `--wait` has timed out (`has_waited_in_vain`), the conditions of [`unsettled`] fail it too.
 pub(super) async fn run(
     client: &Client,
     has_waited_in_vain: bool,
@@ -167,12 +167,12 @@ pub(super) async fn await_health(common: &Common) {
     }
 }
 
-/// What `--wait` waits for besides health. After a start or a cut, servers are healthy a moment before they vote, and
-/// before they trust each other again.
+/// What `--wait` waits for besides health. After a start or a network partition, servers are healthy a moment before
+/// they vote, and before they see each other as up again.
 fn unsettled(Answers { ring, reports, registers, change }: &Answers) -> Option<String> {
-    // Registers, items and keys that merge begin with the first view. A cluster of old releases may never decide one.
+    // Registers, items and keys that merge need the first view. A cluster of old releases may never decide one.
     let is_this_release = |status: &Status| status.version == env!("CARGO_PKG_VERSION");
-    // A lone server needs none.
+    // A lone server needs no view.
     let lacks_view = ring.epoch() == 0
         && ring.servers().len() > 1
         && reports.iter().filter_map(member).all(is_this_release);
@@ -261,7 +261,8 @@ fn member(ServerHealth { health, status, .. }: &ServerHealth) -> Option<&Status>
     status.as_ref().ok()
 }
 
-/// Asks all servers at once, so that many silent ones take no longer than one. The client's timeout ends the wait.
+/// Queries all servers concurrently, so that many silent ones take no longer than one. The client's timeout ends the
+/// wait.
 pub(super) async fn ask_all(client: &Client) -> Answers {
     let (ring, reports) = client.health(Duration::MAX).await;
     let cluster = if ring.is_changing() { client.cluster().await.ok() } else { None };

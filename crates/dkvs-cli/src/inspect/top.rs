@@ -210,7 +210,7 @@ impl View {
         let summary = format!("{up} of {} servers up", self.rows.len());
         let mut lines = match self.problems.first() {
             None => vec![(Look::Good, summary)],
-            // The count alone would say that all is well.
+            // The count alone would suggest that all is well, so the first problem is added.
             Some(problem) if up == self.rows.len() => wrapped(&format!("{summary}, but {problem}"), width)
                 .into_iter()
                 .map(|line| (Look::Bad, line))
@@ -250,9 +250,9 @@ impl View {
         let problems: Vec<String> =
             self.problems.iter().flat_map(|problem| wrapped(problem, width)).collect();
         let activity_len = self.activity_lines(width, height / 3).len();
-        // The legend, the help, a line above them, and the problems.
+        // Three lines are reserved for the legend, the help and a line above them, and more for the problems.
         let free = height.saturating_sub(lines.len() + 3 + problems.len().min(height / 3));
-        // The activity takes no line from the heading and the first servers.
+        // The activity tables never displace the heading and the first servers.
         let capacity = free.saturating_sub(activity_len).max(free.min(1 + AT_A_GLANCE)).max(2);
         let table = fitted(table, width);
         let shown = LEGEND.iter().filter(|(column, _)| table[0].contains(column));

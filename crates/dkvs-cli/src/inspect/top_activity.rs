@@ -14,13 +14,13 @@ use crate::output::{OutcomeJson, Output, uptime};
 /// A table's heading, and the empty line below its rows.
 const FRAME_HEIGHT: usize = 2;
 
-/// So many digits tell apart the scripts whose source the server lacks.
+/// The digits of a SHA-1 that identify a script whose source the server lacks.
 const SHA_LEN: usize = 6;
 
 /// `top --json`. The client's timeout ends the wait.
 pub(super) async fn write_json(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let activity = client.activity(Duration::MAX).await;
-    // Older servers tell nothing either, but they answer other requests.
+    // Older servers report no activity either, but they answer a refresh.
     if activity.missing.len() == client.ring().servers().len() && client.refresh().await.is_err() {
         out.json(&OutcomeJson::of(Some(&Failure::NobodyAnswered)))?;
         out.finish()?;
@@ -94,7 +94,7 @@ fn command_text(command: &SlowCommand) -> String {
     words.join(" ")
 }
 
-/// Quotes it if its ends could not be seen otherwise.
+/// Quotes a word that is empty or has a space, so that its ends are visible.
 fn as_one_word(word: &[u8]) -> String {
     if word.is_empty() || word.contains(&b' ') { format!("\"{}\"", escaped(word)) } else { escaped(word) }
 }

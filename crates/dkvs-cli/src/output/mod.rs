@@ -181,7 +181,7 @@ impl<W: Write> Output<W> {
             Failure::Usage(reason) => return usage(op, &one_line(reason)),
             Failure::Unsuitable(reason) => note(&format!("error: {reason}")),
             Failure::Stdout(error) if error.kind() == io::ErrorKind::BrokenPipe => return Exit::Success,
-            // The answer has the verdict.
+            // The check's report, or the user's program, has already given the reason.
             Failure::DoesNotFit | Failure::Exited(_) => {}
             // In JSON the answer has the reason already.
             Failure::NobodyAnswered
@@ -318,8 +318,8 @@ impl<W: Write> Output<W> {
         self.bytes(b"\n")
     }
 
-    /// Names the servers that answered, if asked to be verbose. Stand-ins are always mentioned, because an
-    /// answer that needs them promises less.
+    /// Names the servers that answered, with `--verbose`. Stand-ins are always mentioned, because a sloppy quorum
+    /// guarantees less.
     fn remark(&self, did: &str, owners: &[ServerName], stand_ins: &[StandIn], context: &Context) {
         if !stand_ins.is_empty() && self.format != Format::Json {
             note(&format!("{did} by {}", owners_and_stand_ins(owners.len(), stand_ins.len())));
@@ -371,7 +371,7 @@ pub(crate) fn help_or_usage(not_run: &clap::Error) -> Exit {
 
 /// Prints a usage error in clap's style, for checks that clap cannot make.
 fn usage(op: &str, reason: &str) -> Exit {
-    // It may quote a URL that was given in place of a file.
+    // The reason may quote a URL that was given in place of a file.
     let reason = without_passwords_in(reason);
     let mut command = args::command();
     command.build();

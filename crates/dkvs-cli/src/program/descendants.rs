@@ -16,7 +16,7 @@ pub(super) struct Descendant {
 }
 
 pub(super) fn adopt_orphans() {
-    // Without it, only descendants whose parents are alive are found.
+    // If this call fails, only descendants whose parents are alive are found.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(getpid()));
 }
@@ -57,7 +57,7 @@ fn process_table() -> Vec<String> {
         let entry = entry.ok()?;
         let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
         let stat = std::fs::read(entry.path().join("stat")).ok()?;
-        // The process's name stands before these, in brackets, and may have any bytes.
+        // The state and the parent follow the process's name, which is in parentheses and may contain any bytes.
         Some(format!("{pid} {}", String::from_utf8_lossy(&stat).rsplit_once(") ")?.1))
     };
     std::fs::read_dir("/proc").into_iter().flatten().filter_map(row).collect()

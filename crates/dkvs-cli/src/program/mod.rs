@@ -21,15 +21,15 @@ use tokio::time::timeout;
 use self::signals::{Signals, is_from_keyboard};
 use crate::failure::Failure;
 
-/// Only the end of a child is signalled. Other descendants are looked for this often.
+/// The polling interval for descendants. SIGCHLD reports only the end of a direct child.
 const LOOK_PAUSE: Duration = Duration::from_millis(100);
 
-/// A program that was started, with all that it starts. If it is dropped before its end, they get SIGTERM.
+/// A started program, with its descendants. If it is dropped before the program ends, they all get SIGTERM.
 pub(crate) struct Program {
     pid: Pid,
-    /// Once it has ended.
+    /// The exit status, once the program has ended.
     status: Option<ExitStatus>,
-    /// If the command asked for a pipe.
+    /// The program's stdin, if the command requested a pipe.
     pub(crate) stdin: Option<ChildStdin>,
     child_ended: unix::Signal,
 }
@@ -73,7 +73,7 @@ impl Program {
         }
     }
 
-    /// Passes a signal of this process on to the program and its descendants.
+    /// Forwards a signal that this process has received to the program and its descendants.
     pub(crate) fn forward(&self, signal: Signal) {
         if is_from_keyboard(signal) {
             return;
@@ -85,7 +85,7 @@ impl Program {
         }
     }
 
-    /// Passes a signal on to the program alone, which is one that forwards it.
+    /// Sends a signal to the program alone, for a program that forwards signals itself.
     pub(crate) fn relay(&self, signal: Signal) {
         if self.status.is_none() && !is_from_keyboard(signal) {
             send(self.pid, signal);
@@ -101,14 +101,15 @@ impl Program {
             }
         };
         let _ = timeout(grace, all_gone).await;
-        // One of them may start another just before it dies.
+        // The kill is repeated, because a process may start another just before it dies.
         while self.signal_all(Signal::KILL) {
             let _ = timeout(LOOK_PAUSE, self.child_ended.recv()).await;
         }
         self.reap();
     }
 
-    /// Returns whether any process has got it. One that runs as another user does not.
+    /// Signals all descendants, and returns whether any signal was delivered. A process of another user cannot be
+    /// signalled.
     fn signal_all(&self, signal: Signal) -> bool {
         descendants::list().iter().filter(|process| kill_process(process.pid, signal).is_ok()).count() > 0
     }
@@ -131,9 +132,10 @@ impl Drop for Program {
     }
 }
 
-/// A process that is stopped takes a signal only once it goes on.
+/// Sends a signal. SIGCONT follows SIGTERM and SIGHUP, because a stopped process handles signals only once it
+/// continues.
 fn send(pid: Pid, signal: Signal) {
-    // It may have ended.
+    // An error is ignored, because the process may have ended.
     let _ = kill_process(pid, signal);
     if [Signal::TERM, Signal::HUP].contains(&signal) {
         let _ = kill_process(pid, Signal::CONT);

@@ -17,7 +17,8 @@ use crate::failure::Failure;
 const CAUGHT: [Signal; 6] =
     [Signal::INT, Signal::QUIT, Signal::TERM, Signal::HUP, Signal::USR1, Signal::USR2];
 
-/// Those that this process was told to ignore, as by `nohup`, stay ignored. Only then does a program inherit that.
+/// The signals to catch. One that this process was started with as ignored, as by `nohup`, is left out, because a
+/// program inherits only a signal that is still ignored.
 static HEEDED: LazyLock<Vec<Signal>> = LazyLock::new(|| {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask =
@@ -25,8 +26,8 @@ static HEEDED: LazyLock<Vec<Signal>> = LazyLock::new(|| {
     CAUGHT.into_iter().filter(|signal| mask.unwrap_or(0) & 1 << (signal.as_raw() - 1) == 0).collect()
 });
 
-/// A handler cannot be removed. So while this is set, one more does what the signal would have done. The prompt, which
-/// outlives a program, handles Ctrl-C by itself.
+/// Whether signals have their default action. A handler cannot be removed, so an extra one emulates the default while
+/// this is set. SIGINT is exempt: the prompt, which outlives a program, handles Ctrl-C by itself.
 static IS_DEFAULT: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     let is_default = Arc::new(AtomicBool::new(false));
     for signal in HEEDED.iter().filter(|signal| **signal != Signal::INT) {
@@ -35,10 +36,10 @@ static IS_DEFAULT: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     is_default
 });
 
-/// Catches them until it is dropped.
+/// Catches the signals until it is dropped.
 pub(crate) struct Signals {
     streams: Vec<(Signal, unix::Signal)>,
-    /// The last one that was caught.
+    /// The last signal that was caught.
     pub(crate) last: Option<Signal>,
 }
 

@@ -30,7 +30,7 @@ const KEYS_MAX: usize = 100;
 /// Records that servers scan for a page of keys. Such a page takes a few milliseconds.
 const PAGE_RECORDS: usize = 4_096;
 
-/// Knows the command line, and the keys of the cluster.
+/// The completer, which knows the command line's syntax and searches the cluster for keys.
 pub(super) struct Completion {
     command: Command,
     common: Common,
@@ -170,7 +170,8 @@ pub(super) fn lower_operation(mut command: &Command, mut words: &mut [String]) {
     }
 }
 
-/// A terminal would obey control characters, and the line editor prints candidates as they are.
+/// Whether a candidate has no control characters. The line editor prints candidates unescaped, and a terminal would
+/// obey them.
 fn can_be_typed(text: &str) -> bool {
     !text.contains(is_control)
 }

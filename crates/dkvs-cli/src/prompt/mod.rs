@@ -85,7 +85,7 @@ fn read_lines(common: Common, options: &[OsString], execute: impl Fn(&Args) -> E
     editor.set_helper(Some(completion));
     let history = history_file();
     if let Some(file) = &history {
-        // There is none before the first session.
+        // The file does not exist before the first session.
         let _is_there = editor.load_history(file);
     }
     loop {

@@ -1,4 +1,4 @@
-//! `largest --db`: the keys and the prefixes that take a bundle's space.
+//! `largest --db`: the keys and the prefixes that use most of a bundle's space.
 
 use std::cmp::Reverse;
 use std::io::Write;
@@ -20,7 +20,7 @@ struct Contents {
     len: u64,
     len_max: u64,
     key_count: u64,
-    /// The part of `len` that no live key has.
+    /// The part of `len` that belongs to no live key.
     expired_len: u64,
     keys: Vec<KeySize>,
     prefixes: Vec<PrefixSize>,

@@ -1,14 +1,14 @@
 //! Finds the prefixes of names that take the most space, in bounded memory.
 //!
 //! A name has a prefix for each of its separators: `bull:mail:17` has `bull:` and `bull:mail:`. Ids make most prefixes
-//! rare, so a full table drops its lighter half, as in lossy counting (Manku and Motwani, 2002). A prefix that comes
-//! back is ranked as if it had had the most that was ever dropped. So a heavy one stays, and its sum lacks at most
-//! that.
+//! rare, so a full table drops its lighter half, as in lossy counting (Manku and Motwani, 2002). A prefix that returns
+//! is ranked as if it had had the largest sum that was ever dropped. So a heavy prefix stays, and its sum is too low by
+//! at most that amount.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
-/// In a full bundle, a sum then lacks at most about 256 KiB.
+/// The capacity of the table. In a full bundle, a sum is then too low by at most about 256 KiB.
 const PREFIXES_MAX: usize = 1 << 16;
 
 /// Limits for the prefixes of one name.
@@ -32,7 +32,7 @@ pub(super) struct PrefixSize {
 struct Tally {
     keys: u64,
     len: u64,
-    /// The most bytes that it may have had before this tally began.
+    /// The most bytes that the prefix may have had before this tally began.
     missed_len: u64,
 }
 
@@ -57,7 +57,8 @@ impl Prefixes {
         }
     }
 
-    /// Those of several keys, the largest first. One is left out if a longer one has nine tenths of its bytes.
+    /// The prefixes with several keys, largest first. A prefix is left out if a longer one has nine tenths of its
+    /// bytes.
     pub(super) fn largest(self, count: usize) -> Vec<PrefixSize> {
         let shared = self.tallies.into_iter().filter(|(_, tally)| tally.keys > 1);
         let mut sizes: Vec<_> =
