@@ -117,8 +117,8 @@ impl Error {
         !matches!(self, Self::Unknown(_))
     }
 
-    /// Whether a read has failed only because copies of its key are corrupt. If too many are, that lasts until somebody
-    /// writes the key.
+    /// Whether a read has failed only because copies of its key are corrupt. If too many copies are corrupt, reads keep
+    /// failing until the key is written again.
     #[must_use]
     pub fn is_corruption(&self) -> bool {
         let Self::Unavailable(report) = self else { return false };
@@ -129,8 +129,8 @@ impl Error {
         failed().next().is_some() && failed().all(is_corrupt)
     }
 
-    /// Whether a [`Watch`](crate::Watch) ends with this error: its arguments are wrong, there are too many watchers, or
-    /// another cluster has taken the place of its own.
+    /// Whether this error ends a [`Watch`](crate::Watch): its arguments are wrong, there are too many watchers, or its
+    /// servers now form another cluster.
     #[must_use]
     pub fn ends_watch(&self) -> bool {
         if let Self::Refused { reason, .. } | Self::Connect { reason, .. } = self {
@@ -234,18 +234,18 @@ pub enum QuorumKind {
 /// The answer of one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OwnerReport {
-    /// It answered successfully.
+    /// The server answered successfully.
     Ok,
-    /// It did not answer in time.
+    /// The server did not answer in time.
     TimedOut,
-    /// It answers by UDP, but no connection to this TCP port can be opened. Values over a kilobyte need one.
+    /// The server answers by UDP, but no connection to this TCP port can be opened. Values over a kilobyte need TCP.
     NoStream {
         /// The port.
         port: u16,
     },
-    /// It closed the connection instead of answering.
+    /// The server closed the connection instead of answering.
     Closed,
-    /// It failed or refused, for this reason.
+    /// The server failed or refused, for this reason.
     Failed(String),
 }
 
@@ -340,10 +340,10 @@ const DISK_FULL: &str = "disk full";
 
 const CORRUPT: &str = "its copy of the key is corrupt, and being repaired from the other owners";
 
-/// The reason of a proposer whose register is reserved for long.
+/// The reason that a proposer gives while a long step holds the register.
 pub(crate) const HELD: &str = "a long script or transaction holds the key";
 
-/// The reason of a server that sheds load.
+/// The reason that a server gives when it sheds load.
 pub(crate) const OVERLOADED: &str = "overloaded";
 
 pub(crate) const TOO_MANY_WAITERS: &str = "overloaded: too many are waiting; try again later";
@@ -351,12 +351,13 @@ pub(crate) const TOO_MANY_WAITERS: &str = "overloaded: too many are waiting; try
 pub(crate) const REPLACED: &str =
     "its servers now form another cluster, perhaps one that was rebuilt from a backup; connect again";
 
-/// For a limit that is no single server's.
+/// The error for reaching a limit on waiters that belongs to no single server. `awaited` takes the place of the
+/// server's name.
 pub(crate) fn too_many_waiters(awaited: &str) -> Error {
     Error::Connect { server: awaited.into(), reason: TOO_MANY_WAITERS.into() }
 }
 
-/// Reports carry their reasons as text.
+/// Whether `reason` means overload. It compares texts, because reports carry their reasons as text.
 fn is_overload(reason: &str) -> bool {
     reason == OVERLOADED || reason == TOO_MANY_WAITERS || reason == CallError::Full.to_string()
 }

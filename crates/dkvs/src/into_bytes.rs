@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-/// A key or a value. Owned data and literals, all that is `Into<Bytes>`, are passed without a copy. Lend anything else
-/// with `&`, also a `&str` or `&[u8]` that is not `'static`:
+/// A key or a value. Anything that is `Into<Bytes>`, such as owned data and literals, is passed without a copy. Pass
+/// anything else by reference, including a `&str` or `&[u8]` that is not `'static`:
 ///
 /// ```no_run
 /// async fn copy(client: &dkvs::Client, from: &str, to: String) -> Result<(), dkvs::Error> {
@@ -18,16 +18,16 @@ use bytes::Bytes;
 ///
 /// The compiler infers `How`. It keeps the implementations for references apart from the one for `Into<Bytes>`.
 pub trait IntoBytes<How> {
-    /// Converts it.
+    /// Converts the key or value to `Bytes`.
     fn into_bytes(self) -> Bytes;
 }
 
-/// Marks the [`IntoBytes`] of all that is `Into<Bytes>`.
+/// Marks the [`IntoBytes`] implementation for types that are `Into<Bytes>`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Owned {}
 
-/// Marks the [`IntoBytes`] of references.
+/// Marks the [`IntoBytes`] implementations for references.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Borrowed {}

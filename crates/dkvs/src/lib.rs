@@ -94,8 +94,9 @@
 //! ([`Written::stand_ins`], [`Got::stand_ins`]).
 //!
 //! # Datacenters
-//! In a cluster with [datacenters], a request waits only for the owners in the client's own, which is the nearest
-//! unless it is [told one](Client::set_datacenter). Another [`Scope`] makes it wait for the others too:
+//! In a cluster with [datacenters], a request waits only for the owners in the client's own datacenter. That is the
+//! nearest one, unless you [choose another](Client::set_datacenter). Another [`Scope`] makes a request wait for the
+//! other datacenters too:
 //!
 //! ```no_run
 //! # async fn example(client: dkvs::Client) -> Result<(), dkvs::Error> {
@@ -119,7 +120,7 @@ pub mod items;
 mod listing;
 mod watch;
 
-// What all of them build on.
+// The modules above build on these.
 mod into_bytes;
 mod key_rules;
 mod read;
@@ -184,7 +185,8 @@ pub use dkvs_metrics::Level;
 pub use dkvs_net::{EndpointConfig, Socket};
 pub use dkvs_proto::message::Durability;
 
-/// No code under these locks leaves their contents half changed.
+/// Locks `mutex` and ignores poisoning. That is safe because no code under these locks leaves their contents half
+/// changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -22,25 +22,25 @@ use crate::routing::snapshot::Snapshot;
 /// The length of each list.
 const SHOWN_MAX: usize = 20;
 
-/// What keeps a cluster busy.
+/// The slowest commands and the busiest keys of a cluster.
 #[derive(Debug, Default)]
 pub struct Activity {
     /// Recent slow Redis commands with the name of their server, the slowest first.
     pub slowest: Vec<(String, SlowCommand)>,
-    /// The busiest first.
+    /// The keys with the most operations, the busiest first.
     pub busiest: Vec<BusyKey>,
-    /// The servers that did not tell. None tells until all speak the protocol.
+    /// The servers that sent no report. All servers are listed here until all of them support the request.
     pub missing: Vec<ServerName>,
 }
 
 /// A key with many operations in the last seconds.
 #[derive(Debug)]
 pub struct BusyKey {
-    /// Where it is.
+    /// The key's namespace.
     pub space: KeySpace,
-    /// The key, or its start.
+    /// The key, or a prefix of it.
     pub key: Bytes,
-    /// Whether the key is longer.
+    /// Whether `key` is only a prefix.
     pub is_cut: bool,
     /// The estimated rate of its operations.
     pub per_minute: u64,
@@ -53,7 +53,7 @@ impl BusyKey {
         (self.per_minute as f64 / 6.0).round() / 10.0
     }
 
-    /// `keys`, `items`, or the number of its database.
+    /// The name of the key's namespace: `keys`, `items`, or the number of its database.
     #[must_use]
     pub fn space_name(&self) -> String {
         match self.space {
@@ -63,15 +63,16 @@ impl BusyKey {
         }
     }
 
-    /// Owners cannot tell the requests of a front end from those of native clients. So each command of a front end is
-    /// taken to explain one read and one write, and only the rest is added.
+    /// Estimates a key's rate. Owners cannot distinguish the requests of a front end from those of native clients. So
+    /// each front-end command is assumed to cause one read and one write, and only the remaining requests count as
+    /// native.
     fn of(KeyTraffic { space, key, cut_hash, commands, reads, writes }: KeyTraffic) -> Self {
         let native = reads.saturating_sub(commands).saturating_add(writes.saturating_sub(commands));
         Self { space, key, is_cut: cut_hash.is_some(), per_minute: commands.saturating_add(native) }
     }
 }
 
-/// What an operation on a quorum key counts for: that key, or the partition key of an item.
+/// The key under which an operation on a quorum key is counted: the key itself, or the partition key of an item.
 #[must_use]
 pub fn counted_key(key: &[u8]) -> (KeySpace, &[u8]) {
     match ItemName::of(key) {
@@ -81,7 +82,7 @@ pub fn counted_key(key: &[u8]) -> (KeySpace, &[u8]) {
 }
 
 impl<S: Socket> Client<S> {
-    /// Asks all servers at once, and waits `time_max` for each. It needs the role `admin`.
+    /// Fetches the activity of all servers concurrently, waiting up to `time_max` for each. Needs the role `admin`.
     #[doc(hidden)]
     pub async fn activity(&self, time_max: Duration) -> Activity {
         self.core.activity(time_max).await
@@ -90,7 +91,8 @@ impl<S: Socket> Client<S> {
 
 impl ClientCore {
     async fn activity(&self, time_max: Duration) -> Activity {
-        // Servers answer this request on any ring, so it would not bring news of a later view.
+        // The ring is refreshed first, because servers answer this request on any ring and would not report a newer
+        // view.
         let _is_latest = timeout(time_max, self.refresh()).await;
         let snapshot = self.snapshot();
         let servers = || snapshot.ring.servers().indices();
@@ -114,7 +116,7 @@ impl Activity {
     fn of(reports: Vec<(ServerName, Option<ActivityReport>)>) -> Self {
         let mut missing = Vec::new();
         let mut traffic = Vec::new();
-        // By name, because each server of a process reports the same front end.
+        // Front ends are deduplicated by name, because all servers of a process report the same one.
         let mut front_ends = BTreeMap::new();
         for (server, report) in reports {
             let Some(report) = report else {

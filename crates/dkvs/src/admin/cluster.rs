@@ -189,7 +189,8 @@ impl ClientCore {
                     Ok(status) => return Ok(status),
                     Err(error) => error,
                 };
-                // The server that has confirmed the client's ring may have missed the change in which all these left.
+                // The client's ring may be stale: the server that confirmed it may have missed the change in which the
+                // servers in `elsewhere` left.
                 self.follow_any(&snapshot, elsewhere.into_inner().unwrap_or_default()).await;
                 if self.snapshot().epoch <= snapshot.epoch {
                     return Err(error);
@@ -198,7 +199,7 @@ impl ClientCore {
         })
     }
 
-    /// Asks the servers of one ring for the cluster's status, and notes those that are on another ring.
+    /// Requests the cluster's status from the servers of one ring. Adds those that are on another ring to `elsewhere`.
     async fn cluster_on(
         &self,
         snapshot: &Snapshot,
@@ -250,7 +251,8 @@ impl ClientCore {
         };
         // The command may have succeeded with its answer lost, and the retry then refused for its stale epoch.
         match self.cluster().await {
-            // The view that records the first disks was decided first. Servers accept the command in it too.
+            // The epoch grew only because the cluster recorded its first disks. Servers still accept the command in
+            // that view, so it is sent again.
             Ok(ClusterStatus { view, .. }) if view.epoch > epoch && view.is_first_layout() => {
                 self.give(command).await
             }
@@ -316,7 +318,7 @@ impl ClientCore {
         };
         let silence_max = self.config().silence_max;
         let answer = if let AdminRequest::Change(_) | AdminRequest::Recover { .. } = request {
-            // If a server does not answer a command, the outcome is unknown. So first check that it is up.
+            // An unanswered command has an unknown outcome, so a harmless request first checks that the server is up.
             match ask(AdminRequest::Ring, silence_max).await {
                 // A member that has lost its disk may consider itself a cluster of its own.
                 Ok(Answer::Admin(AdminAnswer::Ring(report) | AdminAnswer::ScopedRing(report, _)))
@@ -418,7 +420,7 @@ pub fn zone(layout: &Layout, server: &ServerName, zone: Option<Zone>) -> Result<
     edit(layout, server, |entry| entry.zone = zone)
 }
 
-/// Changes N, the number of replicas of each key. With datacenters, each of them keeps so many.
+/// Changes N, the number of replicas of each key. With datacenters, each datacenter keeps that many.
 #[must_use]
 pub fn copies(layout: &Layout, copies: usize) -> Layout {
     Layout { copies, servers: layout.servers.clone().without_own_copies() }

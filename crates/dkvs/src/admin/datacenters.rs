@@ -28,8 +28,8 @@ pub fn name(layout: &Layout, datacenter: &str) -> Result<Layout, Error> {
     cluster::with_entries(&cluster::copies(layout, layout.all_copies()), entries)
 }
 
-/// Adds a datacenter with all its servers, each with its zone there if it has one. The defaults are the cluster's
-/// copies, and its usual number of virtual nodes.
+/// Adds a datacenter with all its servers. Each server may have a zone within the datacenter. `copies` defaults to the
+/// cluster's N, and `nodes` as in [`cluster::add`].
 ///
 /// # Errors
 /// [`Error::Usage`] if the cluster's own datacenter has no name yet, the new one exists, or it has too few servers.
@@ -66,10 +66,10 @@ pub fn remove(layout: &Layout, datacenter: &str) -> Result<Layout, Error> {
     cluster::with_entries(layout, entries)
 }
 
-/// Changes the copies of some datacenters.
+/// Changes the number of replicas in some datacenters.
 ///
 /// # Errors
-/// [`Error::Usage`] if one is unknown, or has too few servers.
+/// [`Error::Usage`] if a datacenter is unknown, or has too few servers.
 pub fn copies(layout: &Layout, copies: &OwnCopies) -> Result<Layout, Error> {
     let mut own = layout.servers.own_copies().clone();
     own.extend(copies.clone());

@@ -24,7 +24,7 @@ use crate::client::core::{ClientCore, NONSENSE};
 use crate::error::Error;
 use crate::routing::snapshot::Snapshot;
 
-/// How long a check waits for host names to resolve, and how often it looks meanwhile.
+/// How long a check waits for host names to resolve, and how often it polls meanwhile.
 const LOOKUP_TIME_MAX: Duration = Duration::from_millis(500);
 const LOOKUP_PAUSE: Duration = Duration::from_millis(5);
 
@@ -37,15 +37,16 @@ const VIEW_SPREADS: Duration = Duration::from_millis(250);
 pub struct ServerHealth {
     /// An error if the server does not answer, or the client's credential lacks the role `admin`.
     pub health: Result<Health, Error>,
-    /// May fail even if `health` is known, because a long status needs TCP.
+    /// The server's status. It may be an error even if `health` is known, because a long status needs TCP.
     pub status: Result<Status, Error>,
-    /// How far the other datacenters may be behind it. Empty if it does not tell.
+    /// How far the other datacenters may be behind the server. Empty if the server does not report it.
     pub lags: Vec<Lag>,
-    /// The first digits of the commit that it was built from, if it tells them.
+    /// The first digits of the commit that the server was built from, if it reports them.
     pub commit: Option<String>,
-    /// The size in bytes of the file system with its data. `None` if the data is in memory, or it does not tell.
+    /// The size in bytes of the file system with the server's data. `None` if the data is in memory, or the server does
+    /// not report it.
     pub disk_capacity: Option<u64>,
-    /// The memory of its process, if it tells that.
+    /// The memory of the server's process, if it reports that.
     pub memory: Option<MemoryReport>,
 }
 
@@ -68,7 +69,8 @@ impl<S: Socket> Client<S> {
     }
 }
 
-/// The name of a server that the client has just learned of is still being looked up. That server is not down.
+/// Waits briefly until all names resolve. A server that the client has just learned of may still be in DNS lookup, and
+/// must not be reported as down.
 async fn await_addresses(snapshot: &Snapshot) {
     let start = Instant::now();
     let is_missing = |server| snapshot.address_of(server).is_err();

@@ -28,7 +28,7 @@ use crate::routing::snapshot::Snapshot;
 /// The maximum bytes of keys and values in one page.
 const PAGE_LEN: u32 = 256 * 1024;
 
-/// A server's status, and the commit that it was built from if it tells that.
+/// A server's status, and the commit that it was built from if it reports that.
 type StatusWithCommit = (Status, Option<String>);
 
 /// The server to inspect, by name or by index in the current [ring](Client::ring). A membership change may change the
@@ -147,7 +147,7 @@ impl Status {
 pub struct Lag {
     /// The other datacenter.
     pub datacenter: String,
-    /// The age of the server's oldest write that it may lack.
+    /// The age of the server's oldest write that the datacenter may lack.
     pub age: Duration,
 }
 
@@ -165,7 +165,7 @@ pub struct Entry {
 /// One page of a server's keys, with the cursor of the next page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// In the order of partitions, then keys.
+    /// The keys, ordered by partition and then by key.
     pub entries: Vec<Entry>,
     /// The argument `after` of the next call; `None` at the end.
     pub next: Option<Bytes>,

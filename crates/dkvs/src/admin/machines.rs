@@ -1,4 +1,4 @@
-//! Membership changes for all servers of a machine. They have one host, and share a zone.
+//! Membership changes for all servers of a machine. These servers have the same host, and share a zone.
 
 use dkvs_core::membership::view::Layout;
 use dkvs_core::ring::servers::{Host, ServerName, Zone};
@@ -21,7 +21,7 @@ pub fn names(first: &ServerName, count: u16) -> Result<Vec<ServerName>, Error> {
 /// The servers of a machine.
 ///
 /// # Errors
-/// [`Error::Usage`] if it has none.
+/// [`Error::Usage`] if the cluster has no server on `host`.
 pub fn servers(layout: &Layout, host: &Host) -> Result<Vec<ServerName>, Error> {
     let names = layout.servers.iter().map(|entry| &entry.name);
     let found: Vec<_> = names.filter(|name| name.host() == host).cloned().collect();
@@ -31,8 +31,9 @@ pub fn servers(layout: &Layout, host: &Host) -> Result<Vec<ServerName>, Error> {
     Ok(found)
 }
 
-/// Adds servers of one machine. All its servers get the `zone`, or else the one that it has, or else one of its own.
-/// A zone such as `eu/` stands for one of its own in that datacenter.
+/// Adds servers of one machine, and puts all of the machine's servers in one zone. That is `zone` if given, otherwise
+/// the machine's current zone, otherwise a new zone for this machine alone. A `zone` such as `eu/` means such a new
+/// zone in that datacenter.
 ///
 /// # Errors
 /// As [`cluster::add`].
@@ -58,12 +59,13 @@ pub fn add(
 /// Removes all servers of a machine.
 ///
 /// # Errors
-/// [`Error::Usage`] if it has none, or all.
+/// [`Error::Usage`] if the machine has none of the cluster's servers, or all of them.
 pub fn remove(layout: &Layout, host: &Host) -> Result<Layout, Error> {
     servers(layout, host)?.iter().try_fold(layout.clone(), |goal, server| cluster::remove(&goal, server))
 }
 
-/// Replaces each server of a machine by the one with its port on another. The same host twice stands for new disks.
+/// Replaces each server on `host` by the server with the same port on `with`. Passing the same host twice means that
+/// its servers have new disks.
 ///
 /// # Errors
 /// [`Error::Usage`] if the machine has no server, or a new one is a member.
@@ -77,7 +79,7 @@ pub fn replace(layout: &Layout, host: &Host, with: &Host) -> Result<Layout, Erro
     })
 }
 
-/// The zone of a machine alone, in the datacenter of `beside`.
+/// The zone that contains only `host`, in the same datacenter as `beside`.
 fn own_zone(host: &Host, beside: Option<&Zone>) -> Zone {
     let own = Zone::of_host(host);
     beside

@@ -1,4 +1,4 @@
-//! What operators ask of a cluster: membership changes ([`cluster`]), [`health`] checks, and a look at one server
+//! Requests for operators: membership changes ([`cluster`]), [`health`] checks, and the inspection of one server
 //! ([`inspect`]). These requests go to named servers, not to the owners of a key.
 
 pub mod activity;

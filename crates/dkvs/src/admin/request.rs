@@ -1,7 +1,7 @@
-//! Sends an admin request to one server, and makes sure that the answer is of that server.
+//! Sends an admin request to one server, and checks that the answer comes from that server.
 //!
-//! Admin requests name no addressee, and a stale host name may lead to another server of the ring. A status tells whose
-//! it is, because it lists all servers but its own.
+//! Admin requests name no recipient, and a stale host name may resolve to another server of the ring. A status
+//! identifies its sender, because it lists all servers except the sender.
 
 use std::net::SocketAddr;
 
@@ -22,8 +22,8 @@ pub(crate) fn has_met_another(error: &Error) -> bool {
     matches!(error, Error::Connect { reason, .. } if *reason == in_words(&Refusal::AnotherServer))
 }
 
-/// Sends an admin request in the form that the server takes. That is the plain one, which older servers know too,
-/// unless the cluster has datacenters.
+/// Sends an admin request in the form that the server accepts: the datacenter-aware form if the cluster has
+/// datacenters, and otherwise the plain form, which older servers understand too.
 pub(crate) async fn call_admin_at(
     endpoint: &Endpoint,
     to: SocketAddr,

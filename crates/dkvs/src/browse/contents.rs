@@ -9,7 +9,7 @@ use super::summary::Summary;
 /// An opened key.
 #[derive(Debug)]
 pub struct ContentsPage {
-    /// About the whole key.
+    /// The summary of the whole key.
     pub summary: Summary,
     /// What is on this page.
     pub contents: Contents,
@@ -20,15 +20,15 @@ pub struct ContentsPage {
 /// The values or elements of a key.
 #[derive(Debug)]
 pub enum Contents {
-    /// Of a string or a counter, the latest first.
+    /// The values of a string or a counter, the latest first.
     Values(Vec<Sibling>),
     /// Sort keys in their order, each with its siblings.
     Items(Vec<(Bytes, Vec<Sibling>)>),
     /// A row for each element: field and value, member, index and element, or member and score.
     Elements(Vec<Vec<Bytes>>),
-    /// Of a stream.
+    /// The entries and groups of a stream.
     Stream(StreamPage),
-    /// The holder, and then those who wait.
+    /// The holder of a lock, followed by its waiters.
     Lock(Vec<Contender>),
 }
 
@@ -37,7 +37,7 @@ pub enum Contents {
 pub struct Sibling {
     /// `None` is a deletion.
     pub value: Option<Bytes>,
-    /// A register does not keep this time.
+    /// When the value was written. `None` for a register, which does not store that time.
     pub written: Option<WallMs>,
     /// When it expires.
     pub expires: Option<WallMs>,
@@ -46,18 +46,18 @@ pub struct Sibling {
 /// Some entries of a stream, and its groups.
 #[derive(Debug)]
 pub struct StreamPage {
-    /// The oldest first, or in reverse the newest.
+    /// The entries, the oldest first. A reverse page has the newest first.
     pub entries: Vec<StreamEntry>,
-    /// Empty if they are too many to read.
+    /// The consumer groups. Empty if there are too many to read.
     pub groups: Vec<ConsumerGroup>,
-    /// Their number in that case.
+    /// The number of groups if there were too many to read, and otherwise 0.
     pub groups_left_out: i64,
 }
 
 /// An entry of a stream.
 #[derive(Debug)]
 pub struct StreamEntry {
-    /// Such as `1700000000000-0`.
+    /// The entry's id, such as `1700000000000-0`.
     pub id: String,
     /// Names and values.
     pub fields: Vec<[Bytes; 2]>,
@@ -66,7 +66,7 @@ pub struct StreamEntry {
 /// A group, as in `XINFO GROUPS`.
 #[derive(Debug)]
 pub struct ConsumerGroup {
-    /// Any bytes.
+    /// The group's name, which may be any bytes.
     pub name: Bytes,
     /// The number of its consumers.
     pub consumers: i64,

@@ -22,31 +22,32 @@ use crate::listing::pace::Pace;
 use crate::listing::walk::RETRY_PAUSE;
 use crate::listing::{KeyPage, Listing};
 
-/// A page scans no further after so many keys, or after this time. The time also bounds the scan of tombstones.
+/// A page stops scanning after this many keys, or after this time. The time also bounds the scan of tombstones.
 const SCANNED_MAX: usize = 50_000;
 const SCAN_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// A page reads no further key after this time.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The records of a page's first request. Later ones grow.
+/// How many records a page's first request asks for. Later requests ask for more.
 const FIRST_RECORDS: usize = 256;
 
-/// The keys of one scan of a bundle's directory.
+/// How many keys one scan of a bundle's directory returns.
 const BUNDLE_SCAN_COUNT: usize = 1_000;
 
-/// The length of a value is known only once it is read, so a page may exceed its bytes by this many values.
+/// Concurrent reads of keys. A value's length is known only once it is read, so a page may exceed its byte limit by
+/// this many values.
 const READS_AT_ONCE: usize = 4;
 
-/// A match may take a step for each pair of a pattern's byte and a key's byte.
+/// Bounds the cost of matching, which may grow with the pattern's length times the key's length.
 const PATTERN_LEN_MAX: usize = 256;
 
 /// Some keys of a space.
 #[derive(Debug, Default)]
 pub struct SummaryPage {
-    /// It may be empty although the listing goes on.
+    /// The keys found. May be empty although more pages follow.
     pub keys: Vec<Summary>,
-    /// The keys that were compared with the prefix or the pattern.
+    /// The number of keys that were compared with the prefix or the pattern.
     pub scanned: usize,
     /// The cursor of the next page; `None` at the end.
     pub next: Option<String>,
@@ -56,7 +57,7 @@ pub struct SummaryPage {
 #[derive(Clone, Copy)]
 enum Filter<'a> {
     All,
-    /// It is not empty.
+    /// Keys with this prefix, which is never empty.
     Prefix(&'a Bytes),
     Pattern(&'a [u8]),
 }
@@ -71,8 +72,8 @@ struct PartialList<'a> {
 }
 
 impl Browser {
-    /// Lists up to `limit` keys that begin with `prefix`. A key that exists throughout is on exactly one page. One that
-    /// equals the prefix comes first, so that a whole name needs no scan.
+    /// Lists up to `limit` keys that begin with `prefix`. A key that exists throughout the listing is on exactly one
+    /// page. A key that equals the prefix comes first, so that finding a key by its full name needs no scan.
     pub fn list<'a>(
         &'a self,
         prefix: &'a Bytes,
@@ -145,7 +146,7 @@ impl Browser {
         }
     }
 
-    /// Returns the next cursor.
+    /// Fills `list` by scanning the ring, and returns the next cursor.
     async fn list_ring(
         &self,
         list: &mut PartialList<'_>,
@@ -172,7 +173,8 @@ impl Browser {
         Ok(Some(cursor.to_string()))
     }
 
-    /// Adds keys while the page takes them, and at least one. Returns how many of `keys` it has passed.
+    /// Reads matching keys into the page until it is full, but at least one. Returns how many of `keys` it has
+    /// consumed.
     async fn read_matching(&self, list: &mut PartialList<'_>, keys: &[Bytes]) -> Result<usize, Error> {
         let matching = list.matching(keys);
         let mut rest = &matching[..];
@@ -193,7 +195,7 @@ impl Browser {
         Ok(keys.len())
     }
 
-    /// Returns the next cursor.
+    /// Fills `list` by scanning a bundle's directory, and returns the next cursor.
     async fn list_bundle(
         &self,
         list: &mut PartialList<'_>,
@@ -207,7 +209,7 @@ impl Browser {
             let count = if matches!(list.filter, Filter::All) { list.free() } else { BUNDLE_SCAN_COUNT };
             let mut part = bundle.scan(cursor, count).await?;
             if let Some(&surplus) = list.matching(&part.keys).get(list.free()) {
-                // Only a scan tells the cursor before that key. This one has its pages already.
+                // Only a shorter scan yields the cursor just before the surplus key. Its pages are already fetched.
                 part = bundle.scan(cursor, surplus).await?;
             }
             for index in list.matching(&part.keys) {
@@ -246,7 +248,7 @@ impl PartialList<'_> {
 
     fn add(&mut self, key: &Bytes, read: Result<Option<Summary>, Error>) -> Result<(), Error> {
         let summary = match read {
-            // One such key must not hide all others.
+            // A key that is corrupt or unreadable must not fail the whole listing.
             Err(error) if error.is_corruption() || matches!(error, Error::Usage(_)) => Some(Summary {
                 error: Some(error.to_string()),
                 ..Summary::new(key.clone(), KeyKind::Unreadable)
@@ -271,7 +273,8 @@ impl PartialList<'_> {
     }
 }
 
-/// Like a walk over the ring, it waits for servers that are down, except on its first page.
+/// Scans one part of a bundle's directory. Like a walk over the ring, it retries while servers are down, except on the
+/// first page.
 async fn retry_scan(client: &Client, db: u8, cursor: u64) -> Result<DirectoryPart, Error> {
     let mut first_failure = None;
     loop {
@@ -287,7 +290,8 @@ async fn retry_scan(client: &Client, db: u8, cursor: u64) -> Result<DirectoryPar
     }
 }
 
-/// The most that a summary has cost. Of a collection above the length of a value, only the descriptor was read.
+/// An upper bound on the bytes read for a summary. It is 0 for a collection above `VALUE_LEN_MAX`, because only its
+/// descriptor was read.
 fn read_len_of(summary: &Summary) -> usize {
     let len = usize::try_from(summary.bytes.unwrap_or(0)).unwrap_or(usize::MAX);
     if len > VALUE_LEN_MAX && !matches!(summary.kind, KeyKind::String | KeyKind::Items) { 0 } else { len }

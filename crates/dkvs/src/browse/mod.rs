@@ -1,13 +1,13 @@
-//! Shows people their data: lists keys with their kind, size and expiry, and reads one page of any key.
+//! The data browser: lists keys with their kind, size and expiry, and reads one page of any key.
 //!
 //! It is built on ordinary listings and reads, so it needs only the role read, and servers know nothing of it.
 //!
 //! # Invariants
-//! - It changes no value.
+//! - Browsing changes no value.
 //! - The work for a page depends neither on the number of keys nor on the size of a collection. A call that reaches a
 //!   limit returns a shorter page, and a cursor that lies beyond the one that it was given.
 //!
-//! Keys lie in the order of their hashes, and there is no index. So a prefix or a pattern is a filter on a scan.
+//! Keys are stored in the order of their hashes, and there is no index. So a prefix or a pattern is a filter on a scan.
 
 // What a browser returns.
 mod contents;
@@ -17,7 +17,7 @@ mod summary;
 mod listing;
 mod ring_cursor;
 
-// One key of each kind. Those in registers are read through `version`.
+// Reading one key of each kind. Registers and the keys of bundles are read through `version`.
 mod quorum_keys;
 mod registers;
 mod streams;
@@ -65,18 +65,19 @@ pub struct Browser {
 /// Which page of a key is wanted.
 #[derive(Clone, Copy, Debug)]
 pub struct Paging<'a> {
-    /// The `next` of the page before, which had the same `reverse` and `element`.
+    /// The `next` of the previous page, which must have had the same `reverse` and `element`.
     pub cursor: Option<&'a str>,
     /// The most elements on the page.
     pub limit: usize,
     /// Begins at the end of a list, a sorted set, a stream or items. Other kinds have no order, and ignore it.
     pub reverse: bool,
-    /// Only this field or member, the entries with this id, or the items whose sort keys begin like this.
+    /// Limits the page to this field or member, the entries with this id, or the items whose sort keys have this
+    /// prefix.
     pub element: Option<&'a Bytes>,
 }
 
 impl<S: Socket> Client<S> {
-    /// Makes a browser, without a request.
+    /// Creates a browser. This sends no request.
     #[doc(hidden)]
     #[must_use]
     pub fn browse(&self, space: Space) -> Browser {
@@ -85,7 +86,7 @@ impl<S: Socket> Client<S> {
 }
 
 impl Browser {
-    /// Says what a key is. `None` if it has no value.
+    /// Reads a key's summary. `None` if the key has no value.
     pub fn summary(&self, key: Bytes) -> BoxFuture<'_, Result<Option<Summary>, Error>> {
         let client = &self.client;
         match self.space {
@@ -152,7 +153,7 @@ fn check_limit(limit: usize) -> Result<(), Error> {
     }
 }
 
-/// Without a cursor, a listing begins at the default.
+/// Parses a cursor. `None` gives the default, which is the start of a listing.
 fn parse_cursor<T: FromStr + Default>(cursor: Option<&str>) -> Result<T, Error> {
     cursor.map_or(Ok(T::default()), str::parse).map_err(|_| wrong_cursor())
 }

@@ -11,10 +11,10 @@ use crate::error::Error;
 use crate::key_rules::check_key;
 use crate::quorum_keys::got::{Got, Version};
 
-/// Servers keep no count of a partition key's items. A summary reads at most so many.
+/// The most items that a summary reads in order to count them. Servers keep no count of a partition key's items.
 const COUNTED_ITEMS_MAX: usize = 100;
 
-/// A quorum key is read whole, so it has one page.
+/// Opens a quorum key. It is read whole, so it has only one page.
 pub(super) async fn open(
     client: &Client,
     key: Bytes,

@@ -35,7 +35,7 @@ impl RegisterVersion {
         }))
     }
 
-    /// The page has the row of this field or member, or no row.
+    /// Looks up one field or member. The page has its row, or no row if it is missing.
     async fn look_up(
         &mut self,
         summary: Summary,
@@ -74,7 +74,7 @@ impl RegisterVersion {
         Ok(ContentsPage { summary, contents: string_or_lock(value), next: None })
     }
 
-    /// The value, or the descriptor of its pages.
+    /// Reads the key as it is stored: the value itself, or the descriptor of its pages.
     async fn stored(&mut self, key: &Bytes) -> Result<Option<Value>, Error> {
         let Reply::Timed(value, _) = self.ask(key, Command::FetchStored).await? else {
             return Err(unreadable());
@@ -97,7 +97,7 @@ impl RegisterVersion {
         Ok(summary)
     }
 
-    /// A hash or a set. As with `HSCAN`, a small one comes whole.
+    /// Reads a page of a hash or a set. As with `HSCAN`, a small collection is returned whole.
     async fn open_by_scan(&mut self, summary: Summary, paging: Paging<'_>) -> Result<ContentsPage, Error> {
         let cursor: u64 = parse_cursor(paging.cursor)?;
         let (name, columns) = if summary.kind == KeyKind::Hash { ("hscan", 2) } else { ("sscan", 1) };
@@ -112,7 +112,7 @@ impl RegisterVersion {
         Ok(ContentsPage { summary, contents: Contents::Elements(rows), next })
     }
 
-    /// A list or a sorted set. The cursor is the number of elements on earlier pages.
+    /// Reads a page of a list or a sorted set. The cursor is the number of elements on earlier pages.
     async fn open_by_rank(&mut self, summary: Summary, paging: Paging<'_>) -> Result<ContentsPage, Error> {
         let first = i64::from(parse_cursor::<u32>(paging.cursor)?);
         let len = summary.count.unwrap_or(0).cast_signed();

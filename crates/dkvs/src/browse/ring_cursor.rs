@@ -1,4 +1,4 @@
-//! Where a listing of the ring goes on. As text it is the partition's number and the name, in base64.
+//! The cursor at which a listing of the ring resumes. Its text is the partition's number and the last name, in base64.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,7 +22,7 @@ impl RingCursor {
         Self { partition: Partition::of_key(key), after: listing.last_name_of(key) }
     }
 
-    /// Whether this listing can have made it. A register's name is one byte longer than its key.
+    /// Whether `listing` could have produced this cursor. A register's name is one byte longer than its key.
     pub(super) fn fits(&self, listing: Listing) -> bool {
         self.after.is_empty()
             || (self.after.len() <= KEY_LEN_MAX + 1 && listing.partition_of(&self.after) == self.partition)

@@ -9,7 +9,7 @@ use super::summary::{Summary, unreadable};
 use super::version::{RegisterVersion, command};
 use crate::error::Error;
 
-/// `XINFO GROUPS` has no pages, so more groups are only counted.
+/// The most groups that a page lists. Beyond that they are only counted, because `XINFO GROUPS` cannot be paged.
 const GROUPS_MAX: i64 = 100;
 
 impl RegisterVersion {
@@ -29,7 +29,7 @@ impl RegisterVersion {
             ("xrange", "xrevrange", oldest, newest)
         };
         let first = paging.cursor.unwrap_or(start);
-        // One more entry is the cursor of the next page.
+        // The read asks for one extra entry, whose id becomes the cursor of the next page.
         let range = |count: usize| command(onward, &[&first, &end, &"COUNT", &(count + 1)]);
         let mut entries = entries_in(&items_of(self.ask_some(key, paging.limit, &range).await?)?)?;
         let read_end = command(back, &[&end, &start, &"COUNT", &1])?;
@@ -51,7 +51,7 @@ impl RegisterVersion {
     }
 }
 
-/// As in `XRANGE`, an id without its sequence number stands for all entries of that millisecond.
+/// Validates an entry's id. As in `XRANGE`, an id without its sequence number means all entries of that millisecond.
 fn entry_id(element: &[u8]) -> Result<&str, Error> {
     let is_id =
         |text: &&str| text.splitn(2, '-').all(|part| !part.starts_with('+') && part.parse::<u64>().is_ok());
@@ -105,7 +105,7 @@ fn text<'a>(map: &[Item<'a>], name: &str) -> Option<&'a [u8]> {
     if let Item::Bulk(text) = value_in(map, name)? { Some(text) } else { None }
 }
 
-/// Names and values alternate in `map`, at least up to this name.
+/// Finds the value for `name`. Names and values must alternate in `map`, at least up to this name.
 fn value_in<'a>(map: &[Item<'a>], name: &str) -> Option<Item<'a>> {
     map.chunks_exact(2).find(|pair| pair[0] == Item::Bulk(name.as_bytes())).map(|pair| pair[1])
 }

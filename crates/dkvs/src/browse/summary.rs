@@ -1,4 +1,4 @@
-//! What a list of keys tells about each.
+//! The metadata that a listing shows for each key.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -15,7 +15,7 @@ pub struct Summary {
     pub kind: KeyKind,
     /// The length of its values, as limits count it.
     pub bytes: Option<u64>,
-    /// Its siblings, elements, entries, items or contenders.
+    /// The number of its siblings, elements, entries, items or contenders.
     pub count: Option<u64>,
     /// Whether `bytes` and `count` cover only the first items of a partition key.
     pub has_more: bool,
@@ -30,7 +30,7 @@ pub struct Summary {
 pub enum KeyKind {
     /// Bytes. A quorum key may have several siblings.
     String,
-    /// A counter that merges. That of a register is a string, as in Redis.
+    /// A counter that merges. A counter in a register is a string, as in Redis.
     Counter,
     /// Fields with values.
     Hash,
@@ -42,11 +42,11 @@ pub enum KeyKind {
     SortedSet,
     /// Entries and consumer groups.
     Stream,
-    /// A holder, and those who wait.
+    /// A lock, with its holder and its waiters.
     Lock,
-    /// It is a partition key.
+    /// The items of a partition key.
     Items,
-    /// It is corrupt, or of a newer release.
+    /// A value that is corrupt, or was written by a newer release.
     Unreadable,
 }
 
@@ -57,7 +57,7 @@ impl Summary {
 }
 
 impl KeyKind {
-    /// Its name in JSON. Those that Redis has too are as in `TYPE`.
+    /// The kind's name in JSON. Kinds that Redis has too are named as in `TYPE`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

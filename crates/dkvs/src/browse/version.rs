@@ -1,7 +1,8 @@
 //! Runs reads on one version of a register or a bundle, and fetches the pages that they need.
 //!
-//! An element may have a megabyte, so a count alone bounds little. A read therefore begins with one element, and
-//! doubles its count until [`READ_LEN_MAX`] bytes are fetched. At most about half of those are then of no use.
+//! An element may be a megabyte long, so a limit on the count does not bound the bytes. A read therefore begins with
+//! one element, and doubles its count until [`READ_LEN_MAX`] bytes are fetched. At most about half of those bytes are
+//! wasted.
 
 use std::future::ready;
 
@@ -15,7 +16,7 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::register::{Opened, rejected};
 
-/// Later changes do not show in it.
+/// A snapshot of a register or a bundle. Later changes do not show in it.
 pub(super) struct RegisterVersion {
     opened: Opened,
 }
@@ -26,7 +27,7 @@ pub(super) struct DirectoryPart {
     pub(super) next: Option<u64>,
 }
 
-/// Reads up to so many elements.
+/// A read of at most the given number of elements.
 type Read<'a, T> = &'a (dyn Fn(&mut WorkingCopy<'_>, usize) -> Result<T, Error> + Sync);
 
 impl RegisterVersion {
@@ -83,7 +84,8 @@ impl RegisterVersion {
             count = count_max.min(2 * count);
             match self.run_within(Some(READ_LEN_MAX), count, read).await {
                 Ok(longer) => result = longer,
-                // The pages are too many, or the command can tell that its reply would be too long.
+                // Either the read needs too many pages, or the command's reply would be too long. The shorter result is
+                // kept.
                 Err(Error::Usage(_)) => break,
                 Err(error) => return Err(error),
             }
@@ -108,7 +110,7 @@ impl RegisterVersion {
     }
 }
 
-/// A Redis command without its key. Only a cursor among its arguments can be wrong.
+/// Builds a Redis command without its key. Of its arguments, only a cursor can be invalid.
 pub(super) fn command(name: &str, arguments: &[&dyn ToString]) -> Result<Command, Error> {
     let arguments = Vec::from_iter(arguments.iter().map(|argument| Bytes::from(argument.to_string())));
     Command::parse(name.as_bytes(), &arguments).map_err(|_| wrong_cursor())

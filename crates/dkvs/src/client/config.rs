@@ -19,8 +19,8 @@ pub struct ClientConfig {
     /// Whether other servers may stand in for owners that are down. `None` means the cluster's setting once the client
     /// has fetched the ring from a server, and `false` before that.
     pub sloppy: Option<bool>,
-    /// The timeout of an operation, including all retries. The default of one second follows the distance: it grows to
-    /// eight round trips to the farthest server that the client has called. Any other value holds as it is.
+    /// The timeout of an operation, including all retries. The default of one second adapts to the network: it grows to
+    /// eight round trips to the farthest server that the client has called. Any other value is used unchanged.
     pub timeout: Duration,
     /// The client fails over to the next server after this much silence, or a quarter of the timeout if that is less. A
     /// far server gets two and a half round trips, if that is more.

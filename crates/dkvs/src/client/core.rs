@@ -1,8 +1,8 @@
 //! The state that a client's clones share, without the type of its socket.
 //!
-//! [`Client`](crate::Client) and its builders have that type as a parameter, and generic code is compiled again in each
-//! crate that uses it. So each of them only wraps a *core*, such as [`ClientCore`], which does the work and is compiled
-//! here. The same goes for an `async fn`, which is compiled where it is awaited: the cores' larger futures are boxed.
+//! [`Client`](crate::Client) and its builders are generic over the socket, and generic code is compiled again in each
+//! crate that uses it. So each of them only wraps a non-generic *core*, such as [`ClientCore`], which does the work and
+//! is compiled here. An `async fn` is likewise compiled where it is awaited, so the cores box their larger futures.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -39,10 +39,11 @@ use crate::routing::snapshot::{Chosen, RingFetch, Snapshot};
 use crate::routing::window::Window;
 use crate::watch::shared::Watching;
 
-/// Enough for a handshake, a new connection, and the two phases of Paxos.
+/// The default timeout spans at least this many round trips: enough for a handshake, a new connection, and the two
+/// phases of Paxos.
 const TIMEOUT_ROUND_TRIPS: u32 = 8;
 
-/// The round trip to another datacenter until it is measured: that between the farthest continents.
+/// The assumed round trip to another datacenter until one is measured. It matches the farthest continents.
 const DISTANCE_ASSUMED: Duration = Duration::from_millis(400);
 
 /// A silent server gets `1 / SILENCE_SHARE` of an operation's timeout before the client fails over.
@@ -85,16 +86,16 @@ struct Inner {
     batching: Batching,
     hedges: HedgeBudget,
     waiting_gets: WaitingGets,
-    /// Only front ends have one.
+    /// The read cache. Only front ends enable it.
     read_cache: OnceLock<Arc<Mutex<ReadCache>>>,
     read_cache_seed: u64,
     registers: Shared,
     watching: Watching,
     /// The servers of this process.
     local: OnceLock<Vec<ServerName>>,
-    /// Whether some put has preferred one of them as its coordinator.
+    /// Whether some put has preferred a server of this process as its coordinator.
     puts_locally: AtomicBool,
-    /// Set if operations wait for progress.
+    /// Set if signs of life from a slow server may extend an operation's deadline.
     progress_limits: OnceLock<ProgressLimits>,
 }
 
@@ -153,7 +154,7 @@ impl ClientCore {
         Self { takes_collections: true, ..self.clone() }
     }
 
-    /// Refuses a collection, unless this clone takes those. Its bytes would mean nothing to the caller.
+    /// Refuses a collection, unless this clone accepts collections. Its encoded bytes would mean nothing to the caller.
     #[inline]
     pub(crate) fn check_kind(&self, kind: Kind) -> Result<(), Error> {
         if kind == Kind::STRING || self.takes_collections {
@@ -162,7 +163,7 @@ impl ClientCore {
         Err(Error::Usage(format!("the key holds a {0}, and no plain value: read it as a {0}", kind.name())))
     }
 
-    /// Checks a plain key, or the name of an item if this clone takes those.
+    /// Checks a plain key, or the name of an item if this clone accepts item names.
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         match ItemName::of(key) {
             Some(item) if self.takes_item_names => Ok(item.check()?),
@@ -178,7 +179,8 @@ impl ClientCore {
         self.timeout_at_distance(self.endpoint().farthest())
     }
 
-    /// The timeout of a register's operation. That may cross to another datacenter before the client has.
+    /// The timeout of a register's operation. Its proposer may have to reach another datacenter before this client has
+    /// measured the distance.
     pub(crate) fn register_timeout(&self) -> Duration {
         let snapshot = self.snapshot();
         let is_measured_abroad = |server| {
@@ -239,7 +241,7 @@ impl ClientCore {
     }
 
     pub(crate) fn enable_read_cache(&self, config: ReadCacheConfig) {
-        // Held, so that the cache misses no replacement.
+        // The read lock is held until the cache exists, so that the cache misses no replacement of the snapshot.
         let snapshot = self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner);
         let cache = || ReadCache::new(config, self.inner.read_cache_seed, snapshot.clone());
         self.inner.read_cache.get_or_init(|| Arc::new(Mutex::new(cache())));
@@ -337,7 +339,7 @@ impl ClientCore {
         (time / SILENCE_SHARE).min(self.inner.config.silence_max)
     }
 
-    /// Calls a server of the ring. `has_failover` says that the operation can do without it.
+    /// Calls a server of the ring. `has_failover` says that the operation can turn to another server if this one fails.
     pub(crate) fn call(
         &self,
         snapshot: &Snapshot,

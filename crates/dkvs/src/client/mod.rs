@@ -67,7 +67,7 @@ impl<S: Socket> Client<S> {
         Self { core, socket: PhantomData }
     }
 
-    /// The same client, still on its socket, as the type that code without a parameter takes.
+    /// The same client on the same socket, as the plain `Client` type that non-generic code accepts.
     #[doc(hidden)]
     #[must_use]
     pub fn without_socket_type(self) -> Client {
@@ -82,7 +82,7 @@ impl<S: Socket> Client<S> {
         client
     }
 
-    /// The scope of the requests that choose none: this clone's, or else the cluster's.
+    /// The scope of requests that do not choose one: this clone's scope if it has one, and otherwise the cluster's.
     #[must_use]
     pub fn scope(&self) -> Scope {
         self.core.scope()
@@ -121,8 +121,8 @@ impl<S: Socket> Client<S> {
     }
 
     /// The quorum of a request with this N, R and W; `None` takes the default. During a membership change this is the
-    /// quorum in the new layout, and requests also need one in the old layout. With datacenters it is that in
-    /// the client's own, or among all owners if the [scope](Client::scope) is `global`.
+    /// quorum in the new layout, and requests also need one in the old layout. With datacenters it is the quorum in the
+    /// client's own datacenter, or among all owners if the [scope](Client::scope) is `global`.
     ///
     /// # Errors
     /// [`Error::Usage`] if the numbers are impossible on this ring.

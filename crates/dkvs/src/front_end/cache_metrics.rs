@@ -1,4 +1,4 @@
-//! The metrics of a front end's read caches. Each of its threads has one.
+//! The metrics of a front end's read caches. Each thread of a front end has its own cache.
 
 use std::sync::{Arc, Mutex, Weak};
 
@@ -8,12 +8,12 @@ use crate::client::Client;
 use crate::lock;
 use crate::read::cache::ReadCache;
 
-/// Sums up the caches of some clients. It keeps none of them alive.
+/// Sums the metrics of several clients' caches. It holds only weak references to them.
 #[derive(Debug, Default)]
 pub struct ReadCacheMetrics(Mutex<Vec<Weak<Mutex<ReadCache>>>>);
 
 impl ReadCacheMetrics {
-    /// Counts this client's cache too.
+    /// Includes this client's cache in the sums.
     pub fn add(&self, client: &Client) {
         lock(&self.0).extend(client.core.read_cache().map(Arc::downgrade));
     }
@@ -23,7 +23,7 @@ impl ReadCacheMetrics {
         self.sum(ReadCache::hits)
     }
 
-    /// The series of this front end.
+    /// The metrics, labelled with the name of the front end.
     pub fn metrics(&self, front_end: &'static str) -> [Metric; 2] {
         let hits = Value::Counter(to_f64(self.hits()));
         let bytes = Value::Gauge(to_f64(self.sum(|cache| cache.level().now)));

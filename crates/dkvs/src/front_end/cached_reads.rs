@@ -1,6 +1,7 @@
-//! Reads from the [read cache](crate::read::cache) in separate steps, so that a pipeline's hits share one wait.
+//! Reads from the [read cache](crate::read::cache) in separate phases, so that a pipeline's hits share one wait.
 //!
-//! A front end finds a [`Hit`] for each read, polls the barriers of all of them, and then confirms each.
+//! A front end finds a [`Hit`] for each read, polls the barriers of all hits, and then confirms each. A *barrier* asks
+//! the owners which keys they have changed since the entry was cached.
 
 use std::task::{Context, Poll};
 
@@ -25,18 +26,19 @@ impl<S: Socket> Client<S> {
         self.core.with_cache(|cache| cache.hits()).unwrap_or(0)
     }
 
-    /// Ready once no barrier of these hits is worth waiting for.
+    /// Ready once these hits need not wait for any more barriers.
     pub fn poll_barriers<'a>(&self, hits: impl IntoIterator<Item = &'a Hit>, cx: &Context<'_>) -> Poll<()> {
         self.core.poll_barriers(hits, cx)
     }
 
-    /// Whether a hit is the result of its read. Ask once, after its barriers.
+    /// Whether a hit is still valid, and so is the result of its read. Call this once, after the hit's barriers.
     #[must_use]
     pub fn confirm(&self, hit: &Hit) -> bool {
         self.core.confirm(hit)
     }
 
-    /// Finds the key's [last write](crate::Got::last_write). It counts once the hit is [confirmed](Self::confirm).
+    /// Finds the key's [last write](crate::Got::last_write) in the cache. It is valid only once the hit is
+    /// [confirmed](Self::confirm).
     #[must_use]
     pub fn find_last_write(
         &self,

@@ -1,7 +1,7 @@
 //! Finds registers and the keys of bundles in the read cache, for [`cached_reads`](super::cached_reads).
 //!
-//! A bundle has one entry too, its root, which serves the reads of all its keys. A read that misses becomes a
-//! transaction. So does that of an expired key, whose deletion must be committed.
+//! Like a register, a bundle has one cache entry: its root, which serves the reads of all its keys. A read that misses
+//! becomes a transaction. So does a read of an expired key, because the key's deletion must be committed.
 
 use dkvs_commands::transaction::{CachedRun, find_cached, run_cached};
 use dkvs_commands::{Command, Reply};
@@ -18,14 +18,14 @@ use crate::register::RegisterCore;
 use crate::register::read::FETCH_STATE;
 
 impl<S: Socket> Client<S> {
-    /// For a front end: looks a register up in the cache.
+    /// Looks a register up in the cache.
     #[doc(hidden)]
     #[must_use]
     pub fn find_register(&self, db: u8, key: &[u8]) -> Option<Hit> {
         self.core.find_register(db, key)
     }
 
-    /// For a front end: the reply to a command that reads, and needs no time. `None` if the owners have to run it.
+    /// Runs a read-only command that needs no clock on a cached register. `None` if the owners have to run it.
     #[doc(hidden)]
     #[must_use]
     pub fn run_on_hit(&self, hit: &Hit, command: &Command) -> Option<Reply> {
@@ -35,7 +35,7 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// For a front end: like [`run_on_hit`](Self::run_on_hit) for a key of a bundle, whose root it looks up itself.
+    /// Like [`run_on_hit`](Self::run_on_hit), for a key of a bundle. It looks up the bundle's root itself.
     #[doc(hidden)]
     #[must_use]
     pub fn run_in_cached_bundle(&self, db: u8, key: &[u8], command: &Command) -> Option<(Hit, Reply)> {

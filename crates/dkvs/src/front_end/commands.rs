@@ -23,8 +23,8 @@ impl<S: Socket> Client<S> {
 }
 
 impl<S: Socket> Register<S> {
-    /// Lets changes fail at once while a long step holds the register. Their caller can then wait without the memory
-    /// and the place in the window that other keys need.
+    /// Makes changes fail at once while a long step holds the register. The caller can then wait without occupying
+    /// memory and a slot in the write window, which other keys need.
     #[doc(hidden)]
     #[must_use]
     pub fn unless_held(mut self) -> Self {
@@ -41,7 +41,7 @@ impl<S: Socket> Register<S> {
         self.core.run(command).await
     }
 
-    /// The reply of a command that changes nothing: now, and for each later version.
+    /// Watches the reply of a read-only command: yields it now, and again for each later version of the register.
     #[doc(hidden)]
     pub fn watch_reply(&self, command: &Command) -> Watch<Reply> {
         self.core.watch_reply(command)

@@ -42,7 +42,8 @@ impl<S: Socket> Client<S> {
         Some(sizes)
     }
 
-    /// The keys in one server's copy of a bundle. `None` if it does not tell them. Needs the role admin.
+    /// The number of keys in one server's copy of a bundle. `None` if the server does not report it. Needs the role
+    /// admin.
     #[doc(hidden)]
     pub async fn bundle_key_count(&self, server: ServerIndex, db: u8) -> Option<u64> {
         let (snapshot, server) = self.core.find(server.into()).await.ok()?;
@@ -55,7 +56,8 @@ fn count_of(counts: &RegisterCounts, db: u8) -> u64 {
     counts.databases.get(usize::from(db)).copied().unwrap_or(0)
 }
 
-/// Servers that have not answered, and partitions that are not counted yet, are taken to be average.
+/// Extrapolates each database's size. Servers that have not answered, and partitions that are not counted yet, are
+/// assumed to be average.
 fn estimate(servers: &[Option<RegisterCounts>], copies: usize) -> Option<Vec<u64>> {
     let counted: u128 = servers.iter().flatten().map(|counts| u128::from(counts.partitions)).sum();
     let all = servers.len() as u128 * u128::from(PARTITIONS);

@@ -12,7 +12,8 @@ use tokio::time::timeout;
 use crate::client::Client;
 
 impl<S: Socket> Client<S> {
-    /// The goals of those owners of a bundle that have one, and answer within `time_max`. Needs the role admin.
+    /// Fetches the eviction goals of a bundle's owners. Skips owners that have no goal, or do not answer within
+    /// `time_max`. Needs the role admin.
     #[doc(hidden)]
     pub async fn eviction_goals(&self, db: u8, time_max: Duration) -> Vec<EvictionGoal> {
         let snapshot = &self.core.snapshot();

@@ -10,8 +10,8 @@ use crate::register::pages::upload::UploadSource;
 use crate::register::{Opened, PageReader, Register};
 
 impl<S: Socket> Register<S> {
-    /// Like [`open`](Self::open) without a request, for a value that a read or a watch has told. Its version and its
-    /// time are 0.
+    /// Like [`open`](Self::open) without a request, for a value that a read or a watch has returned. The result's
+    /// version and time are 0.
     #[doc(hidden)]
     #[must_use]
     pub fn open_known(&self, value: Option<Value>) -> Opened {
@@ -19,11 +19,11 @@ impl<S: Socket> Register<S> {
         Opened { slot: Slot::new(value, 0), version: 0, reader, read_at: 0 }
     }
 
-    /// Copies the pages of another register's value to this one's owners, if it has any. A command may then store that
+    /// Copies the pages of `source`'s value, if it has any, to this register's owners. A command may then store that
     /// value here, within ten seconds.
     ///
     /// # Errors
-    /// Without a majority of the owners. No value was changed.
+    /// Fails without a majority of the owners. No value was changed.
     #[doc(hidden)]
     pub async fn copy_pages(&self, source: &mut Opened) -> Result<(), Error> {
         let Some(root) = Descriptor::root_of(source.slot.value.as_ref()) else { return Ok(()) };

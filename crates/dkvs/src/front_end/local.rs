@@ -15,8 +15,9 @@ impl<S: Socket> Client<S> {
         self.core.replace_snapshot(snapshot.at(server.shared(snapshot.ring.servers(), own)));
     }
 
-    /// Reaches these servers of this process without the network. A get then takes its values from one of them if that
-    /// is an owner, and only digests from the others. Quorums, timeouts and errors stay the same.
+    /// Links the client to these servers of its own process, bypassing the network. If one of them owns a key, a get
+    /// then reads the values from it, and only digests from the other owners. Quorums, timeouts and errors stay the
+    /// same.
     ///
     /// Call it once, before the first operation. A server whose name does not resolve is left out.
     pub async fn link_locally(&self, servers: Vec<(ServerName, LocalServer)>) {
@@ -45,7 +46,8 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// Lets gets with R = 1 ask an owner in this process, because other clients have it coordinate their puts.
+    /// Lets gets with R = 1 read from an owner in this process, because other clients use that owner to coordinate
+    /// their puts.
     #[doc(hidden)]
     pub fn expect_local_puts(&self) {
         self.core.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);

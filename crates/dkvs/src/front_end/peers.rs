@@ -13,7 +13,8 @@ use crate::client::Client;
 use crate::error::Error;
 
 impl<S: Socket> Client<S> {
-    /// The servers of the ring that are neither lost nor in this process, and the number of those that are in it.
+    /// Returns the servers of the ring that are neither lost nor in this process, and the number of servers in this
+    /// process.
     #[doc(hidden)]
     #[must_use]
     pub fn remote_servers(&self) -> (Vec<ServerName>, usize) {
@@ -36,18 +37,19 @@ impl<S: Socket> Client<S> {
     /// Waits until all servers are known to understand [`Client::ask_front_end`].
     ///
     /// # Errors
-    /// Why they are not, after the client's timeout.
+    /// Fails with the reason if that is not known within the client's timeout.
     #[doc(hidden)]
     pub async fn await_protocol(&self) -> Result<(), Error> {
         self.core.with_registers(Instant::now() + self.core.timeout()).await.map(drop)
     }
 
-    /// Asks the front end of a server. `None` without an answer, whether or not it has run the request.
+    /// Sends a request to the front end of a server. `None` if there is no answer; the request may still have run.
     #[doc(hidden)]
     pub async fn ask_front_end(&self, server: &ServerName, ask: FrontEndAsk) -> Option<FrontEndAnswer> {
         let snapshot = self.core.snapshot();
         let server = snapshot.ring.servers().position(server)?;
-        // Subscribers of a restarted server may have had the message from its last process.
+        // A publish must not run again at a restarted server, whose subscribers may have received it from the previous
+        // process.
         let passed_on = ask.is_publish();
         let options = CallOptions { passed_on, ..CallOptions::until(Instant::now() + self.core.timeout()) };
         let request = Request::Client(ClientRequest::FrontEnd(ask));

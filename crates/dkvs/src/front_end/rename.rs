@@ -6,13 +6,13 @@
 //!                                                      it has changed            write the target
 //!                                                               └─── delete the source <┘
 //! ```
-//! The names may have different owners, so this is not one step. Changes of the source wait only during the
-//! reservation, and then find no value. A reservation may end early, so safety rests on conditions alone.
+//! The names may have different owners, so a rename is not atomic. Changes of the source wait only while it is
+//! reserved, and then find no value. A reservation may end early, so safety rests on conditional writes alone.
 //!
 //! # Invariants
-//! - The source is deleted only in the version that the target has got, so no change is lost.
+//! - The source is deleted only in the version that the target has received, so no change is lost.
 //! - The value counts as moved only after that deletion.
-//! - The target is written again or taken back only if nobody else has changed it.
+//! - The target is written again or rolled back only if nobody else has changed it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -35,7 +35,8 @@ use crate::register::{Decided, Register, RegisterCore, Renamed, nonsense, unexpe
 const CAUGHT_UP: Duration = Duration::from_millis(20);
 const PASSES_MAX: usize = 8;
 
-/// Bounds of a reservation. It also allows for several passes like the last one, and doubles with each attempt.
+/// Bounds on a reservation's length. It also allows for `PASSES_IN_HOLD` passes like the last one, and doubles with
+/// each attempt.
 const HOLD_MIN: Duration = Duration::from_millis(100);
 const HOLD_MAX: Duration = Duration::from_secs(2);
 const PASSES_IN_HOLD: u32 = 8;
@@ -45,10 +46,10 @@ struct Rename<'a> {
     source: &'a RegisterCore,
     target: &'a RegisterCore,
     replaces: bool,
-    /// The pages that the target's owners have got, and the root of the latest tree among them.
+    /// The pages that the target's owners have received, and the root of the latest tree among them.
     copied: BTreeSet<PageId>,
     copied_root: Option<PageId>,
-    /// The same for all passes, so that only the first one waits for an owner that is down.
+    /// The target's owners. All passes share them, so that only the first pass waits for an owner that is down.
     receivers: Option<Receivers>,
     written: Option<WrittenTarget>,
 }
@@ -56,11 +57,11 @@ struct Rename<'a> {
 #[derive(Clone, Copy)]
 struct WrittenTarget {
     version: u64,
-    /// Whether it had no value before the rename.
+    /// Whether the target had no value before the rename.
     was_free: bool,
 }
 
-/// What follows after a try to write the target.
+/// What to do after an attempt to write the target.
 enum Next {
     DeleteSource,
     Again,
@@ -106,21 +107,22 @@ impl RegisterCore {
 
 impl Rename<'_> {
     async fn run(&mut self, seen: &Value) -> Result<Renamed, Error> {
-        // This only saves a copy in vain: the write checks again that the target is free.
+        // This check only avoids a useless copy: the write checks again that the target is free.
         if !self.replaces
             && Descriptor::of(seen).is_some()
             && self.target.read(&Command::FetchShort(0)).await?.reply()? != Reply::Whole(None)
         {
             return Ok(Renamed::TargetTaken);
         }
-        // The write of the target may have to pass over a server that has just failed.
+        // The write of the target may have to fail over from a server that has just crashed.
         let failover = self.target.client.silence(self.target.timeout);
         let mut hold = HOLD_MIN + failover + self.catch_up(seen).await? * PASSES_IN_HOLD;
         // Two renames in opposite directions wait for each other's reservation. One of them must outlast the other.
         if self.source.name < self.target.name {
             hold *= 2;
         }
-        // All steps share one permit, because changes that wait for the reservation may take all others.
+        // All requests of the rename share one permit, because changes that wait for the reservation may take all other
+        // permits.
         let window = self.source.client.window(QuorumKind::Write);
         let _permit = window.enter(Instant::now(), self.source.timeout).await?;
         for _ in 0..ATTEMPTS_MAX {
@@ -153,7 +155,8 @@ impl Rename<'_> {
             return Ok(Duration::ZERO);
         }
         let start = Instant::now();
-        // An owner takes a tree only after an upload of its root, which may have been a child in an earlier tree.
+        // An owner accepts a tree only after an upload of its root. So the root is sent even if it was a child in an
+        // earlier tree.
         self.copied.remove(&root);
         let mut reader = PageReader::new(self.source.clone(), Some(value));
         let receivers = match &mut self.receivers {
@@ -165,7 +168,7 @@ impl Rename<'_> {
         Ok(start.elapsed())
     }
 
-    /// Moves the value under one reservation. `None` if that has not lasted.
+    /// Moves the value under one reservation. `None` if the reservation was too short.
     async fn attempt(&mut self, hold: Duration) -> Result<Option<Renamed>, Error> {
         let source = self.source;
         let (stamp, _waiting) = source.client.stamp(&source.name, None);
@@ -182,7 +185,7 @@ impl Rename<'_> {
 
         let ended = match self.write_target(value, hold).await {
             Ok(Next::DeleteSource) => {
-                // It has the id of the reservation, and so skips the proposer's queue.
+                // The delete carries the id of the reservation, and so skips the proposer's queue.
                 let delete = Action::Change {
                     command: Command::DELETE.encode(),
                     condition: Condition::Version(*version),
@@ -202,7 +205,8 @@ impl Rename<'_> {
     async fn write_target(&mut self, value: Option<Value>, hold: Duration) -> Result<Next, Error> {
         let Some(value) = value else { return self.give_up(Renamed::NoValue).await.map(Next::End) };
         if self.copy_pages(&value).await? > hold / 2 {
-            // The reservation would hardly last, and a value that the target has now could not be brought back.
+            // The reservation would probably expire before the delete, and the target's current value could not be
+            // restored then.
             return Ok(Next::Again);
         }
         let condition = match self.written {
@@ -232,7 +236,7 @@ impl Rename<'_> {
         self.target.submit(action, Instant::now(), false, None).await?.decided()
     }
 
-    /// Takes back the write of the target. Returns `reason` only if nothing is left of it.
+    /// Rolls back the write of the target. Returns `reason` if the target is as before, and `OnlyCopied` otherwise.
     async fn give_up(&self, reason: Renamed) -> Result<Renamed, Error> {
         let Some(WrittenTarget { version, was_free }) = self.written else { return Ok(reason) };
         if !was_free {

@@ -10,19 +10,20 @@ use crate::client::Client;
 use crate::register::PageMemory;
 
 impl<S: Socket> Client<S> {
-    /// Replaces the system's clock, as by that of a front end's own server. Only the first call counts.
+    /// Replaces the system clock, for example with the clock of a front end's own server. Only the first call has an
+    /// effect.
     #[doc(hidden)]
     pub fn set_wall_clock(&self, clock: Arc<dyn Fn() -> WallMs + Send + Sync>) {
         self.core.registers().wall_clock.get_or_init(|| clock);
     }
 
-    /// Gives the client a cache of pages, and limits for its large readers. Only the first call counts.
+    /// Gives the client a page cache, and limits for readers of many pages. Only the first call has an effect.
     #[doc(hidden)]
     pub fn set_page_memory(&self, memory: PageMemory) {
         self.core.registers().page_memory.get_or_init(|| memory);
     }
 
-    /// What [`set_page_memory`](Self::set_page_memory) has given it.
+    /// The value that [`set_page_memory`](Self::set_page_memory) has set.
     #[doc(hidden)]
     #[must_use]
     pub fn page_memory(&self) -> Option<PageMemory> {

@@ -1,7 +1,7 @@
 //! Writes many keys with few messages, for restores, imports and `FLUSHDB`.
 //!
-//! Each key goes to its first owner, together with the others of that server. A run takes only the easy cases, and
-//! makes one attempt. The caller writes the remaining keys one by one, which also finds out what is wrong with them.
+//! A *run* is a batch of writes for one server, the first owner of all its keys. A run handles only the easy cases, and
+//! makes one attempt. The caller writes the remaining keys one by one, which also reveals what is wrong with them.
 
 use std::collections::BTreeMap;
 
@@ -25,10 +25,11 @@ use crate::routing::snapshot::Snapshot;
 /// A message ends after this many bytes of keys and values, so that it and its records fit a link.
 const MESSAGE_LEN: usize = 128 << 10;
 
-/// The messages of one call that are under way at once.
+/// How many messages of one call are in flight at once.
 const MESSAGES_AT_ONCE: usize = 4;
 
-/// A run gives way to other clients, so it may take this many times the client's timeout while its server lives.
+/// A run yields to other clients' requests, so it may take this many times the client's timeout while its server shows
+/// signs of life.
 const TIMEOUTS: u32 = 5;
 
 /// A change of one key in a run.
@@ -52,8 +53,8 @@ struct Message {
 }
 
 impl<S: Socket> Client<S> {
-    /// Changes registers of a database, or without one quorum keys and items. Returns an outcome for each change.
-    /// It is quickest if the keys are in the order of a listing.
+    /// Changes registers of the database `db`, or quorum keys and items if `db` is `None`. Returns an outcome for each
+    /// change. It is fastest if the keys are in the order of a listing.
     ///
     /// No change begins after this has returned.
     #[doc(hidden)]
@@ -132,7 +133,8 @@ impl ClientCore {
         let step = self.timeout();
         let limit = start + step.saturating_mul(TIMEOUTS);
         let silence = Some(self.silence(step));
-        // A restarted server would find the keys written, and call them untouched.
+        // The run must not be repeated at a restarted server, which would find the keys written and report them as
+        // untouched.
         let options = CallOptions { silence, passed_on: true, ..CallOptions::until(start + step) };
         let owner = run.owner;
         let count = run.writes.len();

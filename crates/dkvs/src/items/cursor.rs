@@ -3,8 +3,8 @@
 //! ```text
 //!   the last sort key of the page before | 8 bytes of checksum
 //! ```
-//! Servers keep no state, so any client can go on at any time. The checksum covers the partition key and the direction
-//! too. It is no MAC: whoever may read the partition may as well ask for any bound.
+//! Servers keep no state, so any client can resume at any time. The checksum also covers the partition key and the
+//! direction. It is not a MAC: a client that may read the partition key can request any bound anyway.
 
 use std::fmt;
 use std::str::FromStr;
@@ -34,7 +34,8 @@ impl RangeCursor {
         Self([sort_key, &hash.as_bytes()[..CHECKSUM_LEN]].concat().into())
     }
 
-    /// The last sort key that was read. `None` if the cursor was changed, or is of another partition key or direction.
+    /// The last sort key that was read. `None` if the cursor was altered, or belongs to another partition key or
+    /// direction.
     pub(super) fn sort_key(&self, partition_key: &[u8], direction: Direction) -> Option<Bytes> {
         let sort_key = self.0.slice(..self.0.len().checked_sub(CHECKSUM_LEN)?);
         if *self == Self::new(partition_key, direction, &sort_key) { Some(sort_key) } else { None }

@@ -1,6 +1,6 @@
 //! Deletes a range: reads it, and deletes each item with the context of that read.
 //!
-//! So a concurrent put stays, and owners need no tombstones for ranges. In return it takes a write for each item.
+//! So a concurrent put survives, and owners need no range tombstones. The cost is one write for each item.
 
 use dkvs_net::Socket;
 use dkvs_proto::message::Durability;
@@ -29,7 +29,7 @@ pub struct DeleteError {
 pub struct DeletedPage {
     /// The number of items that were deleted.
     pub deleted: usize,
-    /// As in [`ItemPage`].
+    /// The cursor of the next page, as in [`ItemPage`].
     pub next: Option<RangeCursor>,
 }
 
@@ -116,7 +116,7 @@ fn deleted_before(items: usize) -> String {
     }
 }
 
-/// For `?` in a function that returns [`Error`]. It loses the count.
+/// Allows `?` in a function that returns [`Error`]. The count of deleted items is lost.
 impl From<DeleteError> for Error {
     fn from(stopped: DeleteError) -> Self {
         stopped.error

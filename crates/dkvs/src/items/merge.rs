@@ -1,6 +1,6 @@
 //! Compares the owners' answers about a range.
 //!
-//! Each answer covers the range up to where its owner stopped. Only the part that all of them cover counts.
+//! Each answer covers the range up to where its owner stopped. Only the part that all answers cover can be compared.
 
 use std::cmp::Ordering;
 
@@ -15,7 +15,7 @@ use crate::read::quorum::hides_value;
 /// The answers of a quorum, side by side.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct MergedRanges {
-    /// In the direction of the range, without the items that the whole quorum knows as deleted.
+    /// The items in the direction of the range, except those that the whole quorum knows as deleted.
     pub(super) items: Vec<(Bytes, ItemVerdict)>,
     /// The last sort key that all answers cover; `None` if they cover the whole range.
     pub(super) reached: Option<Bytes>,
@@ -25,11 +25,11 @@ pub(super) struct MergedRanges {
 pub(super) enum ItemVerdict {
     /// All owners of the quorum hold this record.
     Agreed(OwnCopy),
-    /// A get has to decide, and to repair the owners.
+    /// The owners differ, so a get has to decide and repair them.
     Differing,
 }
 
-/// The first answer has the values.
+/// Compares the owners' answers item by item. The first answer must be the one with the values.
 pub(super) fn merge(mut answers: Vec<OwnRange>, direction: Direction) -> MergedRanges {
     // Beyond the earliest stop, a missing item does not mean that its owner lacks it.
     let ends = answers.iter().filter(|answer| answer.has_more).filter_map(|answer| answer.items.last());

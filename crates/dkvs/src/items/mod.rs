@@ -16,11 +16,12 @@
 //! # }
 //! ```
 //!
-//! A single item has all that a quorum key has: N, R and W, siblings, contexts, a TTL and watches. Sort keys compare
-//! byte by byte. All items of a partition key lie on the same N servers, so choose keys that spread the load.
+//! A single item has all the features of a quorum key: N, R and W, siblings, contexts, a TTL and watches. Sort keys
+//! compare byte by byte. All items of a partition key are stored on the same N servers, so choose keys that spread the
+//! load.
 //!
-//! A range has each item once and in order, as a get would find it. It is no snapshot: an item that is written
-//! meanwhile may be in it or not. docs/guides/items.md shows how to model data.
+//! A range returns each item once and in order, as a get would find it. It is not a snapshot: an item that is written
+//! meanwhile may or may not appear. docs/guides/items.md shows how to model data.
 
 mod cursor;
 mod delete;
@@ -45,7 +46,8 @@ use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::get::Get;
 use crate::quorum_keys::put::{Put, Written};
 
-/// The writes of one call that are under way at once. More would wait for the window, and use up their timeouts there.
+/// How many writes of one call are in flight at once. More would queue for the write window, and use up their timeouts
+/// there.
 const WRITES_AT_ONCE: usize = 128;
 
 /// The checked name of an item, for a client [with item names](Client::with_item_names).
@@ -62,7 +64,7 @@ pub fn name_of(partition_key: &[u8], sort_key: &[u8]) -> Result<Bytes, Error> {
 /// The items of one partition key.
 #[derive(Debug)]
 pub struct Items<S: Socket = Port> {
-    /// It takes the names of items as keys.
+    /// A client that accepts the names of items as keys.
     client: Client<S>,
     partition_key: Bytes,
 }
@@ -73,7 +75,8 @@ impl<S: Socket> Client<S> {
         Items { client: self.with_item_names(), partition_key: partition_key.into_bytes() }
     }
 
-    /// Whether all servers have met, and are new enough for items. [`Client::refresh`] asks again.
+    /// Whether all servers are known to be new enough for items, which requires that they have all met.
+    /// [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn has_items(&self) -> bool {
         self.core.snapshot().ring.features().speaks(ITEMS_PROTOCOL)

@@ -1,12 +1,14 @@
-//! Reads one page of a range. It is the quorum read of a get for many keys at once, by a [scan](crate::read::scan).
+//! Reads one page of a range. This is a get's quorum read applied to many keys at once, using a
+//! [scan](crate::read::scan).
 //!
 //! ```text
 //!   client ──> A   sort keys, digests and values ──┐
 //!          ──> B   sort keys and digests ──────────┴── equal: the item is on the page, unless it is deleted
 //!                                                      not equal: a get decides, with read repair
 //! ```
-//! So R owners hold each item as the page has it, and each deletion that it leaves out. With R + W > N no later read
-//! goes back. An owner's answer is bounded, so a page asks again until it is full or half of its time is gone.
+//! So R owners hold each item as the page shows it, and each deletion that it omits. With R + W > N no later read
+//! returns an older state. An owner's answer is bounded, so a page sends further requests until it is full or half of
+//! its timeout has passed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +35,7 @@ use crate::routing::snapshot::{Chosen, Snapshot};
 /// The maximum of concurrent gets for items on which the owners differ.
 const GETS_MAX: usize = 32;
 
-/// A page takes no more items once it has this many bytes of sort keys and values.
+/// A page is full once it has this many bytes of sort keys and values.
 const PAGE_LEN: usize = 1 << 20;
 
 /// An item that has a value.
@@ -50,7 +52,7 @@ pub struct Item {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ItemPage {
-    /// In the direction of the range. It may be empty although the range goes on.
+    /// The items, in the direction of the range. May be empty although more pages follow.
     pub items: Vec<Item>,
     /// The [cursor](super::Range::cursor) of the next page; `None` at the end of the range.
     pub next: Option<RangeCursor>,
@@ -73,14 +75,14 @@ struct PartialPage {
     items: Vec<Item>,
     /// Bytes of their sort keys and values.
     len: usize,
-    /// From then on, another request might not end in time.
+    /// Halfway to the deadline. A request that starts later might not finish in time.
     half_time: Instant,
     deadline: Instant,
 }
 
 /// What a quorum of owners has answered.
 struct RangeAnswers {
-    /// The first has the values.
+    /// One answer for each owner. The first answer has the values.
     ranges: Vec<OwnRange>,
     owners: Arc<[ServerName]>,
 }
@@ -107,7 +109,8 @@ impl PageRead {
         })
     }
 
-    /// Adds items to the page while it takes them. Returns the last sort key that it has passed, unless the range ends.
+    /// Adds items to the page until it is full or out of time. Returns the last sort key that was consumed, or `None`
+    /// at the end of the range.
     async fn add(
         &self,
         page: &mut PartialPage,
@@ -175,7 +178,7 @@ impl PageRead {
         let name = self.name(&[]);
         let needed = quorums.total(Quorum::r);
         if Instant::now() >= deadline {
-            // The calls would time out at once, and make suspects of healthy owners.
+            // The calls would time out at once, and healthy owners would be suspected.
             return Err(no_read_quorum(needed, Vec::new(), start));
         }
         let scan = QuorumScan {

@@ -82,13 +82,13 @@ impl<S: Socket> Range<S> {
         self
     }
 
-    /// Ends after so many items, at least 1.
+    /// Returns at most this many items. The limit must be at least 1.
     pub fn limit(mut self, items: usize) -> Self {
         self.settings.limit = Some(items);
         self
     }
 
-    /// Goes on where a [page](Range::page) of the same range has ended.
+    /// Resumes where a [page](Range::page) of the same range has ended.
     pub fn cursor(mut self, cursor: RangeCursor) -> Self {
         self.settings.cursor = Some(cursor);
         self
@@ -118,8 +118,8 @@ impl<S: Socket> Range<S> {
         self
     }
 
-    /// Reads the first items, up to the limit and at most 1,000. There may be fewer, or none, although the range goes
-    /// on: a page ends after about a megabyte, and after half of its timeout.
+    /// Reads the first items, up to the limit and at most 1,000. A page ends after about a megabyte, or after half of
+    /// its timeout. So it may have fewer items, or none, although the range continues.
     ///
     /// # Errors
     /// [`Error::Usage`] for wrong bounds or a wrong cursor, and [`Error::Unavailable`] if too few owners answer.
@@ -150,7 +150,8 @@ impl<S: Socket> Range<S> {
 }
 
 impl RangeSettings {
-    /// What is left after a page with so many items; `None` at the end of the range or of the limit.
+    /// The settings for the rest of the range after a page of `items` items; `None` at the end of the range or of the
+    /// limit.
     pub(super) fn after_page(self, items: usize, next: Option<RangeCursor>) -> Option<Self> {
         let limit = self.limit.map(|limit| limit - items);
         if next.is_none() || limit == Some(0) {

@@ -1,8 +1,8 @@
 //! Lists all keys of the cluster.
 //!
 //! The client asks R owners to list the same partitions. A key is listed if all of them have it with the same digest.
-//! For any other key a quorum get decides. So a listing has every key that a get would find. It also has the keys that
-//! are too corrupt for a get, so that one of them does not hide all others.
+//! For any other key a quorum get decides. So a listing has every key that a get would find. It also lists keys that
+//! are too corrupt for a get, so that one corrupt key does not fail the whole listing.
 //!
 //! Registers are listed likewise: by a majority of their owners, with digests of their ballots.
 //!
@@ -47,7 +47,8 @@ use crate::routing::snapshot::{Chosen, Snapshot};
 /// The maximum of concurrent gets for keys on which the owners differ.
 const GETS_MAX: usize = 32;
 
-/// All items of a request may have the same partition key, so long requests would be wasted.
+/// The most records that one request for partition keys scans. They may all have the same partition key, so long
+/// requests would be wasted.
 const PARTITION_KEYS_RECORDS_MAX: usize = 256;
 
 /// One page of keys, with the cursor of the next page.
@@ -68,9 +69,9 @@ pub enum Listing {
     LastWrites,
     /// The registers of a database. Servers list their names.
     Registers(u8),
-    /// The names of the items that have any value. A page may end within a partition, and the next one goes on there.
+    /// The names of the items that have any value. A page may end within a partition, and the next page resumes there.
     Items,
-    /// The partition keys of those items. Its pages may end within a partition too.
+    /// The partition keys of items that have any value. These pages may also end within a partition.
     PartitionKeys,
 }
 
@@ -85,7 +86,7 @@ impl Listing {
         if let Self::Registers(_) = self { partition_of(name) } else { Partition::of_key(name) }
     }
 
-    /// The last name that servers can list for a key of a page.
+    /// The highest stored name that belongs to `key`. Resuming after that name skips the key.
     pub(crate) fn last_name_of(self, key: &Bytes) -> Bytes {
         match self {
             Self::Keys | Self::LastWrites | Self::Items => key.clone(),
@@ -161,7 +162,7 @@ impl ClientCore {
         self.key_page(from, &mut Bytes::new(), &mut pace, listing).await
     }
 
-    /// Lists one page. It begins `after` a key of its first partition, and sets that for the next page.
+    /// Lists one page. It starts behind the key `after` in partition `from`, and updates `after` for the next page.
     pub(crate) fn key_page<'a>(
         &'a self,
         from: Partition,
@@ -182,7 +183,7 @@ impl ClientCore {
         })
     }
 
-    /// Waits until the cluster has this kind of key.
+    /// Waits until the cluster's protocol supports this kind of key.
     async fn prepare_listing(&self, listing: Listing, deadline: Instant) -> Result<(), Error> {
         if let Listing::Registers(db) = listing {
             check_db(db)?;
@@ -243,7 +244,7 @@ impl ClientCore {
                     after = after.max(listing.last_name_of(last));
                 }
             }
-            // One partition may have more items than fit the memory.
+            // A page of items may end within a partition, because one partition may have more items than fit in memory.
             if is_whole || listing.scans_items() {
                 *page_after = after;
                 return Ok(KeyPage { keys, next });
@@ -263,7 +264,7 @@ impl ClientCore {
         Ok(quorums.counts().iter().copied().filter(|count| count.layout == 0).collect())
     }
 
-    /// Asks the first R of a count's `owners` for their lists, and the next ones in place of those that fail.
+    /// Requests lists from the first R of `owners`, and from the next owners in place of those that fail.
     async fn lists(
         &self,
         snapshot: &Snapshot,
@@ -292,7 +293,7 @@ impl ClientCore {
         Ok(answers.into_iter().map(|(_, listed)| listed).collect())
     }
 
-    /// The keys that have a value. Reads those on which the owners differ.
+    /// Returns the keys that have a value. A key on which the owners differ is decided by a read.
     async fn existing(
         &self,
         found: BTreeMap<ListCursor, Vec<EntryHash>>,
@@ -331,7 +332,7 @@ impl ClientCore {
     }
 }
 
-/// The owners of a partition in the order in which to ask them. Among equally near ones, `rotation` chooses the first.
+/// The owners of a partition in the order in which to ask them. `rotation` breaks the tie between equally near owners.
 fn readers(snapshot: &Snapshot, partition: Partition, count: Count, rotation: usize) -> Vec<ServerIndex> {
     let mut owners: Vec<_> = count.owners(&snapshot.ring, partition).collect();
     let first = rotation % owners.len().max(1);
@@ -341,12 +342,13 @@ fn readers(snapshot: &Snapshot, partition: Partition, count: Count, rotation: us
     owners
 }
 
-/// Whether `r` owners have listed one digest for a key. They send zero if only a read can tell whether the key counts.
+/// Whether `r` owners have listed the same digest for a key. An owner sends zero if only a read can decide whether to
+/// list the key.
 fn is_agreed(digests: &[EntryHash], r: usize) -> bool {
     digests.len() == r && digests.iter().all(|hash| *hash == digests[0] && *hash != EntryHash::ZERO)
 }
 
-/// The items are in the order of their names.
+/// The distinct partition keys of `items`, which must be sorted by name.
 fn partition_keys_of(items: &[Bytes]) -> Vec<Bytes> {
     let partition_key = |name: &Bytes| Some(name.slice_ref(ItemName::of(name)?.partition_key));
     let mut keys = Vec::from_iter(items.iter().filter_map(partition_key));

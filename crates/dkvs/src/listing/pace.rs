@@ -1,19 +1,19 @@
 //! Sizes the requests of a listing.
 //!
-//! A late page would be late again on a slow disk, so the next request asks for fewer records and waits longer. Quick
-//! answers undo both.
+//! On a slow disk, a request that timed out would time out again. So the next request asks for fewer records and waits
+//! longer. Quick answers undo both changes.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Servers scan no more records for one request.
+/// The most records that a server scans for one request.
 pub(crate) const RECORDS_MAX: usize = 4_096;
 
-/// A late request shrinks to a quarter, but not below this.
+/// After a timeout the request shrinks to a quarter, but not below this many records.
 const RECORDS_MIN: usize = 16;
 
-/// How long one request may take, in the client's timeouts.
+/// The longest timeout of one request, as a multiple of the client's timeout.
 const REQUEST_TIMEOUTS_MAX: u32 = 8;
 
 /// The size and the timeout of a listing's requests.
@@ -54,7 +54,7 @@ impl Pace {
         self.speed_up(self.begun.elapsed());
     }
 
-    /// Uses the time that an answer has left over: first for a shorter timeout, then for more records.
+    /// Speeds up after a quick answer: first restores the timeout, then asks for more records.
     fn speed_up(&mut self, taken: Duration) {
         if taken > self.timeout / 3 {
             return;

@@ -4,8 +4,9 @@
 //!   one owner sends a page ──> the others of a quorum confirm it by a hash ──equal──> each key is settled
 //!                                └──differs──> they list their digests ──> each key with equal ones is settled
 //! ```
-//! A settled key has the same digest at R owners, so its value is the one that a direct read would find. The caller
-//! reads the others one by one. In a cluster that is too old for runs, that is all of them.
+//! Such a page of keys with values is a *run*. A *settled* key has the same digest at R owners, so its value is the one
+//! that a direct read would find. The caller reads the unsettled keys one by one. In a cluster that is too old for
+//! runs, all keys are unsettled.
 
 use std::collections::BTreeMap;
 
@@ -31,12 +32,13 @@ use crate::quorum_keys::got::Got;
 use crate::register::Versioned;
 use crate::routing::snapshot::Snapshot;
 
-/// Reads the pages of one listing. It learns which owner to ask, and how much their disks can read at a time.
+/// Reads the pages of one listing. It learns which owner to ask, and how many records the owners' disks can read at a
+/// time.
 pub struct RunReader {
     client: ClientCore,
     listing: Listing,
     pace: Pace,
-    /// The place in the list of owners at which the readers begin.
+    /// The offset in the list of owners at which the choice of readers begins.
     rotation: usize,
 }
 
@@ -44,12 +46,12 @@ pub struct RunReader {
 #[derive(Clone, Debug)]
 pub struct RunCursor(ListCursor);
 
-/// Some keys in their order.
+/// One page of keys with their values, in the order of the listing.
 #[derive(Debug)]
 pub struct RunPage {
     /// Each key that may have a value.
     pub keys: Vec<(Bytes, RunValue)>,
-    /// `None` at the end of the range.
+    /// The cursor of the next page; `None` at the end of the range.
     pub next: Option<RunCursor>,
 }
 
@@ -74,7 +76,7 @@ struct PageRequest<'a> {
 }
 
 impl<S: Socket> Client<S> {
-    /// Readers with different `lane` numbers prefer different owners.
+    /// Creates a reader for a listing. Readers with different `lane` numbers prefer different owners.
     #[doc(hidden)]
     #[must_use]
     pub fn run_reader(&self, listing: Listing, lane: usize) -> RunReader {
@@ -95,7 +97,7 @@ impl RunReader {
     /// Reads the next page, up to the end of partition `last`.
     ///
     /// # Errors
-    /// If too few owners have answered for ten times the client's timeout.
+    /// Fails once too few owners have answered for ten times the client's timeout.
     pub async fn page(&mut self, RunCursor(from): &RunCursor, last: Partition) -> Result<RunPage, Error> {
         let mut first_failure = None;
         loop {
@@ -144,7 +146,7 @@ impl RunReader {
         Ok(RunPage { keys, next: reached.map(RunCursor).or(next_partition.map(RunCursor::at)) })
     }
 
-    /// Asks the owners in turn for a page with values. `None` if none has sent one.
+    /// Requests a page with values from one owner after another. `None` if no owner sends one.
     async fn read_values(
         &mut self,
         request: &PageRequest<'_>,
@@ -159,7 +161,7 @@ impl RunReader {
         Ok(None)
     }
 
-    /// Whether a quorum, with the `source` of a page, has the same digests.
+    /// Whether enough other owners have the same digests as `source`, the sender of `run`, to form a quorum with it.
     async fn is_confirmed(
         &mut self,
         request: &PageRequest<'_>,
@@ -184,7 +186,8 @@ impl RunReader {
         Ok(true)
     }
 
-    /// `None` if the owner has failed, or the cluster has no runs. The error means that it has another view.
+    /// Requests a run, or its hash, from one owner. `None` if the owner fails, or the cluster is too old for runs. An
+    /// error means that the owner has another view.
     async fn ask(
         &mut self,
         request: &PageRequest<'_>,
@@ -216,7 +219,7 @@ impl RunReader {
         (keys, reached.map(|Token(key)| self.position(key)))
     }
 
-    /// Has a quorum list its digests, and settles the keys for which those agree with `run`.
+    /// Fetches the digests from a quorum, and settles the keys whose digests agree with `run`.
     async fn compare(
         &mut self,
         request: &PageRequest<'_>,

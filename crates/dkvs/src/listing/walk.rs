@@ -1,6 +1,6 @@
 //! Walks over the pages of a listing, for jobs that may run for hours.
 //!
-//! A page that fails is asked for again, from the same partition.
+//! A page that fails is retried from the same partition.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::listing::{KeyPage, Listing};
 /// Records that servers scan for the first page of [`Client::key_stream`].
 const PAGE_RECORDS: usize = 1_000;
 
-/// How long a page is retried after its first failure, in the client's timeouts.
+/// How long a page is retried after its first failure, as a multiple of the client's timeout.
 const RETRY_TIMEOUTS: u32 = 10;
 
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -28,18 +28,18 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// A listing from some partition to the last.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyWalk {
-    /// Which keys.
+    /// The kind of keys to list.
     pub listing: Listing,
     /// The first partition.
     pub from: Partition,
-    /// Records that servers scan for the first request. Later ones grow.
+    /// How many records servers scan for the first request. Later requests ask for more.
     pub records: usize,
-    /// Whether the next page waits for servers that are down. All later ones do.
+    /// Whether the first page is retried while servers are down. Later pages always are.
     pub awaits_quorum: bool,
 }
 
 impl KeyWalk {
-    /// All partitions, in full pages.
+    /// A walk over all partitions, with the largest requests.
     #[must_use]
     pub fn of(listing: Listing) -> Self {
         Self { listing, from: Partition::new(0), records: RECORDS_MAX, awaits_quorum: false }
@@ -108,7 +108,7 @@ impl ClientCore {
         }
     }
 
-    /// Whether a page that has failed is asked for again.
+    /// Whether to retry a page that has failed.
     pub(crate) fn may_retry(
         &self,
         error: &Error,

@@ -1,7 +1,8 @@
-//! Takes an operation on a quorum key to a coordinator: one of the key's owners, or else any server, which forwards it.
+//! Sends an operation on a quorum key to a coordinator: one of the key's owners, or failing that any server, which
+//! forwards it.
 //!
-//! [`Route`] decides when a write may fail over. An edit may only while no server can have begun it, since an
-//! increment must not count twice.
+//! [`Route`] decides when a write may fail over. An *edit*, which changes a key that merges, may fail over only while
+//! no server can have begun it, because an increment must not be applied twice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::routing::snapshot::{AttemptFields, Chosen, Snapshot};
 /// An operation for a coordinator.
 #[derive(Clone, Copy)]
 pub(crate) struct Task {
-    /// That of its key.
+    /// The partition of the operation's key.
     pub(crate) partition: Partition,
     pub(crate) kind: QuorumKind,
     pub(crate) chosen: Chosen,
@@ -33,9 +34,9 @@ pub(crate) struct Task {
     pub(crate) extension: Option<Extension>,
     /// Whether a long answer ends the operation with [`long_answer`].
     pub(crate) is_short_only: bool,
-    /// Whether an owner in this process coordinates it, in place of the first owner.
+    /// Whether an owner in this process is preferred to the first owner as the coordinator.
     pub(crate) prefers_local: bool,
-    /// Whether it must run at most once, and at an owner.
+    /// Whether the operation is an edit, which must run at most once, and at an owner.
     pub(crate) is_edit: bool,
 }
 
@@ -61,12 +62,13 @@ struct Coordination<'a, Q, R> {
 struct Candidates {
     snapshot: Arc<Snapshot>,
     route: Route,
-    /// The server that was next when the time was up. After a pause, the operation goes on with it.
+    /// The server that was next when the deadline passed. If the deadline is then extended, the operation resumes with
+    /// this server.
     unasked: Option<ServerIndex>,
     last: Option<ServerIndex>,
     is_sloppy: bool,
     silence: Duration,
-    /// Whether one of them has shed the operation.
+    /// Whether some candidate has shed the operation because of overload.
     has_overloaded: bool,
 }
 
@@ -97,7 +99,8 @@ impl ClientCore {
         let shares = if is_sloppy { u32::try_from(n + 1).unwrap_or(u32::MAX) } else { 1 };
         let mut silence = self.silence(left).min(left / shares);
         if snapshot.ring.datacenters().len() > 1 && snapshot.scoped(task.chosen).scope != Scope::Local {
-            // While a coordinator waits for far owners, only a retransmission draws a sign of life from it.
+            // A coordinator that waits for far owners shows a sign of life only in reply to a retransmission, so the
+            // limit must allow for one.
             let config = self.config();
             let asked_again = config.endpoint.retransmit_min.saturating_mul(2).saturating_add(TIMER_INTERVAL);
             silence = silence.max(asked_again.min(config.silence_max));
@@ -110,7 +113,7 @@ impl ClientCore {
             snapshot.candidates(task.partition, n, &local, &overdue)
         };
         let is_owner = |server: &ServerIndex| snapshot.is_owner(*server, task.partition, task.chosen);
-        // Without any owner N is wrong, which the first attempt reports.
+        // If no candidate is an owner, N is invalid. The list stays, so that the first attempt reports the error.
         if task.is_edit && servers.iter().any(is_owner) {
             servers.retain(is_owner);
         }
@@ -167,7 +170,7 @@ where
             kind == QuorumKind::Write && !self.candidates.snapshot.coordinates(server, partition, chosen);
         let passed_on = is_forwarded || is_edit;
         if passed_on && !self.candidates.snapshot.has_answered_lately(server) {
-            // Numbers that cannot be are refused before anything is sent, even a ping.
+            // An invalid N, R or W is refused before anything is sent, even a ping.
             let Candidates { snapshot, is_sloppy, silence, .. } = &self.candidates;
             if let Err(error) = snapshot.attempt_fields(chosen, *is_sloppy, *silence) {
                 return Attempt::Outdated(snapshot.clone(), error);
@@ -186,13 +189,14 @@ where
             Err(error) => return Attempt::Outdated(snapshot.clone(), error),
         };
         let has_failover = Some(server) != *last && !is_edit;
-        // Giving up on a write that is in doubt could only leave it unknown. A server in this process cannot be dead.
+        // Giving up early gains nothing if the write is already in doubt, or if the server is in this process and so
+        // cannot be dead.
         let is_worth_waiting = || {
             extension.is_some()
                 || attempts.maybe_done
                 || self.client.local_servers(snapshot).contains(&server)
         };
-        // The server may only be busy. An edit has no other to save time for, and nor has a last attempt.
+        // A silent server may only be busy. Neither an edit nor a last attempt has another server to save time for.
         let waits_out_silence = is_edit || !has_failover && is_worth_waiting();
         let options = CallOptions {
             silence: if waits_out_silence { None } else { Some(*silence) },
@@ -231,8 +235,9 @@ where
 }
 
 impl<Q, R> Coordination<'_, Q, R> {
-    /// Whether a server answers. An edit or a put to forward is never sent again to a restarted server, so it would end
-    /// as unknown. The answer also obliges the server to give [notice](dkvs_net::STOP_NOTICE) of a stop.
+    /// Checks that a server answers. An edit or a put to be forwarded is never resent to a restarted server, so without
+    /// this check it would end as unknown. The answer also obliges the server to give [notice](dkvs_net::STOP_NOTICE)
+    /// before it stops.
     async fn ping(&mut self, server: ServerIndex, attempts: &mut Attempts) -> bool {
         let Candidates { snapshot, last, silence, has_overloaded, .. } = &mut self.candidates;
         let nothing =
@@ -246,7 +251,7 @@ impl<Q, R> Coordination<'_, Q, R> {
             self.client.call_extended(snapshot, server, request, options, has_failover, self.task.extension);
         let Err(error) = ping.await else {
             snapshot.note_answered(server, began);
-            // The answer is a sign of life, and the request must not pay for the time that it took.
+            // The answer is a sign of life, so the deadline is extended: the ping must not use up the request's time.
             attempts.extend();
             return true;
         };
@@ -260,7 +265,7 @@ impl<Q, R> Coordination<'_, Q, R> {
 }
 
 impl Candidates {
-    /// `result` is `None` if the answer does not fit the request.
+    /// Records a server's answer. `result` is `None` if the answer does not fit the request.
     fn answered<A>(
         &mut self,
         server: ServerIndex,

@@ -60,14 +60,14 @@ impl<S: Socket> Client<S> {
     /// [`Client::get`] would return, and has its own timeout. Together they are not a snapshot.
     pub async fn get_many<K>(&self, keys: impl IntoIterator<Item: IntoBytes<K>>) -> Vec<Result<Got, Error>> {
         let gets: Vec<_> = keys.into_iter().map(|key| self.get(key)).collect();
-        // More would wait for the window, and use up their timeouts there.
+        // More concurrent gets would queue for the read window, and use up their timeouts there.
         let at_once = self.core.config().operations_max.min(BATCH_KEYS_MAX);
         stream::iter(gets).map(Get::into_future).buffered(at_once).collect().await
     }
 
-    /// Reads those keys that one batch can settle: their owners agree, and have values of up to 256 KiB in their
-    /// caches. The results are in the order of the keys, and `None` stands for a key that has to be read alone. The
-    /// numbers are the copies and the read quorum; `None` for the defaults. Most programs want [`Client::get_many`].
+    /// Reads the keys that a single batch can answer: those whose owners agree, and have values of up to 256 KiB in
+    /// their caches. The results are in the order of the keys, and `None` means that the key has to be read alone. `n`
+    /// and `r` are N and R; `None` takes the default. Most programs want [`Client::get_many`].
     pub async fn try_get_many(
         &self,
         keys: Vec<Bytes>,
@@ -115,7 +115,7 @@ impl<S: Socket> Client<S> {
 }
 
 impl ClientCore {
-    /// A get for the library's own use. What `chosen` and `sloppy` leave open is as in any get of this client.
+    /// A get for the library's own use. Settings that `chosen` and `sloppy` leave open take the client's defaults.
     pub(crate) fn get_within(
         &self,
         key: Bytes,
@@ -178,27 +178,27 @@ impl<S: Socket> Get<S> {
         self
     }
 
-    /// Sets the longest time of the request, with all retries.
+    /// Sets the timeout of the request, including all retries.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.core.timeout = timeout;
         self
     }
 
-    /// Waits until the result has the writes that `context` knows of, or newer ones. So a user reads their own write,
-    /// also after W = 1 or in another datacenter. If it does not arrive in time, the get fails as
+    /// Waits until the result has the writes that `context` covers, or newer ones. So a user reads their own write,
+    /// even after W = 1 or in another datacenter. If the write does not arrive in time, the get fails as
     /// [unavailable](ErrorKind::Unavailable).
     pub fn after(mut self, context: &Context) -> Self {
         self.core.after = Some(Box::new(context.clone()));
         self
     }
 
-    /// The key's present state, and then each later one. A watch uses this get's N and scope. Its quorum is strict, and
-    /// at least a majority. To begin at a context, use [`Get::watch_after`].
+    /// Watches the key: yields its current state, and then each later one. A watch uses this get's N and scope. Its
+    /// quorum is strict, and at least a majority. To begin at a context, use [`Get::watch_after`].
     pub fn watch(self) -> Watch<Got> {
         self.core.watched().watch(None)
     }
 
-    /// The states after the one that the reader has: a [`Got::cursor`], or the context of a get or put.
+    /// Watches the states that follow `seen`, which is a [`Got::cursor`], or the context of a get or put.
     pub fn watch_after(self, seen: impl Into<Cursor>) -> Watch<Got> {
         self.core.watched().watch(Some(seen.into()))
     }
@@ -300,7 +300,7 @@ impl GetCore {
             match outcome {
                 ReadOutcome::Agreed(got) => return self.client.check_kind(got.kind()).map(|()| got),
                 ReadOutcome::Alone if !is_alone => {}
-                // The batch may have had another ring, or an earlier deadline.
+                // The get retries alone, because the batch may have used another ring or an earlier deadline.
                 ReadOutcome::Failed(error)
                     if !is_alone && error.kind() != ErrorKind::Overloaded && Instant::now() < deadline => {}
                 ReadOutcome::Coordinate | ReadOutcome::Alone => break,
@@ -326,7 +326,7 @@ impl GetCore {
             prefers_local: true,
             is_edit: false,
         };
-        // Boxed, so that gets without a coordinator need no memory for it.
+        // The future is boxed, so that gets without a coordinator need no memory for it.
         let Done { answer, snapshot, .. } = Box::pin(self.client.coordinate(task, request, read))
             .await
             .inspect_err(|error| permit.failed(error))?;
@@ -335,7 +335,7 @@ impl GetCore {
     }
 }
 
-// A derived `Clone` would ask for a socket that can be cloned.
+// A derived `Clone` would require `S: Clone`.
 impl<S: Socket> Clone for Get<S> {
     fn clone(&self) -> Self {
         Self { core: self.core.clone(), socket: PhantomData }

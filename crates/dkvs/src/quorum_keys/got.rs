@@ -55,7 +55,7 @@ impl Got {
         )
     }
 
-    /// For values that have come without a context, and without the names of their owners.
+    /// Builds a result from values that came without a context or the names of their owners.
     pub(crate) fn of_values(values: Vec<Found>) -> Self {
         Self::of(values, None, Arc::default(), Vec::new())
     }
@@ -99,7 +99,8 @@ impl Got {
         self.merged.unwrap_or(Kind::STRING)
     }
 
-    /// Whether the value is what a counter or a collection adds up to. Writing it back would void concurrent changes.
+    /// Whether the value is the merged total of a counter or a collection. Writing it back would discard concurrent
+    /// changes.
     #[doc(hidden)]
     #[must_use]
     pub fn is_merged(&self) -> bool {
@@ -142,8 +143,8 @@ impl Got {
         self.siblings.iter().flatten().count()
     }
 
-    /// Hides the values that an earlier get has found expired, perhaps by another server's clock. That clock was wrong
-    /// about those that expire beyond the `horizon`.
+    /// Hides the values that an earlier get has found expired, perhaps by another server's clock. Values that expire
+    /// after `horizon` stay visible, because that clock must have been wrong.
     pub(crate) fn keep_expired(&mut self, earlier: &Self, horizon: WallMs) {
         let is_due = |version: &&Version| version.has_expired() && version.expires <= Some(horizon);
         for expired in earlier.versions.iter().filter(is_due) {

@@ -187,9 +187,9 @@ impl<S: Socket> Put<S> {
         self
     }
 
-    /// Has an owner [in this process](Client::link_locally) coordinate the write, which saves a hop. Otherwise the
-    /// key's first owner does, and so orders most concurrent writes without a context. With several coordinators, such
-    /// writes become siblings more often.
+    /// Prefers an owner [in this process](Client::link_locally) as the coordinator, which saves a hop. By default the
+    /// key's first owner coordinates, which orders most concurrent writes without a context. With several coordinators,
+    /// such writes become siblings more often.
     pub fn prefer_local(mut self) -> Self {
         self.core.prefers_local = true;
         self.core.client.puts_locally().store(true, Ordering::Relaxed);
@@ -286,7 +286,7 @@ impl PutCore {
             prefers_local: self.prefers_local,
             is_edit: false,
         };
-        // Boxed, so that a queued put takes little memory.
+        // The future is boxed, so that a queued put takes little memory.
         let Done { answer, is_repeated, snapshot } = Box::pin(self.client.coordinate(task, request, read))
             .await
             .inspect_err(|error| permit.failed(error))?;

@@ -1,19 +1,19 @@
-//! What a client has learned about its batches of gets.
+//! Decides whether batching gets pays, from how many keys the owners have left out of recent batches.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use dkvs_metrics::LenEstimate;
 use dkvs_proto::limits::COPIES_LEN_MAX;
 
-/// A longer key is read alone.
+/// The longest key that may join a batch. A longer key is read alone.
 pub(crate) const BATCH_KEY_LEN_MAX: usize = 200;
 
-/// After a batch that was mostly in vain, this many gets go alone for each key that was left out.
+/// If owners leave out more than a quarter of a batch, this many gets are sent alone for each key that was left out.
 const PAUSE_PER_MISS: usize = 64;
 
 pub(crate) struct Batching {
     pub(super) copy_len: LenEstimate,
-    /// Gets that go alone before the next batch is tried.
+    /// How many more gets are sent alone before batching resumes.
     pause: AtomicUsize,
 }
 
@@ -22,7 +22,7 @@ impl Batching {
         Self { copy_len: LenEstimate::new(COPIES_LEN_MAX), pause: AtomicUsize::new(0) }
     }
 
-    /// Learns that owners have left out `missed` of the keys of a batch. Each miss costs a second round trip.
+    /// Records that owners have left out `missed` of the `keys` of a batch. Each miss costs a second round trip.
     pub(crate) fn learn_misses(&self, missed: usize, keys: usize) {
         if 4 * missed > keys {
             self.pause.store(missed * PAUSE_PER_MISS, Ordering::Relaxed);

@@ -1,6 +1,6 @@
 //! Coalesces reads that begin at the same time into batches. Reads of the same key share one result.
 //!
-//! A batch takes no more reads once it has left. So each read sees every write that was acknowledged before it began.
+//! No read joins a batch that has been sent. So each read sees every write that was acknowledged before it began.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
@@ -12,17 +12,18 @@ use smallvec::SmallVec;
 
 use crate::lock;
 
-/// Keys in a batch. With several batches, the results of one are used while servers work on the next.
+/// The most keys in a batch. With several batches, the client uses the results of one while servers work on the next.
 pub(crate) const BATCH_KEYS_MAX: usize = 112;
 
-/// The batches that have not left yet. Reads share one if their options `T` are equal. A `W` gets a read's result.
+/// The batches that are not sent yet. Reads share a batch if their options `T` are equal. `W` is the waiter that
+/// receives a read's result.
 #[derive(Debug)]
 pub struct Coalescer<T, W> {
     open: Mutex<Vec<Batch<T, W>>>,
     generation: AtomicU64,
 }
 
-/// Reads that travel together.
+/// Reads that are sent together.
 #[derive(Debug)]
 pub struct Batch<T, W> {
     /// The options of all its reads.
@@ -41,7 +42,8 @@ impl<T, W> Default for Coalescer<T, W> {
 }
 
 impl<T: PartialEq, W> Coalescer<T, W> {
-    /// Adds a read. Returns true for the first one: the caller then spawns a task that calls [`Coalescer::take`].
+    /// Adds a read. Returns true if no other read was waiting: the caller must then spawn a task that calls
+    /// [`Coalescer::take`].
     #[must_use]
     pub fn add(&self, key: &Bytes, options: T, waiter: W) -> bool {
         let mut open = lock(&self.open);
@@ -74,7 +76,8 @@ impl<T: PartialEq, W> Coalescer<T, W> {
         std::mem::take(&mut *lock(&self.open))
     }
 
-    /// Changes when a batch is full or leaves. Reads of a key that begin in one generation get the same result.
+    /// A counter that changes when a batch fills up or is sent. Reads of a key that begin in the same generation get
+    /// the same result.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }

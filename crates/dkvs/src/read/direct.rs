@@ -1,10 +1,12 @@
 //! The direct read, for one key or many: the client asks a quorum of the owners itself, through `FuturesUnordered`.
 //!
 //! A message costs about as much as the work for a key, so keys that go to the same owner share messages. An owner
-//! leaves out the copies that do not fit its answer. While values are long, each is asked for in a message of its own.
+//! leaves out the copies that do not fit its answer. While recent values have been long, each value is requested in a
+//! message of its own.
 //!
 //! Ranges and listings have [a simpler loop](super::scan), with one quorum and one message for each owner. Gets cannot
-//! use it: here each key has its own quorum, and is hedged, fails over and ends apart from the others in its message.
+//! use it: here each key has its own quorum, and is hedged, fails over and finishes independently of the other keys in
+//! its message.
 
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
@@ -29,9 +31,9 @@ const LEN_LEN: usize = 3;
 pub(crate) trait Rules {
     /// One key's progress towards its quorum.
     type Progress;
-    /// What an owner tells about a key.
+    /// What an owner returns for a key.
     type Copy;
-    /// Why an owner has told nothing.
+    /// Why an owner has returned nothing.
     type Failure;
     type Outcome;
 
@@ -40,10 +42,11 @@ pub(crate) trait Rules {
 
     fn copy_len(copy: &Self::Copy) -> usize;
 
-    /// Has `ask` put the first questions about a key. The error ends its read at once.
+    /// Starts the read of a key by calling `ask` with its first questions. An error ends the read at once.
     fn begin(&self, key: &Bytes, ask: impl FnMut(Question)) -> Result<Self::Progress, Self::Outcome>;
 
-    /// The same question for another owner, unless the key has had a hedge. `is_allowed` spends the budget.
+    /// Returns the `late` question addressed to another owner, unless the key was hedged before. `is_allowed` spends
+    /// the hedge budget.
     fn hedge(
         &self,
         progress: &mut Self::Progress,
@@ -53,7 +56,7 @@ pub(crate) trait Rules {
 
     fn request(&self, question: Question, keys: impl Iterator<Item = Bytes>) -> ClientRequest;
 
-    /// The copies of the message's first keys.
+    /// Decodes an answer into the copies of the message's first keys.
     fn copies(
         &self,
         owner: ServerIndex,
@@ -82,10 +85,10 @@ pub(crate) struct Question {
 /// An owner's answer about one key.
 pub(crate) enum Told<'a, R: Rules + ?Sized> {
     Copy(R::Copy),
-    /// The owner cannot tell now.
+    /// The owner cannot provide the copy now.
     Nothing,
-    /// The owner may tell if it is asked for this key alone: earlier keys have filled the answer, or this one would
-    /// have held them up.
+    /// The owner may provide the copy if asked for this key alone: earlier keys have filled the answer, or this key
+    /// would have delayed them.
     CutOff,
     Failed(&'a R::Failure),
 }
@@ -104,9 +107,9 @@ pub(crate) struct DirectRead<'a> {
     pub(crate) keys: &'a [Bytes],
     /// The servers of this process.
     pub(crate) local: &'a [ServerIndex],
-    /// Of the copies with values in recent batches.
+    /// The estimated length of a copy with values, from recent batches.
     pub(crate) copy_len: &'a LenEstimate,
-    /// The bytes that a request for values has beside its keys.
+    /// The bytes that a request for values needs in addition to its keys.
     pub(crate) command_len: usize,
     pub(crate) deadline: Instant,
     /// As in [`CallOptions`].

@@ -2,13 +2,13 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// One read in so many may be hedged.
+/// At most one in this many reads may be hedged.
 const READS_PER_HEDGE: usize = 20;
 
 /// Hedges that can be saved up: enough for the reads under way when a server stalls.
 const SAVED_MAX: usize = 256;
 
-/// The reads that no hedge has used up yet.
+/// A token bucket: each read adds one token, and a hedge costs `READS_PER_HEDGE` tokens.
 #[derive(Default)]
 pub(crate) struct HedgeBudget(AtomicUsize);
 

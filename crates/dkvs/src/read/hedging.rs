@@ -1,4 +1,4 @@
-//! Hedged requests (Dean and Barroso 2013, *The Tail at Scale*): if an owner is late, a read asks one more.
+//! Hedged requests (Dean and Barroso 2013, *The Tail at Scale*): if an owner is late, a read also asks another owner.
 //!
 //! An answer is late once it takes longer than the owner's recent round trips explain, and at least 3 ms. When
 //! all owners are slow, hedges would only add to their load, so they have a budget.
@@ -18,11 +18,11 @@ use crate::routing::snapshot::Snapshot;
 /// What a read learns about one of its calls.
 pub(crate) enum Event {
     Ended(Result<Answered, CallError>),
-    /// The call goes on.
+    /// The answer is late, and the call is still in flight.
     Late(Calling),
 }
 
-/// Waits until a call ends or, if it `may_be_late`, is late.
+/// Waits until a call ends. With `may_be_late`, it also returns as soon as the call is late.
 pub(crate) async fn next_event(call: Result<Calling, CallError>, may_be_late: bool) -> Event {
     let mut call = match call {
         Ok(call) => call,
@@ -40,8 +40,8 @@ pub(crate) async fn next_event(call: Result<Calling, CallError>, may_be_late: bo
 }
 
 impl ClientCore {
-    /// Lets the calls that have lost against their hedges end in the background. While they wait, other reads avoid
-    /// their owners. And their ends tell a silent owner from a far one.
+    /// Lets calls that lost to their hedges finish in the background. While they are pending, other reads avoid their
+    /// owners. Their outcomes also distinguish a silent owner from a distant one.
     pub(super) fn follow_stragglers(
         &self,
         snapshot: &Snapshot,

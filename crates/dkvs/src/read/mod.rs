@@ -1,8 +1,8 @@
 //! Reads without a coordinator (DeCandia et al. 2007, §6.4).
 //!
-//! Reads that run at the same time form batches by themselves ([`coalesce`]). [`direct`] asks the owners of a batch,
-//! and [`hedging`] one more if an owner is late. [`quorum`] has the rules for quorum keys, and `register/read.rs` those
-//! for registers. Ranges and listings ask their owners through [`scan`].
+//! Concurrent reads form batches automatically ([`coalesce`]). [`direct`] sends a batch to its owners, and [`hedging`]
+//! asks one more owner if an answer is late. [`quorum`] has the rules for quorum keys, and `register/read.rs` those for
+//! registers. Ranges and listings ask their owners through [`scan`].
 //!
 //! A client may have a [`cache`], which these reads consult and fill. Only front ends enable one.
 

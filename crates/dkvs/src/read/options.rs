@@ -1,4 +1,4 @@
-//! What goes into a read, and what comes out for each key.
+//! The options of a direct read, and its outcome for each key.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::quorum_keys::got::Got;
 use crate::routing::snapshot::Chosen;
 
-/// How the keys of a read are read.
+/// The settings that all keys of a read share.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadOptions {
     pub(crate) chosen: Chosen,
@@ -32,7 +32,8 @@ pub(crate) enum ReadOutcome {
     Failed(Error),
 }
 
-/// The gets of a client that wait for their batch to leave. They share one if their numbers and timeouts are equal.
+/// The gets of a client that wait for their batch to be sent. They share a batch if their quorum settings and timeouts
+/// are equal.
 pub(crate) type WaitingGets = Coalescer<(Chosen, Duration), WaitingGet>;
 
 pub(crate) type WaitingGet = (ReadOptions, oneshot::Sender<ReadOutcome>);

@@ -17,13 +17,13 @@ pub(crate) type Owners = SmallVec<[ServerIndex; 8]>;
 
 /// The preferences of one read, for all its keys.
 pub(crate) struct OwnerOrder {
-    /// The servers of this process. One of them sends the values, which then need no copy.
+    /// The servers of this process. A local owner is preferred for the values, which then need no copying.
     pub(super) local: Owners,
-    /// Whether one of them coordinates the puts of this client.
+    /// Whether a local server coordinates the puts of this client.
     pub(super) puts_locally: bool,
     /// Where the round robin over the owners begins. It rises with each read of the client.
     pub(super) offset: usize,
-    /// Whether the offset is the [same for all reads](ClientCore::steady_offset) instead.
+    /// Whether the offset is [the same for all reads](ClientCore::steady_offset) instead of rising.
     pub(super) is_steady: bool,
     pub(super) overdue: Vec<SocketAddr>,
 }
@@ -62,7 +62,7 @@ impl OwnerOrder {
         owners.get(..r).map(Owners::from)
     }
 
-    /// The readers of all keys of a batch, if those have the same. That is so where each server owns every key.
+    /// The readers that all keys of a batch share, if they do. That is the case when every server owns every key.
     pub(super) fn common_readers(
         &self,
         snapshot: &Snapshot,
@@ -77,7 +77,7 @@ impl OwnerOrder {
         if is_common { self.readers(snapshot, key, quorums, true) } else { None }
     }
 
-    /// `None` if too few owners can be asked.
+    /// Chooses the readers of one key. `None` if too few owners can be asked.
     pub(super) fn readers(
         &self,
         snapshot: &Snapshot,

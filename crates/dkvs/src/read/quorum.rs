@@ -57,7 +57,7 @@ struct KeyRead {
     spare: Owners,
     answered: Owners,
     has_hedged: bool,
-    /// A late owner and its hedge, until one of them fails.
+    /// A late owner and the owner that hedges it. Cleared when one of them fails.
     twins: Option<[ServerIndex; 2]>,
     /// The copy that has the values.
     whole: Option<OwnCopy>,
@@ -70,9 +70,9 @@ struct KeyRead {
 }
 
 enum OwnerFailure {
-    /// Another owner has to be asked.
+    /// This owner cannot answer, so another has to be asked.
     Unable { report: OwnerReport, is_overloaded: bool },
-    /// Another owner would say the same.
+    /// The request is refused, and any other owner would refuse it too.
     Refused(Error),
 }
 
@@ -146,7 +146,7 @@ impl Rules for QuorumRules<'_> {
         let (mut spare, r) = readers.ok_or(ReadOutcome::Coordinate)?;
         // With R = 1, reads must return at once to the owner that coordinates this client's puts.
         let fill = if r > 1 || self.order.local.contains(&spare[0]) { self.begin_fill(key) } else { None };
-        // With several counts, a coordinator may find other owners.
+        // If the read needs several quorums, a coordinator may still find other owners.
         let has_failover = quorums.counts().len() > 1 || spare.len() > r;
         for (rank, owner) in spare.drain(..r).enumerate() {
             ask(Question { owner, with_values: rank == 0, has_failover });
@@ -203,7 +203,7 @@ impl Rules for QuorumRules<'_> {
             }
             Ok(_) => unable(OwnerReport::Failed(NONSENSE.into()), false),
             Err(CallError::LongAnswer) => OwnerFailure::Refused(long_answer(self.snapshot.name(owner))),
-            // The one call to a coordinator may still fit.
+            // The client has no capacity for this call, but the single call to a coordinator may still fit.
             Err(error @ CallError::Full) => unable(OwnerReport::Failed(error.to_string()), false),
             Err(CallError::Overloaded { .. }) => unable(OwnerReport::Failed(OVERLOADED.into()), true),
             Err(error) => {
@@ -292,7 +292,7 @@ impl KeyRead {
         Step::Done(ReadOutcome::Agreed(Got::of(values, context, answered, Vec::new())))
     }
 
-    /// Puts a failed owner's question to the next owner, if there is one.
+    /// Sends a failed owner's question to the next owner, if there is one.
     fn fail_over(
         &mut self,
         snapshot: &Snapshot,
@@ -300,7 +300,7 @@ impl KeyRead {
         options: ReadOptions,
     ) -> Step<ReadOutcome> {
         if self.twins.take_if(|twins| twins.contains(&question.owner)).is_some() {
-            // Its twin already has the same question.
+            // The other owner of the hedged pair is already working on the same question.
             return Step::Wait;
         }
         let is_over = Instant::now() >= options.deadline;
@@ -309,7 +309,8 @@ impl KeyRead {
         {
             return Step::Ask(Question { owner, has_failover: !self.spare.is_empty(), ..question });
         }
-        // A coordinator would only add to the load of the same owners. During a change it may find others.
+        // A coordinator would only add to the load of the same owners, except during a membership change, when it may
+        // find others.
         if is_over || self.has_overloaded && !snapshot.ring.is_changing() {
             let owners =
                 self.failed.drain(..).map(|(owner, report)| (snapshot.name(owner), report)).collect();

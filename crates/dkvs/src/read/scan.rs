@@ -35,10 +35,11 @@ pub(crate) struct QuorumScan<'a> {
 /// When a scan replaces an owner that has failed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OwnerReplacement {
-    /// While the other calls are still under way. No owner is asked twice, so this is for scans without values.
+    /// Replace it while the other calls are still in flight. No owner is asked twice, so this is for scans without
+    /// values.
     AtOnce,
-    /// When all calls have ended, because a reader that was asked for digests may now have to send the values. If no
-    /// quorum is left, the owners that were silent get a second chance.
+    /// Replace it when all calls have ended, because a reader that was asked for digests may now have to send the
+    /// values. If no quorum is left, the owners that were silent get a second chance.
     InRounds,
 }
 
@@ -46,14 +47,14 @@ pub(crate) enum OwnerReplacement {
 struct ScanProgress<T> {
     /// The owners whose calls are under way.
     pending: Owners,
-    /// In the order of arrival, except that the one with the values is first.
+    /// The replies in the order of arrival, except that the reply with the values is first.
     replies: Vec<(ServerIndex, Result<T, OwnerReport>)>,
     lacks_values: bool,
 }
 
 impl QuorumScan<'_> {
-    /// Returns the answers of a quorum. With values, the first has them. An owner whose answer `decode` rejects has
-    /// failed.
+    /// Returns the answers of a quorum. If values were requested, the first answer has them. An owner whose answer
+    /// `decode` rejects counts as failed.
     pub(crate) async fn run<T>(
         self,
         client: &ClientCore,
@@ -109,15 +110,15 @@ impl QuorumScan<'_> {
         Err(self.no_quorum(progress, start))
     }
 
-    /// Chooses the readers, and returns a question for each that is still to be asked. Those count as pending from now
-    /// on. `None` if too many owners have failed.
+    /// Chooses the readers, returns a question for each that has not been asked yet, and marks these as pending. `None`
+    /// if too many owners have failed.
     fn choose_questions<T>(&self, progress: &mut ScanProgress<T>) -> Option<Vec<Question>> {
         let failed = progress.failed();
         let mut questions = Vec::new();
         for (rank, owner) in (self.readers_without)(&failed)?.into_iter().enumerate() {
             let with_values = rank == 0 && progress.lacks_values;
             if with_values {
-                // It may have sent digests before, and must not count twice.
+                // This owner may have sent digests before, and must not be counted twice.
                 progress.replies.retain(|(other, _)| *other != owner);
             }
             if !progress.was_asked(owner) {
@@ -131,7 +132,7 @@ impl QuorumScan<'_> {
 
     fn no_quorum<T>(&self, mut progress: ScanProgress<T>, start: Instant) -> Error {
         if self.replacement == OwnerReplacement::InRounds {
-            // The answers of all rounds stand together, before the failures.
+            // The report lists the successful answers of all rounds before the failures.
             progress.replies.sort_by_key(|(_, reply)| reply.is_err());
         }
         let reports = progress
@@ -167,7 +168,8 @@ impl<T> ScanProgress<T> {
 }
 
 impl ClientCore {
-    /// Asks one server, such as an owner for its part of a scan. The outer error means that it has another view.
+    /// Sends a request to one server, such as an owner's part of a scan. The outer error means that the server has
+    /// another view.
     pub(crate) async fn ask_owner(
         &self,
         snapshot: &Snapshot,

@@ -1,4 +1,4 @@
-//! What a cluster and its servers tell about their registers.
+//! Status and repair of registers, for operators: what a cluster and its servers report about them.
 
 use dkvs_core::membership::view::{Db0, Features};
 use dkvs_core::register::bundle::{BUNDLES, bundle_key};
@@ -15,17 +15,17 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 
-/// The registers of one server. Its counts of commands are those since its start, as a proposer.
+/// The registers of one server. The counts of commands cover those that it has proposed since its start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RegisterStatus {
-    /// Whether it is an acceptor.
+    /// Whether the server votes as an acceptor.
     pub voting: Voting,
-    /// Its copies with a value.
+    /// The number of its copies that have a value.
     pub registers: u64,
-    /// Its copies of deletions.
+    /// The number of its copies that are tombstones.
     pub tombstones: u64,
-    /// Bytes of both.
+    /// The bytes of values and tombstones together.
     pub bytes: u64,
     /// Commands that were decided.
     pub done: u64,
@@ -35,13 +35,14 @@ pub struct RegisterStatus {
     pub unknown: u64,
     /// Decided commands whose condition did not hold.
     pub conflicts: u64,
-    /// Paxos rounds that a higher one has ended. They are rare, unless two servers propose for the same keys.
+    /// Paxos rounds that were preempted by a higher one. They are rare, unless two servers propose for the same keys.
     pub refused_rounds: u64,
-    /// Its setting for Redis database 0, if that is `quorum` or `atomic`. [`Client::redis_db0`] tells the mode.
+    /// The server's setting for Redis database 0, if that is `quorum` or `atomic`. [`Client::redis_db0`] returns the
+    /// mode in force.
     pub redis_db0: Option<Db0>,
     /// The commands that its Redis front end has refused in database 0, because they need registers, and how often.
     pub refused_commands: Vec<(String, u64)>,
-    /// All that its Redis front end has refused, and Redis would have done.
+    /// All commands that its Redis front end has refused although Redis would have run them.
     pub refusals: Vec<RedisRefusal>,
 }
 
@@ -86,13 +87,14 @@ impl RegisterStatus {
 }
 
 impl<S: Socket> Client<S> {
-    /// Whether all servers have met, and are new enough for registers. [`Client::refresh`] asks again.
+    /// Whether all servers are known to be new enough for registers, which requires that they have all met.
+    /// [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn has_registers(&self) -> bool {
         self.core.snapshot().ring.features().has_registers()
     }
 
-    /// The kind of keys in Redis database 0, as far as the client knows. [`Client::refresh`] asks again.
+    /// The kind of keys in Redis database 0, as far as the client knows. [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn redis_db0(&self) -> Db0 {
         self.core.snapshot().ring.features().db0()
@@ -121,7 +123,7 @@ impl<S: Socket> Client<S> {
     ) -> Result<Option<RegisterStatus>, Error> {
         let (known, server) = self.core.find(server.into()).await?;
         if !known.ring.features().has_registers() {
-            // The server's own answer tells whether it knows the request.
+            // The client's view may be stale, so the server's own view decides whether it supports the request.
             let answer = self.core.ask_admin(&known, server, AdminRequest::Ring).await?;
             let has_registers = matches!(
                 answer,
@@ -166,8 +168,9 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// Lets all servers vote with the registers that they hold, although their disks were put back or are corrupt.
-    /// **Registers may go back.** `epoch` is that of the view that the operator has seen. Returns the new one.
+    /// Lets all servers vote with the registers that they hold, although their disks were rolled back or are corrupt.
+    /// **Registers may revert to older values.** `epoch` is that of the view that the operator has seen. Returns the
+    /// new epoch.
     ///
     /// # Errors
     /// As [`Client::change`].

@@ -16,7 +16,8 @@ use crate::client::core::ClientCore;
 use crate::error::Error;
 use crate::read::cache::entry::{CacheKey, RegisterState};
 
-/// Reads fetch no pages of a larger collection. The cache would drop most of them before their next use.
+/// The largest collection whose pages reads fetch into the cache. Most pages of a larger one would be evicted before
+/// their next use.
 const FETCHED_TREE_LEN_MAX: usize = 32 << 20;
 
 impl ClientCore {
@@ -27,7 +28,8 @@ impl ClientCore {
 }
 
 impl RegisterCore {
-    /// Runs a command that changes nothing: on the cache, on a state that fills it, or else at the owners.
+    /// Runs a read-only command: on the cached state if possible, otherwise on a state that is fetched to fill the
+    /// cache, otherwise at the owners.
     pub(super) async fn read_with_cache(&self, command: &Command) -> Result<Changed<Reply>, Error> {
         let began = Instant::now();
         if !command.needs_time() {

@@ -36,7 +36,8 @@ struct ChangeCore {
     expires: Option<WallMs>,
     above: u64,
     id: Option<OperationId>,
-    /// Whether a new collection has an element above 1 MiB. Servers do not look into an upload.
+    /// Whether a new collection has an element above 1 MiB. The client must track this, because servers do not inspect
+    /// an upload.
     has_long_element: bool,
 }
 
@@ -60,14 +61,15 @@ enum RegisterEdit {
 }
 
 impl<S: Socket> Register<S> {
-    /// Replaces the value and its expiry. A string above 8 MiB is uploaded first, with the timeout for each step.
+    /// Replaces the value and its expiry. A string above 8 MiB is uploaded first in chunks, and the timeout applies to
+    /// each.
     pub fn set<V>(&self, value: impl IntoBytes<V>) -> Change<S, ()> {
         self.set_encoded(Kind::STRING, value.into_bytes())
     }
 
-    /// Replaces the value and its expiry by a hash, list, set or sorted set. One that is empty, too long or has a
-    /// score of NaN is [rejected](RegisterError::Rejected). One above 1 MiB is uploaded first, with the timeout for
-    /// each step, and still replaces the value at once.
+    /// Replaces the value and its expiry by a hash, list, set or sorted set. A collection that is empty, too long or
+    /// has a score of NaN is [rejected](RegisterError::Rejected). A collection above 1 MiB is uploaded first in chunks,
+    /// with the timeout for each, and still replaces the value atomically.
     pub fn set_collection(&self, collection: &Collection) -> Change<S, ()> {
         match collection.encode_large() {
             Ok(bytes) => {
@@ -111,7 +113,8 @@ impl<S: Socket> Register<S> {
 }
 
 impl RegisterCore {
-    /// Lets the proposer run a command whose reply is short. The new version will be above `above`.
+    /// Sends a command whose reply is short to the proposer, which runs it. The new version will be greater than
+    /// `above`.
     pub(super) async fn change(
         &self,
         command: &Command,
@@ -124,7 +127,8 @@ impl RegisterCore {
         self.check()?;
         let mut permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         let (stamp, _waiting) = client.stamp(&self.name, id);
-        // The proposer picks a version, in microseconds, above `sent_ms`. So a later time puts it above `above`.
+        // The proposer picks a version, in microseconds, that is greater than `sent_ms`. So raising `sent_ms` makes it
+        // exceed `above`.
         let stamp = Stamp { sent_ms: stamp.sent_ms.max(above.div_ceil(1_000)), ..stamp };
         let action = Action::Change { command: command.encode(), condition, stamp };
         let executed = self.submit(action, permit.start, !permit.is_only(), None).await;
@@ -133,19 +137,19 @@ impl RegisterCore {
 }
 
 impl<S: Socket, T> Change<S, T> {
-    /// Only if there is no value. The last condition counts.
+    /// Applies the change only if there is no value. If several conditions are set, the last one wins.
     pub fn if_absent(mut self) -> Self {
         self.core.condition = Condition::Absent;
         self
     }
 
-    /// Only if there is a value.
+    /// Applies the change only if there is a value.
     pub fn if_present(mut self) -> Self {
         self.core.condition = Condition::Present;
         self
     }
 
-    /// Only if the value has this version: compare-and-set.
+    /// Applies the change only if the value has this version: compare-and-set.
     pub fn if_version(mut self, version: u64) -> Self {
         self.core.condition = Condition::Version(version);
         self
@@ -200,7 +204,8 @@ impl ChangeCore {
         }
     }
 
-    /// An upload that fails says nothing about an earlier change with the same id.
+    /// Turns a failed upload into an unknown outcome if the change's id was used before, because that earlier change
+    /// may have taken effect.
     fn unless_sent(&self, error: RegisterError) -> RegisterError {
         if self.id.is_some_and(|id| self.register.client.is_used(id))
             && let RegisterError::Failed(Error::Unavailable(report)) = error
@@ -210,7 +215,7 @@ impl ChangeCore {
         error
     }
 
-    /// Replaces a value that no message takes by the descriptor of its uploaded pages.
+    /// Uploads a value that is too long for a message, and replaces it by the descriptor of its pages.
     async fn upload(&self, value: &mut Value) -> Result<(), RegisterError> {
         let RegisterCore { client, timeout, .. } = &self.register;
         if value.kind == Kind::STRING && value.bytes.len() > STRING_LEN_MAX {

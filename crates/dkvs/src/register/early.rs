@@ -1,6 +1,6 @@
 //! Lets quick changes end before a slow one that shares their message.
 //!
-//! A message has one answer, which waits for all its changes. One of them may search a long list, stand behind a
+//! A message has one answer, which waits for all its changes. One change may search a long list, queue behind a
 //! reservation, or wait for a slow owner. So if the answer is overdue, the client polls for the outcomes so far.
 //!
 //! A poll only reads. The message stays under way with its lease, so no change is sent again or loses its place, and a
@@ -20,11 +20,11 @@ use super::shared::{Destination, ProposerAnswer};
 use super::usual_time::PAUSE_MAX;
 use crate::client::core::ClientCore;
 
-/// Who waits for a change. `None` once it has its outcome.
+/// The channel to the caller that waits for a change. `None` once the outcome is sent.
 type Caller = Option<oneshot::Sender<ProposerAnswer>>;
 
 impl ClientCore {
-    /// Awaits the `answer` to a message, and meanwhile tells those of its callers whose changes are decided.
+    /// Awaits the `answer` to a message, and meanwhile sends their outcomes to the callers whose changes are decided.
     pub(super) async fn with_early_outcomes<A>(
         &self,
         to: &Destination,
@@ -37,10 +37,10 @@ impl ClientCore {
         let mut first_outcome_after = None;
         let polling = async {
             let mut pause = usual.first_pause().max(to.snapshot.distances.of(to.owner));
-            // The last change waits for no other.
+            // Polling stops when one change is left, because no other change can delay it.
             while callers.iter().flatten().count() > 1 {
                 sleep(pause).await;
-                // Boxed, so that this rare path does not enlarge every message's future.
+                // The future is boxed, so that this rare path does not enlarge every message's future.
                 if let Some(outcomes) = Box::pin(self.outcomes_so_far(to, batch)).await
                     && tell_decided(callers, outcomes)
                 {
@@ -71,7 +71,7 @@ impl ClientCore {
     }
 }
 
-/// Returns whether a caller was told.
+/// Sends the outcomes of decided changes to their callers. Returns whether it has sent any.
 fn tell_decided(callers: &mut [Caller], outcomes: Vec<Outcome>) -> bool {
     if outcomes.len() != callers.len() {
         return false;

@@ -1,4 +1,5 @@
-//! The ids that make a repeated change count once.
+//! The ids by which a repeated change takes effect only once. A register lists the ids of its recent changes until
+//! their client *acknowledges* that it has their outcomes.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hasher};
@@ -17,10 +18,11 @@ use crate::client::core::ClientCore;
 use crate::error::Error;
 use crate::lock;
 
-/// Set in the numbers of an [`OperationId`]. The client never acknowledges them, so they stay listed.
+/// The bit that is set in the sequence number of an [`OperationId`]. The client never acknowledges such ids, so
+/// registers keep listing them.
 const NAMED: u64 = 1 << 63;
 
-/// Ids that were made and not used yet. An older one counts as used, which is always safe.
+/// The most ids that are remembered as created but unused. An older id is treated as used, which is always safe.
 const UNUSED_MAX: usize = 4_096;
 
 /// Names a change, so that it can be repeated: see [`Change::id`](super::Change::id). Its text is hexadecimal.
@@ -82,7 +84,8 @@ impl<S: Socket> Client<S> {
 }
 
 impl ClientCore {
-    /// An id for a place in a lock's queue, or for an upload. The client's own is random, so others have other ones.
+    /// A unique id for a place in a lock's queue, or for an upload. It builds on the client's random id, so other
+    /// clients get different ones.
     pub(super) fn unique_id(&self) -> u64 {
         let mut numbers = lock(&self.registers().numbers);
         numbers.last += 1;
@@ -91,7 +94,8 @@ impl ClientCore {
 
     /// Ids for the new pages of one run.
     pub(super) fn page_ids(&self) -> PageIds {
-        // The counter of a very long run carries into this number, and must not reach that of the next run.
+        // The page counter of a very long run carries into this number. The spacing keeps it from reaching the number
+        // of the next run.
         const SPACING: u64 = (1 << 16) + 1;
         PageIds::new(self.wall_ms(), self.unique_id().wrapping_mul(SPACING))
     }
@@ -108,8 +112,8 @@ impl ClientCore {
         (Stamp { op, acknowledged: 0, sent_ms, is_repeated: !is_first }, None)
     }
 
-    /// The same for the commit of a transaction. Commits count as another client's: one may wait through a long outage,
-    /// and would keep all later changes from being acknowledged.
+    /// The stamp of a transaction's commit. Commits use a separate client id: a commit may wait through a long outage,
+    /// and would otherwise keep all later changes from being acknowledged.
     pub(super) fn commit_stamp(&self, name: &[u8]) -> (Stamp, Option<PendingChange>) {
         self.next_stamp(name, !self.id(), COMMIT_FLAG)
     }
@@ -122,7 +126,8 @@ impl ClientCore {
         let series = series_of(name, client);
         let entry = (series, op.sequence);
         numbers.waiting.insert(entry);
-        // Only this register's changes count. Otherwise one that waits for long would fill the lists of all others.
+        // Only this register's pending changes hold back the acknowledgement. Otherwise one slow change would fill the
+        // id lists of all registers.
         let oldest = numbers.waiting.range((series, 0)..).next();
         let acknowledged = oldest.map_or(0, |(_, sequence)| *sequence);
         let stamp = Stamp { op, acknowledged, sent_ms: self.wall_ms(), is_repeated: false };
@@ -130,8 +135,9 @@ impl ClientCore {
     }
 }
 
-/// Registers with the same hash acknowledge their changes later than they could, which is safe. The two series of one
-/// client must never meet, so they differ in the lowest bit.
+/// Names the series of one client id's changes to one register. Registers with the same hash share a series, and so
+/// acknowledge their changes later than they could, which is safe. A client's changes and its commits must never share
+/// a series, so theirs differ in the lowest bit.
 fn series_of(name: &[u8], client: u64) -> u64 {
     let mut hasher = DefaultHasher::new();
     hasher.write(name);

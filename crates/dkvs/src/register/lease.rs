@@ -1,7 +1,7 @@
-//! Holds a lock: renews its lease, tells when it is lost, and releases it.
+//! Holds a lock: renews its lease, reports when it is lost, and releases it.
 //!
-//! A lease counts from the moment at which its request left, on the monotonic clock. The servers count from a later
-//! moment. So the holder gives up before anybody else can get the lock, unless its process is frozen.
+//! The holder measures a lease from when its request was sent, on the monotonic clock. The servers measure it from a
+//! later moment. So the holder gives up before anybody else can get the lock, unless its process is frozen.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub struct LockGuard {
 
 #[derive(Debug)]
 struct Lease {
-    /// When the holder must give up. Once that has passed, it stays.
+    /// When the holder must give up. Once this time has passed, it is never extended.
     until: Mutex<Instant>,
     shortened: Notify,
 }
@@ -54,7 +54,7 @@ pub(super) struct Contender {
 pub(super) struct LockAnswer {
     pub(super) standing: LockStanding,
     pub(super) version: u64,
-    /// When the command left. The contender's lease begins later.
+    /// When the command was sent. On the servers, the contender's lease begins later.
     pub(super) asked: Instant,
 }
 
@@ -78,10 +78,11 @@ impl LockGuard {
         self.lease.ended().await;
     }
 
-    /// Hands the lock to the next contender. A dropped guard does so too, but only while the runtime goes on.
+    /// Hands the lock to the next contender. A dropped guard does so too, but only if the runtime keeps running.
     ///
     /// # Errors
-    /// [`RegisterError::Conflict`] if it was not held any more. After other errors it ends with its lease.
+    /// [`RegisterError::Conflict`] if the lock was no longer held. After other errors, the lock is freed when its lease
+    /// ends.
     pub async fn release(self) -> Result<(), RegisterError> {
         drop(self.hold);
         let closed = |_| Error::Usage("the runtime of the client has ended".into());
@@ -102,7 +103,7 @@ impl Lease {
         }
     }
 
-    /// Returns false if it has ended.
+    /// Moves the end of the lease to `next`. Returns false if the lease has ended.
     fn set(&self, next: Instant) -> bool {
         let mut until = lock(&self.until);
         if *until > Instant::now() && std::mem::replace(&mut *until, next) > next {
@@ -152,7 +153,8 @@ impl Contender {
             tokio::select! {
                 biased;
                 _ = &mut dropped => {}
-                // The rest of the lease is the holder's time to stop.
+                // A lost lock is released only when the guard is dropped, so that the holder has the rest of the lease
+                // to stop its work.
                 () = lease.ended() => drop(dropped.await),
                 () = self.renew(&lease, granted.asked) => drop(dropped.await),
             }
@@ -161,7 +163,7 @@ impl Contender {
         guard
     }
 
-    /// Returns once the lock is lost.
+    /// Renews the lease periodically. Returns once the lock is lost.
     async fn renew(&self, lease: &Lease, mut asked: Instant) {
         loop {
             sleep_until(self.renewal_after(asked)).await;

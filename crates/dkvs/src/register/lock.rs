@@ -1,7 +1,8 @@
-//! Takes a lock: joins its queue, and watches the contender's standing. [`LockCommand`] has the queue's rules.
+//! Acquires a lock: joins its queue, and watches the contender's *standing* (holding, waiting, or outside the queue).
+//! [`LockCommand`] has the queue's rules.
 //!
-//! A release hands the lock to the next contender in the same change, and the owners tell only that one. So a handover
-//! takes one sync, however many wait.
+//! A release hands the lock to the next contender in the same change, and the owners notify only that contender. So a
+//! handover takes one sync, however many wait.
 
 use std::future::pending;
 use std::marker::PhantomData;
@@ -26,7 +27,7 @@ const TTL_MAX: Duration = Duration::from_secs(86_400);
 
 /// A request for a lock. Await it to wait in the lock's queue, first come, first served. Drop it to leave the queue.
 ///
-/// It fails if the cluster cannot take the request. Once it is in the queue, it outlasts outages.
+/// The request fails if the cluster cannot accept it. Once it is in the queue, it survives outages.
 #[must_use = "a lock is requested when it is awaited"]
 #[derive(Debug)]
 pub struct Lock<S: Socket = Port> {
@@ -44,7 +45,7 @@ struct LockCore {
 }
 
 impl<S: Socket> Register<S> {
-    /// Uses this register as a lock, or as the seat of a leader. It must have no other value.
+    /// Uses this register as a lock, or for leader election. It must have no other value.
     pub fn lock(&self) -> Lock<S> {
         let core =
             LockCore { register: self.core.clone(), ttl: TTL_DEFAULT, label: String::new(), waits: true };
@@ -69,14 +70,14 @@ impl RegisterCore {
 }
 
 impl<S: Socket> Lock<S> {
-    /// Sets the lease, from 100 ms to a day; by default 10 s. Others wait so long for a holder that has died.
+    /// Sets the lease, from 100 ms to a day; by default 10 s. If the holder dies, others wait this long.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.core.ttl = ttl;
         self
     }
 
-    /// Tells [observers](Register::watch_holder) who holds the lock, such as a leader's address: a line of up to 256
-    /// bytes.
+    /// Sets the text by which [observers](Register::watch_holder) identify the holder, such as a leader's address: one
+    /// line of up to 256 bytes.
     pub fn label(mut self, label: impl Into<String>) -> Self {
         self.core.label = label.into();
         self
@@ -92,14 +93,14 @@ impl<S: Socket> Lock<S> {
     /// queue by then, so the program may exit.
     ///
     /// # Errors
-    /// As an awaited request.
+    /// The same as when the request is awaited.
     pub async fn until(self, end: impl Future<Output = ()>) -> Result<Option<LockGuard>, RegisterError> {
         self.core.until(end).await
     }
 }
 
-/// The steps of a contender in another process, such as an HTTP client. It has chosen its `id`, and keeps track of its
-/// own lease. Each step may be repeated, at any server.
+/// Operations for a contender in another process, such as an HTTP client. It chooses its own `id`, and keeps track of
+/// its own lease. Each operation may be repeated, at any server.
 #[doc(hidden)]
 impl<S: Socket> Lock<S> {
     /// Takes the lock, or a place in its queue, and waits for up to `wait`. Returns the token if `id` holds the lock.
@@ -155,7 +156,7 @@ impl LockCore {
         loop {
             let mut contender = Contender::new(self.register.clone(), self.ttl);
             let join = self.join(&contender, since);
-            // The first attempt is not interrupted, or the departure could overtake it.
+            // The first join is not interrupted, because the command to leave could overtake it.
             let first = contender.run(&join).await;
             let waiting = async {
                 let joined = match first {
@@ -177,7 +178,7 @@ impl LockCore {
                 // The queue has expired with its holder.
                 Ok(Some(_)) => contender.has_left = true,
                 Ok(None) | Err(_) => {
-                    // If that fails, its place holds up the others for one lease.
+                    // If leaving fails, the contender's place blocks the others for one lease.
                     let _ = contender.leave().await;
                     return outcome.map(|_| None);
                 }
@@ -185,7 +186,7 @@ impl LockCore {
         }
     }
 
-    /// Returns when the contender holds the lock with a known lease, or is in the queue no more.
+    /// Waits until the contender holds the lock with a known lease, or is no longer in the queue.
     async fn await_lease(
         &self,
         contender: &Contender,
@@ -230,7 +231,8 @@ impl LockCore {
         LockCommand::Join { id: contender.id, ttl_ms, since, label: self.label.clone(), waits: self.waits }
     }
 
-    /// Returns when a contender that waited at `version` does so no more.
+    /// Waits until a contender that was waiting at `version` has another standing. Returns that standing and its
+    /// version.
     async fn await_handover(
         &self,
         contender: &Contender,

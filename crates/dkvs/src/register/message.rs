@@ -22,13 +22,13 @@ use crate::routing::failover::with_most_left;
 /// The most changes in one message, so that its answer fits a datagram.
 const CHANGES_MAX: usize = 24;
 
-/// Bytes of a change beside its name and its command.
+/// The bytes of an encoded change, not counting its name and its command.
 const CHANGE_LEN: usize = 38;
 const VERSION_LEN: usize = 9;
 const EFFECT_LEN: usize = 1;
 
 impl ClientCore {
-    /// Adds a change to a message that leaves when the tasks that are ready have added theirs.
+    /// Adds a change to a message, which is sent once all tasks that are ready have added theirs.
     pub(super) fn join_message(
         &self,
         to: Destination,
@@ -72,7 +72,7 @@ impl ClientCore {
             items.iter().filter_map(|change| change.extension).min_by_key(|extension| extension.limit);
         let (commands, mut callers): (Vec<_>, Vec<_>) =
             items.into_iter().map(|change| (change.command, Some(change.caller))).unzip();
-        // This process may have stood still while the changes waited for their message.
+        // This process may have been paused while the changes waited for their message.
         let deadline = with_most_left(deadline, extension, Instant::now());
         let batch = batch_id(&commands);
         let sending = pin!(self.send_commands(&to, &[], commands, deadline, extension));
@@ -102,7 +102,8 @@ impl ClientCore {
     ) -> Result<Vec<Outcome>, CallError> {
         let len = commands.len();
         let left = deadline.saturating_duration_since(Instant::now());
-        // The lease lasts as long as the server may be silent, and must outlast the way there and a prepare.
+        // The lease lasts as long as the server may be silent, so that limit must also cover the request's travel time
+        // and a prepare.
         let silence = self.silence(*timeout);
         let leeway = if *was_late { silence } else { (snapshot.distances.of(*owner) * 2).min(silence) };
         let options = CallOptions {
@@ -130,7 +131,8 @@ impl ClientCore {
             }
             Answer::Client(_) | Answer::Replica(_) | Answer::Admin(_) => vec![Outcome::Interrupted; len],
         };
-        // The answer covers only the last execution.
+        // If the request may have run before a restart, the answer covers only its last execution and cannot prove that
+        // nothing was done.
         for outcome in &mut outcomes {
             if maybe_done_before && !matches!(outcome, Outcome::Done { .. } | Outcome::Reserved { .. }) {
                 *outcome = Outcome::Interrupted;

@@ -13,9 +13,9 @@
 //! Registers live in 16 databases, apart from the quorum keys. Redis clients reach them with `SELECT`. There is no N, R
 //! or W to choose: each operation needs a majority of the key's owners, and each change is synced.
 //!
-//! A change has three outcomes: done (`Ok`), nothing done, or [unknown](RegisterError::is_unknown). The client repeats
-//! it at other owners until its timeout, and it takes effect once. To repeat it after an unknown outcome too, give it
-//! an [id](Change::id).
+//! A change has three outcomes: done (`Ok`), nothing done, or [unknown](RegisterError::is_unknown). The client retries
+//! it at other owners until its timeout, and it takes effect at most once. To retry it safely after an unknown outcome
+//! too, give it an [id](Change::id).
 
 // What programs call.
 mod admin;
@@ -25,7 +25,7 @@ mod lock;
 mod update;
 mod watch;
 
-// The way of a command. A read asks the cache or the owners, and a change goes to the proposer in a `message`.
+// How a command is sent. A read goes to the cache or the owners, and a change goes to the proposer in a `message`.
 mod cached;
 mod early;
 mod id;
@@ -102,7 +102,7 @@ pub struct Register<S: Socket = Port> {
 #[derive(Clone)]
 pub(crate) struct RegisterCore {
     pub(crate) client: ClientCore,
-    /// The database, then the key.
+    /// The register's name: one byte for the database, then the key.
     pub(crate) name: Bytes,
     pub(crate) timeout: Duration,
     /// Whether a change waits for another client's long step, until its timeout.
@@ -128,7 +128,7 @@ impl Versioned {
         Self { value: bytes, kind, version, expires }
     }
 
-    /// From the reply to [`Command::Fetch`].
+    /// Decodes the reply to [`Command::Fetch`].
     fn of(version: u64, reply: Reply) -> Result<Option<Self>, Error> {
         let Reply::Whole(value) = reply else { return Err(unexpected(&reply)) };
         Ok(value.map(|value| Self::new(value, version)))
@@ -162,7 +162,7 @@ pub enum RegisterError {
     /// The command does not fit the value. Nothing was done.
     #[error(transparent)]
     Rejected(CommandError),
-    /// The cluster has not decided it. After [`Error::Unknown`] a change may still take effect.
+    /// The cluster has not decided the command. After [`Error::Unknown`] a change may still take effect.
     #[error(transparent)]
     Failed(#[from] Error),
 }
@@ -198,7 +198,8 @@ impl<S: Socket> Client<S> {
     /// The register with this key in database `db`, from 0 to 15. Database 1 is the first that Redis clients reach by
     /// default. The key may be empty.
     pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register<S> {
-        // No key may reach the register that holds a bundle. Operations refuse the empty one there.
+        // No key may address the register that holds a bundle. So the key becomes the empty one, which operations
+        // refuse in such a database.
         let key = if BUNDLES.contains(&db) { Bytes::new() } else { key.into_bytes() };
         Register { core: self.core.register(db, key), socket: PhantomData }
     }
@@ -229,7 +230,7 @@ impl<S: Socket> Register<S> {
         self
     }
 
-    /// Reads the value. A string above 8 MiB comes in steps, and the timeout applies to each.
+    /// Reads the value. A string above 8 MiB is fetched in chunks, and the timeout applies to each.
     ///
     /// # Errors
     /// [`RegisterError::Failed`] without a majority of the owners. A collection above 1 MiB is
@@ -247,7 +248,7 @@ impl<S: Socket> Register<S> {
     /// The version of the value or of its deletion. It is 0 if there was none, or its tombstone was collected.
     ///
     /// # Errors
-    /// Without a majority of the owners.
+    /// Fails without a majority of the owners.
     pub async fn version(&self) -> Result<u64, Error> {
         self.core.version().await
     }
@@ -272,7 +273,7 @@ impl RegisterCore {
                 Class::Read => return self.read_with_cache(command).await,
                 Class::Short => self.change(command, Condition::Always, None, 0).await?,
                 Class::Long => {
-                    // Boxed, so that this rare path does not enlarge every operation's future.
+                    // The future is boxed, so that this rare path does not enlarge every operation's future.
                     return Box::pin(self.run_in_transaction(command)).await;
                 }
             };
@@ -286,7 +287,7 @@ impl RegisterCore {
         }
         check_db(self.name[0])?;
         let key = &self.name[1..];
-        // Unlike a quorum key, it may be empty.
+        // Unlike a quorum key, a register's key may be empty.
         if key.is_empty() { Ok(()) } else { check_key(key) }
     }
 }
@@ -326,7 +327,7 @@ fn found(version: Option<u64>) -> String {
     version.map_or("there is no value".into(), |version| format!("the value has version {version}"))
 }
 
-/// For a reply of another type than its command has.
+/// The error for a reply whose type does not fit its command.
 pub(crate) fn unexpected(reply: &Reply) -> Error {
     if let Reply::Error(error) = reply { rejected(*error) } else { nonsense() }
 }

@@ -9,32 +9,32 @@ use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::page::PageId;
 use tokio::sync::Semaphore;
 
-/// Few, since they are wasted where collections do not fit the cache.
+/// The most background fetches at once. The limit is low, because they are wasted if collections do not fit the cache.
 const BACKGROUND_FETCHES_MAX: usize = 4;
 
-/// Its clones share it, so the clients of all threads have one.
+/// A front end's page cache and budgets. Clones share them, so that the clients of all threads use the same memory.
 #[derive(Clone, Debug)]
 pub struct PageMemory {
     pub(crate) cache: PageCache,
     pub(super) limits: PageLimits,
     /// Only one reader at a time may keep pages up to the limit of a transaction.
     pub(super) large_permit: Arc<Semaphore>,
-    /// What the other readers share.
+    /// The budget of bytes that the other readers share.
     pub(super) shared_budget: Budget,
-    /// Fetches of the pages and roots that reads from the cache have lacked.
+    /// Limits the background fetches of pages and roots that cached reads have missed.
     pub(crate) background_fetches: Budget,
     /// For each bundle, the last root that a transaction has read or written.
     pub(super) bundle_roots: Arc<Mutex<BTreeMap<u8, PageId>>>,
 }
 
 impl PageMemory {
-    /// For pages of the usual sizes.
+    /// Creates the memory with a cache of `len_max` bytes, and pages of the default sizes.
     #[must_use]
     pub fn with_cache_of(len_max: usize) -> Self {
         Self::new(len_max, PageLimits::default())
     }
 
-    /// `limits` shape the pages that transactions make.
+    /// Creates the memory. `limits` sets the sizes of the pages that transactions create.
     #[must_use]
     pub fn new(cache_len_max: usize, limits: PageLimits) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! Takes a command to its register's proposer, and repeats it until its timeout.
+//! Sends a command to its register's proposer, and retries it until its timeout. The reaction to each failure:
 //!
 //! ```text
 //!   the owner is silent, or cannot propose      ask the next one, and name the first, so that it does not redirect
@@ -32,25 +32,26 @@ use crate::routing::failover::{Attempt, Attempts, Operation};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
-/// The pause after all owners have failed, or behind a long step.
+/// The pause after all owners have failed, or while a long step holds the register.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 /// The pause before the same proposer is asked again, or after two redirections in a row.
 const RETRY_PAUSE: Duration = Duration::from_millis(2);
 
-/// While nothing was done, no further attempt begins in the last eighth of a timeout.
+/// While nothing has been done, no further attempt begins in the last `1 / LAST_SHARE` of the timeout.
 const LAST_SHARE: u32 = 8;
 
-/// The longest wait for the release of a reservation, which would also end by itself.
+/// The longest wait for the release of a reservation. If the release fails, the reservation expires anyway.
 const RELEASE_MAX: Duration = Duration::from_millis(100);
 
-/// How long the client passes over an owner that others reach, and it does not.
+/// How long the client skips an owner that other servers can reach but the client cannot.
 const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
 
-/// Why a repetition can never learn the outcome of its change.
+/// The reason why a retry can never learn the outcome of its change.
 pub(super) const FORGOTTEN: &str = "too many changes have followed to tell whether it was done";
 
-/// Why an owner has refused to propose. It sends the same refusal for both causes, and under load the first is usual.
+/// The reason why an owner has refused to propose. It sends the same refusal for both causes, and under load the first
+/// is more likely.
 const DOES_NOT_PROPOSE: &str = "it leaves the command to another owner, because it is catching up or has no vote; \
     see 'dkvs-client status'";
 
@@ -73,7 +74,7 @@ struct Submission<'a> {
     route: Route,
 }
 
-/// The way through the owners of one ring.
+/// A command's progress through the owners of one ring.
 struct Route {
     snapshot: Arc<Snapshot>,
     /// The owner to ask, if it is not the best one left.
@@ -95,7 +96,7 @@ impl Executed {
 }
 
 impl RegisterCore {
-    /// Has the proposer carry out an action that began at `start`.
+    /// Sends an action to the proposer, and returns its outcome. The timeout runs from `start`.
     pub(crate) async fn submit(
         &self,
         action: Action,
@@ -113,7 +114,7 @@ impl RegisterCore {
         self.client.fail_over(&mut submission, &mut attempts).await
     }
 
-    /// Ends a reservation. If that fails, it ends by itself.
+    /// Releases a reservation. If the request fails, the reservation expires by itself.
     pub(crate) async fn release(&self, reserved: &Executed, op: OpId, start: Instant) {
         let release = vec![Order { name: self.name.clone(), action: Action::Release(op) }];
         let end = self
@@ -189,7 +190,7 @@ impl Operation for Submission<'_> {
                 snapshot.trust(owner);
                 Attempt::Done(Executed { outcome, proposer: to(), passed_over: passed_over.clone() })
             }
-            // Boxed, so that this rare path does not enlarge every operation's future.
+            // The future is boxed, so that this rare path does not enlarge every operation's future.
             answer => Box::pin(self.undecided(owner, answer, attempts)).await,
         }
     }
@@ -270,7 +271,8 @@ impl Submission<'_> {
         Attempt::InVain
     }
 
-    /// Reports the vote of one proposer. Votes for different proposers do not add up to a majority.
+    /// Reports each owner's vote in a missed quorum. It replaces earlier reports, because votes for different proposers
+    /// do not add up to a majority.
     fn missed_quorum(
         &self,
         proposer: ServerIndex,
@@ -347,7 +349,8 @@ impl Submission<'_> {
         is_redirected: bool,
         attempts: &mut Attempts,
     ) -> Attempt<Executed> {
-        // A restarted server has forgotten the first copy, and a lease ends with its call's timeout.
+        // Only a broken or closed call leaves a first copy that may still begin: a restarted server has forgotten it,
+        // and after a timeout its lease has ended.
         let may_begin =
             self.action.is_first_copy() && matches!(error, CallError::Broken(_) | CallError::Closed);
         if !error.nothing_was_done() {
@@ -355,7 +358,8 @@ impl Submission<'_> {
         }
         self.report(owner, silent(error), attempts);
         if may_begin {
-            // The caller may repeat it under its id.
+            // The first copy must be unable to begin before this returns, because the caller may repeat the change
+            // under its id.
             sleep_until(attempts.leases_end()).await;
         }
         if matches!(error, CallError::Overloaded { is_busy: true, .. } | CallError::Full) && attempts.extend()
@@ -398,7 +402,7 @@ impl Submission<'_> {
         attempts.maybe_done |= self.action.stamp().is_some();
     }
 
-    /// A last attempt that runs out of time says less than an earlier vote.
+    /// Records an owner's report. A timeout does not replace an earlier report, which is more informative.
     fn report(&self, owner: ServerIndex, report: OwnerReport, attempts: &mut Attempts) {
         let server = self.route.snapshot.name(owner);
         if report != OwnerReport::TimedOut || attempts.reports.iter().all(|(other, _)| *other != server) {

@@ -50,16 +50,16 @@ struct RegisterRules<'a> {
     fills_cache: bool,
     snapshot: &'a Snapshot,
     command: &'a Bytes,
-    /// All servers, the best one first. All registers prefer the same, so that a batch takes few messages.
+    /// All servers, the best one first. All registers use this same order, so that a batch needs few messages.
     servers: Vec<ServerIndex>,
-    /// A group that stands for those of all registers, because each has all servers.
+    /// The group of owners that all registers of the batch share. Set only if every server is an owner.
     common_group: Option<&'a Group>,
 }
 
 /// One register's progress towards its quorum.
 struct RegisterRead<'a> {
     group: &'a Group,
-    /// The answers that are still needed. A hedge adds none.
+    /// How many answers are still needed. A hedge does not raise this.
     unanswered: usize,
     /// The owner for a hedge.
     spare: Option<ServerIndex>,
@@ -77,7 +77,7 @@ impl RegisterCore {
         self.read_since(Instant::now(), self.client.encode_command(command))
     }
 
-    /// The timeout counts from `began`.
+    /// Runs an encoded read-only command. The timeout runs from `began`.
     pub(crate) async fn read_since(&self, began: Instant, command: Bytes) -> Result<Decided, Error> {
         let client = &self.client;
         self.check()?;
@@ -148,7 +148,8 @@ impl ClientCore {
             deadline,
             is_short_only: false,
         };
-        // Such groups differ only in their proposers, which most reads do not need.
+        // Groups that contain all servers differ only in their proposers, which most reads do not need. So one group
+        // can serve the whole batch.
         let may_share = names.len() > 1 && !snapshot.ring.is_changing() && !tells_time(command);
         let common_group = if may_share { Some(snapshot.ring.group(Partition::new(0))) } else { None };
         let common_group = common_group.filter(|group| group.owners.len() == servers.len());
@@ -172,7 +173,8 @@ impl<'a> Rules for RegisterRules<'a> {
 
     fn begin(&self, name: &Bytes, mut ask: impl FnMut(Question)) -> Result<RegisterRead<'a>, Direct> {
         let group = self.common_group.unwrap_or_else(|| self.snapshot.ring.group(partition_of(name)));
-        // An expiry ends on time only if it counts from the proposer's own clock.
+        // A read that returns the time goes to the proposer first: an expiry is exact only if it is based on the
+        // proposer's own clock.
         let proposer =
             if tells_time(self.command) { likely_proposer(self.snapshot, group, &[]) } else { None };
         let others =
@@ -207,7 +209,7 @@ impl<'a> Rules for RegisterRules<'a> {
     ) -> Option<Question> {
         let needs_proposer = late.with_values && tells_time(self.command);
         let owner = reading.spare.take_if(|_| !needs_proposer && is_allowed())?;
-        // The entry would name an owner that has not answered.
+        // A hedged read fills no cache entry, because that would name an owner that has not answered.
         reading.fill = None;
         Some(Question { owner, ..late })
     }

@@ -1,4 +1,4 @@
-//! The result of [`Register::rename`](super::Register::rename), whose steps are in `front_end/rename.rs`.
+//! The result of [`Register::rename`](super::Register::rename), which is implemented in `front_end/rename.rs`.
 
 use crate::error::Error;
 
@@ -15,6 +15,6 @@ pub enum Renamed {
     Outpaced,
     /// The target has a copy, and the source was not deleted because it has changed since.
     OnlyCopied,
-    /// The target has a copy, and then this has happened.
+    /// The target has a copy, and then the rename has failed with this error.
     Interrupted(Error),
 }

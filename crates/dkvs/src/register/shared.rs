@@ -1,4 +1,5 @@
-//! What the registers of one client share: batches that have not left, and the numbers of its changes.
+//! The state that the registers of one client share: batches that are not sent yet, and the sequence numbers of its
+//! changes.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -20,7 +21,7 @@ use super::usual_time::UsualTime;
 use crate::read::coalesce::Coalescer;
 use crate::routing::snapshot::Snapshot;
 
-/// How many strings above 8 MiB a client reads at a time, with ample memory.
+/// How many strings above 8 MiB a client reads at a time. The limit is lower if memory is scarce.
 const LONG_FETCHES_MAX: usize = 4;
 
 pub(crate) struct Shared {
@@ -29,7 +30,7 @@ pub(crate) struct Shared {
     pub(super) reply_len: LenEstimate,
     pub(super) messages: Mutex<Packer<Destination, WaitingChange>>,
     pub(super) message_time: UsualTime,
-    /// The owner that others reach and this client does not, and until when it is passed over.
+    /// An owner that other servers can reach but this client cannot, and until when it is skipped.
     pub(super) unreachable: Mutex<Option<(ServerName, Instant)>>,
     pub(super) numbers: Arc<Mutex<Numbers>>,
     pub(crate) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
@@ -37,20 +38,21 @@ pub(crate) struct Shared {
     pub(super) long_fetches: Semaphore,
 }
 
-/// The end of a direct read, with the owner that has run the command. After an error the proposer has to read.
+/// The result of a direct read, with the owner that has run the command. After an error, the proposer has to run the
+/// read.
 pub(super) type Direct = Result<(Held, ProposerHint), Option<ProposerHint>>;
 
 pub(super) type WaitingRead = (Instant, oneshot::Sender<Direct>);
 
 pub(super) type ProposerAnswer = Result<Outcome, CallError>;
 
-/// Changes share a message if they go to the same proposer, and have the same timeout.
+/// Where a change is sent. Changes share a message if they go to the same proposer, and have the same timeout.
 #[derive(Clone)]
 pub(super) struct Destination {
     pub(super) snapshot: Arc<Snapshot>,
     pub(super) owner: ServerIndex,
     pub(super) timeout: Duration,
-    /// Whether the command's lease has run out at a proposer before. Such a command goes alone.
+    /// Whether the command's lease has expired at a proposer before. Such a command is sent alone.
     pub(super) was_late: bool,
 }
 
@@ -72,9 +74,9 @@ pub(super) struct WaitingChange {
 /// Where a command goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProposerHint {
-    /// To this owner, which has told the value and the time a moment ago.
+    /// Send it to this owner, which has just returned the value and the time.
     Proposer(RingId, ServerIndex),
-    /// Not to this one, which has just failed.
+    /// Do not send it to this owner, which has just failed.
     Avoid(RingId, ServerIndex),
 }
 

@@ -13,8 +13,8 @@ use super::{Changed, Forecast, Register, RegisterCore, RegisterError, rejected};
 use crate::error::Error;
 
 impl<S: Socket> Register<S> {
-    /// Replaces the value with what `change` makes of it; `None` is no value. The expiry stays. `change` runs again if
-    /// another client came between. Returns the new value.
+    /// Replaces the value with the result of `change`; `None` is no value. The expiry stays. `change` runs again if
+    /// another client has changed the register in between. Returns the new value.
     ///
     /// # Errors
     /// [`RegisterError::Rejected`] if the value is no string, or would be too long.
@@ -80,7 +80,8 @@ impl RegisterCore {
         }
     }
 
-    /// Nothing is known about rivals, and a reservation keeps the work from running twice.
+    /// A transaction that begins with a reservation. Nothing is known about other writers, and the reservation keeps
+    /// the work from running twice.
     fn contended(&self) -> Transaction {
         self.transaction(Forecast::CONTENDED)
     }

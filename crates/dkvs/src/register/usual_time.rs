@@ -1,4 +1,4 @@
-//! Tells when the answer to a message is overdue, so that the client [polls](super::early) for its outcomes.
+//! Estimates when the answer to a message is overdue, so that the client [polls](super::early) for its outcomes.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::lock;
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 pub(super) const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// The usual time follows about this many messages.
+/// The moving average spans about this many messages.
 const SAMPLES: u32 = 8;
 
 /// The moving average of the time that a message without a slow change takes.
@@ -22,7 +22,7 @@ impl UsualTime {
     }
 
     pub(super) fn saw(&self, time: Duration) {
-        // All changes of the message may have been slow.
+        // The sample is capped, because all changes of the message may have been slow.
         let time = time.min(self.first_pause() * 2);
         let mut usual = lock(&self.0);
         *usual = (*usual * (SAMPLES - 1) + time) / SAMPLES;

@@ -17,26 +17,27 @@ use crate::watch::state::{RegisterState, State};
 use crate::watch::subscription::Subscription;
 use crate::watch::{Watch, Watcher};
 
-/// Makes an item of a version and a reply.
+/// Builds an item of the watch from a version and a reply.
 type Decode<T> = fn(u64, Reply) -> Result<T, Error>;
 
 struct RegisterWatcher<T> {
     register: RegisterCore,
     topic: Topic,
     decode: Decode<T>,
-    /// The reply without a value.
+    /// The command's reply when the register has no value.
     absent: Bytes,
-    /// Its reply is empty if the reader has only named its version.
+    /// The last state that the reader has seen. Its reply is empty if the reader has only named its version.
     shown: Option<RegisterState>,
 }
 
 impl<S: Socket> Register<S> {
-    /// The present value, and then each later one. `None` follows a deletion or an expiry.
+    /// Watches the register: yields the current value, and then each later one. It yields `None` after a deletion or an
+    /// expiry.
     pub fn watch(&self) -> Watch<Option<Versioned>> {
         self.core.watch_values(None)
     }
 
-    /// The states after the value with this version. With 0, the reader has seen that there is no value.
+    /// Watches the states that follow the value with this version. Version 0 means that the reader has seen no value.
     pub fn watch_after(&self, version: u64) -> Watch<Option<Versioned>> {
         self.core.watch_values(Some(version))
     }
@@ -93,7 +94,8 @@ impl<T: Send + 'static> Watcher for RegisterWatcher<T> {
     async fn begin(&mut self, _: Duration) -> Result<(Subscription, Arc<State>), Error> {
         self.register.check()?;
         let subscription = self.register.client.subscribe(&self.topic, None)?;
-        // Version 0 does not tell which deletion the reader has seen. The feed may still be at an earlier one.
+        // Version 0 does not identify which deletion the reader has seen, and the feed may still be at an earlier one.
+        // So it always needs a fresh read.
         let named = self.shown.as_ref().map(|shown| shown.version).filter(|version| *version > 0);
         let is_recent = |state: &Arc<State>| named.is_some_and(|named| state.register().version >= named);
         let state = match subscription.current().filter(is_recent) {

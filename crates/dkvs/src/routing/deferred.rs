@@ -6,15 +6,16 @@ use futures::{StreamExt, stream};
 use crate::client::core::ClientCore;
 use crate::error::QuorumKind;
 
-/// The duty to send the open batches. If the runtime drops it first, their operations hear of that, and go on alone.
+/// A guard for the open batches. If the runtime drops the sending task, the guard drops the batches, so that their
+/// operations notice and continue alone.
 struct Unsent<B> {
     client: Option<ClientCore>,
     take: fn(&ClientCore) -> B,
 }
 
 impl ClientCore {
-    /// Call it for the first operation of the open batches. A task of its own takes and sends them, so that no
-    /// operation waits for another one to be polled.
+    /// Spawns a task that takes and sends the open batches, so that no operation waits for another one to be polled.
+    /// Call this when the first operation is added.
     pub(crate) fn send_soon<B, F>(&self, kind: QuorumKind, take: fn(&Self) -> B, send: fn(Self, B::Item) -> F)
     where
         B: IntoIterator<IntoIter: Send, Item: Send> + 'static,

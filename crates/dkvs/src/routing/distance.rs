@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::lock;
 
-/// Shorter round trips, and smaller differences, do not count. Within a datacenter they show the load, not the path.
+/// Shorter round trips, and smaller differences, are ignored. Within a datacenter they reflect load, not distance.
 pub(crate) const NEAR: Duration = Duration::from_millis(10);
 
 /// Bounds of the time between two measurements of a server.
@@ -29,13 +29,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(32);
 #[derive(Default)]
 pub(crate) struct Distances {
     measured: Mutex<BTreeMap<ServerIndex, Measured>>,
-    /// Saves operations the lock.
+    /// Whether any server is far. If none is, operations skip the lock.
     has_far: AtomicBool,
 }
 
 #[derive(Clone, Copy)]
 pub(crate) struct Measured {
-    /// Zero for a near server.
+    /// The measured round trip; zero for a near server.
     pub(crate) round_trip: Duration,
     /// No measurement begins before this.
     pub(crate) due: Instant,
@@ -43,7 +43,7 @@ pub(crate) struct Measured {
 }
 
 impl Distances {
-    /// The same servers under the indices of another ring.
+    /// A copy for another ring. `index` maps each server to its index there.
     pub(crate) fn moved(&self, index: impl Fn(ServerIndex) -> Option<ServerIndex>) -> Self {
         let still = |(&server, &measured): (&ServerIndex, &Measured)| Some((index(server)?, measured));
         let measured = lock(&self.measured).iter().filter_map(still).collect();

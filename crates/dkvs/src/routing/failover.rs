@@ -24,7 +24,7 @@ pub(crate) trait Operation {
 
     async fn attempt(&mut self, server: ServerIndex, attempts: &mut Attempts) -> Attempt<Self::Output>;
 
-    /// Begins anew on another ring.
+    /// Restarts the operation on another ring.
     fn restart(&mut self, snapshot: Arc<Snapshot>, attempts: &Attempts);
 }
 
@@ -33,7 +33,7 @@ pub(crate) enum Attempt<A> {
     Done(A),
     /// Another attempt may succeed.
     InVain,
-    /// It may succeed on a newer ring than that of this snapshot.
+    /// The operation may succeed on a newer ring than that of this snapshot.
     Outdated(Arc<Snapshot>, Error),
     Failed(Error),
 }
@@ -50,7 +50,7 @@ pub(crate) struct Attempts {
     pub(crate) maybe_done: bool,
     /// Each server's last report.
     pub(crate) reports: Vec<(ServerName, OwnerReport)>,
-    /// The size of the quorum, once a server has told that it missed it.
+    /// The size of the quorum, once a server has reported that it missed it.
     pub(crate) needed: Option<usize>,
 }
 
@@ -74,7 +74,7 @@ impl ClientCore {
                 Attempt::Done(output) => return Ok(output),
                 Attempt::InVain => {}
                 Attempt::Outdated(snapshot, error) => {
-                    // Boxed, so that this rare path does not enlarge every operation's future.
+                    // The future is boxed, so that this rare path does not enlarge every operation's future.
                     let followed = Box::pin(self.follow(&snapshot, error, attempts.deadline)).await;
                     followed.map_err(|error| attempts.unless_done(error))?;
                     operation.restart(self.snapshot(), attempts);
@@ -98,16 +98,16 @@ impl Attempts {
         }
     }
 
-    /// Lets progress extend the deadline. Earlier steps of the operation may have been slow, so most of a timeout is
-    /// left.
+    /// Lets progress extend the deadline. Earlier phases of the operation may have been slow, so this also leaves at
+    /// least most of a timeout from now.
     pub(crate) fn set_extension(&mut self, extension: Option<Extension>) {
         self.extension = extension;
         self.step_began = Instant::now();
         self.deadline = with_most_left(self.deadline, extension, self.step_began);
     }
 
-    /// Begins the timeout anew, if the operation waits for progress and no server has missed its quorum. Returns
-    /// whether it has.
+    /// Restarts the timeout, if the operation waits for progress and no server has missed its quorum. Returns whether
+    /// it did.
     pub(crate) fn extend(&mut self) -> bool {
         let now = Instant::now();
         let extension = self.extension.filter(|extension| self.needed.is_none() && now < extension.limit);
@@ -121,8 +121,9 @@ impl Attempts {
         self.extension.map_or(self.deadline, |extension| extension.apply(self.deadline, Instant::now()))
     }
 
-    /// Ends a step. Only signs of life, or a pause of this process, let one last for most of a timeout, and the next
-    /// one must not pay for that time. Returns whether the timeout has begun anew.
+    /// Ends a phase: an attempt, or the search for its server. A phase lasts for most of a timeout only if the server
+    /// showed signs of life or this process was paused, and the next phase must not be charged for that. Returns
+    /// whether the timeout was restarted.
     fn allow_for_slow_step(&mut self) -> bool {
         let Some(extension) = self.extension else { return false };
         let now = Instant::now();
@@ -151,7 +152,7 @@ impl Attempts {
     }
 }
 
-/// `deadline`, or for an operation that waits for progress, one that leaves most of a timeout from `now`.
+/// Returns `deadline`. For an operation that waits for progress, it is extended to leave most of a timeout from `now`.
 pub(crate) fn with_most_left(deadline: Instant, extension: Option<Extension>, now: Instant) -> Instant {
     let Some(extension) = extension else { return deadline };
     Extension { step: most_of(extension.step), ..extension }.apply(deadline, now)

@@ -15,12 +15,12 @@ use crate::routing::distance::NEAR;
 use crate::routing::home::Home;
 use crate::routing::snapshot::Snapshot;
 
-/// The servers of each datacenter that are probed. Some may be down.
+/// How many servers of each datacenter are probed. Several are, because some may be down.
 const PROBED_MAX: usize = 3;
 
 impl<S: Socket> Client<S> {
-    /// Tells the client and all its clones which datacenter they are in. Call it before the first operation. Without
-    /// it, the client takes the one that is nearest at that time.
+    /// Sets the datacenter of the client and all its clones. Call this before the first operation. Otherwise the client
+    /// chooses the datacenter that is nearest at that time.
     ///
     /// # Errors
     /// [`Error::Usage`] if the cluster has no such datacenter.
@@ -56,7 +56,7 @@ impl<S: Socket> Client<S> {
 }
 
 impl ClientCore {
-    /// Takes the nearest datacenter, unless the client has one. Among equally near ones, that of `contacts` wins.
+    /// Chooses the nearest datacenter, unless the client has one. A tie goes to the datacenter of `contacts`.
     pub(crate) async fn find_home(&self, contacts: &[ServerName], deadline: Instant) -> Result<(), Error> {
         let is_open = |snapshot: &Snapshot| snapshot.home.is_open(&snapshot.ring);
         if is_open(&self.snapshot()) && self.snapshot().lacks_defaults() {

@@ -8,8 +8,8 @@
 //!   the client's view is newer   the server will catch up: the client pauses and retries
 //!   same epoch, different rings  these are two clusters: the operation fails
 //! ```
-//! A newer view that shares no disk with the client's may be of an earlier cluster with the same names, or all disks
-//! may have been replaced. The client adopts it only if no server answers for the cluster that it knows.
+//! A newer view that shares no disk with the client's may belong to an earlier cluster with the same names, or all
+//! disks may have been replaced. The client adopts it only if no server answers for the cluster that it knows.
 //!
 //! The client also fetches the view if N exceeds the servers that it knows, and to learn W before its first put.
 //!
@@ -42,7 +42,8 @@ const PAUSE: Duration = Duration::from_millis(15);
 /// Hedging delay: if a server has not sent the ring by then, the client also asks the next one.
 const SILENCE: Duration = Duration::from_millis(50);
 
-/// With more servers the delay shrinks no further, or one slow answer would have all of them asked.
+/// The hedging delay shrinks with the number of servers, but only up to this many. Otherwise one slow answer would
+/// cause requests to all of them.
 const HEDGED_MAX: usize = 10;
 
 impl<S: Socket> Client<S> {
@@ -202,8 +203,8 @@ impl ClientCore {
         outcome
     }
 
-    /// Adopts a newer view from one of `servers`, even if it shares no disk with the known one. Call it only after no
-    /// server has acted as a member of that.
+    /// Adopts a newer view from one of `servers`, even if it shares no disk with the known view. Call this only after
+    /// no server has acted as a member of the known view.
     pub(crate) async fn follow_any(&self, snapshot: &Arc<Snapshot>, servers: Vec<ServerIndex>) {
         let _asked = self.asked().lock().await;
         let deadline = Instant::now() + self.timeout();
@@ -293,7 +294,7 @@ impl ClientCore {
 
     fn take_newer(&self, known: &Snapshot, report: &Reported) -> Outcome {
         let view = View::try_from(&report.ring.view);
-        // Building a large ring takes milliseconds.
+        // The cheap checks come first, because building a large ring takes milliseconds.
         if report.ring.view.epoch < known.epoch {
             return Outcome::Behind;
         } else if !known.lacks_defaults() && view.as_ref().is_ok_and(|view| Some(view) == known.view.as_ref())
@@ -376,7 +377,8 @@ pub(crate) async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerR
     }
 }
 
-/// [`first_answer`] with a delay that leaves half of the time to the last server, or to number [`HEDGED_MAX`].
+/// [`first_answer`] with a delay so short that the last server, or at most the [`HEDGED_MAX`]th, still gets half of the
+/// time.
 pub(crate) async fn hedged<A, F: Future<Output = Result<A, OwnerReport>>>(
     servers: Vec<ServerIndex>,
     deadline: Instant,

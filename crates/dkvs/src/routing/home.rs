@@ -1,7 +1,8 @@
-//! The client's own datacenter: the one that it was told, or that of a server in its process, or else the nearest.
+//! The client's *home*, its own datacenter: the one that the user has set, otherwise that of a server in its process,
+//! otherwise the nearest.
 //!
-//! A client keeps its datacenter, also while that is down or after its removal. In another one it could miss its own
-//! writes.
+//! A client keeps its datacenter, even while that is down or after its removal. In another datacenter it could miss its
+//! own writes.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use dkvs_core::ring::servers::ServerIndex;
 pub(crate) struct Home {
     name: Option<Arc<str>>,
     is_told: bool,
-    /// On the ring of its snapshot.
+    /// The datacenter's number on the snapshot's ring.
     number: Option<u8>,
 }
 
@@ -33,7 +34,7 @@ impl Home {
         self.number
     }
 
-    /// Whether there is a choice still to be made.
+    /// Whether the client has yet to choose a datacenter.
     pub(crate) fn is_open(&self, ring: &Ring) -> bool {
         self.name.is_none() && ring.datacenters().len() > 1
     }

@@ -1,4 +1,4 @@
-//! Decides when a request leaves and where it goes, for every kind of key.
+//! Decides when a request is sent and to which server, for every kind of key.
 //!
 //! An operation passes the congestion [`window`]. It takes a [`snapshot`] of the ring, which [`follow`] keeps current,
 //! and tries the owners ([`failover`]) in the order of their [`distance`]. With datacenters, those of the client's

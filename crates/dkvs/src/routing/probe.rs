@@ -19,16 +19,17 @@ use crate::error::QuorumKind;
 use crate::routing::distance::{Measured, NEAR};
 use crate::routing::snapshot::Snapshot;
 
-/// The first probe may wait for a handshake, and any may be lost.
+/// The most probes in one measurement. The first may wait for a handshake, and any may be lost.
 const PROBES_MAX: usize = 3;
 
-/// The servers that a new client probes if it may be far from them.
+/// How many servers a new client probes if it may be far from them.
 const FIRST_PROBED_MAX: usize = 16;
 
 /// New reads avoid a server whose answer has been pending for `silence_max / OVERDUE_SHARE`.
 const OVERDUE_SHARE: u32 = 16;
 
-/// A server's answer to a probe. A lesser one says more about its distance.
+/// A server's answer to a probe. The minimum by `Ord` is the best estimate of the distance: not busy, and then
+/// quickest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Probed {
     is_busy: bool,
@@ -73,7 +74,8 @@ impl ClientCore {
         overdue
     }
 
-    /// Probes some servers, and returns with the first answer. The first operation would take far ones for silent.
+    /// Probes some servers, and returns with the first answer. Without that, the first operation would mistake far
+    /// servers for silent ones.
     pub(crate) async fn measure_distances(&self) {
         let snapshot = self.snapshot();
         let servers = snapshot.ring.servers().indices().take(FIRST_PROBED_MAX);

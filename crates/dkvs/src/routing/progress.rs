@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// The pause before an overloaded server is asked again.
 pub(crate) const OVERLOAD_PAUSE: Duration = Duration::from_millis(50);
 
-/// Servers that start together with the client can vote by then.
+/// The time after the client's start by which servers that started with it can vote.
 const START_MAX: Duration = Duration::from_secs(10);
 
 /// The limits of a client that waits for progress.

@@ -1,6 +1,7 @@
 //! Waits until the cluster speaks the protocol of a feature.
 //!
-//! It does so once all servers have met and run a release that has the feature. A new cluster takes a moment for that.
+//! A cluster speaks a protocol once all its servers have met, and run a release that has the feature. A new cluster
+//! takes a moment for that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::client::core::ClientCore;
 use crate::error::{Error, OwnerReport};
 use crate::routing::snapshot::{Outcome, Snapshot};
 
-/// How often the client asks whether the cluster speaks it yet.
+/// How often the client asks whether the cluster speaks the protocol yet.
 const ASK_PAUSE: Duration = Duration::from_millis(25);
 
 /// The protocol rises within this time of the last server's upgrade.
@@ -57,7 +58,8 @@ impl ClientCore {
         self.with_protocol(LONG_VALUES_PROTOCOL, "strings above 8 MiB and elements above 1 MiB").await
     }
 
-    /// Unlike the functions above, it asks only once and does not wait.
+    /// Fails unless the cluster speaks `protocol`. Unlike the functions above, it refreshes the ring only once and does
+    /// not wait.
     pub(crate) async fn with_protocol(&self, protocol: u16, features: &str) -> Result<(), Error> {
         let is_spoken = || self.snapshot().ring.features().speaks(protocol);
         if !is_spoken() {

@@ -17,7 +17,8 @@ impl Snapshot {
         Scoped { scope: chosen.scope.unwrap_or(self.scope), home: self.home.number() }
     }
 
-    /// Fails while the client has yet to [find its datacenter](super::home). [`mod@super::follow`] then sees to that.
+    /// A request's quorums. Fails while the client has yet to [find its datacenter](super::home), which
+    /// [`mod@super::follow`] then does.
     pub(crate) fn scoped_quorums(&self, chosen: Chosen) -> Result<Quorums, Error> {
         if self.home.is_open(&self.ring) {
             return Err(Error::Usage("the client has not found its datacenter yet".into()));
@@ -29,7 +30,7 @@ impl Snapshot {
         Quorums::of(&self.ring, self.scoped(chosen), Numbers { n, r, w }, self.defaults)
     }
 
-    /// The quorum that counts the client's own datacenter in the latest layout.
+    /// The quorum for the client's own datacenter in the latest layout.
     pub(crate) fn quorum_at_home(&self, chosen: Chosen) -> Result<Quorum, QuorumError> {
         let quorums = self.quorums(chosen)?;
         let home = self.scoped(chosen).home_in(&self.ring);
@@ -38,13 +39,13 @@ impl Snapshot {
         Ok(best.expect("a request has a count in each layout").quorum)
     }
 
-    /// Those that count in both layouts come first. Empty if the numbers are impossible.
+    /// The owners in the request's scope, with those of both layouts first. Empty if N, R and W are impossible.
     pub(crate) fn owners_in_scope(&self, partition: Partition, chosen: Chosen) -> Vec<ServerIndex> {
         let owners = |quorums| Slots::of(&self.ring, partition, &quorums, None).owners().collect();
         self.quorums(chosen).map(owners).unwrap_or_default()
     }
 
-    /// Sorts by distance. The own datacenter comes first, whatever was measured.
+    /// Sorts by distance. The client's own datacenter comes first, whatever was measured.
     pub(crate) fn nearest_first(&self, servers: &mut [ServerIndex]) {
         self.distances.nearest_first(servers);
         if self.ring.datacenters().len() > 1 {

@@ -30,7 +30,7 @@ use crate::routing::home::Home;
 /// How long a server that failed to answer is asked last.
 const SUSPICION: Duration = Duration::from_secs(5);
 
-/// The same for a server with a stale view, which usually catches up within milliseconds.
+/// How long a server with a stale view is asked last. It usually catches up within milliseconds.
 const SUSPICION_BEHIND: Duration = Duration::from_millis(100);
 
 /// N, R, W and scope as set by the request or the client's configuration.
@@ -67,7 +67,7 @@ pub(crate) struct Snapshot {
     pub(crate) ring: Arc<Ring>,
     /// The view's epoch. 0 if the caller supplied the ring.
     pub(crate) epoch: u64,
-    /// The view, unless the caller supplied the ring. Its disks tell the cluster from another one.
+    /// The view, unless the caller supplied the ring. Its disks distinguish this cluster from any other.
     pub(crate) view: Option<View>,
     pub(crate) addresses: Addresses,
     /// The cluster's default quorum, if known.
@@ -80,7 +80,7 @@ pub(crate) struct Snapshot {
     /// Servers to ask last, and until when. Bounded by the size of the ring.
     suspects: Mutex<BTreeMap<ServerIndex, Instant>>,
     suspects_gauge: Gauge,
-    /// When the last edit or ping that each server has answered was sent, unless it was suspected since.
+    /// For each server, when the last edit or ping that it answered was sent. Suspecting a server removes its entry.
     answered: Mutex<BTreeMap<ServerIndex, Instant>>,
     pub(crate) distances: Arc<Distances>,
 }
@@ -107,7 +107,7 @@ pub(crate) enum Outcome {
 }
 
 impl Snapshot {
-    /// The addresses are in the ring's order.
+    /// Creates a snapshot. The addresses must be in the ring's order.
     pub(crate) fn new(ring: Ring, addresses: Addresses, defaults: Option<Quorum>) -> Self {
         let ring = match defaults {
             Some(defaults) => ring.with_copies(defaults.n()),
@@ -223,8 +223,8 @@ impl Snapshot {
         self.defaults.filter(|defaults| defaults.n() == n)
     }
 
-    /// All that a read waits for. During a membership change, the cluster reports its R for the new layout only; a
-    /// majority of the old one may be larger.
+    /// The quorums that a read waits for. During a membership change, the cluster reports its R for the new layout
+    /// only; a majority of the old layout may be larger.
     pub(crate) fn read_quorums(&self, chosen: Chosen) -> Result<Quorums, Error> {
         if self.ring.has_datacenters() {
             return self.scoped_quorums(chosen);
@@ -241,7 +241,8 @@ impl Snapshot {
         Ok(Quorums::of_layouts(&self.ring, &quorums.collect::<Result<Vec<_>, _>>()?))
     }
 
-    /// Numbers that the caller left unset go out as 0 if each layout or datacenter has to use its own.
+    /// Computes the fields for one attempt. An N, R or W that the caller left unset is sent as 0 if each layout or
+    /// datacenter has to use its own default.
     pub(crate) fn attempt_fields(
         &self,
         chosen: Chosen,
@@ -340,7 +341,7 @@ impl Snapshot {
     }
 
     /// The fewest owners that form all `quorums`. Owners in both layouts come first: they count twice, and new owners
-    /// may not have the key yet. `None` if too many owners have lost their disks, or are among those to do `without`.
+    /// may not have the key yet. `None` if too many owners have lost their disks, or are excluded by `without`.
     pub(crate) fn readers(
         &self,
         key: &[u8],
@@ -372,7 +373,7 @@ impl Snapshot {
         self.ring.layouts().iter().all(|layout| layout.owners(partition, n).any(|owner| owner == server))
     }
 
-    /// Whether it is an owner in some layout.
+    /// Whether `server` owns the partition in some layout.
     pub(crate) fn is_owner(&self, server: ServerIndex, partition: Partition, chosen: Chosen) -> bool {
         if self.ring.has_datacenters() {
             return self.coordinates(server, partition, chosen);
@@ -427,12 +428,13 @@ impl Snapshot {
         lock(&self.suspects).remove(&server);
     }
 
-    /// Notes the answer to an edit or a ping. The server's notice runs from its arrival, which is after `sent`.
+    /// Records the answer to an edit or a ping. The server's stop notice runs from the request's arrival, so `sent` is
+    /// a safe lower bound.
     pub(crate) fn note_answered(&self, server: ServerIndex, sent: Instant) {
         lock(&self.answered).entry(server).and_modify(|at| *at = sent.max(*at)).or_insert(sent);
     }
 
-    /// If so, the server cannot have closed its port in order since.
+    /// Whether the server has answered within `STOP_NOTICE`. If so, it cannot have shut down cleanly since.
     pub(crate) fn has_answered_lately(&self, server: ServerIndex) -> bool {
         lock(&self.answered).get(&server).is_some_and(|at| at.elapsed() < STOP_NOTICE)
     }

@@ -85,7 +85,7 @@ struct WindowState {
     /// Whether the `watch` task is running.
     is_watched: bool,
     waits_for_progress: bool,
-    /// Since when all operations have ended for want of servers.
+    /// Since when all operations have failed because servers were unavailable or overloaded.
     failing_since: Option<Instant>,
 }
 
@@ -278,7 +278,8 @@ impl WindowState {
         f64::from(self.taken) + 1.0 <= self.size
     }
 
-    /// Drops the unused slots first: removing only those would not relieve the server.
+    /// Shrinks the window. Unused slots are dropped first and do not count, because removing them does not relieve the
+    /// server.
     fn shrink(&mut self, now: Instant) {
         let smaller = self.size.min(f64::from(self.taken) + 1.0) - SHRINKING - self.growth();
         self.size = smaller.max(SIZE_MIN).min(self.size_max);
@@ -309,7 +310,7 @@ impl WindowState {
     }
 
     fn take_late(&mut self, now: Instant) -> VecDeque<QueuedOperation> {
-        // An operation that waits for progress counts only the time without any.
+        // If operations wait for progress, only the time without any progress counts against their limit.
         let counted_max = match self.failing_since {
             _ if !self.waits_for_progress => Duration::MAX,
             Some(since) => now - since,

@@ -1,4 +1,5 @@
-//! Names a state of a quorum key. A context cannot, because an expiry does not change it.
+//! Cursors, which name a state of a quorum key for a watch. A context is not enough, because an expiry does not change
+//! it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -23,7 +24,7 @@ pub struct Cursor {
 pub struct CursorParseError;
 
 impl Got {
-    /// Names this state, for a watch that goes on from it.
+    /// The cursor of this state, from which a watch can resume.
     #[must_use]
     pub fn cursor(&self) -> Cursor {
         Cursor { context: self.context().clone(), live: Some(self.live()) }

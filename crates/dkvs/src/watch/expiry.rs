@@ -1,19 +1,19 @@
-//! Keeps one wrong clock from ending a value for its watchers.
+//! Keeps one server's wrong clock from expiring a value for its watchers.
 //!
-//! A read hides expired values by the clock of one server. So a feed takes its word only if a quorum of the owners has
-//! told the same, or if this client's own clock does not contradict it. An expiry that was false all the same, as at
-//! the start of a watch, is taken back: the value shows again.
+//! A read hides expired values by the clock of one server. So a feed accepts an expiry only if a quorum of the owners
+//! has reported it, or if this client's own clock does not contradict it. If a false expiry gets through anyway, as at
+//! the start of a watch, it is reverted later: the value reappears.
 
 use dkvs_core::causal::hlc::WallMs;
 
 use crate::client::core::ClientCore;
 use crate::quorum_keys::got::Got;
 
-/// Clocks that are right differ by less.
+/// Correct clocks differ by less than this.
 const CLOCK_ERROR_MS: u64 = 2_000;
 
 impl ClientCore {
-    /// No right clock shows a later time yet. A value that expires after it is still alive.
+    /// The latest time that a correct clock can show now. A value that expires after it is certainly still alive.
     pub(super) fn expiry_horizon(&self) -> WallMs {
         self.wall_ms().saturating_add(CLOCK_ERROR_MS)
     }
@@ -24,7 +24,7 @@ pub(super) fn is_premature(got: &Got, horizon: WallMs) -> bool {
     got.versions().iter().any(|version| version.has_expired() && version.expires > Some(horizon))
 }
 
-/// The number of values that no right clock takes for expired.
+/// The number of values that no correct clock considers expired.
 pub(super) fn surely_live(got: &Got, horizon: WallMs) -> usize {
     let values = got.versions().iter().filter(|version| version.value.is_some());
     values.filter(|version| version.expires.is_none_or(|expires| expires > horizon)).count()

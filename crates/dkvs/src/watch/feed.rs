@@ -24,17 +24,17 @@ use crate::error::{Error, REPLACED, TOO_MANY_WAITERS};
 use crate::lock;
 use crate::routing::snapshot::Snapshot;
 
-/// After one owner's notice, the others have this long to tell the same.
+/// After one owner's notice, the feed waits this long for the others to report the same state, before it reads the key.
 const GRACE: Duration = Duration::from_millis(20);
 
 /// The pause between reads that settle nothing doubles up to this. Without a quorum of sessions, the feed polls at this
 /// interval.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Watchers hear of an outage after this time.
+/// An outage is reported to watchers after this time.
 pub(super) const OUTAGE_MIN: Duration = Duration::from_secs(10);
 
-/// A feed outlives its last watcher by this, since long polls come back at once.
+/// A feed outlives its last watcher by this long, because long polls reconnect at once.
 const LINGER: Duration = Duration::from_secs(1);
 
 pub(super) struct FeedTask {
@@ -61,7 +61,7 @@ struct Placement {
 enum FeedVerdict {
     Current,
     Replaced(State),
-    /// A read must tell, unless further notices do within this time.
+    /// The feed must read the key, unless further notices settle its state within this time.
     Doubtful(Duration),
     Refused(Error),
 }
@@ -84,7 +84,7 @@ impl FeedTask {
             self.follow_ring();
             self.take_notices();
             if self.read_at.is_some_and(|at| at <= Instant::now()) {
-                // Boxed, to keep the task of an idle feed small.
+                // The future is boxed, to keep the task of an idle feed small.
                 Box::pin(self.read()).await;
             } else if let Some(until) = self.read_at.into_iter().chain(self.ends_at).min() {
                 let _ = timeout_at(until, self.feed.work.notified()).await;
@@ -111,13 +111,13 @@ impl FeedTask {
     fn follow_ring(&mut self) {
         let snapshot = self.client.snapshot();
         if self.placement.as_ref().is_none_or(|placement| !Arc::ptr_eq(&placement.snapshot, &snapshot)) {
-            // The old notices go before any new one comes.
+            // The old placement is dropped first, so that its notices are cleared before any new one arrives.
             self.placement = None;
             self.placement = Placement::new(&self.client, &self.feed, snapshot);
         }
     }
 
-    /// Moves to the state that the notices tell, and decides when to read.
+    /// Adopts the state that the notices report, and decides when to read.
     fn take_notices(&mut self) {
         let status = &mut *lock(&self.feed.status);
         if std::mem::take(&mut status.has_new_notices) && status.failure.is_none() {
@@ -197,7 +197,7 @@ impl FeedTask {
         }
     }
 
-    /// Whether to take the result of a read, which may differ from the feed's state only by one server's
+    /// Whether to adopt the result of a read, which may differ from the feed's state only because of one server's
     /// [clock](super::expiry).
     fn believes(&self, status: &FeedStatus, next: &State) -> bool {
         let (State::Key(next), Some(State::Key(current))) = (next, status.current.as_deref()) else {
@@ -230,7 +230,8 @@ fn publish(feed: &Feed, status: &mut FeedStatus, next: Option<State>, outage: Op
 }
 
 impl Placement {
-    /// `None` if the servers are too old for watches, or the key's quorum is not known yet.
+    /// Registers the feed with the key's owners. `None` if the servers are too old for watches, or the key's quorum is
+    /// not known yet.
     fn new(client: &ClientCore, feed: &Arc<Feed>, snapshot: Arc<Snapshot>) -> Option<Self> {
         let ring = Some(&snapshot.ring).filter(|ring| ring.features().speaks(WATCH_PROTOCOL))?;
         let (partition, quorums) = match &feed.topic.interest {

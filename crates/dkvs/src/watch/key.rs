@@ -1,7 +1,7 @@
 //! Watchers of quorum keys, and gets that are no older than a context.
 //!
-//! Both must first *catch up* with what their reader has seen, perhaps in another datacenter. Usually the feed gets
-//! there by itself. A read of all owners runs beside it: that fetches a write which is stuck, or proves that it was
+//! Both must first *catch up* with what their reader has seen, perhaps in another datacenter. Usually the feed catches
+//! up by itself. A read of all owners runs concurrently: it fetches a write that is stuck, or proves that the write was
 //! deleted and its tombstone collected.
 
 use std::sync::Arc;
@@ -33,11 +33,12 @@ use crate::quorum_keys::got::Got;
 use crate::routing::follow::hedged;
 use crate::routing::snapshot::Chosen;
 
-/// The pause before each read of all owners doubles between these. Most writes arrive within the first.
+/// Bounds of the pause before each read of all owners, which doubles each time. Most writes arrive within the first
+/// pause.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// A quorum key with the numbers of its reads.
+/// A quorum key, with the quorum settings for its reads.
 pub(crate) struct WatchedKey {
     pub(crate) client: ClientCore,
     pub(crate) key: Bytes,
@@ -53,11 +54,12 @@ struct KeyWatcher {
 /// What a reader has seen.
 struct Seen {
     context: Context,
-    /// Has as many values as possible, if the reader has not told their number.
+    /// The version that the reader has seen. If it has not given the number of values, `live` is `usize::MAX`.
     version: StateVersion,
-    /// Whether the last write may be in hints only, so that even all owners prove nothing.
+    /// Whether the last write may exist only in hints, so that even a read of all owners cannot prove it gone.
     is_hinted: bool,
-    /// Whether an earlier state will do if all owners hold it. A watch goes on from there, and a get fails.
+    /// Whether an earlier state is acceptable if all owners hold it. A watch continues from such a state, whereas a get
+    /// fails.
     may_be_lost: bool,
 }
 
@@ -74,7 +76,8 @@ impl WatchedKey {
         Watch::of(KeyWatcher { watched: self, after, shown: None })
     }
 
-    /// The result of `get` if that is no older than `context`. Otherwise the first state that is not.
+    /// Returns the result of `get` if that is no older than `context`. Otherwise it waits for the first state that is
+    /// recent enough.
     pub(crate) async fn get_after(
         self,
         context: Context,
@@ -139,7 +142,8 @@ impl WatchedKey {
         }
     }
 
-    /// Only servers can tell a context of another key from one whose events were collected.
+    /// Asks a server whether the context is valid for this key. Only servers can distinguish another key's context from
+    /// one whose events were collected.
     async fn check(&self, context: &Context) -> Result<(), Error> {
         let snapshot = &self.client.snapshot();
         let start = Instant::now();
@@ -180,7 +184,7 @@ impl Watcher for KeyWatcher {
             return Ok((subscription, state));
         };
         let seen = Seen { may_be_lost: true, ..Seen::of(after)? };
-        // A read that fails says more than this timeout, so it gets its time first.
+        // The timeout leaves time for a read to fail first, because its error is more informative.
         let time = wait_max + self.watched.client.timeout();
         let caught_up = timeout(time, self.watched.catch_up(&mut subscription, &seen)).await;
         let state = caught_up.map_err(|_| not_arrived(time))??;
@@ -217,7 +221,8 @@ impl Seen {
         matches!(StateVersion::of(got).against(&self.version), Order::Same | Order::Later)
     }
 
-    /// A reader whose context covers exactly this state has seen its values, but perhaps not their expiry.
+    /// The version that the reader has seen, with a bound on its number of values. If its context covers exactly this
+    /// state, the reader has seen the values, but perhaps not their expiry.
     fn counted_in(mut self, KeyState { got, version }: &KeyState) -> StateVersion {
         if context::read(self.context.as_bytes()).as_ref() == Some(&version.events) {
             let expired = got.versions().iter().filter(|version| version.has_expired()).count();

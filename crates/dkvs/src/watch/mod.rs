@@ -5,14 +5,15 @@
 //!   watcher ─┼─> feed of the key ───┼─> session ── parked ──> owner B      a session has all keys of its owner
 //!   watcher ─┘                      └─> session ── parked ──> owner C
 //! ```
-//! Each owner sends a notice when its copy changes. A [`feed`] takes a state once a read quorum has told the same. If
-//! the owners differ for long, or too few of them can be heard, it reads the key instead. So notices only make it quick
-//! and quiet: a lost owner, a new ring or an older release costs reads, and no state.
+//! A *session* keeps a request parked at one owner, which answers with a *notice* when its copy of a key changes. A
+//! key's [`feed`] adopts a state once a read quorum has reported it. If the owners differ for long, or too few of them
+//! are reachable, the feed reads the key instead. So notices only save time and traffic: a lost owner, a new ring or an
+//! older release causes more reads, but loses no state.
 //!
 //! Invariants:
 //! - A feed moves only to a state that [`order`] proves to be later, or that all owners hold. [`expiry`] has the rules
 //!   for states that differ only by what has expired.
-//! - A feed rests only while a read quorum of the owners tells its state, and none tells a later one.
+//! - A feed stops reading only while a read quorum of the owners reports its state, and no owner reports a later one.
 
 // The watchers of quorum keys. Those of registers are in `register/watch.rs`.
 mod cursor;
@@ -55,11 +56,12 @@ const CONFIRM_WAIT_MAX: Duration = Duration::from_secs(1);
 /// The states of a key, as a [`Stream`]. It may skip states, but never misses the last one. It goes back only if all
 /// owners have lost a write, or if a wrong clock had expired a value.
 ///
-/// An error says that the watch cannot begin, or has been unable to tell the key's state for ten seconds. It goes on
-/// trying, and tells each outage once. The stream ends only after an error that [is final](Error::ends_watch).
+/// An error means that the watch cannot begin, or has been unable to determine the key's state for ten seconds. The
+/// watch keeps trying, and reports each outage once. The stream ends only after an error that [is
+/// final](Error::ends_watch).
 #[must_use = "a watch begins when it is polled"]
 pub struct Watch<T> {
-    /// `None` answers a request for confirmation: there is no later state.
+    /// The items. `Ok(None)` answers a request for confirmation: there is no later state.
     news: BoxStream<'static, Result<Option<T>, Error>>,
     confirmation: Arc<Notify>,
 }
@@ -79,10 +81,10 @@ pub(crate) trait Watcher: Send + 'static {
     fn show(&mut self, state: &State) -> Result<Option<Self::Item>, Error>;
 }
 
-/// Takes a [`Watcher`] from state to state.
+/// Drives a [`Watcher`] from one state to the next.
 struct Follower<W> {
     watcher: W,
-    /// Once it has begun.
+    /// The subscription, once the watch has begun.
     subscription: Option<Subscription>,
     /// Whether the reader has been told of the present outage.
     has_failed: bool,
@@ -110,11 +112,11 @@ impl<T: Send + 'static> Watch<T> {
         StreamExt::next(self).await
     }
 
-    /// Reads the key now, and returns its next state. `None` proves that the key has not changed, which the silence of
-    /// a watch does not: it may have lost its quorum a moment ago.
+    /// Reads the key now, and returns its next state. `None` proves that the key has not changed. A silent watch does
+    /// not prove that, because it may have lost its quorum a moment ago.
     ///
     /// # Errors
-    /// If the watch cannot tell.
+    /// Fails if the key's state cannot be determined.
     pub async fn confirm(&mut self) -> Result<Option<T>, Error> {
         self.confirmation.notify_one();
         self.news.next().await.unwrap_or_else(|| Err(Error::Usage("the watch has ended".into())))
@@ -138,7 +140,7 @@ impl<W: Watcher> Follower<W> {
             }
             let state = match &mut self.subscription {
                 Some(subscription) => subscription.next().await,
-                // Boxed, to keep an idle watch small.
+                // The future is boxed, to keep an idle watch small.
                 None => Box::pin(self.begin(OUTAGE_MIN)).await,
             };
             let item = state.and_then(|state| self.watcher.show(&state));
@@ -176,7 +178,7 @@ impl<T> Stream for Watch<T> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            // A confirmation may outlast the call that has asked for it.
+            // The result of a confirmation whose caller was cancelled may arrive here, and is skipped.
             match ready!(self.news.poll_next_unpin(cx)).map(Result::transpose) {
                 Some(None) => {}
                 news => return Poll::Ready(news.flatten()),

@@ -1,15 +1,15 @@
 //! Orders two states of a quorum key.
 //!
-//! Version vectors do that, with two exceptions. An expiry changes no vector, so of equal ones the state with fewer
-//! values is later. And tombstone GC erases a vector: a state that lacks some events may be later, or may not have got
-//! them yet. Only all owners together can tell which.
+//! Version vectors order them, with two exceptions. An expiry changes no vector, so if the vectors are equal, the state
+//! with fewer values is later. And tombstone GC erases a vector: a state that lacks some events may be later, or may
+//! not have received them yet. Only a read of all owners can decide which.
 
 use dkvs_core::causal::version::VersionVector;
 use dkvs_proto::context;
 
 use crate::quorum_keys::got::Got;
 
-/// What orders a state.
+/// The parts of a state that determine its order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StateVersion {
     pub(super) events: VersionVector,
@@ -22,7 +22,7 @@ pub(super) enum Order {
     Earlier,
     Same,
     Later,
-    /// It is later if all owners hold it.
+    /// The state is later only if all owners hold it.
     Unproven,
 }
 
@@ -43,14 +43,15 @@ impl StateVersion {
         } else if known.events.descends_from(&self.events) {
             Order::Earlier
         } else if known.live == 0 && has_new_actors_only() {
-            // It loses no known value, and has none that was replaced.
+            // The new state loses no known value, and contains none that was replaced.
             Order::Later
         } else {
             Order::Unproven
         }
     }
 
-    /// Whether it has all events of `known`, which has some. Then it is not earlier, however old it is.
+    /// Whether `known` has events, and this state has all of them. Then this state is not earlier, however long ago it
+    /// was read.
     pub(super) fn builds_on(&self, known: &Self) -> bool {
         !known.events.is_empty() && self.events.descends_from(&known.events)
     }

@@ -13,14 +13,14 @@ use crate::quorum_keys::got::Got;
 use crate::routing::snapshot::{Chosen, Snapshot};
 
 impl Snapshot {
-    /// Raises R to a majority, so that any two reads meet.
+    /// Raises R to a majority, so that any two reads overlap.
     pub(super) fn with_majority(&self, chosen: Chosen) -> Chosen {
         let Ok(quorums) = self.read_quorums(chosen) else { return chosen };
         let small = quorums.counts().iter().filter(|count| 2 * count.quorum.r() <= count.quorum.n());
         Chosen { r: small.map(|count| count.quorum.n() / 2 + 1).max().or(chosen.r), ..chosen }
     }
 
-    /// Asks all owners, in all datacenters.
+    /// Raises R and the scope to cover all owners, in all datacenters.
     fn with_all(&self, chosen: Chosen) -> Chosen {
         let each = Chosen { scope: Some(Scope::Each), r: None, ..chosen };
         let most = self
@@ -40,7 +40,7 @@ impl ClientCore {
     ) -> Result<Option<State>, Error> {
         let _permit = self.watching().reads.acquire().await;
         if self.snapshot().view.is_none() {
-            // A list of servers does not tell their protocol.
+            // A ring from a list of servers does not include their protocol.
             self.refresh().await?;
         }
         match &topic.interest {
@@ -69,7 +69,7 @@ impl ClientCore {
         let mut next =
             KeyState::new(self.read_as(key, chosen, Snapshot::with_majority).await?, current, horizon);
         if matches!(order(&next), Order::Earlier | Order::Unproven) {
-            // If even all owners hold an earlier state, their disks have gone back, and so has the key.
+            // If even all owners hold an earlier state, their disks were rolled back, and the key has reverted too.
             next = KeyState::new(self.read_all_owners(key, chosen).await?, current, horizon);
         }
         let is_revived = current.is_some_and(|own| next.version.live > own.version.live);
@@ -79,12 +79,13 @@ impl ClientCore {
         Ok(Some(next))
     }
 
-    /// Afterwards each owner has every write that any of them had.
+    /// Reads the key from all owners. Its read repair gives each owner every write that any of them had.
     pub(super) async fn read_all_owners(&self, key: &Bytes, chosen: Chosen) -> Result<Got, Error> {
         self.read_as(key, chosen, Snapshot::with_all).await
     }
 
-    /// A strict get. It is repeated if it has followed a new ring, on which `raise` gives other numbers.
+    /// A strict get, with the quorum that `raise` computes. It is repeated if it has followed a new ring, on which that
+    /// quorum differs.
     async fn read_as(
         &self,
         key: &Bytes,

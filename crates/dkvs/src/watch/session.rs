@@ -1,6 +1,7 @@
 //! The task that keeps one request parked at an owner, for all keys that this client watches there.
 //!
-//! After any failure it begins a new session, which adds all keys again. Their feeds do without the owner meanwhile.
+//! After any failure it begins a new session, which adds all keys again. Meanwhile their feeds get no notices from this
+//! owner.
 
 use std::collections::hash_map::Entry;
 use std::sync::Arc;
@@ -21,14 +22,14 @@ use crate::client::core::ClientCore;
 use crate::error::QuorumKind;
 use crate::lock;
 
-/// A session ends if its owner is silent for so long, or for the client's timeout if that is longer.
+/// A session ends if its owner is silent for this long, or for the client's timeout if that is longer.
 const SILENCE_MIN: Duration = Duration::from_secs(1);
 
-/// The pause after a failure doubles between these.
+/// Bounds of the pause after a failure, which doubles each time.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// A removal waits so long for a request that it can share.
+/// The removal of a key is delayed this long, so that it can share a request with other edits.
 const REMOVAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Keeps a feed in the sessions of some owners until it is dropped.
@@ -47,7 +48,7 @@ struct Session {
 
 /// Why a session has ended.
 enum SessionEnd {
-    /// It has no keys left.
+    /// The session has no keys left.
     Empty,
     /// The owner has too many watchers.
     Full,
@@ -164,7 +165,8 @@ impl Session {
         }
     }
 
-    /// Moves as many edits into a request as fit a datagram. Returns whether it has any.
+    /// Moves as many additions and removals of keys into a request as fit a datagram. Returns whether the request has
+    /// any.
     fn fill(&self, request: &mut Watch) -> bool {
         let mut left = self.client.endpoint().batch_capacity().bytes;
         self.with_keys(|keys| {
@@ -219,7 +221,7 @@ impl Session {
             }
             Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
                 let (_, error) = snapshot.failed(server, QuorumKind::Read, failure);
-                // If that fails, so do the reads of the feeds, and they tell it.
+                // The error is ignored: if following the ring fails, so do the reads of the feeds, and they report it.
                 let _ = Box::pin(client.follow(&snapshot, error, Instant::now() + silence)).await;
             }
             Ok(_) | Err(_) => snapshot.look_again(server),

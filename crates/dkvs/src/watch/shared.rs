@@ -1,6 +1,6 @@
 //! What the watchers, feeds and sessions of one client share.
 //!
-//! Whoever takes two locks takes that of the [`Registry`] first.
+//! Lock order: the [`Registry`] is always locked first.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,8 @@ use crate::routing::snapshot::Chosen;
 
 const WATCHERS_MAX: usize = 131_072;
 
-/// Reads of all feeds at once. When thousands begin together, they must leave the window to other gets.
+/// The most concurrent reads of all feeds. When thousands of feeds begin together, they must leave room in the read
+/// window for other gets.
 const READS_MAX: usize = 128;
 
 pub(crate) struct Watching {
@@ -27,18 +28,18 @@ pub(crate) struct Watching {
     pub(super) reads: Semaphore,
 }
 
-/// Each feed and each session in it has a task.
+/// All feeds and sessions of a client. Each has its own task.
 #[derive(Default)]
 pub(super) struct Registry {
     pub(super) feeds: HashMap<Topic, Arc<Feed>>,
     pub(super) sessions: HashMap<Owner, SessionKeys>,
-    /// Numbers sessions and their keys.
+    /// The last id that was given to a session or to one of its keys.
     last_id: u64,
 }
 
 pub(super) type Owner = (RingId, ServerIndex);
 
-/// The watchers of one topic share a feed.
+/// What is watched, and with which quorum. The watchers of one topic share a feed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Topic {
     pub(crate) interest: Interest,
@@ -54,14 +55,14 @@ pub(super) struct Feed {
     pub(super) news: Notify,
 }
 
-/// What a feed's task, its watchers and its sessions tell each other.
+/// The state that a feed's task, its watchers and its sessions share.
 #[derive(Default)]
 pub(super) struct FeedStatus {
     pub(super) watchers: usize,
     pub(super) current: Option<Arc<State>>,
     /// The reason why `current` may be stale.
     pub(super) outage: Option<Box<Error>>,
-    /// Counts the changes of these two.
+    /// Counts the changes of `current` and `outage`.
     pub(super) edition: u64,
     pub(super) reads_begun: u64,
     pub(super) reads_ended: u64,
@@ -77,9 +78,9 @@ pub(super) struct FeedStatus {
 #[derive(Default)]
 pub(super) struct SessionKeys {
     pub(super) feeds: BTreeMap<u64, Arc<Feed>>,
-    /// The owner was sent the keys with lower numbers.
+    /// The lowest id that is not sent yet. The owner was sent all keys with lower ids.
     pub(super) unsent: u64,
-    /// Those that it has yet to remove.
+    /// The ids of removed keys that the owner has not been told about yet.
     pub(super) removed: Vec<u64>,
     pub(super) edited: Arc<Notify>,
 }
@@ -108,7 +109,7 @@ impl Topic {
 }
 
 impl Feed {
-    /// Takes an owner's notice. `None` if its session is lost.
+    /// Records an owner's notice. `None` means that the session with that owner is lost.
     pub(super) fn hear(&self, owner: ServerIndex, notice: Option<Notice>) {
         let mut status = lock(&self.status);
         status.has_new_notices |= notice.is_some();

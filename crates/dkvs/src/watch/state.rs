@@ -26,12 +26,12 @@ pub(crate) struct KeyState {
 pub(crate) struct RegisterState {
     /// 0 if it was never written, or its tombstone was collected.
     pub(crate) version: u64,
-    /// Encoded.
+    /// The encoded reply of the watched command.
     pub(crate) reply: Bytes,
 }
 
 impl RegisterState {
-    /// Whether the owner has left the reply to the client, as for a string above 8 MiB.
+    /// Whether the reply is too long for an owner to send, as for a string above 8 MiB. The client must then fetch it.
     pub(crate) fn is_too_long(&self) -> bool {
         self.reply == Reply::Error(CommandError::ReplyTooLong).encode()
     }
@@ -79,8 +79,8 @@ impl State {
         }
     }
 
-    /// The state in a notice that a quorum of `owners` agrees on, if it has its values and is surely later. `None` if
-    /// this state has no record: the notice may be from before its tombstone's GC, so a read must decide.
+    /// The state in a notice that a quorum of `owners` agrees on, if the notice has its values and is certainly later.
+    /// `None` if this state has no record: the notice may be from before its tombstone's GC, so a read must decide.
     pub(super) fn successor(
         &self,
         notice: &Notice,
@@ -108,7 +108,7 @@ impl State {
     }
 }
 
-/// Whether two owners have told the same copy.
+/// Whether two owners have reported the same copy.
 pub(super) fn agree(one: &Notice, other: &Notice) -> bool {
     match (one, other) {
         (Notice::Key { .. }, Notice::Key { .. }) => version_of(one) == version_of(other),

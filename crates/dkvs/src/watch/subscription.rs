@@ -1,4 +1,4 @@
-//! One watcher's hold on a feed.
+//! One watcher's subscription to a feed.
 
 use std::sync::{Arc, Mutex};
 
@@ -14,7 +14,7 @@ use crate::lock;
 
 pub(crate) struct Subscription {
     feed: Arc<Feed>,
-    /// The last one that [`Subscription::next`] has returned.
+    /// The edition of the feed that [`Subscription::next`] has returned last.
     edition: u64,
     _permit: Permit,
 }

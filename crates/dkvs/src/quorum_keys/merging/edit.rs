@@ -1,4 +1,4 @@
-//! Takes commands to the first owner of their key that answers, which runs them in one step.
+//! Sends an *edit*: commands on a key that merges. The key's first owner that answers runs them atomically.
 
 use dkvs_commands::{Command, Reply};
 use dkvs_core::ring::position::Partition;
@@ -16,14 +16,14 @@ use crate::routing::snapshot::AttemptFields;
 /// The result of an edit.
 #[derive(Clone, Debug)]
 pub struct Edited {
-    /// One for each command.
+    /// One reply for each command.
     pub replies: Vec<Reply>,
     /// How many owners had acknowledged it.
     pub acked: usize,
 }
 
 impl MergingKey {
-    /// Runs Redis commands in one step, whether or not earlier ones fail.
+    /// Runs Redis commands atomically. A command runs even if an earlier one has failed.
     #[doc(hidden)]
     pub fn run<'a>(&'a self, commands: &'a [Command]) -> BoxFuture<'a, Result<Edited, Error>> {
         self.send(commands, false)

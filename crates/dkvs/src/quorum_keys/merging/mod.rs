@@ -19,7 +19,8 @@ use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::put::TTL_MAX;
 
-/// A quorum key as a counter, a set or a hash. Concurrent changes merge, even across a cut between datacenters.
+/// A quorum key used as a counter, a set or a hash. Concurrent changes merge, even across a network partition between
+/// datacenters.
 ///
 /// ```no_run
 /// # async fn example(client: dkvs::Client) -> Result<(), dkvs::Error> {
@@ -32,12 +33,12 @@ use crate::quorum_keys::put::TTL_MAX;
 /// # Ok(()) }
 /// ```
 ///
-/// The first change decides the type. A result tells what its server has seen, so two clients may get the same number:
-/// for unique ones, use a [register](crate::register).
+/// The first change decides the type. A result reflects only the changes that its server has seen, so two clients may
+/// get the same number. For unique numbers, use a [register](crate::register).
 ///
 /// # Errors
-/// A change takes effect at most once, and is not repeated after [`Error::Unknown`]. [`Error::Usage`] says that the key
-/// has another type, that a sum would pass 64 bits, or that a set or hash would pass 1,024 elements or 1 MiB.
+/// A change takes effect at most once, and is not repeated after [`Error::Unknown`]. [`Error::Usage`] means that the
+/// key has another type, that a sum would exceed 64 bits, or that a set or hash would exceed 1,024 elements or 1 MiB.
 #[must_use]
 #[derive(Clone, Debug)]
 pub struct MergingKey {
@@ -103,7 +104,7 @@ impl MergingKey {
         Self { durability, ..self }
     }
 
-    /// Has each change give the key this time to live, unless it has an expiry already.
+    /// Makes each change set this time to live, unless the key already has an expiry.
     pub fn ttl(self, ttl: impl Into<Option<Duration>>) -> Self {
         Self { ttl: ttl.into(), ..self }
     }
@@ -114,7 +115,7 @@ impl MergingKey {
     }
 }
 
-/// As a counter. A put of decimal digits sets it, and a get shows them.
+/// Counter operations. A put of decimal digits sets the counter, and a get returns it as digits.
 impl MergingKey {
     /// Adds to the counter, and returns its sum.
     pub async fn add(&self, by: i64) -> Result<i64, Error> {
@@ -131,7 +132,7 @@ impl MergingKey {
         })
     }
 
-    /// The sum, also if concurrent increments have taken it beyond 64 bits.
+    /// The sum, even if concurrent increments have taken it beyond 64 bits.
     pub async fn wide_count(&self) -> Result<i128, Error> {
         let Some(digits) = self.read(Kind::STRING).await? else { return Ok(0) };
         let sum: Option<i128> = std::str::from_utf8(&digits).ok().and_then(|text| text.parse().ok());
@@ -140,7 +141,7 @@ impl MergingKey {
     }
 }
 
-/// As a set.
+/// Set operations.
 impl MergingKey {
     /// Adds members, and counts the new ones. An addition beats a concurrent removal.
     pub async fn add_members<M>(&self, members: impl IntoIterator<Item: IntoBytes<M>>) -> Result<u64, Error> {
@@ -162,9 +163,9 @@ impl MergingKey {
     }
 }
 
-/// As a hash.
+/// Hash operations.
 impl MergingKey {
-    /// Sets fields in one step, and counts the new ones. Of concurrent values for a field, the latest wins.
+    /// Sets fields atomically, and returns how many were new. If a field is set concurrently, the latest value wins.
     pub async fn set_fields<F, V>(
         &self,
         fields: impl IntoIterator<Item = (impl IntoBytes<F>, impl IntoBytes<V>)>,
@@ -196,7 +197,7 @@ impl MergingKey {
     }
 }
 
-/// With any type.
+/// Operations for any type.
 impl MergingKey {
     /// Lets the key expire after `ttl`. Returns whether it exists.
     pub async fn expire(&self, ttl: Duration) -> Result<bool, Error> {
@@ -208,7 +209,7 @@ impl MergingKey {
         Ok(self.clone().ttl(None).change("persist", Vec::new()).await? == 1)
     }
 
-    /// Removes all that was acknowledged before, and returns whether the key existed. Members that are added
+    /// Removes everything that was acknowledged before, and returns whether the key existed. Members that are added
     /// concurrently stay. Concurrent increments may be lost: to drain a counter, subtract what you have read.
     pub async fn delete(&self) -> Result<bool, Error> {
         Ok(self.change("del", Vec::new()).await? == 1)

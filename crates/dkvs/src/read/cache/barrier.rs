@@ -1,7 +1,7 @@
 //! Sends the read barriers that the [cache](super) wants, and lets hits wait for them.
 //!
-//! A barrier has no hedge and no failover. If it is late, its reads go the ordinary way, which has both. That counts as
-//! a hedge: when all owners are slow, ordinary reads would only add to their load.
+//! A barrier has no hedge and no failover. If it is late, its reads fall back to ordinary reads, which have both. The
+//! fallback spends the hedge budget: when all owners are slow, ordinary reads would only add to their load.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -25,7 +25,7 @@ use crate::routing::distance::NEAR;
 use crate::routing::snapshot::Snapshot;
 
 impl ClientCore {
-    /// Works on the cache, and sends the barriers that it wants afterwards. `None` for a client without a cache.
+    /// Runs `work` on the locked cache, and then sends the barriers that it needs. `None` for a client without a cache.
     pub(crate) fn with_cache<A>(&self, work: impl FnOnce(&mut ReadCache) -> A) -> Option<A> {
         let mut cache = lock(self.read_cache()?);
         let result = work(&mut cache);
@@ -37,8 +37,9 @@ impl ClientCore {
         Some(result)
     }
 
-    /// While reads fill the cache, they all prefer the servers from this one on, so that hits need few barriers. Each
-    /// front end begins behind its own server. Unless all servers own all keys, that would load them unevenly.
+    /// The server index at which all reads begin their choice of owners while the cache is active, so that hits need
+    /// few barriers. Each front end begins after its own server. `None` unless all servers own all keys, because a
+    /// fixed choice would load them unevenly.
     pub(crate) fn steady_offset(&self, snapshot: &Snapshot, local: &[ServerIndex]) -> Option<usize> {
         let ring = &snapshot.ring;
         if !self.with_cache(|cache| cache.is_active())?
@@ -49,7 +50,7 @@ impl ClientCore {
         Some(local.first().map_or(0, |server| server.as_usize() + 1))
     }
 
-    /// Ends a fill with what `owners` have agreed on. `None` if that cannot be cached.
+    /// Ends a fill with what `owners` have agreed on. `cached` is `None` if that cannot be cached.
     pub(crate) fn end_fill(
         &self,
         snapshot: &Snapshot,
@@ -61,13 +62,14 @@ impl ClientCore {
         self.with_cache(|cache| cache.end_fill(fill, owners, are_near, cached));
     }
 
-    /// A server that lacks CPU time answers probes as slowly as a far one. But some of its answers have been quick.
+    /// Whether a server is near. A server that is short of CPU answers probes as slowly as a far one, so earlier quick
+    /// answers count too.
     fn has_short_path(&self, snapshot: &Snapshot, server: ServerIndex) -> bool {
         let was_quick = || snapshot.address_of(server).is_ok_and(|to| self.endpoint().distance(to) < NEAR);
         snapshot.is_at_home(server) && (snapshot.distances.of(server).is_zero() || was_quick())
     }
 
-    /// Waits for the barriers of a hit, and tells whether it is the result of its read.
+    /// Waits for the barriers of a hit, and returns whether the hit is still valid.
     pub(crate) async fn passes(&self, hit: &Hit, deadline: Instant) -> bool {
         let barriers = poll_fn(|cx| self.poll_barriers([hit], cx));
         timeout_at(deadline, barriers).await.is_ok() && self.confirm(hit)
@@ -121,7 +123,7 @@ impl ClientCore {
                 snapshot.suspect(owner);
                 None
             }
-            // The ordinary reads that follow meet the same refusal, and know what to do.
+            // The ordinary reads that follow will get the same refusal, and handle it.
             Ok(_) | Err(_) => None,
         };
         self.with_cache(|cache| cache.note_answer(&sent, changes.as_ref()));

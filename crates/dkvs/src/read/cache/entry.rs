@@ -37,17 +37,17 @@ pub(crate) struct RegisterState {
     pub(crate) value: Option<Value>,
 }
 
-/// The fields keep their order, so that those of a confirmation lie together in memory.
+/// A cached result. `repr(C)` keeps the order of the fields, so that those which confirm a hit are adjacent in memory.
 #[repr(C)]
 pub(super) struct CacheEntry {
-    /// Set once the table no longer has it. Only the holder of the cache's lock uses it.
+    /// Set once the entry has left the table. Only the holder of the cache's lock uses this flag.
     pub(super) is_removed: AtomicBool,
     pub(super) is_register: bool,
     /// When its fill began, by the cache's logical clock.
     pub(super) began: u64,
     /// The earliest expiry of its values.
     pub(super) expires: WallMs,
-    /// The nearest one first.
+    /// The owners that agreed on the result, the nearest first.
     pub(super) owners: SmallVec<[ServerIndex; 8]>,
     pub(super) renew_at: Instant,
     key: OwnedKey,
@@ -55,11 +55,11 @@ pub(super) struct CacheEntry {
     pub(super) hash: KeyHash,
 }
 
-/// An entry that a read has found. It is no result until its barriers have confirmed it.
+/// An entry that a read has found. It may be used only once its barriers have confirmed it.
 pub struct Hit {
     pub(super) entry: Arc<CacheEntry>,
     pub(super) round: u64,
-    /// That of the entry, or an earlier one of the key that was read in a bundle.
+    /// The entry's expiry or, in a bundle, that of the key that was read if it is earlier.
     pub(super) expires: WallMs,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Fill {
 
 struct OwnedKey {
     name: SmallVec<[u8; 24]>,
-    /// `None` for a register.
+    /// The quorum settings of the read. `None` for a register.
     chosen: Option<Chosen>,
 }
 
@@ -98,10 +98,11 @@ impl<'a> CacheKey<'a> {
     }
 }
 
-/// Both copy the bytes, which may be a small part of a message.
+/// Both constructors copy the bytes, so that a small value does not keep a whole message in memory.
 impl Cached {
-    /// `None` if the result is long, or may change with an owner's clock before an expiry that it shows. The parts of
-    /// a value that merges expire one by one, and a wrong clock hides a value only until it is set back.
+    /// Copies a get's result for the cache. `None` if it is long, or if an owner's clock may change it before any
+    /// expiry that it shows: the parts of a value that merges expire one by one, and a value that a wrong clock hides
+    /// reappears when the clock is set back.
     pub(crate) fn of_quorum_key(got: &Got) -> Option<Self> {
         let depends_on_clock = got.is_merged() || got.versions().iter().any(Version::has_expired);
         if depends_on_clock || got.heap_len() > CACHED_LEN_MAX as usize {
@@ -117,7 +118,8 @@ impl Cached {
 }
 
 impl CacheEntry {
-    /// Keys with equal hashes share a place, and so do reads of one key with different quorums.
+    /// Whether the entry belongs to `key`. Keys with equal hashes share a slot, and so do reads of one key with
+    /// different quorums.
     pub(super) fn is_for(&self, key: CacheKey<'_>) -> bool {
         *self.key.name == *key.name() && self.key.chosen.as_ref() == key.chosen()
     }

@@ -1,4 +1,5 @@
-//! A *feed* is what the barriers to one owner have told, from some moment on and without a gap.
+//! A *feed* tracks the changes that one owner has reported in its answers to barriers, from some moment on and without
+//! a gap.
 //!
 //! Several barriers may be under way, so that no read waits for more than one round trip. Their answers may overlap,
 //! and arrive in any order.
@@ -17,18 +18,18 @@ use crate::routing::snapshot::Snapshot;
 const SHORT_CHANGES_MAX: usize = 128;
 
 pub(super) struct Feed {
-    /// By the cache's logical clock.
+    /// When the feed began, by the cache's logical clock.
     began: u64,
     /// All changes up to here are applied. `None` until a barrier is answered.
     cursor: Option<ChangeCursor>,
     /// The latest round that was answered, and the latest that was late.
     passed: u64,
     late: u64,
-    /// The owner's times in the round that has passed.
+    /// The owner's clocks for quorum keys and for registers, as of the round `passed`.
     quorum_time: Option<WallMs>,
     register_time: Option<WallMs>,
     was_long: bool,
-    /// Those that wait for the next barrier.
+    /// Counts the gets that wait for the next barrier, which reports them to the owner.
     gets: CachedGets,
     /// The reads that wait, each with its round.
     waiting: Vec<(u64, Waker)>,
@@ -60,7 +61,7 @@ impl Feed {
         }
     }
 
-    /// Whether it has all changes since this logical time.
+    /// Whether the feed has all changes since this logical time.
     pub(super) fn covers(&self, since: u64) -> bool {
         self.cursor.is_some() && self.began < since
     }
@@ -74,7 +75,8 @@ impl Feed {
         self.late > self.passed
     }
 
-    /// The time by which the owner judges the expiry of this kind of key. `None` if it would not answer for it.
+    /// The time by which the owner judges the expiry of this kind of key. `None` if the owner would not answer reads of
+    /// that kind.
     pub(super) fn time_for(&self, entry: &CacheEntry) -> Option<WallMs> {
         if entry.is_register { self.register_time } else { self.quorum_time }
     }
@@ -107,7 +109,7 @@ impl Feed {
         }
     }
 
-    /// The changes that no other answer has brought. `None` if the answer does not continue this feed.
+    /// The changes in `answer` that no other answer has delivered. `None` if the answer does not continue this feed.
     pub(super) fn unseen_changes<'a>(
         &self,
         sent: &SentBarrier,
@@ -123,7 +125,7 @@ impl Feed {
         Some(changed.get(seen..).unwrap_or_default())
     }
 
-    /// Call it once the answer's changes are applied.
+    /// Advances the feed past an answer, and wakes its reads. Call this once the answer's changes are applied.
     pub(super) fn advance(&mut self, sent: &SentBarrier, answer: &ChangesSince) {
         if self.cursor.is_none_or(|cursor| cursor.count < answer.cursor.count) {
             self.cursor = Some(answer.cursor);
@@ -154,7 +156,7 @@ impl Drop for Feed {
 }
 
 impl SentBarrier {
-    /// The feed that has sent it, unless a new one has begun since.
+    /// The feed that has sent this barrier, unless a new feed has replaced it since.
     pub(super) fn feed_among<'a>(&self, feeds: &'a mut [Feed]) -> Option<&'a mut Feed> {
         feeds.get_mut(self.owner.as_usize()).filter(|feed| feed.began == self.feed_began)
     }

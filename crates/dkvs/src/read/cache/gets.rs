@@ -16,7 +16,7 @@ use crate::read::options::{ReadOptions, ReadOutcome};
 use crate::routing::snapshot::{Chosen, Snapshot};
 
 impl ClientCore {
-    /// `None` if the key needs an ordinary read.
+    /// Answers a get from the cache. `None` if the key needs an ordinary read.
     pub(crate) async fn get_cached(&self, key: &[u8], options: &ReadOptions) -> Option<Got> {
         let hit = self.find_get(key, &options.chosen)?;
         if self.passes(&hit, options.deadline).await { hit.got().cloned() } else { None }
@@ -69,7 +69,8 @@ impl ClientCore {
         }
         let keys: Vec<_> = indices.iter().map(|&index| keys[index].clone()).collect();
         let done = |position: usize, outcome| lock(done)(indices[position], outcome);
-        // Even one key stays a batch, whose owners leave out a long value. The caller has no memory for that.
+        // Even a single key is read as a batch, so that its owners leave out a long value, for which the caller has no
+        // memory budget.
         Box::pin(self.read_keys(snapshot, &keys, true, options, done)).await;
     }
 

@@ -1,22 +1,23 @@
-//! A front end's cache of what quorums have told it.
+//! A front end's cache of the results of quorum reads.
 //!
-//! An owner that has not changed a key would give the same answer again. So the front end asks the owners of an entry
-//! only what they have changed. One such question, a [`barrier`], serves all reads that have arrived
-//! before it leaves, like the read index of Raft (Ongaro 2014, §6.4).
+//! An owner that has not changed a key would give the same answer again. So the front end only asks the owners of an
+//! entry which keys they have changed. One such request, a [`barrier`], serves all reads that have arrived before it is
+//! sent, like the read index of Raft (Ongaro 2014, §6.4).
 //!
 //! ```text
 //!   GET a, GET b ──> cache ──> barrier to A: since 4711? ──> now 4713; changed: b, x
 //!                          └─> barrier to B: since 902?  ──> now 903; changed: b
 //!                    the cache answers for a, and an ordinary read for b
 //! ```
-//! A hit is thus an ordinary read of the same quorum. There is no lease, and no writer waits for a reader.
+//! A hit is thus equivalent to an ordinary read of the same quorum. There is no lease, and no writer waits for a
+//! reader. An ordinary read whose result is to be cached is a *fill*.
 //!
 //! Invariants:
-//! 1. A hit waits for a barrier to each owner of its entry, which has left after the read arrived.
-//! 2. It counts only if the entry is still there afterwards.
-//! 3. An entry counts only if the [`feed`] of each owner has had no gap since before its read left.
+//! 1. A hit waits for a barrier to each owner of its entry. These barriers are sent after the read arrived.
+//! 2. A hit is valid only if its entry is still cached afterwards.
+//! 3. An entry is valid only if the [`feed`] of each owner has had no gap since before the entry's read was sent.
 //! 4. A fill begins with a placeholder. A change of the key removes that too, and the fill is then dropped.
-//! 5. A hit counts only if no owner's time has reached the expiry of its value.
+//! 5. A hit is valid only if no owner's clock has reached the expiry of its value.
 //!
 //! [`ReadCache`] sends nothing: [`barrier`] does that for it. [`gets`] and `register/cached.rs` answer reads from it.
 //! [`payoff`] decides what is worth caching, and no guarantee depends on that.
@@ -48,7 +49,8 @@ use self::payoff::Payoff;
 use self::table::{Content, Table};
 use crate::routing::snapshot::Snapshot;
 
-/// An entry names the owners that were best when it was filled, perhaps far ones during an outage. So it is renewed.
+/// The age at which an entry is read anew. It names the owners that were best when it was filled, perhaps far ones
+/// during an outage.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The settings of a read cache.
@@ -56,7 +58,7 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 pub struct ReadCacheConfig {
     /// Its budget in bytes.
     pub len_max: usize,
-    /// For tests: whether it also caches where that does not pay.
+    /// For tests: whether to cache even where that does not pay.
     pub is_eager: bool,
 }
 
@@ -70,16 +72,16 @@ pub(crate) struct ReadCache {
     table: Table,
     payoff: Payoff,
     snapshot: Arc<Snapshot>,
-    /// One for each server of the snapshot. Empty if the cluster has no barriers yet.
+    /// One feed for each server of the snapshot. Empty if the cluster does not support barriers yet.
     feeds: Vec<Feed>,
     /// A logical clock, which orders the beginnings of fills and of feeds.
     clock: u64,
-    /// The number of the barriers that leave next.
+    /// The number of the next *round*: the barriers that are sent together.
     round: u64,
-    /// Their owners.
+    /// The owners that get a barrier in the next round.
     wanted: Vec<ServerIndex>,
     has_sender: bool,
-    /// When the last barrier was answered. It saves each read a look at the clock.
+    /// When the last barrier was answered. Reads use this as the current time, which saves a call to the clock.
     heard_at: Instant,
     hits: u64,
 }
@@ -126,7 +128,7 @@ impl ReadCache {
         Some(Hit { expires: entry.expires, entry, round: self.round })
     }
 
-    /// Ready once each of the hit's barriers is answered, late or of no use any more.
+    /// Ready once each of the hit's barriers is answered, late or no longer needed.
     pub(crate) fn poll_barriers(&mut self, hit: &Hit, cx: &Context<'_>) -> Poll<()> {
         if !self.is_followed(&hit.entry) {
             return Poll::Ready(());
@@ -138,7 +140,7 @@ impl ReadCache {
         Poll::Ready(())
     }
 
-    /// Whether the hit is the result of its read.
+    /// Whether the hit is still valid, and so is the result of its read.
     pub(crate) fn confirm(&mut self, Hit { entry, round, expires }: &Hit) -> bool {
         if entry.is_removed.load(Ordering::Relaxed)
             || !self.is_followed(entry)
@@ -177,7 +179,7 @@ impl ReadCache {
         if is_usable { Some(entry) } else { None }
     }
 
-    /// Whether barriers tell of all changes since the entry's read.
+    /// Whether the owners' feeds cover all changes since the entry's read.
     fn is_followed(&self, entry: &CacheEntry) -> bool {
         let feed = |owner: &ServerIndex| self.feeds.get(owner.as_usize());
         entry.owners.iter().all(|owner| feed(owner).is_some_and(|feed| feed.covers(entry.began)))
@@ -188,7 +190,7 @@ impl ReadCache {
         self.feeds_of(entry).all(|feed| feed.time_for(entry).is_some_and(|now| now < time))
     }
 
-    /// Only for an entry that [is followed](Self::is_followed).
+    /// The feeds of the entry's owners. The entry must be [followed](Self::is_followed).
     fn feeds_of(&self, entry: &CacheEntry) -> impl Iterator<Item = &Feed> {
         entry.owners.iter().map(|owner| &self.feeds[owner.as_usize()])
     }
@@ -211,20 +213,22 @@ impl ReadCache {
             return false;
         }
         if self.is_active() && self.usable_entry(key).is_some() {
-            // The entry is there, and only this command cannot use it. A pause would cost other keys their hits.
+            // The entry is valid, and only this command cannot use it. Counting a miss could pause the cache, and cost
+            // other keys their hits.
             return false;
         }
         self.payoff.count_miss();
         self.is_active()
     }
 
-    /// Call it before the read leaves, with the snapshot that names its owners.
+    /// Starts a fill. Call this before the read is sent, with the snapshot that names its owners.
     pub(crate) fn begin_fill(&mut self, snapshot: &Snapshot, key: CacheKey<'_>) -> Option<Fill> {
         if !std::ptr::eq(snapshot, &*self.snapshot) || self.feeds.is_empty() {
             return None;
         }
         let hash = key.hash();
-        // Concurrent fills share a placeholder. Otherwise each would void the one before, and a hot key never get in.
+        // Concurrent fills share a placeholder. Otherwise each would invalidate the previous one, and a hot key would
+        // never be cached.
         if let Some(&Content::Placeholder { began }) = self.table.get(hash) {
             return Some(Fill::new(key, hash, began));
         }
@@ -233,7 +237,8 @@ impl ReadCache {
         Some(Fill::new(key, hash, began))
     }
 
-    /// Stores what `owners` have agreed on, unless the key has changed meanwhile. `None` if it cannot be cached.
+    /// Stores what `owners` have agreed on, unless the key has changed meanwhile. `cached` is `None` if the result
+    /// cannot be cached.
     pub(crate) fn end_fill(
         &mut self,
         fill: Fill,
@@ -250,7 +255,7 @@ impl ReadCache {
         let entry = fill.into_entry(owners, cached, Instant::now() + AGE_MAX);
         for &owner in owners {
             if self.feeds.get(owner.as_usize()).is_some_and(|feed| feed.time_for(&entry).is_none()) {
-                // The answer begins its feed, so that a later fill counts.
+                // The answer to this barrier starts the owner's feed, so that a later fill is valid.
                 self.want(owner);
             }
         }
@@ -260,7 +265,7 @@ impl ReadCache {
 
 /// Barriers.
 impl ReadCache {
-    /// Voids all entries: another snapshot may have other owners and quorums.
+    /// Adopts a new snapshot. This invalidates all entries, because it may have other owners and quorums.
     pub(crate) fn follow(&mut self, snapshot: Arc<Snapshot>) {
         let began = self.tick();
         let has_barriers = snapshot.ring.features().speaks(BARRIERS_PROTOCOL);
@@ -284,14 +289,14 @@ impl ReadCache {
         self.wanted.drain(..).map(barrier).collect()
     }
 
-    /// Lets the reads that wait for this barrier go the ordinary way.
+    /// Releases the reads that wait for this late barrier, so that they become ordinary reads.
     pub(crate) fn note_late(&mut self, sent: &SentBarrier) {
         if let Some(feed) = sent.feed_among(&mut self.feeds) {
             feed.note_late(sent);
         }
     }
 
-    /// Those with a late barrier that is still under way.
+    /// The owners with a late barrier that is still in flight.
     pub(crate) fn late_owners(&self) -> impl Iterator<Item = SocketAddr> {
         let feeds = self.snapshot.ring.servers().indices().zip(&self.feeds);
         feeds.filter(|(_, feed)| feed.is_late()).filter_map(|(owner, _)| self.snapshot.address_of(owner).ok())
@@ -303,7 +308,8 @@ impl ReadCache {
         let Some(feed) = sent.feed_among(&mut self.feeds) else { return };
         match answer.and_then(|answer| feed.unseen_changes(sent, answer)) {
             Some(changed) => changed.iter().for_each(|hash| self.table.invalidate(*hash)),
-            // Anything may have changed. A new feed covers no older entry, so those need not be visited.
+            // Anything may have changed. A new feed covers no older entry, so this invalidates the owner's entries
+            // without visiting them.
             None => *feed = Feed::new(now),
         }
         if let Some(answer) = answer {

@@ -5,7 +5,7 @@
 //!
 //! If few reads hit, fills and barriers are wasted. The whole cache then pauses, and tries again later.
 
-/// The debt for a second round trip. At most one in so many reads of a key takes one.
+/// The debt for a second round trip. So at most one in this many reads of a key needs two round trips.
 const PENALTY: u16 = 16;
 
 /// The debt for a value that cannot be cached.
@@ -15,14 +15,14 @@ pub(super) const UNFIT_PENALTY: u16 = 128;
 const DEBT_ALLOWED: u16 = 2 * PENALTY;
 const DEBT_MAX: u16 = 4_096;
 
-/// The cache is judged after so many reads. It pays if enough of them were hits.
+/// The cache is evaluated after each *trial* of this many reads. It pays if enough of them were hits.
 const TRIAL_READS: u32 = 16_384;
 const TRIAL_HITS_MIN: u32 = TRIAL_READS / 4;
 
-/// A pause doubles after each failed trial, up to so many reads.
+/// The longest pause, in reads. A pause doubles after each failed trial.
 const PAUSE_MAX: u32 = 16 * TRIAL_READS;
 
-/// In reads of one key.
+/// A key's penalty for wasted caching, measured in reads of that key.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Debt(u16);
 
@@ -30,10 +30,11 @@ pub(super) struct Debt(u16);
 #[derive(Default)]
 pub(super) struct Payoff {
     is_eager: bool,
-    /// In the present trial.
+    /// The reads and hits of the current trial.
     reads: u32,
     hits: u32,
-    /// In reads. The last pause is 0 after a trial has succeeded.
+    /// The rest of the current pause, and the length of the last one, in reads. `last_pause` is 0 after a successful
+    /// trial.
     pause_left: u32,
     last_pause: u32,
 }
@@ -65,7 +66,8 @@ impl Payoff {
         if self.is_eager { 0 } else { PENALTY }
     }
 
-    /// A second round trip to a far owner costs more than any number of hits save.
+    /// Whether to cache results from far owners. Normally not: a second round trip to a far owner costs more than any
+    /// number of hits save.
     pub(super) fn allows_far_owners(&self) -> bool {
         self.is_eager
     }

@@ -1,4 +1,5 @@
-//! The cache's places, by the hashes of their keys and within a budget of bytes.
+//! The read cache's hash table. It has one slot, a `Place`, for each key's hash, and evicts slots to stay within a
+//! budget of bytes.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -14,10 +15,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::entry::CacheEntry;
 use super::payoff::Debt;
 
-/// The memory of a place in the table, with the allocator's share of its entry.
+/// The memory of one slot, including the allocator's overhead for its entry.
 const PLACE_LEN: usize = 192;
 
-/// The same with a usual entry.
+/// The memory of one slot with a typical entry.
 const USUAL_LEN: usize = 768;
 
 pub(super) struct Table {
@@ -35,7 +36,7 @@ pub(super) enum Content {
     Entry(Arc<CacheEntry>),
 }
 
-/// It outlives its content, to remember the key's debt.
+/// A slot of the table. It outlives its content, to remember the key's debt.
 struct Place {
     content: Content,
     debt: Cell<Debt>,
@@ -55,7 +56,7 @@ impl Table {
         self.places.get(&self.index(hash)).map(|place| &place.content)
     }
 
-    /// Like [`get`](Self::get), for a read that may hit. That counts against the key's debt.
+    /// Like [`get`](Self::get), for a read that may hit. The read repays some of the key's debt.
     pub(super) fn get_for_hit(&self, hash: KeyHash) -> Option<&Arc<CacheEntry>> {
         let place = self.places.get(&self.index(hash))?;
         let Content::Entry(entry) = &place.content else { return None };
@@ -63,7 +64,7 @@ impl Table {
         Some(entry)
     }
 
-    /// May evict any place, also this one.
+    /// Sets a key's content. This may evict any slot, including the key's own.
     pub(super) fn set(&mut self, hash: KeyHash, content: Content) {
         let index = self.index(hash);
         let debt = self.places.peek(&index).map(|place| place.debt.clone()).unwrap_or_default();
@@ -85,7 +86,7 @@ impl Table {
         }
     }
 
-    /// Counts a miss against the key's debt. Returns whether it may be cached.
+    /// Repays some of the key's debt for a miss. Returns whether the key may be cached.
     pub(super) fn repay(&self, hash: KeyHash) -> bool {
         let Some(place) = self.places.peek(&self.index(hash)) else { return true };
         place.debt.update(Debt::after_read);
@@ -97,13 +98,14 @@ impl Table {
         self.gauge.level("read_cache_bytes")
     }
 
-    /// Anyone can compute a key's hash, so it gets a secret seed before it chooses a bucket.
+    /// Rehashes with a secret seed, because anyone can compute a key's hash and could otherwise force collisions.
     fn index(&self, KeyHash(hash): KeyHash) -> u64 {
         xxh3_64_with_seed(&hash.to_le_bytes(), self.seed)
     }
 }
 
-/// However an entry leaves the table, no change can reach it afterwards. Its hits learn that without a second lookup.
+/// Marks the entry as removed, however it leaves the table, because no invalidation can reach it afterwards. Its hits
+/// see the mark without a second lookup.
 impl Drop for Content {
     fn drop(&mut self) {
         if let Self::Entry(entry) = self {

@@ -1,6 +1,6 @@
-//! Uploads a whole bundle: its directory, and before each leaf the collections that it names.
+//! Uploads a whole bundle: its directory, and the collections that each leaf names, which are sent before that leaf.
 //!
-//! All these trees share one pin, so each request keeps everything that was uploaded so far.
+//! All these trees share one pin, so each request renews the pin for everything that was uploaded so far.
 
 use bytes::Bytes;
 use dkvs_commands::transaction::{KeyRecord, describe_bundle, paginate};
@@ -15,8 +15,8 @@ use crate::client::core::ClientCore;
 use crate::error::Error;
 use crate::register::{RegisterCore, rejected};
 
-/// Like an [`Upload`](super::upload::Upload). It takes all keys and then their expiries, in the order of the directory.
-/// Each method fails without a majority of the owners, which ends the upload.
+/// An [`Upload`](super::upload::Upload) for a bundle. Push all keys and then their expiries, in the order of the
+/// directory. Each method fails without a majority of the owners, which ends the upload.
 pub struct BundleUpload {
     client: ClientCore,
     receivers: Receivers,
@@ -25,7 +25,7 @@ pub struct BundleUpload {
     keys: u64,
     /// The collection of the next key.
     collection: Option<TreeBuilder>,
-    /// Pages wait here, so that small trees share their requests.
+    /// Pages that are not sent yet, so that small trees share their requests.
     waiting: Vec<Page>,
     waiting_len: usize,
 }
@@ -54,7 +54,8 @@ impl BundleUpload {
         self.add(batches).await
     }
 
-    /// Adds a key with the elements before it, or else with its flat value.
+    /// Adds a key. Its value consists of the elements pushed since the previous key, or is the flat value in `record`
+    /// if there were none.
     pub async fn push_key(&mut self, name: &[u8], mut record: KeyRecord) -> Result<(), Error> {
         let value = &mut record.value;
         let may_have_pages = value.kind != Kind::STRING || self.client.has_paged_strings();
@@ -67,7 +68,7 @@ impl BundleUpload {
             self.add(batches).await?;
         } else if may_have_pages && value.bytes.len() > PageLimits::default().flat_len_max {
             let (_, pages) = paginate(value, self.client.page_ids()).map_err(rejected)?;
-            // Parents sort before their children.
+            // The order is reversed, because parents sort before their children but must be sent after them.
             self.add(vec![pages.into_values().rev().collect()]).await?;
         }
         self.keys += 1;
@@ -81,7 +82,8 @@ impl BundleUpload {
         self.add(batches).await
     }
 
-    /// Returns the descriptor, which a change may store within ten seconds. It needs a key, or some flags.
+    /// Returns the descriptor, which a change may store within ten seconds. The bundle must have a key, or some
+    /// `flags`.
     pub async fn finish(mut self, flags: EventFlags) -> Result<Bytes, Error> {
         if self.keys == 0 && !flags.is_empty() {
             let batches = self.directory.push(KeyRecord::anchor_entry());
@@ -93,7 +95,7 @@ impl BundleUpload {
         Ok(describe_bundle(root, self.keys, flags).bytes)
     }
 
-    /// Children must come before their parents.
+    /// Queues pages for sending. Children must come before their parents.
     async fn add(&mut self, batches: Vec<Vec<Page>>) -> Result<(), Error> {
         for page in batches.into_iter().flatten() {
             self.waiting_len += page.bytes().len();
@@ -105,7 +107,8 @@ impl BundleUpload {
         Ok(())
     }
 
-    /// An owner takes a page only after its children, so each level needs a request of its own.
+    /// Sends the queued pages. An owner accepts a page only after its children, so each level needs a request of its
+    /// own.
     async fn flush(&mut self) -> Result<(), Error> {
         let mut pages = std::mem::take(&mut self.waiting);
         self.waiting_len = 0;

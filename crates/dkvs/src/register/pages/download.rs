@@ -1,7 +1,7 @@
 //! Reads one version of a collection or a bundle from its first entry to its last, a few pages at a time.
 //!
-//! A bundle gives the entries of its keys, without placeholders and expired keys. The elements of a collection with
-//! pages follow their key. One request takes the pages of many such collections.
+//! For a bundle it yields the entries of the keys, without placeholders and expired keys. The elements of a collection
+//! with pages follow their key. One request fetches the pages of many such collections.
 
 use std::collections::VecDeque;
 
@@ -18,13 +18,14 @@ use super::reader::PageReader;
 use crate::error::Error;
 use crate::register::Versioned;
 
-/// One request asks for the pages among so many of the next pieces.
+/// One request covers at most this many of the next pieces.
 const WINDOW_LEN: usize = 256;
 
-/// Each request renews the pin of the tree. After a pause of ten seconds, the next one may fail.
+/// A download in progress. Each request renews the pin of the tree. After a pause of ten seconds, the next request may
+/// fail.
 #[derive(Debug)]
 pub struct Download {
-    /// Its value is the descriptor.
+    /// The register as it is stored. Its value is the descriptor.
     pub stored: Versioned,
     /// The bytes that the collection would have as one value.
     pub flat_len: usize,
@@ -32,7 +33,7 @@ pub struct Download {
     read_at: WallMs,
     has_elements: bool,
     pin_keeper: Option<PinKeeper>,
-    /// What is left, in its order.
+    /// The parts that are not returned yet, in their order.
     pieces: VecDeque<Piece>,
 }
 
@@ -47,7 +48,7 @@ enum Piece {
 }
 
 impl Download {
-    /// `None` unless the value has pages.
+    /// Begins a download. `None` unless the value has pages.
     #[must_use]
     pub fn of(Opened { slot, version, reader, read_at }: Opened) -> Option<Self> {
         let value = slot.value?;
@@ -64,7 +65,8 @@ impl Download {
         })
     }
 
-    /// Has a thread renew the pins at all owners. The download may then pause for any time, and outlasts an owner.
+    /// Starts a thread that renews the pins at all owners. The download may then pause for any time, and survives the
+    /// failure of an owner.
     #[doc(hidden)]
     #[must_use]
     pub fn with_lasting_pins(mut self) -> Self {
@@ -72,12 +74,12 @@ impl Download {
         self
     }
 
-    /// Lets a bundle give only the entries of its keys.
+    /// Makes the download of a bundle yield only the entries of its keys.
     pub(super) fn without_elements(self) -> Self {
         Self { has_elements: false, ..self }
     }
 
-    /// How many entries a collection gives. `None` unless it has pages.
+    /// How many entries the download of a collection yields. `None` unless the value has pages.
     #[must_use]
     pub fn element_count(value: &Value) -> Option<usize> {
         // The second half of a sorted set repeats the first.
@@ -93,7 +95,7 @@ impl Download {
     /// The next entries, one for each element or key. `None` after the last.
     ///
     /// # Errors
-    /// If no owner gives a page. The next call asks for it again.
+    /// Fails if no owner can supply a page. The next call requests that page again.
     pub async fn next_entries(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         while let Some(Piece::Subtree { .. }) = self.pieces.front() {
             self.fetch_window().await?;
@@ -101,13 +103,13 @@ impl Download {
         Ok(if let Some(Piece::Entries(entries)) = self.pieces.pop_front() { Some(entries) } else { None })
     }
 
-    /// Replaces the first subtrees by what their top pages hold.
+    /// Fetches the top pages of the first subtrees, and replaces these subtrees by the pages' contents.
     async fn fetch_window(&mut self) -> Result<(), Error> {
         let window_len = self.pieces.len().min(WINDOW_LEN);
         let ids: Vec<_> = self.pieces.range(..window_len).filter_map(Piece::id).collect();
         let mut pages = self.first_pages(&ids).await?;
         if pages.is_empty() {
-            // This owner lacks the first. A request for that alone goes on to the other owners.
+            // This owner lacks the first page. A request for that page alone fails over to the other owners.
             pages = self.first_pages(&ids[..1]).await?;
         }
         let mut opened = Vec::new();
@@ -130,7 +132,8 @@ impl Download {
         Ok(())
     }
 
-    /// These pages, up to the first that one answer lacks. Later ones could pile up in memory.
+    /// Fetches these pages in one request. Pages after the first missing one are dropped, because they could pile up in
+    /// memory.
     async fn first_pages(&mut self, ids: &[PageId]) -> Result<PageMap, Error> {
         let pages = self.reader.ask(ids, Bytes::new()).await?;
         let mut pages: PageMap = pages.into_iter().map(|page| (page.id(), page)).collect();

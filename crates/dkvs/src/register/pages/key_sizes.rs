@@ -32,7 +32,7 @@ pub struct KeySize {
 }
 
 impl KeySizes {
-    /// For the register of a bundle.
+    /// Begins to list the keys of a bundle. `opened` must be the bundle's register.
     #[must_use]
     pub fn of(opened: Opened) -> Self {
         let download = Download::of(opened).map(Download::without_elements);
@@ -42,7 +42,7 @@ impl KeySizes {
     /// Some more keys, or `None` after the last.
     ///
     /// # Errors
-    /// If no owner gives a page.
+    /// Fails if no owner can supply a page.
     pub async fn next_keys(&mut self) -> Result<Option<Vec<KeySize>>, Error> {
         let Some(download) = &mut self.download else { return Ok(None) };
         let entries = download.next_entries().await?;
@@ -55,7 +55,7 @@ fn size_in(entry: &Bytes) -> Option<KeySize> {
     let expiry_len = record.encode_expiry(name).map_or(0, |expiry| expiry.len());
     let tree_len = Descriptor::of(&record.value).map_or(0, |descriptor| descriptor.root.len);
     Some(KeySize {
-        // A copy, because a slice would pin the whole page.
+        // The name is copied, because a slice would keep the whole page in memory.
         key: Bytes::copy_from_slice(name),
         kind: record.value.kind,
         len: (entry.len() + expiry_len + tree_len) as u64,

@@ -21,9 +21,9 @@ use crate::error::{Error, OwnerReport, no_server};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LargestCollections {
-    /// At most 100, the largest first. Those up to 4 KiB are not listed.
+    /// At most 100 collections, the largest first. Collections of up to 4 KiB are not listed.
     pub collections: Vec<LargeCollection>,
-    /// The other servers.
+    /// The servers that have not answered.
     pub unanswered: Vec<ServerName>,
 }
 
@@ -45,12 +45,12 @@ impl<S: Socket> Client<S> {
     /// Asks each server for its largest collections. They keep an index, so this scans nothing.
     ///
     /// # Errors
-    /// If no server answers, or some are of an older release.
+    /// Fails if no server answers, or some are of an older release.
     pub async fn largest_collections(&self) -> Result<LargestCollections, Error> {
         self.core.largest_collections().await
     }
 
-    /// Whether the cluster takes collections above 1 MiB, as far as the client knows.
+    /// Whether the cluster accepts collections above 1 MiB, as far as the client knows.
     #[must_use]
     pub fn has_large_collections(&self) -> bool {
         self.core.has_pages()
@@ -92,7 +92,7 @@ impl ClientCore {
     }
 }
 
-/// Of the owners of one collection, the one that tells the largest size counts.
+/// Merges the servers' lists. If the owners of a collection differ, the largest size wins.
 fn merged(mut sizes: Vec<CollectionSize>) -> Vec<LargeCollection> {
     sizes.sort_by_key(|size| Reverse(size.len));
     let mut seen = BTreeSet::new();

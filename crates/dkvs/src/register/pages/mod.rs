@@ -1,12 +1,12 @@
-//! Large collections in the client: reads of one version in several steps, and uploads.
+//! Large collections in the client: reads of one version over several requests, and uploads.
 //!
 //! A large collection is a tree of [pages](dkvs_proto::page), and its register holds only a *descriptor*, which names
-//! the root. Pages never change. So once a descriptor is known to be decided, any owner may give its pages. Owners
-//! sweep away a tree that no register names, so long reads and uploads *pin* theirs, for ten seconds at a time.
+//! the root. Pages never change. So once a descriptor is known to be decided, any owner may serve its pages. Owners
+//! sweep away a tree that no register names, so long reads and uploads *pin* their tree, for ten seconds at a time.
 //!
 //! - [`reader`] fetches the pages that a command needs, or all of them.
-//! - [`download`] reads all entries in their order, and keeps none. [`pin_keeper`] lets that take any time.
-//! - [`upload`] gives a tree to a register's owners, before one change stores its descriptor.
+//! - [`download`] streams all entries in their order. [`pin_keeper`] renews its pins, so that it may take any time.
+//! - [`upload`] sends a tree to a register's owners, before one change stores its descriptor.
 //! - [`bundle_upload`] does that for all trees of a bundle.
 //! - [`largest`] lists the largest collections, and [`key_sizes`] the keys of a bundle.
 
@@ -47,7 +47,7 @@ pub struct Opened {
     pub version: u64,
     /// Fetches its pages.
     pub reader: PageReader,
-    /// The time of the read by a server's clock, or 0 if it has told none.
+    /// The time of the read by a server's clock, or 0 if the server has not reported one.
     pub(crate) read_at: WallMs,
 }
 
@@ -58,7 +58,7 @@ impl Opened {
         self.slot.value.as_ref().and_then(Descriptor::of).map_or(0, |descriptor| descriptor.key_count())
     }
 
-    /// What to run commands on, with the pages of its [reader](PageReader::run).
+    /// The snapshot on which to run commands, with pages from its [reader](PageReader::run).
     #[must_use]
     pub fn snapshot(&self) -> RegisterSnapshot {
         RegisterSnapshot {
@@ -70,15 +70,15 @@ impl Opened {
         }
     }
 
-    /// The result of a read of this version.
+    /// Pairs `result` with this version.
     pub fn with_result<T>(&self, result: T) -> Changed<T> {
         Changed { version: self.version, result }
     }
 }
 
 impl<S: Socket> Register<S> {
-    /// Like [`get`](Self::get), but also for a collection above 1 MiB. It reads one version, while changes go on, and
-    /// needs about four times the collection's size in memory. The timeout applies to each step.
+    /// Like [`get`](Self::get), but also for a collection above 1 MiB. It reads one version while changes continue, and
+    /// needs about four times the collection's size in memory. The timeout applies to each request.
     ///
     /// # Errors
     /// [`RegisterError::Failed`] without a majority of the owners.
@@ -89,25 +89,25 @@ impl<S: Socket> Register<S> {
     /// Reads the value, or the descriptor of a large collection.
     ///
     /// # Errors
-    /// Without a majority of the owners.
+    /// Fails without a majority of the owners.
     #[doc(hidden)]
     pub async fn open(&self) -> Result<Opened, Error> {
         self.core.open().await
     }
 
-    /// Begins to give a new tree to the owners.
+    /// Begins the upload of a new tree to the owners.
     ///
     /// # Errors
-    /// Without a majority of the owners, or if the cluster has no pages yet.
+    /// Fails without a majority of the owners, or if the cluster does not support pages yet.
     #[doc(hidden)]
     pub async fn begin_upload(&self) -> Result<upload::Upload, Error> {
         Box::pin(upload::Upload::begin(&self.core)).await
     }
 
-    /// The same for the register of a bundle.
+    /// Begins the upload of a whole bundle. This must be the bundle's register.
     ///
     /// # Errors
-    /// Without a majority of the owners, or if the cluster has no bundles yet.
+    /// Fails without a majority of the owners, or if the cluster does not support bundles yet.
     #[doc(hidden)]
     pub async fn begin_bundle_upload(&self) -> Result<bundle_upload::BundleUpload, Error> {
         Box::pin(bundle_upload::BundleUpload::begin(&self.core)).await
@@ -175,7 +175,8 @@ impl RegisterCore {
     }
 }
 
-/// Downloads a string with pages. A front end on a small server refuses one beyond its share of the memory.
+/// Downloads a string that is stored in pages. A front end on a small server refuses a string that exceeds its share of
+/// the memory.
 async fn join_chunks(mut download: Download) -> Result<Changed<Reply>, Error> {
     let Versioned { version, expires, .. } = download.stored;
     if download.flat_len > memory::share(Share::StepValue) {

@@ -18,17 +18,18 @@ use tokio::time::{sleep, timeout};
 use crate::client::Client;
 use crate::register::RegisterCore;
 
-/// A server that has just started begins to sweep after a little more than this.
+/// The interval between renewals. It is slightly shorter than the time after which a newly started server begins to
+/// sweep.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
-/// The pins last until this is dropped.
+/// The handle of the renewing thread. The pins are renewed until this is dropped.
 #[derive(Debug)]
 pub(super) struct PinKeeper {
     _stop: oneshot::Sender<()>,
 }
 
 impl PinKeeper {
-    /// If the system refuses a thread, only the download's own requests renew a pin.
+    /// Starts the thread. If that fails, only the download's own requests renew a pin.
     pub(super) fn start(register: &RegisterCore, root: PageId) -> Self {
         let ring = register.client.ring();
         let servers = Vec::from_iter(ring.servers().iter().map(|entry| entry.name.to_string())).join(",");

@@ -29,7 +29,7 @@ use crate::register::{PageMemory, RegisterCore, rejected};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
-/// Owners keep a replaced tree for two seconds. A reader that is older than this has them keep it longer.
+/// A reader that is older than this pins its tree. Without a pin, owners keep a replaced tree for only two seconds.
 const PIN_AFTER: Duration = Duration::from_millis(200);
 
 /// A reader that waits for memory renews its pin this often.
@@ -41,7 +41,8 @@ const FREE_LEN_MAX: usize = 512 << 10;
 /// A reader that keeps more bytes than this is *large*, and bypasses the cache.
 const SMALL_LEN_MAX: usize = 8 << 20;
 
-/// A front end that has not used a bundle for longer fetches only what its commands miss.
+/// A front end prefetches a bundle's new pages only if it knows a root from at most this long before. Otherwise it
+/// fetches only what its commands miss.
 const CATCH_UP_MS_MAX: u64 = 200;
 
 /// How often each owner is asked for the same pages.
@@ -53,9 +54,9 @@ pub struct PageReader {
     pub(super) register: RegisterCore,
     pub(super) root: Option<PageId>,
     fetched: FetchedPages,
-    /// With so many bytes of pages it fetches no more.
+    /// The reader stops fetching once it has this many bytes of pages.
     len_max: usize,
-    /// The memory that it takes before its first fetch. Otherwise any number of readers could each hold a long element.
+    /// The bytes to reserve before the first fetch. Without that, any number of readers could each hold a long element.
     advance_len: usize,
     large_permit: Option<OwnedSemaphorePermit>,
     shares: Vec<Permit>,
@@ -81,14 +82,14 @@ impl PageReader {
         }
     }
 
-    /// Goes on with another version of the collection. Most of the fetched pages will belong to that too.
+    /// Switches to another version of the collection. Most of the fetched pages will belong to that version too.
     pub(in crate::register) fn move_to(&mut self, value: Option<&Value>) {
         self.root = Descriptor::root_of(value);
         self.began = Instant::now();
     }
 
-    /// Runs `code` until it misses no page, and fetches what each run has missed. That ends, because the tree never
-    /// changes and each fetch brings more of it.
+    /// Runs `code` until it misses no page, and fetches what each run has missed. This terminates, because the tree
+    /// never changes and each fetch adds to its pages.
     ///
     /// # Errors
     /// As for [`fetch`](Self::fetch).
@@ -107,7 +108,7 @@ impl PageReader {
         }
     }
 
-    /// The pages that it has fetched. Drop them before the next fetch, or that has to copy them.
+    /// The pages fetched so far. Drop the result before the next fetch, which would otherwise have to copy the map.
     #[must_use]
     pub fn pages(&self) -> Arc<PageMap> {
         self.fetched.pages.clone()
@@ -130,12 +131,13 @@ impl PageReader {
         self.fetched.len > 0
     }
 
-    /// For a caller that bounds its reads by [`fetched_len`](Self::fetched_len), and whose pages nobody else needs.
+    /// Stops using the client's page cache. This is for a caller that bounds its reads by
+    /// [`fetched_len`](Self::fetched_len), and whose pages nobody else needs.
     pub(crate) fn bypass_cache(&mut self) {
         self.bypasses_cache = true;
     }
 
-    /// Lets further fetches fail once it has so many bytes. `None` is the usual limit.
+    /// Makes further fetches fail once the reader has `len_max` bytes. `None` restores the default limit.
     pub(crate) fn set_len_max(&mut self, len_max: Option<usize>) {
         self.len_max = len_max.unwrap_or(usize::MAX).min(memory::share(Share::LargeReader));
     }
@@ -152,7 +154,7 @@ impl PageReader {
     /// Fetches what a run has missed.
     ///
     /// # Errors
-    /// If no owner gives a page, or the pages are too many.
+    /// Fails if no owner can supply a page, or the pages exceed the reader's limit.
     pub fn fetch(&mut self, Miss { ids, mut prefetch }: Miss) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             for ids in ids.chunks(IDS_MAX) {
@@ -220,7 +222,8 @@ impl PageReader {
         Ok(all)
     }
 
-    /// At least one of these pages. Without ids, it only renews the pin.
+    /// Requests these pages from one owner after another, and returns at least one of them. Without ids, it only renews
+    /// the pin.
     pub(in crate::register) async fn ask(
         &mut self,
         ids: &[PageId],
@@ -261,7 +264,7 @@ impl PageReader {
 
     pub(in crate::register) async fn renew_pin(&mut self) -> Result<(), Error> {
         let Some(root) = self.root else { return Ok(()) };
-        // A collection's only leaf may be one long element.
+        // A root that is a leaf is not requested, because it may be one long element.
         let ids = if root.level() == 0 { &[][..] } else { &[root] };
         self.ask(ids, Bytes::new()).await.map(drop)
     }
@@ -276,7 +279,7 @@ impl PageReader {
         Arc::make_mut(&mut self.fetched.pages).extend(pages.into_iter().map(|page| (page.id(), page)));
     }
 
-    /// Waits until it may keep `len` bytes, of which `added_len` are new.
+    /// Waits until the reader may keep `len` bytes, of which `added_len` are new.
     async fn await_memory(&mut self, len: usize, added_len: usize) -> Result<(), Error> {
         if len <= FREE_LEN_MAX || self.large_permit.is_some() {
             return Ok(());
@@ -304,7 +307,7 @@ impl PageReader {
         self.register.client.registers().page_memory.get().filter(|_| !self.bypasses_cache)
     }
 
-    /// The best one first.
+    /// The register's owners, the best one first.
     fn owners(&self, snapshot: &Snapshot) -> Vec<ServerIndex> {
         let local = self.register.client.local_servers(snapshot);
         let mut owners = snapshot.ring.group(partition_of(&self.register.name)).owners.to_vec();
@@ -320,13 +323,13 @@ impl PageReader {
 
 /// The mean length of a collection's elements, if that is more than a flat value may have.
 fn long_element_len(value: &Value) -> Option<usize> {
-    // A bundle has one transaction at a time.
+    // A bundle needs no such reservation of memory, because it has only one transaction at a time.
     let root = Descriptor::of(value).filter(|_| value.kind != Kind::BUNDLE)?.root;
     root.len.checked_div(root.count).filter(|len| *len > VALUE_LEN_MAX)
 }
 
 impl RegisterCore {
-    /// Sends a request about pages. It takes the link, since it or its answer is too long for a datagram.
+    /// Sends a request about pages. It uses the TCP link, because the request or its answer is too long for a datagram.
     pub(super) async fn call_owner(
         &self,
         snapshot: &Snapshot,

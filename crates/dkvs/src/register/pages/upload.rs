@@ -1,4 +1,4 @@
-//! Gives a whole tree to a majority of a register's owners, children first.
+//! Uploads a whole tree to a majority of a register's owners, children first.
 //!
 //! No state names the pages yet, so an upload changes nothing, and holds up no command. If its descriptor is never
 //! stored, the owners sweep it away. An owner that drops out pulls the tree later.
@@ -42,10 +42,10 @@ pub(crate) struct Receivers {
     register: RegisterCore,
     snapshot: Arc<Snapshot>,
     owners: Vec<ServerIndex>,
-    /// Why the others have dropped out.
+    /// The reasons why the other owners have dropped out.
     reports: Vec<(ServerName, OwnerReport)>,
     start: Instant,
-    /// Decides whether a nearly full disk takes the next pages.
+    /// The kind of write, which decides whether a nearly full disk accepts the next pages.
     pub(in crate::register) effect: Effect,
 }
 
@@ -54,7 +54,7 @@ pub(crate) enum UploadSource<'a> {
     Memory(PageMap),
     /// The owners of another register.
     Owners(&'a mut PageReader),
-    /// The same, without the subtrees of the pages in the set. It adds the others to the set.
+    /// Like `Owners`, but skips the subtrees of the pages in the set, and adds the pages that it copies to the set.
     Rest(&'a mut PageReader, &'a mut BTreeSet<PageId>),
 }
 
@@ -72,7 +72,7 @@ impl Upload {
     /// Adds the next entry, in the order of the tree.
     ///
     /// # Errors
-    /// Without a majority of the owners. The upload cannot go on then.
+    /// Fails without a majority of the owners, which ends the upload.
     pub async fn push(&mut self, entry: Vec<u8>) -> Result<(), Error> {
         for pages in self.builder.push(entry) {
             self.receivers.write(self.pin, pages).await?;
@@ -83,7 +83,7 @@ impl Upload {
     /// Returns the descriptor, which a change may store within ten seconds.
     ///
     /// # Errors
-    /// Without a majority of the owners, or without entries.
+    /// Fails without a majority of the owners, or if no entry was pushed.
     pub async fn finish(mut self, kind: Kind) -> Result<Bytes, Error> {
         let (descriptor, batches) =
             self.builder.finish(kind).ok_or_else(|| rejected(CommandError::Malformed))?;
@@ -204,7 +204,7 @@ impl RegisterCore {
         Box::pin(async move { Receivers::of(self).await?.write_tree(root, source).await })
     }
 
-    /// Fails unless the cluster has pages.
+    /// Ids for new pages. Fails unless the cluster supports pages.
     async fn new_page_ids(&self) -> Result<PageIds, Error> {
         self.client.with_pages(Instant::now() + self.timeout).await?;
         Ok(self.client.page_ids())
@@ -255,7 +255,7 @@ impl UploadSource<'_> {
     }
 }
 
-/// The first of these pages, as many as one request takes.
+/// Removes and returns the first of these pages, as many as fit one request.
 fn take_some(all: &mut PageMap, ids: &[PageId]) -> Vec<Page> {
     let mut len = 0;
     let take = |id| {

@@ -24,15 +24,15 @@ use crate::register::shared::ProposerHint;
 /// The request that stores the result of a run.
 pub(super) struct Commit {
     action: Action,
-    /// Whether the proposer may well lack pages that it names: those of a guess, or of an upload.
+    /// Whether the commit names pages that the proposer may lack: those of a guess, or of an upload.
     may_lack_pages: bool,
     /// The register keeps the commit in its list of changes for as long as this exists.
     _waiting: Option<PendingChange>,
 }
 
 impl Transaction {
-    /// Ends a run, and stores its slot if that is changed. Returns the register's version if the run counts, and `None`
-    /// if it has to be repeated.
+    /// Ends a run, and commits its slot if that has changed. Returns the register's version if the run has taken
+    /// effect, and `None` if it has to be repeated.
     ///
     /// # Errors
     /// [`Error::Unknown`] if the run may still take effect. After other errors nothing was done.
@@ -57,7 +57,8 @@ impl Transaction {
         })
     }
 
-    /// Sends an undecided commit again, with a new timeout. It counts once. The result is as for [`end`](Self::end).
+    /// Resends an undecided commit, with a new timeout. It takes effect at most once. The result is as for
+    /// [`end`](Self::end).
     ///
     /// # Errors
     /// [`Error::Unknown`] if the outcome is still unknown.
@@ -66,7 +67,8 @@ impl Transaction {
             let mut commit =
                 self.undecided.take().ok_or_else(|| Error::Usage("no commit is undecided".into()))?;
             commit.action.mark_repeated();
-            // It takes no place in the window, which a long outage of some keys would otherwise fill.
+            // A repeated commit holds no slot in the write window, which a long outage of some keys would otherwise
+            // fill.
             self.permit = None;
             self.start = Instant::now();
             self.forecast = Forecast::default();
@@ -74,7 +76,7 @@ impl Transaction {
         })
     }
 
-    /// Prepares the next run: it reserves the register, for longer than this one has.
+    /// Prepares the run after a conflict: it will reserve the register, and for longer than this run did.
     fn note_conflict(&mut self, run: TransactionRun, run_time: Duration) {
         self.previous_reader = run.reader;
         let run_ms = run_time.as_millis().try_into().unwrap_or(u16::MAX);
@@ -113,7 +115,7 @@ impl Transaction {
 
     /// Returns the version that the run has read, or `None` if it ran on a guess.
     async fn end_unchanged(&mut self, run: TransactionRun) -> Option<u64> {
-        // Nothing has checked a guess.
+        // A run on a guess is invalid, because nothing has verified the guess.
         run.timekeeper?;
         self.release(&run).await;
         self.forecast = Forecast::default();
@@ -146,7 +148,7 @@ impl Transaction {
             None => client.commit_stamp(&self.register.name),
         };
         let command = self.encode_commit(run, command);
-        // Each attempt says whether it goes to the timekeeper.
+        // `has_your_time` is a placeholder: each attempt sets it according to whether it goes to the timekeeper.
         let action = if let Some(effect) = effect
             && client.snapshot().ring.features().speaks(EFFECTS_PROTOCOL)
         {
@@ -162,8 +164,8 @@ impl Transaction {
         self.send_commit(commit, is_batched, run.timekeeper).await
     }
 
-    /// A huge page commit is copied several times on its way, so its run frees what it can. After a conflict it keeps
-    /// the fetched pages, since a further run has to fit a reservation.
+    /// Encodes a commit. A huge page commit is copied several times on its way, so the run frees what it can. After a
+    /// conflict it keeps the fetched pages, because a further run has to finish within a reservation.
     fn encode_commit(&self, run: &mut TransactionRun, command: &mut Command) -> Bytes {
         let encoded = command.encode();
         if let Command::Graft(page_commit) = command
@@ -195,7 +197,8 @@ impl Transaction {
         }
         if let Reply::Error(error) = stored.reply()? {
             if may_lack_pages && error == CommandError::Malformed {
-                // The proposer has flattened the guessed tree, or the upload has not outlasted an outage.
+                // The proposer has flattened the guessed tree, or the uploaded pages were swept during an outage. Both
+                // call for another run.
                 return Ok(None);
             }
             return Err(rejected(error));

@@ -2,7 +2,7 @@
 
 use dkvs_core::register::Value;
 
-/// What one transaction tells the next one on its register. It affects only the speed.
+/// Advice from one transaction to the next on the same register. It affects only speed.
 #[derive(Clone, Debug, Default)]
 pub struct Forecast {
     /// The version that this client has written last.
@@ -15,15 +15,15 @@ pub(super) enum SnapshotSource {
     #[default]
     Read,
     Reservation,
-    /// The value that has the written version.
+    /// Assume that the register still has this value, which was written as the version `written`.
     Guess(Option<Value>),
 }
 
 impl Forecast {
-    /// Begins with a reservation, for a transaction that other writers keep from its commit.
+    /// Begins with a reservation, for a transaction that is likely to conflict with other writers.
     pub const CONTENDED: Self = Self { written: None, source: SnapshotSource::Reservation };
 
-    /// Whether it has nothing to tell.
+    /// Whether the forecast has no advice.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.written.is_none() && matches!(self.source, SnapshotSource::Read)

@@ -1,8 +1,8 @@
 //! What a [transaction](super) needs from the owners while it runs for seconds or minutes.
 //!
-//! It renews its reservation, so that other writers wait. It fetches and uploads pages as its run asks, and renews
-//! their pins. None of this is needed for safety. If the reservation lapses, the commit meets a conflict. If a pin
-//! does, the owners refuse the pages above those that they have swept.
+//! Such a transaction renews its reservation, so that other writers wait. It fetches and uploads pages as its run
+//! requests, and renews their pins. None of this is needed for safety. If the reservation expires, the commit fails
+//! with a conflict. If a pin expires, the owners refuse the parents of the pages that they have swept.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ use crate::register::{RegisterCore, nonsense};
 /// If this client dies, other writers wait this long. A proposer allows no more.
 const LONG_HOLD_MS: u16 = 2_000;
 
-/// The pause between renewals is so short that several in a row may fail.
+/// The pause between renewals of the reservation. It is short enough that several in a row may fail.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
 
 /// The pause between renewals of pins. Owners keep a pin for ten seconds.
@@ -35,10 +35,11 @@ const PIN_PAUSE: Duration = Duration::from_secs(1);
 /// The state of one long run.
 pub(super) struct LongRunState {
     register: RegisterCore,
-    /// The owners that take the uploads, and the id of their pin, which is no page's. The first upload sets them.
+    /// The owners that receive the uploads, and the id of their pin, which no page has. The first upload sets both.
     upload: Option<(Receivers, PageId)>,
     pinned_at: Instant,
-    /// The task that renews the reservation. It ends when this is dropped, or once another writer has got through.
+    /// Keeps alive the task that renews the reservation. The task ends when this is dropped, or once another writer has
+    /// changed the register.
     renewals: Option<oneshot::Sender<()>>,
 }
 
@@ -46,7 +47,7 @@ impl Transaction {
     /// The pages on which a long run begins.
     ///
     /// # Errors
-    /// Unless this is a long step that has read.
+    /// Fails unless this is a long step that has read its snapshot.
     pub fn long_pages(&mut self) -> Result<RunPages, Error> {
         Ok(self.long_step()?.1.run_pages())
     }
@@ -54,16 +55,17 @@ impl Transaction {
     /// Fetches or uploads pages for a long run.
     ///
     /// # Errors
-    /// Without the owners. Nothing was done.
+    /// Fails if the owners are unavailable. Nothing was done.
     pub async fn serve(&mut self, request: PageRequest) -> Result<Vec<Page>, Error> {
         let (long_step, reader) = self.long_step()?;
         long_step.serve(request, reader).await
     }
 
-    /// Keeps the pages of a long run. Returns `false` if the register has changed, so that it needs a new snapshot.
+    /// Renews the pins of a long run. Returns `false` if the register has changed, so that the run needs a new
+    /// snapshot.
     ///
     /// # Errors
-    /// Without the owners. Nothing was done.
+    /// Fails if the owners are unavailable. Nothing was done.
     pub async fn keep_alive(&mut self) -> Result<bool, Error> {
         self.start = Instant::now();
         let (long_step, reader) = self.long_step()?;
@@ -112,7 +114,7 @@ impl LongRunState {
         });
     }
 
-    /// Whether the register has changed, so that the run is in vain.
+    /// Whether the register has changed, so that the run cannot commit.
     fn is_outdated(&self) -> bool {
         self.renewals.as_ref().is_some_and(oneshot::Sender::is_closed)
     }
@@ -135,7 +137,7 @@ impl LongRunState {
         receivers.write(root.unwrap_or(*pin), pages).await.map(|()| Vec::new())
     }
 
-    /// Keeps the snapshot and the uploaded pages from the sweep, if that is due.
+    /// Renews the pins of the snapshot and of the uploaded pages, if that is due.
     async fn renew_pins(&mut self, reader: &mut PageReader) -> Result<(), Error> {
         if self.pinned_at.elapsed() < PIN_PAUSE {
             return Ok(());

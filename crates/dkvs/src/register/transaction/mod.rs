@@ -5,8 +5,8 @@
 //!     ^                    └─ changed ────> commit, if the register still has that version ──> done
 //!     └───────────────────────────────────────── otherwise ──┘
 //! ```
-//! The result stays in the client until the commit is decided, so results of any length count once. The copy, a
-//! [`RegisterSnapshot`](snapshot::RegisterSnapshot), comes from one of three sources:
+//! The result stays in the client until the commit is decided, so a transaction takes effect only once, however long
+//! its result. The copy, a [`RegisterSnapshot`](snapshot::RegisterSnapshot), comes from one of three sources:
 //!
 //! | source | costs | when |
 //! |---|---|---|
@@ -24,9 +24,10 @@
 //! # Invariants
 //! - A snapshot has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
 //!   client's own time.
-//! - A run that changes nothing counts as of that moment, and so never on a guess.
-//! - A run that changes the value counts as of its commit, which proves that the snapshot was still current.
-//! - The proposer ends an expiry without grace only if it told the time from which that counts.
+//! - A run that changes nothing takes effect at that moment. So it is never valid on a guess.
+//! - A run that changes the value takes effect at its commit, which proves that the snapshot was still current.
+//! - The proposer applies an expiry without a grace period only if the expiry is based on a time that it reported
+//!   itself.
 
 mod commit;
 pub(super) mod forecast;
@@ -57,8 +58,8 @@ use crate::routing::window::WindowPermit;
 /// How long the first reservation lasts. Each conflict doubles it, to at least twice the time of the run.
 const HOLD_MS: u16 = 100;
 
-/// A transaction under way. Call [`read`](Self::read), [`run`](Self::run) and [`end`](Self::end) in turn, until `end`
-/// returns a version.
+/// A transaction under way. Call [`read`](Self::read), [`run`](Self::run) and [`end`](Self::end) in that order, and
+/// repeat until `end` returns a version.
 pub struct Transaction {
     register: RegisterCore,
     rules: &'static StepRules,
@@ -72,7 +73,7 @@ pub struct Transaction {
     hold_ms: u16,
     /// How many runs have ended or were given up.
     runs: usize,
-    /// The place in the window of writes, which the first reservation or commit takes.
+    /// The slot in the write window. The first reservation or commit acquires it.
     permit: Option<WindowPermit>,
     run: Option<TransactionRun>,
     /// The reader of a run that met a conflict, kept for the pages that it has fetched.
@@ -86,7 +87,7 @@ struct TransactionRun {
     /// The version of the snapshot.
     version: u64,
     began: Instant,
-    /// The owner that has told the value and the time. A guess has none.
+    /// The owner that has supplied the value and the time. `None` for a guess.
     timekeeper: Option<ProposerHint>,
     reservation: Option<Reservation>,
     /// Fetches the snapshot's pages. A cluster without pages needs none.
@@ -97,9 +98,9 @@ struct TransactionRun {
 /// A reservation that the proposer has granted.
 struct Reservation {
     reserved: Executed,
-    /// The commit has the same id, and so skips the proposer's queue.
+    /// The reservation's stamp. The commit has the same id, and so skips the proposer's queue.
     stamp: Stamp,
-    /// The commit takes this over, because it has the same stamp.
+    /// Keeps the stamp unacknowledged. The commit takes this over, because it has the same stamp.
     waiting: Option<PendingChange>,
 }
 
@@ -152,7 +153,7 @@ impl Transaction {
     /// Runs `code` on the present snapshot until it misses no page. Returns `None` if the caller has to read again.
     ///
     /// # Errors
-    /// If no owner gives the pages. Nothing was done.
+    /// Fails if no owner can supply the pages. Nothing was done.
     pub async fn run<T, F: Future<Output = Result<T, Miss>>>(
         &mut self,
         mut code: impl FnMut(Option<RunPages>) -> F,
@@ -174,7 +175,7 @@ impl Transaction {
         }
     }
 
-    /// Lets the runs fail once they have fetched so many bytes of pages.
+    /// Makes the runs fail once they have fetched `len_max` bytes of pages.
     pub fn set_fetched_len_max(&mut self, len_max: Option<usize>) {
         if let Some(reader) = self.run.as_mut().and_then(|run| run.reader.as_mut()) {
             reader.set_len_max(len_max);
@@ -201,7 +202,8 @@ impl Transaction {
         executed.inspect_err(|error| self.permit.iter_mut().for_each(|permit| permit.failed(error)))
     }
 
-    /// Takes a place in the window of writes, unless it has one. Returns whether other writes were under way.
+    /// Acquires a slot in the write window, unless the transaction has one. Returns whether other writes were in
+    /// flight.
     async fn enter_window(&mut self) -> Result<bool, Error> {
         let RegisterCore { client, timeout, .. } = &self.register;
         let permit = match self.permit.take() {

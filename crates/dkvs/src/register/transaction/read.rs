@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::register::pages::reader::PageReader;
 use crate::register::{RegisterCore, nonsense};
 
-/// What a source of snapshots gives: the value, its time, and the run that begins on them.
+/// A snapshot as its source returns it: the value, its time, and the run that begins on them.
 struct Taken {
     value: Option<Value>,
     clock: Reading,
@@ -25,7 +25,7 @@ impl Transaction {
     /// Takes a snapshot. A large collection comes as its descriptor.
     ///
     /// # Errors
-    /// Without a majority of the owners. Nothing was done.
+    /// Fails without a majority of the owners. Nothing was done.
     pub fn read(&mut self) -> BoxFuture<'_, Result<RegisterSnapshot, Error>> {
         Box::pin(async move {
             self.register.check()?;

@@ -19,7 +19,7 @@ pub struct RegisterSnapshot {
     pub version: u64,
     /// Whether it is a guess. The caller must then throw away a run that has used the slot's time.
     pub is_guess: bool,
-    /// The reading that the slot's time comes from. A bundle needs it, because its keys expire in its transactions.
+    /// The clock reading that the slot's time comes from. A bundle needs it, because its transactions expire its keys.
     pub clock: Reading,
     /// Whether the register is a bundle.
     pub is_bundle: bool,
@@ -47,8 +47,8 @@ pub(super) fn with_clock(reply: Reply) -> Result<(Option<Value>, Reading), Error
     Ok((value, Reading::anonymous(now)))
 }
 
-/// Whether the proposer stores this value as it is. Without a page commit, only the proposer knows the ids of new
-/// pages.
+/// Whether the proposer stores this value unchanged, without splitting it into pages. Otherwise the client cannot guess
+/// it: without a page commit, only the proposer knows the ids of the new pages.
 pub(super) fn stays_whole(value: &Value) -> bool {
     value.kind == Kind::STRING
         || (Descriptor::of(value).is_none() && value.bytes.len() <= PageLimits::default().flat_len_max)

@@ -11,7 +11,7 @@ use super::TransactionRun;
 use super::long_step::{LongRunState, long_reservation};
 use crate::register::RegisterCore;
 
-/// The timeout bounds the wait for the cluster, so it leaves out the time of this many short runs.
+/// The time of this many short runs is not charged to the timeout, which should bound only the wait for the cluster.
 const UNTIMED_RUNS: usize = 3;
 
 /// How one kind of step reserves its register, runs and commits.
