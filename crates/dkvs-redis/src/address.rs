@@ -1,4 +1,4 @@
-//! The address that Sentinel clients and other front ends are told.
+//! The address that a front end announces to Sentinel clients and to other front ends.
 
 use std::net::SocketAddr;
 

@@ -22,11 +22,11 @@ pub(crate) const DEFAULT_USER: &str = "default";
 /// Time allowed for a client to finish a partial request, to read its replies, or to authenticate.
 const STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Ids begin below this, so that they fit 32 bits for long.
+/// The upper bound of the random first id. It is low enough that ids fit 32 bits for a long time.
 const FIRST_ID_END: u64 = 1 << 30;
 
 pub(crate) struct Clients {
-    /// The ids follow this one.
+    /// The number from which connection ids count up.
     id_base: u64,
     open: Mutex<Open>,
     accepted: AtomicU64,
@@ -37,9 +37,10 @@ pub(crate) struct Clients {
 #[derive(Default)]
 struct Open {
     present: BTreeMap<u64, Arc<Client>>,
-    /// Their clients have left while commands waited. Each keeps its place until a new client needs it.
+    /// Connections whose clients disconnected while commands were waiting. Each counts against the connection limit
+    /// until a new client needs its slot.
     left: BTreeMap<u64, Arc<Client>>,
-    /// They have lost their places, and finish their writes.
+    /// Connections from `left` that lost their slots to new clients, and are still finishing their writes.
     displaced: BTreeMap<u64, Arc<Client>>,
 }
 
@@ -48,12 +49,12 @@ pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) address: SocketAddr,
     pub(crate) local: SocketAddr,
-    /// The front end's address, as Sentinel tells it to this client.
+    /// The front end's address, as `SENTINEL` reports it to this client.
     pub(crate) announced: Address,
     since: Instant,
     /// Cancelled to close the connection at once.
     pub(crate) closed: CancellationToken,
-    /// Cancelled when a new client takes its place.
+    /// Cancelled when a new client takes over this connection's slot.
     pub(crate) displaced: CancellationToken,
     pub(crate) invalidations: Invalidations,
     about: Mutex<About>,
@@ -79,7 +80,7 @@ pub(crate) struct About {
     pub(crate) queued: Option<usize>,
     /// The numbers of channels, patterns and shard channels.
     pub(crate) subscriptions: [usize; 3],
-    /// While it tracks, the id of the connection that gets its invalidations, or else 0.
+    /// Set while tracking is on: the id of the connection that receives the invalidations, or 0 without a redirect.
     pub(crate) redirect: Option<u64>,
     pub(crate) state: Activity,
     /// When `state` was last set.
@@ -98,7 +99,7 @@ pub(crate) enum Activity {
 }
 
 impl Clients {
-    /// With a `random` number, the ids of different front ends hardly ever meet.
+    /// Ids count up from `random`, so that those of different front ends rarely collide.
     pub(crate) fn new(random: u64) -> Self {
         let (open, accepted, rejected) = Default::default();
         Self { id_base: random % FIRST_ID_END, open, accepted, rejected }
@@ -149,7 +150,7 @@ impl Clients {
         Some(client)
     }
 
-    /// Notes that a client sends no more, although its commands have not ended.
+    /// Records that a client has disconnected while its commands are still running.
     pub(crate) fn note_left(&self, client: &Client) {
         let mut open = lock(&self.open);
         if let Some(client) = open.present.remove(&client.id) {
@@ -164,7 +165,7 @@ impl Clients {
         }
     }
 
-    /// The clients that have not left.
+    /// The clients that are still connected.
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
         lock(&self.open).present.values().cloned().collect()
     }
@@ -182,7 +183,7 @@ impl Clients {
         self.accepted.load(Ordering::Relaxed)
     }
 
-    /// The number of connections that the limit has kept out.
+    /// The number of connections that the connection limit has rejected.
     pub(crate) fn rejected(&self) -> u64 {
         self.rejected.load(Ordering::Relaxed)
     }
@@ -212,7 +213,7 @@ impl Clients {
                 Activity::Busy => None,
             };
             if let Some(max) = max.filter(|max| changed.elapsed() > *max) {
-                // The client would take an error for the reply to its next request, so only the log has the reason.
+                // The client would mistake an error for the reply to its next request, so the reason is only logged.
                 tracing::info!(
                     client = %client.address,
                     limit = ?max,
@@ -225,7 +226,7 @@ impl Clients {
 }
 
 impl Open {
-    /// Frees the place of a client that has left. Returns whether there was one.
+    /// Frees the slot of the oldest disconnected client. Returns whether there was such a client.
     fn displace_oldest(&mut self) -> bool {
         let Some((id, oldest)) = self.left.pop_first() else { return false };
         oldest.displaced.cancel();
@@ -243,12 +244,12 @@ impl About {
         self.subscriptions != [0; 3]
     }
 
-    /// Whether the client can tell a message that it has not asked for from a reply.
+    /// Whether the client can distinguish a push message from a reply.
     pub(crate) fn takes_pushes(&self) -> bool {
         self.version == 3 || self.is_subscriber()
     }
 
-    /// Its [`redirect`](Self::redirect), as Redis reports it.
+    /// The [`redirect`](Self::redirect) as Redis reports it: -1 while tracking is off.
     pub(crate) fn redirect_number(&self) -> i64 {
         self.redirect.map_or(-1, u64::cast_signed)
     }

@@ -1,4 +1,4 @@
-//! What `INFO` tells of commands: the calls and the time of each, and the keys that reads have found.
+//! Statistics for `INFO`: the calls and total time of each command, and the hits and misses of reads.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -9,9 +9,9 @@ use dkvs_metrics::to_f64;
 use dkvs_proto::message::refused::RefusalReason;
 use rustc_hash::FxHashMap;
 
-/// All threads of a front end share it.
+/// The counters of one front end, shared by all its threads.
 pub(crate) struct CommandStats {
-    /// By the command's name in the table.
+    /// The counters of each command, by its name in the command table.
     calls: FxHashMap<&'static str, Calls>,
     hits: AtomicU64,
     misses: AtomicU64,
@@ -23,21 +23,21 @@ struct Calls {
     total_ns: AtomicU64,
 }
 
-/// As in Redis, a key counts each time that a command names it.
+/// Keyspace hits and misses. As in Redis, a key is counted each time that a command names it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct KeyLookups {
     pub(crate) hits: u64,
     pub(crate) misses: u64,
 }
 
-/// The commands of one run of a script. A script may run several times, and only one run counts. So each run keeps
-/// its own numbers until it has its reply.
+/// The commands of one run of a script. A script may run several times, and all runs but the last are discarded. So
+/// each run keeps its own numbers, which are added to the totals with its reply.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ScriptCalls {
-    /// By the command's name in the table.
+    /// The calls of each command, by its name in the command table.
     counts: BTreeMap<&'static str, u64>,
     lookups: KeyLookups,
-    /// Why a command was refused, if the script has caught that error. Its reply then does not tell.
+    /// The reason for a refusal whose error the script caught, so that the script's reply does not show it.
     pub(crate) caught_refusal: Option<RefusalReason>,
 }
 
@@ -54,7 +54,7 @@ impl CommandStats {
         Self { calls, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 
-    /// `took` is the time by which the slow log judges the call.
+    /// Records one call. `took` is the same duration that the slow log uses.
     pub(crate) fn count(&self, name: &str, took: Duration) {
         if let Some(calls) = self.calls.get(name) {
             calls.count.fetch_add(1, Ordering::Relaxed);

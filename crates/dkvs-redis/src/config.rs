@@ -1,4 +1,4 @@
-//! The settings.
+//! The settings of the Redis front end, and the handles that it shares with the servers of its process.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -16,7 +16,7 @@ use crate::peers::inbox::Inbox;
 /// The settings of the Redis front end.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The most connections at the same time.
+    /// The maximum number of open connections.
     pub connections_max: usize,
     /// After this time without a request, a connection is closed. `None` for never.
     pub idle_max: Option<Duration>,
@@ -32,19 +32,19 @@ pub struct Config {
     pub flush: bool,
     /// The mode that database 0 must have. `None` follows the cluster.
     pub db0: Option<Db0>,
-    /// Patterns of the quorum keys that take commands for counters and collections.
+    /// Glob patterns of the quorum keys that merge, and so accept commands for counters and collections.
     pub merge_keys: Vec<String>,
-    /// The servers' caches. The front end evicts from the bundles among them.
+    /// The servers' eviction settings. The front end itself evicts keys from the bundles that they name as caches.
     pub eviction: Eviction,
-    /// Where the servers of this process and the front end count what they evict.
+    /// The count of evicted keys, shared by the front end and the servers of this process.
     pub evicted_keys: Arc<AtomicU64>,
     /// The name by which Sentinel clients ask for the master.
     pub master_name: String,
-    /// The address that Sentinel clients are given. `None` for the one at which each has reached the front end.
+    /// The address to announce to Sentinel clients. `None` announces the address to which each client has connected.
     pub announce: Option<Address>,
-    /// Where the server of this process leaves the requests of other front ends.
+    /// The queue through which the server of this process delivers the requests of other front ends.
     pub inbox: Inbox,
-    /// Where the front end counts its requests and connections.
+    /// The front end's counts of requests and connections.
     pub metrics: Arc<Metrics>,
 }
 

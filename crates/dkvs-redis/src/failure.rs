@@ -1,7 +1,7 @@
 //! Redis error replies.
 //!
-//! Each failure gets its [kind](FailureKind) where it is made. Rollbacks, retries and metrics follow from that, and
-//! never from the text, which may quote keys or come from a script.
+//! Each failure is given its [kind](FailureKind) where it is created. Rollbacks, retries and metrics depend on the
+//! kind, and never on the text, which may quote keys or come from a script.
 //!
 //! Client libraries act on the first word, and many retry automatically after `TRYAGAIN` or `CLUSTERDOWN`. A write with
 //! an unknown outcome therefore starts with `UNKNOWN`, which no library retries: the application decides.
@@ -23,32 +23,32 @@ const OVERSIZED: [CommandError; 3] =
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Failure {
     kind: FailureKind,
-    /// Its first word is the error code.
+    /// The error text, whose first word is the error code.
     text: Cow<'static, str>,
 }
 
-/// Why a command has failed. Only after `Unknown` may it have written anything.
+/// Why a command has failed. Only a command that fails with `Unknown` may have written anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FailureKind {
     /// The command is wrong, or does not fit the value. As in Redis, its script or transaction may go on.
     Invalid,
-    /// Redis would have done it. Many libraries swallow errors, so these are counted and logged.
+    /// Redis would have run the command. Many libraries swallow errors, so refusals are counted and logged.
     Refused(RefusalReason),
-    /// A limit of a short step, which a long one may not have.
+    /// The command exceeded a limit of a short step, and may succeed as a long step.
     Oversized,
-    /// A run has given up for lack of pages. Its batch runs again with them, so no client sees this.
+    /// A run was aborted because pages were not cached. Its batch runs again with them, so no client sees this error.
     PageMiss,
-    /// A long step holds its register, and it may succeed afterwards.
+    /// A long step holds the command's register. The command may succeed after that step ends.
     Held,
     /// A bundle has no space. The metrics count that among the limits, but its reply is the `OOM` of a full Redis.
     BundleFull,
-    /// A disk is full, or a budget of memory that all clients share.
+    /// A disk is full, or a memory budget that all clients share is exhausted.
     NoSpace,
-    /// Other clients have changed its keys faster than it could run.
+    /// Other clients changed the command's keys faster than it could commit.
     Conflict,
-    /// Servers are away or overloaded.
+    /// Servers are unreachable or overloaded.
     Unavailable,
-    /// It may take effect now, later or never.
+    /// The write may take effect now, later or never.
     Unknown,
 }
 
@@ -75,7 +75,7 @@ impl Failure {
         Self { kind, text: Cow::Borrowed(text) }
     }
 
-    /// Likewise, for a text that varies.
+    /// Like [`of`](Self::of), for a text that is built at run time.
     pub(crate) fn new(kind: FailureKind, text: String) -> Self {
         Self { kind, text: text.into() }
     }
@@ -90,17 +90,17 @@ impl Failure {
         Self::new(FailureKind::Invalid, format!("ERR {text}"))
     }
 
-    /// A command that Redis would have done, with the code `ERR`.
+    /// The refusal of a command that Redis would have run, with the code `ERR`.
     pub(crate) fn refused(reason: RefusalReason, text: impl Display) -> Self {
         Self::new(FailureKind::Refused(reason), format!("ERR {text}"))
     }
 
-    /// A size or an amount of work that is too much for DKVS.
+    /// The refusal of a size or an amount of work that exceeds a limit of DKVS.
     pub(crate) fn limit(text: impl Display) -> Self {
         Self::refused(RefusalReason::Limit, text)
     }
 
-    /// The refusal of values or replies that together have more than the longest reply.
+    /// The refusal of values or replies whose total length exceeds `len_max`.
     pub(crate) fn too_many_bytes(what: &str, len_max: usize) -> Self {
         Self::limit(format_args!(
             "the {what} have more than {len_max} bytes, a limit that follows the server's memory: ask for less at a time"
@@ -112,7 +112,7 @@ impl Failure {
         Self::refused(RefusalReason::Unsupported, text)
     }
 
-    /// A step with several keys outside a bundle. The cure follows `text`.
+    /// The refusal of a step with several keys outside a bundle. Advice on the fix is appended to `text`.
     pub(crate) fn several_keys(text: impl Display) -> Self {
         Self::refused(RefusalReason::SeveralKeys, format_args!("{text}: {SEVERAL_KEYS_CURE}"))
     }
@@ -127,7 +127,7 @@ impl Failure {
         Self::new(FailureKind::Invalid, text)
     }
 
-    /// This failure as the reason of an `EXEC` that has had no effect.
+    /// Wraps this failure in the `EXECABORT` error of an `EXEC` that had no effect.
     pub(crate) fn aborting(&self) -> Self {
         let reason = self.text.trim_start_matches("ERR ");
         Self::new(self.kind, format!("EXECABORT Transaction discarded because of: {reason}"))
@@ -140,7 +140,7 @@ impl Failure {
         Self::refused(RefusalReason::QuorumKeys, text)
     }
 
-    /// Adds the second cure to that refusal.
+    /// Extends a [`needs_register`](Self::needs_register) refusal with a second fix: letting the key merge.
     pub(crate) fn or_merge(self) -> Self {
         let text = format!("{}. Or name the key in --redis-merge-keys, if its changes may merge", self.text);
         Self::new(self.kind, text)
@@ -176,7 +176,7 @@ impl Failure {
         self.kind
     }
 
-    /// How the metrics of operations count it.
+    /// The outcome under which the operation metrics record this failure.
     pub(crate) fn outcome(&self) -> Outcome {
         use FailureKind::{
             BundleFull, Conflict, Held, Invalid, NoSpace, Oversized, PageMiss, Refused, Unavailable, Unknown,
@@ -188,7 +188,7 @@ impl Failure {
         }
     }
 
-    /// Why the command has failed, if Redis would have done it.
+    /// The reason for the refusal, if Redis would have run the command.
     pub(crate) fn refusal(&self) -> Option<RefusalReason> {
         use FailureKind::{
             BundleFull, Conflict, Held, Invalid, NoSpace, Oversized, PageMiss, Refused, Unavailable, Unknown,
@@ -208,8 +208,9 @@ impl Failure {
         )
     }
 
-    /// Whether it is a limit of DKVS: a size, an amount of work, or the one key of a step. Programs that were written
-    /// for Redis do not expect such an error, so it undoes their whole script or transaction.
+    /// Whether the command hit a limit of DKVS: a size, an amount of work, or one key per step outside a bundle.
+    /// Programs that were written for Redis do not expect such an error, so it rolls back their whole script or
+    /// transaction.
     pub(crate) fn is_limit(&self) -> bool {
         matches!(
             self.kind,
@@ -217,7 +218,7 @@ impl Failure {
         )
     }
 
-    /// Makes a failure of a reply that reports a [limit](Self::is_limit), and passes any other.
+    /// Converts a reply that reports a [limit](Self::is_limit) into a failure, and returns any other reply unchanged.
     pub(crate) fn unless_limit(reply: StepReply) -> Result<StepReply, Self> {
         if let StepReply::Error(error) = reply
             && Self::from(error).is_limit()
@@ -288,8 +289,8 @@ impl From<Error> for Failure {
             Error::Refused { .. } if error.kind() == ErrorKind::Overloaded => {
                 unavailable(format!("TRYAGAIN {error}"))
             }
-            // The errors of a command come as its reply. So the library has objected to a key, a value or a commit. It
-            // has no variants for that.
+            // A command's own errors arrive as its reply, so here the client library has rejected a key, a value or a
+            // commit. The library has no variants for these cases, which leaves only the text to match on.
             Error::Usage(text) => {
                 let mut known = OVERSIZED.into_iter().chain([CommandError::BundleFull]);
                 let is_meant = |known: &CommandError| known.to_string().trim_start_matches("ERR ") == text;

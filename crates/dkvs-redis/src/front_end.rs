@@ -1,7 +1,7 @@
 //! The state that all connections share.
 //!
-//! Each thread has a client of its own, and batches and caches its own reads. All else is common. So the writes of a
-//! key wait in one queue, whichever threads they come from.
+//! Each thread has its own cluster client, and batches and caches its own reads. All other state is shared. So the
+//! writes of a key wait in one queue, whichever threads they come from.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -37,7 +37,7 @@ use crate::request_budget::RequestBudget;
 use crate::slow_log::SlowLog;
 use crate::tracking::Tracking;
 
-/// How long an operation may take at servers that are slow, but not silent.
+/// How long an operation may take while its servers are slow but still respond.
 const OPERATION_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Clone)]
@@ -60,9 +60,9 @@ pub(crate) struct FrontEnd {
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) command_stats: Arc<CommandStats>,
     pub(crate) busy_keys: Arc<BusyKeys>,
-    /// The registers of each database, as `INFO` has last estimated them.
+    /// The number of registers in each database, as `INFO` last estimated it.
     pub(crate) register_counts: Arc<[AtomicU64; BUNDLES.end as usize]>,
-    /// Held while they are sampled.
+    /// Held while `register_counts` is being estimated by sampling.
     pub(crate) counting: Arc<tokio::sync::Mutex<()>>,
     /// Memory for replies.
     pub(crate) budget: Budget,
@@ -77,7 +77,7 @@ pub(crate) struct FrontEnd {
     closed_by_outage: Arc<AtomicU64>,
     /// The connections whose last writes were dropped since the last tick.
     dropped_writes: Arc<AtomicU64>,
-    /// The number of commands at the last tick, and in the second before it.
+    /// The total number of commands at the last tick. `commands_per_s` is its growth in the second before that tick.
     commands_at_tick: Arc<AtomicU64>,
     commands_per_s: Arc<AtomicU64>,
 }
@@ -154,7 +154,7 @@ impl FrontEnd {
         }
     }
 
-    /// Whether a quorum key takes the commands of counters and collections.
+    /// Whether a quorum key matches `redis_merge_keys`, and so accepts the commands of counters and collections.
     pub(crate) fn merges(&self, key: &[u8]) -> bool {
         self.config.merge_keys.iter().any(|pattern| glob::matches(pattern.as_bytes(), key))
     }
@@ -173,9 +173,9 @@ impl FrontEnd {
         Failure::needs_register(command)
     }
 
-    /// Counts the failure of a command, named as in the table, if Redis would have done it.
+    /// Counts a failure as a refusal if Redis would have run the command. `command` is its name in the command table.
     pub(crate) fn note_failure(&self, command: &str, failure: &Failure) {
-        // `refuse` has counted those of quorum keys. Redis has no command whose name begins like our own.
+        // `refuse` has already counted the refusals by quorum keys, and Redis has no `dkvs.*` commands.
         if let Some(reason) = failure.refusal().filter(|reason| *reason != RefusalReason::QuorumKeys)
             && !command.starts_with("dkvs.")
         {
@@ -183,7 +183,7 @@ impl FrontEnd {
         }
     }
 
-    /// The log has no text of the error, which may quote keys.
+    /// Counts a refusal, and logs the first of its kind. The log omits the error text, which may quote keys.
     pub(crate) fn note_refusal(&self, command: &str, reason: RefusalReason) {
         if self.config.metrics.count_refusals(reason, command, 1) == 1 {
             let advice = reason.advice();
@@ -196,17 +196,19 @@ impl FrontEnd {
         }
     }
 
-    /// Counts a connection that was closed in place of an error. Its client learns no reason, so the log has it.
+    /// Counts a connection that an outage closed in place of an error reply. Its client gets no reason, so the next
+    /// tick logs one.
     pub(crate) fn note_outage(&self) {
         self.closed_by_outage.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a closed connection for whose waiting writes there is no memory.
+    /// Counts a closed connection whose waiting writes were dropped for lack of memory.
     pub(crate) fn note_dropped_writes(&self) {
         self.dropped_writes.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Looks whether clients would be better off elsewhere. Returns whether all connections must close now.
+    /// Checks whether the front end should drain, that is, send its clients to other servers. Returns whether all
+    /// connections must close now.
     pub(crate) fn follow_drain(&self) -> bool {
         let must_close = self.drain.follow(self.peers.drain_reason(), Instant::now());
         let is_draining = self.drain.reason().is_some();
@@ -218,7 +220,7 @@ impl FrontEnd {
         must_close
     }
 
-    /// Sends a message to the subscribers of all servers. The result is their number.
+    /// Sends a message to the subscribers on all servers. The future returns the number of receivers.
     pub(crate) fn publish(&self, message: Published) -> Result<impl Future<Output = usize> + use<>, Failure> {
         let elsewhere = self.peers.publish(&message)?;
         let here = self.subscriptions.deliver(message);
@@ -233,8 +235,8 @@ impl FrontEnd {
         }
     }
 
-    /// Runs once a second: closes connections that have timed out, updates figures, and logs what clients cannot be
-    /// told.
+    /// Runs once a second: closes connections that have timed out, updates statistics, and logs the failures that
+    /// cannot be reported to clients.
     pub(crate) fn tick(&self) {
         self.clients.check(self.config.idle_max, &self.config.credentials);
         self.peers.abandoned.tick();
@@ -265,7 +267,7 @@ impl FrontEnd {
     }
 }
 
-/// A thread's client, as the front end needs it.
+/// Configures a thread's cluster client for the front end.
 fn prepared(cluster: &Client, config: &Config) -> Client {
     cluster.wait_for_progress(OPERATION_MAX);
     cluster.enable_read_cache(ReadCacheConfig::default());

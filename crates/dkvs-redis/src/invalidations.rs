@@ -1,7 +1,8 @@
-//! The invalidations that wait for one connection.
+//! One connection's queue of invalidation messages, for client-side caching.
 //!
-//! An invalidation must not overtake the reply that it makes stale, or the client would cache that reply for good. So
-//! each has the number of that command, and the connection takes it only once it has written the reply.
+//! An invalidation must not overtake the reply that it makes stale, or the client would cache that reply forever. So
+//! each invalidation carries the number of that reply's command, and the connection dequeues it only after writing the
+//! reply.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -16,16 +17,16 @@ use futures::task::AtomicWaker;
 
 use crate::lock;
 
-/// While the invalidations of all connections exceed their budget, one may be only this many bytes behind.
+/// The limit on one connection's queue, in bytes, while the invalidations of all connections exceed their budget.
 const CROWDED_LEN_MAX: usize = 256 << 10;
 
-/// The channel on which a client of RESP2 gets them.
+/// The pub/sub channel on which a RESP2 client receives invalidations.
 const CHANNEL: &str = "__redis__:invalidate";
 
 #[derive(Default)]
 pub(crate) struct Invalidations {
     waiting: Mutex<Waiting>,
-    /// Spares the lock to connections without any.
+    /// Lets a connection with an empty queue skip the lock.
     has_any: AtomicBool,
     waker: AtomicWaker,
 }
@@ -33,7 +34,7 @@ pub(crate) struct Invalidations {
 pub(crate) enum Notice {
     /// This key may have changed.
     Stale(Bytes),
-    /// The connection with this id was to get the invalidations, and has ended.
+    /// The connection with this id, to which the invalidations were redirected, has closed.
     RedirectBroken(u64),
 }
 
@@ -75,7 +76,7 @@ impl Invalidations {
         self.has_any.load(Ordering::Acquire)
     }
 
-    /// Completes when a notice waits. Only the connection's own task may call it.
+    /// Completes when the queue has a notice. Only the connection's own task may call this.
     pub(crate) async fn until_any(&self) {
         poll_fn(|cx| {
             self.waker.register(cx.waker());
@@ -84,7 +85,7 @@ impl Invalidations {
         .await;
     }
 
-    /// Takes the notices that may come before the reply to the command with this number.
+    /// Removes and returns the notices that may be sent before the reply to the command with this number.
     pub(crate) fn take_before(&self, command: u64) -> VecDeque<Queued> {
         let mut waiting = lock(&self.waiting);
         let all = std::mem::take(&mut waiting.queue);
@@ -96,7 +97,7 @@ impl Invalidations {
 }
 
 impl Queued {
-    /// `None` if such a client could not tell the message from a reply.
+    /// The push message for the client. `None` if the client could not distinguish it from a reply.
     pub(crate) fn into_message(self, version: Version, is_subscriber: bool) -> Option<Reply> {
         let keys = |key| Reply::Array(vec![Reply::Bulk(key)]);
         let parts = match (self.notice, version) {

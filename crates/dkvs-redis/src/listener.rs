@@ -134,7 +134,7 @@ async fn run(
         front_end.config.metrics.count_refusals(RefusalReason::QuorumKeys, &command, 0);
     }
     let front_end = Arc::new(front_end);
-    // Its tasks end when the set is dropped.
+    // The background tasks end when this set is dropped.
     let mut background = JoinSet::new();
     let following = front_end.clone();
     background.spawn(async move {
@@ -160,7 +160,7 @@ async fn run(
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);
     let mut drain_check = interval(drain::LOOK_INTERVAL);
-    // Ends the connections that are open now.
+    // Cancelling this token closes the connections that are open now, but no later ones.
     let mut closing = stop.child_token();
     let mut key_changes = front_end.config.credentials.changes();
     loop {
@@ -191,7 +191,7 @@ async fn run(
             },
         }
     }
-    // A client that reconnects is refused at once, and tries another server.
+    // Closing the listener refuses reconnecting clients at once, so they try another server.
     drop(accepted);
     let mut ended = pin!(async { while connections.join_next().await.is_some() {} });
     if timeout(STOP_GRACE / 2, &mut ended).await.is_err() {
@@ -201,7 +201,8 @@ async fn run(
     }
 }
 
-/// Has idle threads catch up with the first one's view. Busy ones learn it from their requests.
+/// Refreshes the membership view of the threads that are behind the first. Idle threads need this, while busy ones
+/// learn a new view from their requests.
 fn share_view(first: &FrontEnd, threads: &Threads<Arc<FrontEnd>>) {
     let epoch = first.cluster.ring().epoch();
     for thread in threads.iter().filter(|thread| thread.state.cluster.ring().epoch() < epoch) {

@@ -20,7 +20,7 @@ const FRONT_END: &str = "redis";
 pub struct Metrics {
     requests: Requests,
     connections: Budget,
-    /// Those that wait in a blocking pop.
+    /// The connections that wait in a blocking command.
     pub(crate) blocked: Budget,
     /// Set when the front end starts.
     pub(crate) reply_bytes: OnceLock<Budget>,
@@ -57,7 +57,7 @@ impl Metrics {
         self.refusals_for(|reason| reason == RefusalReason::QuorumKeys)
     }
 
-    /// All refusals of what Redis would have done, by their [labels](RefusalReason::label), each with how often.
+    /// The number of refusals of commands that Redis would have run, by [label](RefusalReason::label).
     #[must_use]
     pub fn refusals(&self) -> Vec<(String, u64)> {
         self.refusals_for(|_| true)
@@ -69,8 +69,8 @@ impl Metrics {
         wanted.map(|((reason, command), count)| (reason.label(command), *count)).collect()
     }
 
-    /// Adds `count` refusals of a command, and returns their number. Adding none makes the series appear, so that a
-    /// monitor sees the first refusal as an increase.
+    /// Adds `count` refusals of a command, and returns the new total. Adding 0 creates the series, so that a monitor
+    /// sees the first refusal as an increase.
     pub(crate) fn count_refusals(&self, reason: RefusalReason, command: &str, count: u64) -> u64 {
         *lock(&self.refused)
             .entry((reason, command.to_owned()))
@@ -86,7 +86,7 @@ impl Metrics {
         *lock(&self.long_steps) = steps;
     }
 
-    /// The age of the oldest long step. Only an overdue one gets labels, so that few series come and go.
+    /// The age of the oldest long step. Only an overdue step gets labels, to avoid many short-lived series.
     fn long_step_metric(&self) -> Metric {
         let steps = lock(&self.long_steps);
         let oldest = steps.iter().max_by_key(|step| step.age_ms);

@@ -27,7 +27,7 @@ pub(crate) fn long() -> ProcedureLimits {
     ProcedureLimits {
         listed_keys_max: KEYS_MAX,
         bitop_len_max: usize::MAX,
-        // A long step may publish as much as may wait for another server.
+        // A long step may publish as many bytes as the outbox for another server can hold.
         messages_len_max: memory::share(Share::Messages).max(MESSAGE_LEN_MAX),
         journal_len_max: memory::share(Share::Messages),
         script_memory_max: memory::share(Share::StepScript),

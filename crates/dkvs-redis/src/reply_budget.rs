@@ -17,10 +17,11 @@ pub(crate) const COPY_LEN_MAX: usize = 32 * 1024;
 /// Shorter results are not charged. A connection has only a few hundred of them.
 pub(crate) const FREE_LEN_MAX: usize = 2 * 1024;
 
-/// [`ReplyValues`] charges its values in steps of this many bytes.
+/// [`ReplyValues`] charges its values in increments of this many bytes.
 const CHARGE_LEN: usize = 64 * 1024;
 
-/// Reads of short values bypass the budget, so [`ReplyValues`] waits for it itself after this many bytes of them.
+/// Reads of short values bypass the budget, so [`ReplyValues`] itself waits for the budget after this many bytes of
+/// them.
 const SHORT_VALUES_LEN: usize = 1024 * 1024;
 
 /// A client that makes no progress for this long is evicted while the budget is overdrawn.
@@ -52,7 +53,7 @@ impl ReplyValues {
         }
     }
 
-    /// Counts a value that the reply has `count` times.
+    /// Accounts for a value that appears `count` times in the reply.
     pub(crate) async fn add(&mut self, value_len: usize, count: usize) -> Result<(), Failure> {
         self.len += value_len * count;
         self.short_len += if value_len <= COPY_LEN_MAX { value_len * count } else { 0 };

@@ -1,11 +1,11 @@
 //! One budget for the long requests and transactions of all connections.
 //!
-//! A request takes its memory before it is read, and keeps it until it has run. One that gets none waits, and its
-//! socket is not read meanwhile. But a request tells its length only argument by argument, so those that have begun
-//! could wait for each other forever. One of them at a time may therefore exceed the budget: it has the *overdraft*.
+//! A request reserves its memory before it is read, and keeps it until it has run. Without memory it waits, and its
+//! socket is not read meanwhile. But RESP reveals a request's length only argument by argument, so partly read requests
+//! could deadlock. One of them at a time may therefore exceed the budget: it holds the *overdraft*.
 //!
-//! The requests of one database begin only within half of the budget. So those that wait behind a long step leave the
-//! rest to the others.
+//! The requests of one database may reserve only half of the budget when they begin. So requests that wait behind a
+//! long step leave the other half to other databases.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use dkvs_metrics::{Budget, Permit};
 use dkvs_resp::ProtocolError;
 use tokio::time::timeout;
 
-/// A request is refused after waiting this long, as it may behind clients that stall within theirs.
+/// A request is refused after waiting this long, which can happen behind clients that stall in mid-request.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// How often a request that waits for the overdraft checks whether it still needs that.
+/// How often a request that waits for the overdraft checks whether the budget has enough memory again.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 const TOO_LONG: ProtocolError =
@@ -26,7 +26,7 @@ const TOO_LONG: ProtocolError =
 const CROWDED: ProtocolError =
     ProtocolError::TooBig("requests at the same time: the limit is redis_request_bytes_max");
 
-/// Its clones share it.
+/// A handle to the budget. Clones share the same budget.
 #[derive(Clone)]
 pub(crate) struct RequestBudget {
     bytes: Budget,
@@ -69,8 +69,8 @@ impl RequestBudget {
         timeout(WAIT_MAX, covering).await.map_err(|_| CROWDED)
     }
 
-    /// Adds `more` bytes to the permit of a connection whose client has gone, if they fit half of the budget. The other
-    /// half is for the long requests of clients that are there.
+    /// Adds `more` bytes to the permit of a connection whose client has disconnected, if they fit half of the budget.
+    /// The other half is kept for the long requests of connected clients.
     pub(crate) fn try_keep(&self, permit: &mut Option<Box<RequestPermit>>, more: usize) -> bool {
         if self.bytes.taken() + more > self.bytes.limit() / 2 {
             return false;
@@ -83,7 +83,8 @@ impl RequestBudget {
         true
     }
 
-    /// Overtakes the requests that have not begun, because those wait for this one's memory.
+    /// Grows `permit` to `len` bytes. It overtakes the requests that have not begun, because they wait for this
+    /// request's memory.
     async fn grow(&self, permit: &mut RequestPermit, len: usize) {
         let more = len.saturating_sub(permit.bytes.amount());
         if more == 0 {

@@ -1,4 +1,4 @@
-//! The requests that the front end makes of the cluster, as plain data, and how each becomes one of the client library.
+//! The front end's requests to the cluster as plain data, and their conversion to requests of the client library.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -72,7 +72,7 @@ impl QuorumChoice {
         if let Some(w) = self.w {
             put = put.w(w);
         }
-        // Redis clients see one of the siblings in any case.
+        // A local coordinator may create more siblings, but Redis clients see only one of them in any case.
         put.prefer_local()
     }
 }
@@ -84,7 +84,7 @@ pub(crate) struct Change {
     /// `None` for a deletion.
     pub(crate) value: Option<Bytes>,
     pub(crate) expires: Option<Expiry>,
-    /// The values that it replaces. Without a context it replaces everything that was acknowledged before.
+    /// The values that the write replaces. Without a context it replaces everything that was acknowledged before.
     pub(crate) context: Option<Context>,
     /// The original timestamp of a value that is being rewritten.
     pub(crate) written: Option<Hlc>,
@@ -97,7 +97,7 @@ pub(crate) enum Expiry {
 }
 
 impl Expiry {
-    /// In milliseconds since 1970, for a value that is written now.
+    /// The expiry of a value that is written now, in milliseconds since 1970.
     pub(crate) fn time(self) -> i64 {
         let time = match self {
             Self::After(ttl) => time::in_future(ttl),
@@ -117,7 +117,7 @@ impl Change {
     }
 }
 
-/// Fetches the view, if a server answers. With `is_local`, one of this process is asked first.
+/// Fetches the membership view, if a server answers. If `is_local` is set, a server of this process is tried first.
 pub(crate) async fn refresh(cluster: &Client, is_local: bool) {
     let refreshed = if is_local { cluster.refresh_locally().await } else { cluster.refresh().await };
     if let Err(error) = refreshed {

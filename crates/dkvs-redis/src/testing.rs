@@ -1,4 +1,4 @@
-//! Ways in for the simulator and the fuzz targets. They are not part of the public API.
+//! Entry points for the simulator and the fuzz targets. They are not part of the public API.
 
 use std::io;
 use std::net::SocketAddr;
@@ -54,7 +54,7 @@ pub async fn serve<S: Socket>(
 /// Runs a script on this thread, with `slot` as the value of its only key.
 ///
 /// # Errors
-/// The script has passed a limit or touched another key, so its changes must be undone.
+/// The script exceeded a limit or touched another key, so its changes must be rolled back.
 pub fn run_script(
     source: Bytes,
     key: &Bytes,

@@ -1,7 +1,7 @@
 //! Runs a whole Redis command on the working copy of a transaction, for a script or as a job of its own.
 //!
-//! Most commands with one step need none of this: they are plain [jobs](super::job), whose replies are made after the
-//! commit.
+//! Most commands with a single operation need none of this: they are plain [jobs](super::job), whose replies are built
+//! after the commit.
 
 use bytes::Bytes;
 use dkvs_commands::ParseError;
@@ -16,10 +16,11 @@ use crate::machine;
 use crate::reply_budget::values_len_max;
 use crate::session::Session;
 
-/// With at most so many words, a [quick](Spec::is_quick) command needs no worker.
+/// A [quick](Spec::is_quick) command with at most this many words runs without a worker.
 const QUICK_WORDS_MAX: usize = 16;
 
-/// A command as a procedure. A transaction may run several times, and each run uses up a plan, so it keeps the words.
+/// A command as a procedure. It keeps the command's words, because a transaction may run several times and each run
+/// consumes a plan.
 pub(super) struct Call {
     spec: &'static Spec,
     words: Vec<Bytes>,

@@ -21,8 +21,8 @@ use crate::machine::time;
 use crate::reply_budget::ReplyValues;
 use crate::session::{Caller, Session};
 
-/// Starts a command, whether or not the result is polled. If it `should_transact`, a command on one register joins the
-/// transactions of that key. Otherwise it goes straight to the proposer, which saves a round trip.
+/// Starts a command, whether or not the result is polled. If `should_transact` is set, a command on one register joins
+/// the transactions of that key. Otherwise it is sent straight to the proposer, which saves a round trip.
 pub(crate) fn begin(
     session: &Session,
     spec: &'static Spec,
@@ -71,7 +71,7 @@ pub(crate) fn begin(
     }
 }
 
-/// Spawns a plan's steps. Their replies stay packed, and `H` stays alive, until the connection takes the result.
+/// Spawns a plan's operations. Their replies stay packed, and `H` stays alive, until the connection takes the result.
 fn start_steps<R: AsRef<[StepReply]> + Send + 'static, H: Send + 'static>(
     front_end: Arc<FrontEnd>,
     finish: Finish,
@@ -84,7 +84,7 @@ fn start_steps<R: AsRef<[StepReply]> + Send + 'static, H: Send + 'static>(
     })
 }
 
-/// Runs the steps of a plan concurrently. On quorum keys they must be reads, or merge.
+/// Runs the operations of a plan concurrently. On quorum keys they must be reads, or changes that merge.
 fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, Failure> {
     let is_read = plan.is_read();
     if !is_read && keyspace != Keyspace::Quorum {
@@ -111,7 +111,7 @@ fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, F
         Ok::<_, Failure>(([reply], (charge, reply_values)))
     };
     Ok(match keyspace {
-        // The step is under way, and needs no task.
+        // The operation has already started, and needs no task.
         Keyspace::Quorum => Box::pin(async move { finished(&front_end, finish, step.await?.0).await }),
         Keyspace::Registers(_) | Keyspace::Bundle(_) => start_steps(front_end, finish, step),
     })
@@ -136,7 +136,7 @@ fn read_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) ->
 fn write_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Result<Running, Failure> {
     // A bad key must not fail the command halfway. A register's key may be empty.
     check_keys(steps.iter().map(|step| &step.key).filter(|key| !key.is_empty()))?;
-    // Nor must a string that an older cluster refuses.
+    // A string that is too long for an older cluster must not fail the command halfway either.
     let has_long_string = steps.iter().any(|step| step.command.carries_long_string());
     if has_long_string && keyspace != Keyspace::Quorum && !caller.front_end.registers.has_long_values() {
         return Err(Failure::value_too_long());

@@ -1,7 +1,7 @@
 //! Counts the keys that a read has found and missed, for `keyspace_hits` and `keyspace_misses` of `INFO`.
 //!
-//! The reply decides, because it is all that an owner tells of a read. So a read that finds nothing *in* a collection
-//! is a miss, where Redis counts a hit for the key.
+//! Hits and misses are inferred from the reply, because an owner reports nothing else about a read. So a read that
+//! finds nothing *in* a collection is a miss, where Redis counts a hit for the key.
 
 use bytes::Bytes;
 use dkvs_commands::is;
@@ -10,7 +10,7 @@ use dkvs_resp::Reply;
 use super::spec::{Answer, Spec};
 use crate::command_stats::KeyLookups;
 
-/// The reply of `TTL` and its kin for an absent key.
+/// The reply of `TTL` and its variants for an absent key.
 const NO_KEY: i64 = -2;
 
 impl KeyLookups {
@@ -45,7 +45,7 @@ fn reads_keys(spec: &Spec, arguments: &[Bytes]) -> bool {
     }
 }
 
-/// Whether the reply differs from that for an absent key.
+/// Whether the reply differs from the command's reply for an absent key.
 fn has_found(command: &str, reply: &Reply) -> bool {
     match (command, reply) {
         ("ttl" | "pttl" | "expiretime" | "pexpiretime", Reply::Integer(time)) => *time != NO_KEY,

@@ -1,6 +1,6 @@
 //! Makes a command into a job for the [transactions](crate::keyspace::atomic) of one register.
 //!
-//! A pipeline and `EXEC` both ask here. A bundle is one register, so all its commands have a job.
+//! Both pipelines and `EXEC` use this module. A bundle is one register, so every command in a bundle has a job.
 
 use std::sync::Arc;
 
@@ -26,7 +26,8 @@ pub(crate) struct RegisterJob {
 }
 
 impl RegisterJob {
-    /// `None` if no one register has all keys of the command. `db` is the database as the client has named it.
+    /// Returns `None` if no single register holds all keys of the command. `db` is the database as the client has named
+    /// it.
     pub(crate) fn of_command(
         session: &Session,
         db: u8,
@@ -51,7 +52,8 @@ impl RegisterJob {
         };
         match steps.into_inner() {
             Ok([Step { command, .. }]) if command.is_too_long() => Err(Failure::value_too_long()),
-            // `LCS`, `SUNION` and their kin can meet a limit in their reply, so they make it before the commit.
+            // `LCS`, `SUNION` and similar commands can hit a limit while they build their reply, so they build it
+            // before the commit.
             Ok([Step { command: Command::Fetch, .. }]) | Err(_) => procedure(register),
             Ok([Step { key, command, count }]) => {
                 Ok(Some(Self { register, job: Job::Command { key, command, count }, finish: Some(finish) }))
@@ -59,8 +61,8 @@ impl RegisterJob {
         }
     }
 
-    /// Queues it as a transaction of its own, behind the earlier ones of its register. A script's messages leave when
-    /// the connection takes the reply, and so in the order of its pipeline.
+    /// Queues the job as a transaction of its own, behind the earlier transactions of its register. A script's messages
+    /// are published when the connection takes the reply, and so in pipeline order.
     pub(crate) fn enqueue(self, caller: &Caller) -> Running {
         let Self { register, job, finish } = self;
         caller.note_register_change();
@@ -89,7 +91,7 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Fi
     }
 }
 
-/// Publishes a script's messages at once. The result is its reply, once they have arrived.
+/// Publishes a script's messages at once. The future returns the script's reply after they are delivered.
 pub(crate) fn finish_script(
     front_end: &FrontEnd,
     returned: Returned,
@@ -100,7 +102,8 @@ pub(crate) fn finish_script(
             front_end.note_refusal("EVAL", reason);
         }
     }
-    // The script's writes are done, so a message that finds no room is lost: delivery is at most once.
+    // The script's writes are committed, so a message that does not fit the outbox is dropped: delivery is at most
+    // once.
     let sent: Vec<_> =
         returned.messages.into_iter().filter_map(|message| front_end.publish(message).ok()).collect();
     async move {

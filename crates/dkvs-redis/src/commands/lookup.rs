@@ -23,7 +23,7 @@ pub(crate) fn checked(arguments: &[Bytes]) -> Result<&'static Spec, (Option<&'st
     if spec.takes(arguments.len()) { Ok(spec) } else { Err((Some(spec), Failure::arity(spec.name))) }
 }
 
-/// Redis quotes the arguments, up to this length.
+/// The error for an unknown command quotes its arguments up to this length, as in Redis.
 const QUOTED_LEN_MAX: usize = 128;
 
 fn unknown(arguments: &[Bytes]) -> Failure {

@@ -1,9 +1,9 @@
 //! Decides which commands on quorum keys run on counters and collections that merge.
 //!
-//! A command does if its keys match `redis_merge_keys`, and it needs no agreement. It then follows its plan for
+//! A command qualifies if its keys match `redis_merge_keys` and it needs no consensus. It then follows its plan for
 //! registers: a read runs on the result of a get, and a change is an [edit](crate::keyspace::quorum::Edits).
 //!
-//! `INCR visits` takes these steps:
+//! `INCR visits` takes this path:
 //! 1. [`begin`](super::execute::begin) parses it into a plan with one `Command::Add`, which [`admitted`] lets pass.
 //! 2. [`run_step`](super::execute::run_step) queues that command for its key.
 //! 3. The commands in that queue go to an owner as one edit.
@@ -16,7 +16,7 @@ use crate::commands::spec::{Execution, Handler, Spec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 
-/// Whether a command that changes keys has only one, which merges.
+/// Whether the command is a write of a single key, and that key merges.
 pub(crate) fn is_edit(front_end: &FrontEnd, spec: &Spec, arguments: &[Bytes]) -> bool {
     !front_end.config.merge_keys.is_empty()
         && matches!(spec.run, Execution::Keys(_, Handler::Both(..) | Handler::Atomic(_)))
@@ -25,15 +25,16 @@ pub(crate) fn is_edit(front_end: &FrontEnd, spec: &Spec, arguments: &[Bytes]) ->
         && front_end.merges(&arguments[1])
 }
 
-/// Passes a plan that quorum keys can run, and refuses any other with an error that says what to do.
+/// Returns the plan if quorum keys can run it, and otherwise an error that says what to do.
 pub(crate) fn admitted(front_end: &FrontEnd, spec: &Spec, plan: Plan) -> Result<Plan, Failure> {
     let refusal = || front_end.refuse(&spec.name.to_uppercase());
     if !plan.merges() {
-        // It needs agreement, as `SETNX` does, so only a register helps.
+        // The command needs consensus, as `SETNX` does, so only a register helps.
         return Err(refusal());
     }
     if !plan.steps.iter().all(|step| front_end.merges(&step.key)) {
-        // A further pattern in `redis_merge_keys` would help too. Who has none needs only the one cure.
+        // Another pattern in `redis_merge_keys` would help too, but the error suggests that only to users who already
+        // have patterns.
         return Err(if front_end.config.merge_keys.is_empty() { refusal() } else { refusal().or_merge() });
     }
     Ok(plan)

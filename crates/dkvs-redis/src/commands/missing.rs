@@ -1,4 +1,4 @@
-//! Tells the commands that DKVS lacks from typos, so that only the former count as refusals.
+//! Distinguishes the Redis commands that DKVS lacks from typos, so that only the former count as refusals.
 
 use bytes::Bytes;
 

@@ -5,14 +5,14 @@
 //!                                                                          └──> a job ──> a transaction
 //! ```
 //! A new command is a row in [`table`] and one function:
-//! - If existing commands on single keys add up to it, a function in [`handlers`] lists them as a [`plan`]. That serves
-//!   registers and bundles, scripts and `MULTI`, and needs no change of the servers.
+//! - If the command can be composed of existing single-key commands, a function in [`handlers`] lists them as a
+//!   [`plan`]. A plan works on registers and bundles, in scripts and in `MULTI`, and needs no change to the servers.
 //! - A new operation on a value belongs to the crate `dkvs-commands`. Servers run those too, so it needs a new
 //!   protocol.
 //!
-//! It also needs a line in `docs/reference/redis-commands.md`. The second tier of tests then names the records and
-//! lists of commands that lack it: `dkvs-commands/src/support.txt`, `tests/interface/served.txt` and those in
-//! `tests/full`.
+//! A new command also needs a line in `docs/reference/redis-commands.md`. The second tier of tests then names the
+//! records and lists of commands that lack it: `dkvs-commands/src/support.txt`, `tests/interface/served.txt` and those
+//! in `tests/full`.
 
 pub(crate) mod lookup;
 

@@ -1,8 +1,8 @@
-//! A Redis command as commands on single keys.
+//! A *plan* expresses a Redis command as *operations*, each a command on a single key.
 //!
-//! A plan says what to run and how to make the reply, but not where. Its steps run in order within a transaction, if
-//! one register has all their keys. Otherwise they run concurrently: on registers, on the results of quorum reads, or
-//! as edits of keys that merge.
+//! A plan says what to run and how to build the reply, but not where. Its operations run in order within a transaction,
+//! if one register holds all their keys. Otherwise they run concurrently: on registers, on the results of quorum reads,
+//! or as edits of keys that merge.
 
 use std::collections::HashMap;
 use std::iter;
@@ -18,13 +18,13 @@ use crate::front_end::FrontEnd;
 /// A reply with more items stays packed until it is sent.
 const UNPACKED_ITEMS_MAX: usize = 1_024;
 
-/// A worker makes the reply from items with more bytes.
+/// A reply whose items have more than this many bytes is built on a worker.
 const INLINE_ITEMS_LEN_MAX: usize = 512 << 10;
 
-/// All steps run, also after one has failed, and `finish` decides what the client is told. Only a limit ends and undoes
-/// a transaction.
+/// A command's operations, and the function that builds its reply. All operations run, even after one has failed, and
+/// `finish` decides on the reply. Only a limit aborts and rolls back a transaction.
 pub(crate) struct Plan {
-    /// Each has another key, or all have the same one. Only reads of streams may mix the two.
+    /// The operations have either distinct keys, or all the same key. Only reads of streams may mix the two.
     pub(crate) steps: SmallVec<[Step; 1]>,
     pub(crate) finish: Finish,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Step {
     pub(crate) count: usize,
 }
 
-/// Makes the reply from those of the steps.
+/// Builds the command's reply from the replies of its operations.
 pub(crate) type Finish = Box<dyn FnOnce(&[StepReply]) -> Result<Reply, Failure> + Send>;
 
 /// A command's keys or fields without duplicates, because two reads of one key could see different values.
@@ -49,7 +49,7 @@ pub(crate) struct Distinct {
 }
 
 impl Plan {
-    /// A plan of one step.
+    /// A plan with a single operation.
     pub(crate) fn one(
         key: &Bytes,
         command: Command,
@@ -73,18 +73,18 @@ impl Plan {
         }
     }
 
-    /// Whether it needs no agreement.
+    /// Whether the plan needs no consensus, so that keys that merge can run it.
     pub(crate) fn merges(&self) -> bool {
         !self.needs_transaction() && self.steps.iter().all(|step| step.command.merges())
     }
 
-    /// The key, if all steps have the same.
+    /// The key, if all operations have the same one.
     pub(crate) fn only_key(&self) -> Option<&Bytes> {
         let key = &self.steps.first()?.key;
         self.steps.iter().all(|step| step.key == key).then_some(key)
     }
 
-    /// Whether it has several steps on one key. They run as one transaction.
+    /// Whether the plan has several operations on one key. They run as one transaction.
     pub(crate) fn needs_transaction(&self) -> bool {
         self.steps.len() > 1 && self.only_key().is_some()
     }
@@ -131,7 +131,7 @@ pub(crate) async fn finished(
     }
 }
 
-/// A step's reply in the types of the protocol.
+/// Converts an operation's reply to a RESP reply.
 pub(crate) fn answer(reply: &StepReply) -> Result<Reply, Failure> {
     Ok(match reply {
         StepReply::Ok => Reply::OK,
@@ -154,7 +154,7 @@ fn shaped(shape: Shape, items: &Items) -> Reply {
         Shape::Set => Grouping::Set,
         Shape::Map => Grouping::Map,
         Shape::Pairs => Grouping::Pairs,
-        // The reply to a scan is short enough.
+        // The reply to a scan is short enough to unpack.
         Shape::Page | Shape::Part => return unpacked(shape, items),
     };
     if items.iter().nth(UNPACKED_ITEMS_MAX).is_some() {

@@ -27,38 +27,39 @@ pub(crate) struct Spec {
     pub(crate) name: &'static str,
     pub(crate) usage: &'static str,
     pub(crate) help: &'static str,
-    /// Empty for a subcommand.
+    /// The command's group in `COMMAND DOCS`. Empty for a subcommand.
     pub(crate) group: &'static str,
     /// The number of arguments, with the name. A negative number is a minimum.
     pub(crate) arity: i32,
     pub(crate) flags: Flags,
     pub(crate) keys: KeyPositions,
     pub(crate) run: Execution,
-    /// Takes the place of its handler in a bundle.
+    /// The handler that replaces the usual one in a bundle.
     pub(crate) in_bundle: Option<BundleHandler>,
-    /// Whether the pages that it touches show all its work. Otherwise a worker runs it, if it is a procedure.
+    /// Whether the command's work is bounded by the pages that it touches. If not, it runs on a worker when it is a
+    /// procedure.
     pub(crate) is_quick: bool,
     pub(crate) subcommands: &'static [Spec],
     pub(crate) runs_before_auth: bool,
     pub(crate) runs_while_listening: bool,
     /// Whether `MULTI` queues it.
     pub(crate) is_queued: bool,
-    /// Whether it is a pop that may wait. Its handler is then only for scripts and transactions.
+    /// Whether the command is a blocking pop. Its handler is then used only in scripts and transactions.
     pub(crate) is_blocking: bool,
-    /// The same for `XREAD` and `XREADGROUP`.
+    /// Whether the command is `XREAD` or `XREADGROUP`, whose handlers are also only for scripts and transactions.
     pub(crate) reads_streams: bool,
     pub(crate) while_draining: WhileDraining,
-    /// `None` if it follows from the handler.
+    /// Where the command is supported. `None` if that follows from the handler.
     pub(crate) support: Option<Support>,
 }
 
 #[derive(Clone, Copy)]
 pub(crate) struct Flags {
-    /// As `COMMAND` reports them.
+    /// The flags as `COMMAND` reports them.
     pub(crate) names: &'static [&'static str],
     /// The role that a client needs.
     pub(crate) role: Role,
-    /// What the command counts as in the metrics.
+    /// The operation under which the metrics record the command.
     pub(crate) operation: Option<Operation>,
 }
 
@@ -74,7 +75,7 @@ pub(crate) struct KeyPositions {
 /// How a command is executed.
 #[derive(Clone, Copy)]
 pub(crate) enum Execution {
-    /// Reads or writes keys. The access is that to quorum keys.
+    /// Reads or writes keys. The [`Access`] is the command's ordering on quorum keys.
     Keys(Access, Handler),
     /// Needs no keys.
     Session(fn(&mut Session, &[Bytes]) -> Answer),
@@ -86,7 +87,7 @@ pub(crate) enum Execution {
     Watch,
     /// Has subcommands only.
     Subcommand,
-    /// `EVAL` and its kin.
+    /// `EVAL` and its variants.
     Script,
     Subscribe(TopicKind),
     Unsubscribe(TopicKind),
@@ -105,7 +106,7 @@ pub(crate) enum Handler {
     Both(Planner, Start),
     /// Has only a plan. Quorum keys run it if both the plan and its keys [merge](super::merging), and else refuse it.
     Atomic(Planner),
-    /// Changes registers of the given database one after the other, so not in one step. Quorum keys refuse it.
+    /// Changes registers of the given database one after the other, so not atomically. Quorum keys refuse it.
     Sequence(fn(&Caller, u8, &[Bytes]) -> Result<Running, Failure>),
 }
 
@@ -116,7 +117,7 @@ pub(crate) type BundleHandler = fn(&mut WorkingCopy<'_>, &[Bytes], CallContext) 
 /// What a command in a transaction knows of its caller.
 #[derive(Clone, Copy)]
 pub(crate) struct CallContext {
-    /// As the client has named it.
+    /// The database as the client has named it.
     pub(crate) db: u8,
     pub(crate) seed: u64,
     pub(crate) may_write: bool,
@@ -214,13 +215,13 @@ impl Flags {
         Self { names, role: Role::Read, operation: None }
     }
 
-    /// Whether the arguments tell where some of the keys are.
+    /// Whether the positions of some keys depend on the other arguments.
     pub(crate) fn has_movable_keys(self) -> bool {
         self.names.contains(&"movablekeys")
     }
 }
 
-/// The exceptions that a row can state.
+/// Builder methods with which a row overrides the defaults.
 impl Spec {
     pub(super) const fn arity(self, arity: i32) -> Self {
         Self { arity, ..self }
@@ -279,7 +280,7 @@ impl Spec {
         self.flags.role >= Role::Write || matches!(self.run, Execution::Script) || stores
     }
 
-    /// Whether it can have this number of arguments.
+    /// Whether the command accepts this number of arguments.
     pub(crate) fn takes(&self, arguments: usize) -> bool {
         let arity = usize::try_from(self.arity.unsigned_abs()).unwrap_or(usize::MAX);
         if self.arity < 0 { arguments >= arity } else { arguments == arity }
@@ -319,7 +320,7 @@ impl Spec {
         }
     }
 
-    /// The operation that it counts as in the metrics. `None` if it neither reads nor writes keys.
+    /// The operation under which the metrics record the command. `None` if it neither reads nor writes keys.
     pub(crate) fn operation(&self) -> Option<Operation> {
         if matches!(self.run, Execution::Keys(..) | Execution::Script) { self.flags.operation } else { None }
     }
@@ -346,7 +347,7 @@ impl Spec {
         if keys.is_empty() { None } else { Some(keys) }
     }
 
-    /// The keys in the arguments, wherever they stand.
+    /// All keys in the arguments, at fixed or movable positions.
     pub(crate) fn all_keys<'a>(&self, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         self.keys.of(arguments).chain(self.movable_keys(arguments).unwrap_or_default())
     }

@@ -1,4 +1,4 @@
-//! What handlers share: a task for a command, and many keys side by side.
+//! Helpers for handlers: spawning a command as a task, and working on many keys concurrently.
 
 use bytes::Bytes;
 use dkvs_resp::Reply;
@@ -10,9 +10,9 @@ use crate::failure::Failure;
 /// Limit on the keys of one command that are in flight at once.
 pub(crate) const BESIDE_MAX: usize = 64;
 
-/// Spawns a multi-step command, so that it progresses while the connection awaits earlier ones.
+/// Spawns a command that makes several requests, so that it progresses while the connection awaits earlier commands.
 pub(crate) fn start(command: impl Future<Output = Answer> + Send + 'static) -> Result<Running, Failure> {
-    // With a box, Tokio's code for tasks is compiled once for all commands.
+    // Boxing lets Tokio's task code be compiled once for all commands.
     start_holding(async { command.await.map(|reply| (reply, ())) }.boxed())
 }
 

@@ -1,9 +1,9 @@
-//! Tells the front end which keys a connection's commands name, how the commands have ended, and which were slow.
+//! Reports a connection's commands to the front end's statistics: their keys, their outcomes, and which were slow.
 //!
-//! The commands of a pipeline overlap, and their ends are seen only in order. So each is charged with the time for
-//! which it held up its connection: from its start, or from the end of the connection's previous wait if that was
-//! later. That would hide a costly command behind a cheap one of the same transaction. So a slow script has at least
-//! the time of its run, and a long reply all the time since the previous long one.
+//! The commands of a pipeline overlap, and their completions are observed only in order. So each command is charged
+//! with the time for which it held up its connection: from its start, or from the end of the connection's previous wait
+//! if that was later. This alone would hide a costly command behind a cheap one of the same transaction. So a slow
+//! script is charged at least its run time, and a long reply all the time since the previous long reply.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ use crate::machine::time;
 use crate::slow_log::ranking::{Blame, Candidate};
 use crate::slow_log::words;
 
-/// A command with a reply of this length is taken for the cause of its time. Reading it takes milliseconds.
+/// A command with a reply of this length is assumed to have caused its own latency, because reading that much takes
+/// milliseconds.
 pub(super) const LONG_REPLY_LEN: usize = 1 << 20;
 
 /// Divides a connection's time among its commands.
@@ -49,10 +50,10 @@ impl Stopwatch {
     }
 }
 
-/// The keys at fixed places, and then those that the arguments announce.
+/// A command's keys: first those at fixed positions, then the movable ones.
 fn keys_of<'a>(spec: &Spec, arguments: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> {
     let movable = spec.movable_keys(arguments).unwrap_or_default();
-    // Libraries fill the places of a script's unused keys with empty ones.
+    // Libraries pass empty strings for a script's unused keys.
     spec.keys.of(arguments).chain(movable.iter().filter(|key| !key.is_empty()))
 }
 
@@ -76,7 +77,8 @@ impl Connection {
         let front_end = self.session.front_end();
         front_end.config.metrics.answered(operation, outcome, time);
         front_end.command_stats.count_lookups(KeyLookups::of(spec, arguments, answer));
-        // Servers see only the commits of a bundle, so its commands count at this front end's own server.
+        // Servers see only the commits of a bundle, so its commands are added to the metrics of this front end's own
+        // server.
         if self.selected_keyspace().is_some_and(|keyspace| !keyspace.owners_run_commands())
             && let Some(requests) = front_end.config.inbox.server_requests()
         {
@@ -97,7 +99,8 @@ impl Connection {
         self.blame_if_slow(spec, arguments, took, Blame::Unknown);
     }
 
-    /// The same for a command whose part in that time is known.
+    /// Like [`log_if_slow`](Self::log_if_slow), for a command that is known to have caused that time, or only shared
+    /// it.
     pub(super) fn blame_if_slow(&self, spec: &Spec, arguments: &[Bytes], took: Duration, blame: Blame) {
         if let Some(candidate) = self.if_slow(spec, arguments, took) {
             self.log_slow(Candidate { blame, ..*candidate });
@@ -112,8 +115,8 @@ impl Connection {
         }
     }
 
-    /// Counts a command's time, and describes it for the slow log if that is long enough. The box keeps a client small
-    /// that waits with it.
+    /// Records a command's time, and returns its slow log entry if that time is long enough. The entry is boxed to keep
+    /// a blocked client's future small.
     pub(super) fn if_slow(&self, spec: &Spec, arguments: &[Bytes], took: Duration) -> Option<Box<Candidate>> {
         let front_end = self.session.front_end();
         // The commands of a transaction share their time, so only `EXEC` counts it.
@@ -156,7 +159,7 @@ impl Connection {
         self.session.front_end().slow_log.push(candidate);
     }
 
-    /// Where a command's keys are. `None` if it works on none, or the mode of database 0 is not known yet.
+    /// The key space of a command's keys. `None` if it has no keys, or the mode of database 0 is not known yet.
     fn space_of(&mut self, spec: &Spec) -> Option<KeySpace> {
         spec.operation()?;
         if !spec.uses_database() && !matches!(spec.run, Execution::Script) {

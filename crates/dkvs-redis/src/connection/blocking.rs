@@ -1,12 +1,13 @@
-//! The commands that wait for data: `BLPOP` and its kin, `XREAD` and `XREADGROUP`.
+//! The commands that wait for data: the blocking pops such as `BLPOP`, and `XREAD` and `XREADGROUP`.
 //!
 //! ```text
 //!   try ──nothing──> join the queues of the keys ──> wait ──woken──> try again ──> reply
 //!                                                     ^──────nothing─────┘
 //! ```
 //! Each try is an ordinary step: a [pop](crate::keyspace::pops) or a [read of streams](crate::keyspace::stream_reads).
-//! So each element goes to one client, whoever is woken. A [queue](crate::keyspace::blocked) counts what its key has
-//! when it is made and after each change, so a write between the first try and the join is not missed.
+//! So each element is delivered to one client, however many are woken. A [queue](crate::keyspace::blocked) counts its
+//! key's elements when it is created and after each change, so a write between the first try and the join is not
+//! missed.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -40,7 +41,7 @@ enum BlockingCommand {
     Read(StreamRead),
 }
 
-/// What ends a command, other than a failure or its timeout.
+/// The data that a successful try has found.
 enum Found {
     Elements(Box<Popped>),
     /// The replies of the streams.
@@ -56,7 +57,7 @@ impl Connection {
         spec: &'static Spec,
         arguments: Vec<Bytes>,
     ) -> Result<(), End> {
-        // The steps around the wait are boxed, to keep a waiting client small.
+        // The futures before and after the wait are boxed, to keep a waiting client small.
         Box::pin(self.flush_pipeline()).await?;
         let begun = Instant::now();
         let mut blocking = match Box::pin(self.parse_blocking(spec, &arguments)).await {
@@ -68,10 +69,10 @@ impl Connection {
             self.session.caller.note_register_change();
         }
         let mut tried = Box::pin(self.try_once(&mut blocking, None)).await?;
-        // The wait is no latency.
+        // The time spent blocked does not count as latency.
         let took = begun.elapsed();
         let slow = self.if_slow(spec, &arguments, took);
-        // They would keep the input buffer alive during the wait.
+        // The arguments would keep the input buffer alive during the wait.
         drop(arguments);
         if matches!(tried, Ok(None))
             && !self.session.caller.is_in_exec
@@ -104,12 +105,12 @@ impl Connection {
         let front_end = self.session.caller.front_end.clone();
         match &mut blocking.command {
             BlockingCommand::Pop(pop) => {
-                // As in Redis, a value of another type is an error at first, but nothing to wake up for.
+                // As in Redis, a value of another type is an error on the first try, but is ignored after a wake-up.
                 let ends = if woken_by.is_none() { Popped::is_final } else { Popped::has_elements };
                 let name = |key: &Bytes| RegisterName { db: keyspace.db(), key: key.clone() };
                 let claimed = |key: &Bytes| front_end.blocked.claimed(name(key), pop);
                 let claims = match woken_by {
-                    // A newcomer leaves an element for each client that waits already.
+                    // A new client leaves one element for each client that is already waiting.
                     None => pop.keys.iter().map(|key| (key.clone(), claimed(key))).collect(),
                     Some(key) => vec![(key, 0)],
                 };
@@ -126,7 +127,8 @@ impl Connection {
         }
     }
 
-    /// Ends the connection if its client has left before the pop has ended. The elements then go back.
+    /// Awaits a pop, and ends the connection if its client has disconnected meanwhile. The popped elements are then put
+    /// back.
     async fn unless_closed<A>(&mut self, popping: impl Future<Output = A>) -> Result<A, End> {
         let popped = self.attend(popping).await;
         // The rest of an `EXEC` must run in any case.
@@ -136,7 +138,8 @@ impl Connection {
         Ok(popped)
     }
 
-    /// The timeout ends only a wait, never a try: its result may be the only record of what it has taken.
+    /// Waits and retries until a try finds data or the timeout passes. The timeout interrupts only a wait, never a try,
+    /// whose result may be the only record of what it has popped.
     async fn wait_and_try(
         &mut self,
         blocking: &mut Blocking,
@@ -165,7 +168,7 @@ impl Connection {
                 woken = waiter.woken(), if !time_left.is_zero() => woken,
                 () = sleep(time_left) => return Ok(Ok(None)),
                 () = client.invalidations.until_any() => {
-                    // The next try tracks its keys anew, so no invalidation has to wait for the reply.
+                    // The next try tracks its keys again, so no invalidation has to wait for the reply.
                     Box::pin(self.deliver_invalidations(NO_COMMAND)).await?;
                     Box::pin(self.write()).await?;
                     continue;
@@ -199,7 +202,7 @@ impl Connection {
         self.count_answer(spec, &[], &answer, took);
         self.answer_to(spec.name, answer).await?;
         if is_pop {
-            // Whatever follows in the pipeline, its elements exist nowhere else.
+            // The popped elements exist nowhere else, so the reply is sent now, whatever follows in the pipeline.
             self.write().await?;
         }
         if let Ok(Some(Found::Elements(popped))) = tried

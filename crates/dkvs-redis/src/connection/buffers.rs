@@ -56,7 +56,7 @@ impl Output {
         }
     }
 
-    /// Appends a reply without its elements, and returns those.
+    /// Appends a reply's header, and returns its elements for the caller to append.
     pub(crate) fn begin<'a>(
         &mut self,
         reply: &'a mut Reply,
@@ -135,7 +135,7 @@ impl Backlog {
         self.0.iter().map(|(chunk, _)| &chunk[..])
     }
 
-    /// Takes the oldest bytes.
+    /// Removes and returns the oldest chunk.
     pub(crate) fn pop(&mut self) -> Option<BytesMut> {
         let (chunk, _charge) = self.0.pop_front()?;
         if self.0.is_empty() {

@@ -1,10 +1,11 @@
 //! Reads that hit the front end's cache.
 //!
-//! Such a read has no task, future or channel. Its reply is made at once, and the connection waits only once for the
-//! barriers of its whole pipeline. A read that they do not confirm becomes a [held](super::held) command.
+//! Such a read has no task, future or channel. Its reply is built at once, but is sent only after a *barrier*, which
+//! asks the key's owners what has changed. The connection waits only once for the barriers of its whole pipeline. A
+//! read that they do not confirm becomes a [held](super::held) command.
 //!
-//! This is only a short cut for commands on one key. Other reads reach the same cache through the client library, or
-//! are transactions if they are in a bundle.
+//! This is only a shortcut for commands on one key. Other reads reach the same cache through the client library, or are
+//! transactions if they are in a bundle.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -44,8 +45,8 @@ impl Connection {
         if self.under_way.iter().any(conflicts) { None } else { self.find_hit(spec, footprint, held) }
     }
 
-    /// Looks up the held reads at the front of the pipeline again. The read before them may have renewed their entry,
-    /// and they would otherwise take one wave each.
+    /// Looks up the held reads at the front of the pipeline again. The read before them may have refreshed their cache
+    /// entry, and they would otherwise need one wave each.
     pub(super) fn retry_cache(&mut self) {
         for index in 0..self.under_way.len() {
             let UnderWay { spec, footprint, stage, .. } = &self.under_way[index];
@@ -60,10 +61,11 @@ impl Connection {
         }
     }
 
-    /// Waits for the barriers of all hits in the pipeline. Each is done or held afterwards.
+    /// Waits for the barriers of all hits in the pipeline. Afterwards each hit is either confirmed or held.
     pub(super) async fn confirm_hits(&mut self) {
         if self.resends.has_unanswered_write() {
-            // The client may time out meanwhile. Without a write that does no harm, and is not worth a timer.
+            // The client may time out during this wait. That matters only if it has an unanswered write, so the other
+            // branch saves the timer.
             let front_end = self.session.caller.front_end.clone();
             let mut commands = std::mem::take(&mut self.under_way);
             self.attend(await_barriers(&front_end.cluster, &mut commands)).await;
@@ -76,7 +78,7 @@ impl Connection {
         for UnderWay { stage, footprint, .. } in &mut self.under_way {
             let Stage::Cached(read) = stage else { continue };
             let Some(hit) = read.hit.take() else { continue };
-            // A later read of the key must not see an older value than one that is repeated.
+            // If a read must be repeated, later reads of its key must be too, or they could see an older value.
             if stale.iter().any(|earlier| earlier.shares_key(footprint)) || !cluster.confirm(&hit) {
                 *stage = Stage::Held(Box::new(read.held.clone()));
                 stale.push(footprint);
@@ -128,7 +130,7 @@ async fn await_barriers(cluster: &Client, commands: &mut VecDeque<UnderWay>) {
     poll_fn(|cx| cluster.poll_barriers(commands.iter_mut().filter_map(|command| command.hit()), cx)).await;
 }
 
-/// Has `run` take the only step of a command's plan. `None` if the cache cannot serve the command.
+/// Runs the only operation of a command's plan through `run`. `None` if the cache cannot serve the command.
 fn answer(
     spec: &Spec,
     arguments: &[Bytes],

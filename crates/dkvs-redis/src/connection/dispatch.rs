@@ -48,7 +48,7 @@ impl Connection {
                 return self.reject(spec, failure).await;
             }
         };
-        // Before the credential, which a proxy's health check does not have.
+        // Draining is checked before authentication, because a proxy's health check has no credential.
         if let Some(reason) = self.session.front_end().drain.reason() {
             if spec.while_draining == WhileDraining::Closes {
                 return Err(End::Asked);
@@ -85,7 +85,7 @@ impl Connection {
     async fn enqueue(&mut self, spec: &'static Spec, db: u8, arguments: Vec<Bytes>) -> Result<(), End> {
         match self.keyspace_of(spec, db).await {
             Ok(Keyspace::Quorum) if spec.needs_register() => {
-                // Another database would not cure what the plan refuses.
+                // The plan is checked first, because another database would not fix an error in the arguments.
                 let front_end = self.session.front_end();
                 let admitted = match spec.planner() {
                     Some(plan) if !spec.is_blocking || spec.support == Some(Support::OneKey) => {
@@ -203,7 +203,7 @@ impl Connection {
             Execution::Exec => {
                 let begun = Instant::now();
                 Box::pin(self.exec()).await?;
-                // The slow log has only its commands.
+                // The slow log records only the queued commands, not `EXEC` itself.
                 self.session.front_end().command_stats.count(spec.name, begun.elapsed());
                 self.session.caller.is_in_exec = false;
                 Ok(())
@@ -225,7 +225,7 @@ impl Connection {
         handler: Handler,
         arguments: Vec<Bytes>,
     ) -> Result<(), End> {
-        // A hit of the cache takes too little time for another look at the clock.
+        // A cache hit takes too little time to justify reading the clock again.
         let begun = match self.under_way.back() {
             Some(previous) if previous.hit().is_some() && self.has_free_slot() => previous.begun,
             Some(_) | None => Instant::now(),
@@ -237,13 +237,14 @@ impl Connection {
             keyspace = Err(failure);
         }
         let mut footprint = match keyspace {
-            // The bundle's queue keeps its commands in order, so they wait only for hits of the cache.
+            // The bundle's queue keeps its commands in order, so they wait only for earlier cache hits.
             Ok(Keyspace::Bundle(db)) => Footprint::of(Access::Replace, [&RegisterName::of_bundle(db).key]),
             // Commands on a register run one after the other, unless they share a transaction.
             Ok(Keyspace::Registers(_)) if access != Access::All => {
                 Footprint::new(spec, Access::Change, &arguments)
             }
-            // Edits keep their order in the key's queue. These two may be mere reads, which do not pass there.
+            // Edits keep their order in the key's queue. `GETEX` and `BITFIELD` may be plain reads, which bypass that
+            // queue.
             Ok(Keyspace::Quorum)
                 if merging::is_edit(self.session.front_end(), spec, &arguments)
                     && !matches!(spec.name, "getex" | "bitfield") =>
@@ -256,7 +257,8 @@ impl Connection {
         while !self.has_free_slot() {
             self.retire().await?;
         }
-        // A tracked read has to start now, while it is the present command, and to learn the revisions of its keys.
+        // A tracked read cannot be cached or held: it must start while it is the current command, and learn the
+        // revisions of its keys.
         let is_tracked = self.session.caller.tracked_read.is_some() && spec.is_read();
         if !is_tracked && let Some((hit, done)) = self.try_cache(spec, &footprint, &held) {
             self.push(
@@ -269,13 +271,13 @@ impl Connection {
             return Ok(());
         }
         if held.may_join(spec) {
-            // A transaction pays if more changes of the key follow. A held command decides that later, when it is
-            // known. One that cannot be held guesses from the input that is not parsed yet.
+            // A transaction pays off if more changes of the key follow. A held command decides that later, when its
+            // successors are known. A command that cannot be held guesses from whether unparsed input remains.
             let should_transact = !spec.is_read() && !self.input.is_empty() && !self.may_hold();
             let invites = |earlier: &UnderWay| {
                 earlier.invites(&footprint) || should_transact && earlier.footprint.has_keys_of(&footprint)
             };
-            // A resend must be a transaction, because only that can be withdrawn.
+            // A resend must run as a transaction, because only a transaction can be withdrawn.
             if self.resends.is_resend() && !spec.is_read() || self.under_way.iter().any(invites) {
                 footprint.join();
             }
@@ -308,7 +310,7 @@ impl Connection {
         };
         let trace = Trace { script: Some(invocation.clone()), ..Trace::of(arguments) };
         let keyspace = match self.keyspace(db).await {
-            // Such a script runs even while database 0 has no mode.
+            // A script without keys runs even while database 0 has no mode.
             Err(_) if !invocation.has_keys() => Ok(Keyspace::Quorum),
             keyspace => keyspace,
         };
@@ -365,7 +367,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Moves the mode of `CLIENT REPLY` past one command. Returns whether the client wants the reply to it.
+    /// Advances the mode of `CLIENT REPLY` past one command. Returns whether the client wants that command's reply.
     pub(super) fn advance_reply_mode(&mut self) -> bool {
         let (wants, next) = match self.session.replies {
             Replies::On => (true, Replies::On),

@@ -1,8 +1,9 @@
-//! Hashes by which all front ends recognize the same writes.
+//! Fingerprints of writes: hashes by which any front end recognizes that a client has [resent](super::resends) its
+//! writes.
 //!
-//! A resend begins with the commands of its first copy, and may have further ones. So each write of a pipeline has a
-//! fingerprint of itself and of all writes before it. A resend shares one of its fingerprints with the first copy's
-//! last.
+//! A resend begins with the commands of its first copy, and may have more. So the fingerprint of each write in a
+//! pipeline covers that write and all writes before it. The first copy's last fingerprint then appears among those of
+//! the resend.
 
 use bytes::{Bytes, BytesMut};
 use dkvs_lua::Script;
@@ -15,10 +16,10 @@ use super::multi::Queue;
 use crate::commands::lookup::checked;
 use crate::commands::spec::{Execution, Spec};
 
-/// Only so many writes of a pipeline have a fingerprint.
+/// The number of writes at the start of a pipeline that get a fingerprint.
 const WRITES_MAX: usize = 16;
 
-/// So many commands of a transaction make its fingerprint, together with their number.
+/// A transaction's fingerprint covers at most this many commands, and their total number.
 const QUEUED_MAX: usize = 256;
 
 /// The fingerprints of a pipeline's first writes. A transaction counts as one write.
@@ -69,7 +70,7 @@ impl Fingerprints {
     }
 }
 
-/// `None` if it only reads.
+/// The fingerprint of a transaction. `None` if it only reads.
 fn hash_transaction(seed: u64, Queue { commands, .. }: &Queue) -> Option<u64> {
     if !commands.iter().any(|queued| queued.spec.may_write(&queued.arguments)) {
         return None;
@@ -82,7 +83,7 @@ fn hash_transaction(seed: u64, Queue { commands, .. }: &Queue) -> Option<u64> {
 }
 
 fn hash_command(seed: u64, spec: &Spec, arguments: &[Bytes]) -> u64 {
-    // On a new connection, ioredis sends `EVAL` where it has sent `EVALSHA` before.
+    // `EVAL` and `EVALSHA` hash alike, because on a new connection ioredis sends `EVAL` where it sent `EVALSHA` before.
     let (mut hash, rest) = match spec.name {
         "eval" => (xxh3_64_with_seed(Script::new(arguments[1].clone()).sha().as_bytes(), seed), 2),
         "evalsha" => (xxh3_64_with_seed(&arguments[1], seed), 2),

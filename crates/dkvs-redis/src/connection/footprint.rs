@@ -17,7 +17,8 @@ const KEYS_MAX: usize = 16;
 /// The keys that a command touches, and how.
 pub(crate) struct Footprint {
     access: Access,
-    /// Hashes of the keys. A collision only makes a command wait for another of its connection, so they need no key.
+    /// Hashes of the keys. A collision only makes a command wait for another of its own connection, so an unkeyed hash
+    /// is safe.
     keys: SmallVec<[u64; 2]>,
     /// The [generation](crate::keyspace::quorum::Reads::generation) in which the command starts. `None` for a multi-key
     /// command, which issues its reads later.
@@ -45,7 +46,7 @@ impl Footprint {
         }
     }
 
-    /// Only for a command on registers.
+    /// Whether the command has joined the transactions of its key. Meaningful only for a command on registers.
     pub(crate) fn has_joined(&self) -> bool {
         self.access == Access::Replace
     }
@@ -62,7 +63,7 @@ impl Footprint {
         self.keys.iter().any(|key| other.keys.contains(key))
     }
 
-    /// Whether it keeps its order with commands on any key.
+    /// Whether the command keeps its order with all other commands, whatever their keys.
     pub(crate) fn is_exclusive(&self) -> bool {
         matches!(self.access, Access::All | Access::Publish)
     }

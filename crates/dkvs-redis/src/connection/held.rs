@@ -1,9 +1,11 @@
-//! Commands that wait for an earlier one on their key. Those behind them, on other keys, start meanwhile.
+//! *Held* commands wait for an earlier command of the pipeline on their key. Later commands on other keys start
+//! meanwhile, so a pipeline runs in *waves*.
 //!
 //! ```text
 //!   SET a, GET a, SET b, GET b      first wave: SET a, SET b      second wave: GET a, GET b
 //! ```
-//! The next wave starts when the oldest command of the pipeline is a held one. Its commands share their requests.
+//! The next wave starts when the oldest command of the pipeline is a held one. The commands of a wave share their
+//! requests to the cluster.
 
 use tokio::time::Instant;
 
@@ -13,13 +15,14 @@ use super::under_way::Stage;
 use crate::reply_budget::COPY_LEN_MAX;
 
 impl Connection {
-    /// Long replies must come in order, or later ones could take the memory that an earlier one waits for.
+    /// Whether commands may be held. They may not if replies are long or memory is short, because later replies could
+    /// then take the memory that an earlier command waits for.
     pub(super) fn may_hold(&self) -> bool {
         let budget = &self.session.front_end().budget;
         self.value_len <= COPY_LEN_MAX && budget.taken() < budget.limit() / 2
     }
 
-    /// Starts the held commands that are free once the present wave has ended.
+    /// Waits for the current wave to end, and starts the held commands that no longer conflict.
     pub(super) async fn next_wave(&mut self) {
         self.confirm_hits().await;
         self.end_wave().await;

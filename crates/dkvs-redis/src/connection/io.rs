@@ -39,7 +39,8 @@ pub(super) const WRITE_LEN: usize = 256 * 1024;
 const SENT_AT_ONCE_LEN: usize = 16 * 1024;
 const LINGER: Duration = Duration::from_millis(250);
 
-/// A client that reads nothing for this long while its backlog is full is stuck in sending, and would be forever.
+/// A client that reads nothing for this long while its backlog is full is deadlocked in its own send, and is
+/// disconnected.
 const DEADLOCK_MAX: Duration = Duration::from_secs(5);
 
 /// An event on a connection that is blocked on writing.
@@ -48,7 +49,7 @@ enum BlockedWriteEvent {
     Sent,
     /// The client has read or sent some bytes.
     Moved,
-    /// The client sends no more.
+    /// The client has closed its sending side.
     InputEnded,
 }
 
@@ -119,8 +120,8 @@ impl Connection {
         }
     }
 
-    /// Discards the rest of a request that is too big. Most clients send all of it before they read, so a closed socket
-    /// would keep the error from them.
+    /// Discards the rest of a request that is too big. Most clients send all of it before they read, so they would
+    /// never see the error if the socket were closed now.
     pub(super) async fn discard_input(&mut self) {
         self.session.client.enter(Activity::Stalled);
         self.input = BytesMut::new();
@@ -133,19 +134,20 @@ impl Connection {
         }
     }
 
-    /// Returns when the client sends no more, or the front end stops.
+    /// Returns when the client has closed its sending side, or the front end stops.
     pub(super) async fn until_gone(&mut self) {
         self.stop.clone().run_until_cancelled(self.until_closed()).await;
     }
 
-    /// Returns when the client sends no more. Requests that arrive meanwhile join the backlog, as far as it may grow.
+    /// Returns when the client has closed its sending side. Requests that arrive meanwhile join the backlog, up to its
+    /// limit.
     pub(super) async fn until_closed(&mut self) {
         if self.presence.has_left() {
             return;
         }
         let Self { stream, backlog, session, .. } = self;
         let budget = &session.front_end().budget;
-        // Requests that only wait must leave memory for replies.
+        // Requests that are merely read ahead must leave memory for replies.
         while backlog.len() < READ_LEN_LONG && budget.taken() < budget.limit() / 2 {
             if matches!(poll_fn(|cx| backlog.poll_fill(stream, budget, cx)).await, Ok(0) | Err(_)) {
                 return;

@@ -1,6 +1,6 @@
 //! Sends a long reply while it encodes it.
 //!
-//! So the reply is never in memory a second time, and other connections run between its parts.
+//! Streaming avoids a second copy of the reply in memory, and lets other connections run between its parts.
 
 use std::io;
 
@@ -12,7 +12,7 @@ use super::io::WRITE_LEN;
 use super::pacing::pace_elements;
 use crate::reply_budget::COPY_LEN_MAX;
 
-/// What an element counts as, beside its bytes.
+/// The estimated memory of an element, beside its bytes.
 const ELEMENT_LEN: usize = size_of::<Reply>();
 
 impl Connection {

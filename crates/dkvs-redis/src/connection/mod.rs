@@ -94,20 +94,21 @@ pub(crate) struct Connection {
     session: Session,
     /// The commands since `MULTI`.
     queue: Option<Queue>,
-    /// The keys of database 0. The requests that arrive together see one mode, and wait for it only once.
+    /// The keyspace of database 0, cached so that requests that arrive together see one mode, and wait for it only
+    /// once.
     db0: Option<Result<Keyspace, Failure>>,
     under_way: VecDeque<UnderWay>,
     stopwatch: Stopwatch,
     sampler: Sampler,
     /// Decaying maximum of recent reply lengths, which limits the pipeline's depth.
     value_len: usize,
-    /// Covers a long request, and the commands queued for `EXEC`.
+    /// The memory reserved for a long request, and for the commands queued for `EXEC`.
     request_bytes: Option<Box<RequestPermit>>,
     /// Whether replies may wait in the kernel for a client that reads slowly.
     has_sent_much: bool,
-    /// Whether a write has succeeded since the client's requests last came to an end.
+    /// Whether a write has succeeded in the current pipeline.
     has_written: bool,
-    /// Whether a command has failed for an outage since the last batch began.
+    /// Whether a command has failed because of an outage since the last batch of an `EXEC` began.
     has_met_outage: bool,
     presence: Presence,
     resends: Resends,
@@ -122,9 +123,9 @@ enum End {
     Stopped,
     /// The client violated the protocol or a size limit.
     Protocol(ProtocolError),
-    /// The client has asked for it, or is sent away. It gets its earlier replies.
+    /// The client asked to close, or the front end sends it to another server. It still gets its earlier replies.
     Asked,
-    /// Its bundle is [down](outage). It gets its earlier replies, and none to the commands that are under way.
+    /// The selected bundle is [down](outage). The client gets its earlier replies, but none for the commands in flight.
     Outage,
 }
 
@@ -230,7 +231,7 @@ impl Connection {
         }
         self.flush_pipeline().await?;
         if has_run && self.queue.is_none() {
-            // Its next long request queues behind those of other clients.
+            // Releasing the memory makes this client's next long request queue behind those of other clients.
             self.request_bytes = None;
         }
         if self.session.subscriber.is_some() {
@@ -258,7 +259,7 @@ pub(crate) async fn serve(stream: Transport, session: Session, stop: Cancellatio
             }
         }
     };
-    // Passed by value, the future would be stored twice.
+    // The future is pinned, because passing it by value would store it twice.
     let _ = client.closed.run_until_cancelled(pin!(serving)).await;
     front_end.clients.remove(client.id);
 }

@@ -7,7 +7,8 @@ use crate::keyspace::databases;
 
 pub(crate) struct Queue {
     pub(crate) commands: Vec<Queued>,
-    /// Bytes of their arguments. They count against the budget for long requests, which is their only limit.
+    /// The bytes of the commands' arguments. They are charged to the budget for long requests, which is their only
+    /// limit.
     pub(crate) len: usize,
     /// The database of the next command, which a queued `SELECT` changes.
     pub(crate) db: u8,

@@ -1,8 +1,8 @@
 //! A bundle without its owners behaves like a Redis that is down: it closes the connection.
 //!
-//! Job queues survive that, and connect again. But Redis never replies `CLUSTERDOWN`, `TRYAGAIN` or `UNKNOWN` to them,
-//! and some end for good at such an error. In the other databases an outage hits only some keys, so a connection stays
-//! useful, and gets the error.
+//! Job queues survive a closed connection, and reconnect. But Redis never replies `CLUSTERDOWN`, `TRYAGAIN` or
+//! `UNKNOWN` to them, and some exit at such an error. In the other databases an outage hits only some keys, so a
+//! connection stays useful, and gets the error.
 
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 
@@ -13,7 +13,7 @@ use crate::failure::FailureKind;
 use crate::keyspace::{Keyspace, Outage};
 
 impl Connection {
-    /// Notes an outage, and ends the connection if that should take the place of the next reply.
+    /// Records an outage, and closes the connection if that should replace the error reply.
     pub(super) async fn end_if_down(&mut self, answer: &Answer) -> Result<(), End> {
         let Err(failure) = answer else { return Ok(()) };
         let is_outage = matches!(failure.kind(), FailureKind::Unavailable | FailureKind::Unknown);
@@ -21,7 +21,8 @@ impl Connection {
             self.has_met_outage = true;
             self.resends.note_outage();
         }
-        // After a closed connection libraries send the whole pipeline again, so none of its writes may have succeeded.
+        // Libraries resend the whole pipeline after a closed connection, so closing is safe only if none of its writes
+        // has succeeded.
         if is_outage
             && !self.has_written
             && self.outage() == Outage::ClosesConnection

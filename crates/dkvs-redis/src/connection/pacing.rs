@@ -4,12 +4,12 @@
 const COMMANDS_AT_ONCE: usize = 256;
 const ELEMENTS_AT_ONCE: usize = 2_048;
 
-/// Lets other connections run at times. `count` must change by one with each command.
+/// Yields to other connections periodically. `count` must change by one with each command.
 pub(super) async fn pace_commands(count: usize) {
     pace(count, COMMANDS_AT_ONCE).await;
 }
 
-/// The same for the elements of a reply.
+/// Like [`pace_commands`], for the elements of a reply.
 pub(super) async fn pace_elements(count: usize) {
     pace(count, ELEMENTS_AT_ONCE).await;
 }

@@ -22,13 +22,13 @@ use crate::slow_log::ranking::Blame;
 
 /// Limit on a connection's commands in flight.
 const COMMANDS_MAX: usize = 256;
-/// Approximate limit on the total bytes that they return.
+/// Approximate limit on the total bytes that a connection's commands in flight return.
 pub(super) const VALUES_LEN: usize = 16 * 1024 * 1024;
 
 impl Connection {
     /// Waits for all commands in flight.
     pub(super) async fn flush_pipeline(&mut self) -> Result<(), End> {
-        // While hits wait behind a write, other clients may change their keys. So they come first.
+        // Cache hits are confirmed first, because other clients may change their keys while they wait behind a write.
         if self.under_way.iter().any(|command| command.hit().is_some()) {
             self.confirm_hits().await;
         }
@@ -38,7 +38,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the oldest command. Consecutive hits of the cache end together.
+    /// Waits for the oldest command, and appends its reply. Consecutive cache hits are retired together.
     pub(super) async fn retire(&mut self) -> Result<(), End> {
         if self.under_way.front().is_some_and(|first| matches!(first.stage, Stage::Held(_))) {
             self.retry_cache();
@@ -57,7 +57,7 @@ impl Connection {
         }
         if self.output.len() >= WRITE_LEN {
             self.write().await?;
-            // A client that reads slowly does not make its next command slow.
+            // The time that a client takes to read must not be charged to its next command.
             self.stopwatch = Stopwatch::start();
         }
         Ok(())
@@ -91,7 +91,8 @@ impl Connection {
         Ok(self.write().await?)
     }
 
-    /// Waits for a command that is running, and keeps its reply for its turn. Returns the length of that reply.
+    /// Waits for a running command, and keeps its reply until the earlier replies are written. Returns the length of
+    /// that reply.
     pub(super) async fn end_early(&mut self, index: usize) -> Option<usize> {
         let Stage::Running(running) = &mut self.under_way[index].stage else { return None };
         let running = std::mem::replace(running, Box::pin(std::future::pending()));
@@ -117,7 +118,7 @@ impl Connection {
         let mut took = trace.time(self.stopwatch.lap(begun, now));
         let mut blame = trace.script.as_deref().map_or(Blame::Unknown, |script| self.blame_script(script));
         if spec.name == "wait" {
-            // It only blocks.
+            // `WAIT` only blocks, which does not count as latency.
             took = Duration::ZERO;
         } else if answer.as_ref().is_ok_and(|reply| reply.payload_len() >= LONG_REPLY_LEN) {
             took = took.max(self.stopwatch.lap_of_long_reply(begun, now));
@@ -170,7 +171,7 @@ impl Connection {
         }
     }
 
-    /// Makes a reply, whose length limits the depth of the pipeline from now on.
+    /// Builds a reply, and updates the length estimate that limits the pipeline's depth.
     fn reply_for(&mut self, answer: Answer) -> Reply {
         let reply = answer.unwrap_or_else(Reply::from);
         self.value_len = reply.payload_len().max(self.value_len - self.value_len / 8);

@@ -1,8 +1,8 @@
 //! Notices a client that leaves while its commands wait, as they do behind a long step or in an outage.
 //!
-//! The end of its requests does not tell whether it has gone: it may have closed only its sending side. So its commands
-//! go on and get their replies, unless they are a [resend](super::resends). But it keeps its place among the
-//! connections only until a new client needs that. Then it loses its socket, and its writes go on without one.
+//! The end of its input does not prove that a client is gone: it may have closed only its sending side. So its commands
+//! continue and get their replies, unless they are a [resend](super::resends). But the connection keeps its slot in the
+//! connection limit only until a new client needs it. Then it loses its socket, and its writes continue without one.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -20,7 +20,7 @@ use super::transport::Transport;
 /// out: few have a timeout below 100 ms.
 const WATCHED_AFTER: Duration = Duration::from_millis(80);
 
-/// About the memory of a connection, without its requests.
+/// The approximate memory of a connection, without its requests.
 const CONNECTION_LEN: usize = 8 << 10;
 
 /// What a connection knows of its client.
@@ -31,11 +31,11 @@ pub(super) struct Presence {
     has_had_reply: bool,
     /// Whether the client has paused after a reply, as each library does in its handshake.
     has_awaited_reply: bool,
-    /// When the watch begins, for the requests that have no reply yet.
+    /// When to start watching the socket for the requests that have no reply yet.
     watched_from: Option<Instant>,
-    /// Whether the watch has found the socket open.
+    /// Whether the socket was still open when watching began.
     has_waited: bool,
-    /// About the memory of those requests, as far as no budget covers it.
+    /// The approximate memory of the unanswered requests that no budget covers.
     requests_len: usize,
 }
 
@@ -43,9 +43,9 @@ pub(super) struct Presence {
 enum ClientState {
     #[default]
     Present,
-    /// It sends no more, but may still read.
+    /// The client has closed its sending side, but may still read.
     Left,
-    /// Replies cannot reach it, but its requests may not all be read yet.
+    /// The client has reset the connection. Replies cannot reach it, but some of its requests may still be unread.
     Reset,
     /// The connection has given up its socket.
     Displaced,
@@ -60,7 +60,7 @@ impl Presence {
         self.state != ClientState::Present
     }
 
-    /// Whether replies go nowhere.
+    /// Whether replies can no longer reach the client.
     pub(super) fn is_unreachable(&self) -> bool {
         matches!(self.state, ClientState::Reset | ClientState::Displaced)
     }
@@ -86,7 +86,7 @@ impl Presence {
 }
 
 impl Connection {
-    /// Waits for a command, and looks after the client if that takes long. The connection may end meanwhile.
+    /// Awaits a command, and watches for the client's disconnect if that takes long. The connection may end meanwhile.
     pub(super) async fn attend<A>(&mut self, command: impl Future<Output = A>) -> A {
         let mut command = pin!(command);
         if let Poll::Ready(done) = poll!(&mut command) {
@@ -112,7 +112,7 @@ impl Connection {
         }
     }
 
-    /// Never returns, and can be dropped and called again at any point.
+    /// Handles the client's disconnect. Never returns, and can be dropped and called again at any point.
     async fn watch_client<A>(&mut self) -> A {
         if self.presence.state == ClientState::Present {
             if !self.presence.has_waited && poll!(pin!(self.until_closed())).is_pending() {
@@ -145,13 +145,13 @@ impl Connection {
         self.presence.state = ClientState::Displaced;
     }
 
-    /// Whether the commands of a client that has timed out go on.
+    /// Whether the commands of a client that has timed out keep running.
     fn outlives_timeout(&mut self) -> bool {
         let is_resend = self.note_timeout();
         !is_resend && (self.must_go_on() || self.try_keep_requests())
     }
 
-    /// Whether a connection without a socket has writes left, and gets the memory to go on with them.
+    /// Whether a connection without a socket has writes left, and can reserve the memory to finish them.
     fn keeps_writes(&mut self) -> bool {
         // A batch must not stop halfway.
         self.session.caller.is_in_exec || self.may_have_writes() && self.try_keep_requests()
@@ -161,7 +161,8 @@ impl Connection {
         self.resends.has_unanswered_write() || !self.input.is_empty() || self.backlog.len() > 0
     }
 
-    /// Takes memory for the requests of a client that has gone, unless they have some already.
+    /// Reserves memory for the requests of a disconnected client, unless they already have some. Returns whether they
+    /// do now.
     fn try_keep_requests(&mut self) -> bool {
         let front_end = self.session.front_end();
         let len = CONNECTION_LEN + self.presence.requests_len + self.backlog.len();

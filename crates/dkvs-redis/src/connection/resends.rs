@@ -1,4 +1,4 @@
-//! Keeps a write from counting once for each time that its client has timed out.
+//! Keeps a write from being applied again each time that its client times out and resends it.
 //!
 //! A client that gets no reply closes its connection, opens another, and sends its commands again. A busy Redis answers
 //! no handshake for five seconds, so there the client sends nothing until the first copy has run. A front end does the
@@ -6,13 +6,14 @@
 //!
 //! | a client that has timed out on | its commands |
 //! |---|---|
-//! | writes that no client has [abandoned](crate::peers::abandoned) of late | go on, and count as abandoned |
+//! | writes that no client has [abandoned](crate::peers::abandoned) recently | continue, and are recorded as abandoned |
 //! | abandoned writes, so a *resend* | are withdrawn, unless their commit has begun |
 //!
-//! A resend does not start before the first copy has ended. So only that copy counts, and the one that gets its reply.
+//! A resend does not start before the first copy has ended. So only two copies take effect: the first, and the one that
+//! gets its reply.
 //!
-//! A client counts as timed out only if it is known to wait for replies, and has waited a while for this one before it
-//! closed. One that writes and closes, or has turned replies off, gets all its writes in.
+//! A client is considered timed out only if it is known to wait for replies, and waited a while for this one before it
+//! closed. All writes take effect for a client that writes and closes at once, or has turned replies off.
 
 use std::time::Duration;
 
@@ -28,8 +29,8 @@ use crate::keyspace::databases;
 use crate::peers::abandoned::{Abandoned, FirstCopy};
 use crate::session::Replies;
 
-/// `SELECT` waits only behind writes that were abandoned within this time. So an operator gets in, to send
-/// `SCRIPT KILL`.
+/// `SELECT` waits only behind writes that were abandoned within this time, so that an operator can still connect to
+/// send `SCRIPT KILL`.
 const SELECT_HELD_MAX: Duration = Duration::from_secs(5);
 
 /// What a connection knows of the requests that have no reply yet.
@@ -37,9 +38,10 @@ const SELECT_HELD_MAX: Duration = Duration::from_secs(5);
 pub(super) struct Resends {
     /// The fingerprints of the writes that have begun.
     fingerprints: Fingerprints,
-    /// The fingerprint of the abandoned writes that they repeat.
+    /// The fingerprint of the abandoned writes that these requests repeat.
     repeated: Option<u64>,
-    /// Whether they continue a pipeline that has had replies. Such a client is being served, so nothing is withdrawn.
+    /// Whether these requests continue a pipeline that has had replies. Such a client is being served, so nothing is
+    /// withdrawn.
     is_partly_answered: bool,
     /// Set once the client has timed out.
     abandoned: Option<Box<Abandoned>>,
@@ -54,7 +56,7 @@ impl Resends {
         self.repeated.is_some()
     }
 
-    /// Notes that all requests so far have their replies. `is_pipeline_over` if no further one has begun.
+    /// Records that all requests so far have their replies. `is_pipeline_over` means that no further request has begun.
     pub(super) fn note_answered(&mut self, is_pipeline_over: bool) {
         self.is_partly_answered =
             !is_pipeline_over && (self.is_partly_answered || self.has_unanswered_write());
@@ -70,7 +72,7 @@ impl Resends {
 }
 
 impl Connection {
-    /// Looks at a command that is about to start, and holds it back if it may lead to a second copy of a waiting write.
+    /// Delays a command that is about to start, if it may lead to a second copy of a write that is still waiting.
     pub(super) async fn hold_if_resent(&mut self, spec: &Spec, arguments: &[Bytes]) {
         let had_write = self.resends.has_unanswered_write();
         self.resends.fingerprints.add(self.session.caller.db, spec, arguments, self.queue.as_ref());
@@ -85,23 +87,24 @@ impl Connection {
         }
     }
 
-    /// Whether the client is there, and of the kind that waits for its replies.
+    /// Whether the client is connected and known to wait for its replies, so that it can time out.
     pub(super) fn may_time_out(&self) -> bool {
         self.presence.awaits_replies() && self.session.replies == Replies::On
     }
 
-    /// Looks the waiting requests up again. The news of their first copy, or more of them, may have come meanwhile.
+    /// Checks again whether the waiting requests are a resend. News of their first copy, or more of the requests, may
+    /// have arrived meanwhile.
     pub(super) fn recheck_resend(&mut self) {
         if !self.session.front_end().peers.abandoned.is_empty() {
             self.find_first_copy(self.queue.is_some());
         }
     }
 
-    /// Decides about the commands of a client that has timed out. Returns whether they are a resend to withdraw.
+    /// Records that the client has timed out. Returns whether its commands are a resend, which must be withdrawn.
     pub(super) fn note_timeout(&mut self) -> bool {
         let mut last = self.resends.fingerprints.all().last().copied();
         if last.is_none() {
-            // It has timed out on a read, and writes may wait behind that.
+            // The client timed out on a read, but writes may be waiting behind it.
             self.recheck_resend();
             last = self.arrived_writes(self.queue.is_some()).all().last().copied();
         }
@@ -125,7 +128,8 @@ impl Connection {
             || self.backlog.len() >= READ_LEN_LONG
     }
 
-    /// All commands of a bundle would wait behind its abandoned write anyway.
+    /// Delays the `SELECT` of a bundle that has an abandoned write. All commands there would wait behind that write
+    /// anyway.
     async fn hold_select(&mut self, db: &[u8]) {
         let writes = self.session.front_end().peers.abandoned.clone();
         let bundle = databases::parse(db).ok().and_then(|db| self.bundle_of(db));
@@ -134,7 +138,7 @@ impl Connection {
         {
             let _ = self.attend(timeout_at(since + SELECT_HELD_MAX, writes.until_ended(fingerprint))).await;
             if self.presence.has_left() {
-                // It may have come to send that write again, and will come back.
+                // The client may have connected to resend that write, and will try again.
                 writes.note_timeout(fingerprint);
             }
         }
@@ -150,7 +154,7 @@ impl Connection {
         }
     }
 
-    /// Notes whether the requests that have arrived begin with abandoned writes.
+    /// Checks whether the requests that have arrived begin with abandoned writes, and records the match.
     fn find_first_copy(&mut self, is_in_multi: bool) -> Option<FirstCopy> {
         if !self.may_time_out() || self.resends.is_partly_answered {
             return None;
@@ -168,7 +172,7 @@ impl Connection {
         let db = self.session.caller.db;
         let mut requests = self.input.clone();
         self.backlog.chunks().for_each(|chunk| requests.extend_from_slice(chunk));
-        // The reply to `MULTI` waits for all earlier commands, so nothing is queued while one of those waits.
+        // The reply to `MULTI` waits for all earlier commands, so the queue is empty while any of them waits.
         let queue = is_in_multi.then(|| Queue::new(db));
         let mut fingerprints = self.resends.fingerprints.clone();
         fingerprints.add_undecoded(db, requests, self.decoder.clone(), queue);

@@ -1,8 +1,9 @@
 //! Decides which commands of a [batch](super::transaction) may run concurrently.
 //!
 //! Programs rely on the order within a `MULTI`: they raise one flag and then read another. But libraries also wrap bulk
-//! writes in it, as Django's `set_many` does, and those would take a sync for each key. A *run* tells the two apart. It
-//! is a sequence of one command, each time on another key. A long run goes together, like the keys of an `MSET`.
+//! writes in it, as Django's `set_many` does, and in strict order those would need a sync for each key. The two cases
+//! are told apart by *runs*. A run repeats one command, each time on another key. The commands of a long run execute
+//! concurrently, like the keys of an `MSET`.
 //!
 //! ```text
 //!   MSET a … z │ EXPIRE a, EXPIRE b, … EXPIRE y │ EXPIRE z │ GET a        each │ waits for all before it
@@ -26,8 +27,8 @@ pub(super) struct SingleKeyCommand<'a> {
     pub(super) key: &'a [u8],
 }
 
-/// How many commands at the front may be in flight together: at least one. `None` stands for a command with no key or
-/// with several.
+/// How many commands at the front may be in flight together: at least one. An item is `None` for a command with no key
+/// or with several.
 pub(super) fn concurrent_len<'a>(commands: impl Iterator<Item = Option<SingleKeyCommand<'a>>>) -> usize {
     let mut commands = commands.take(RUN_LEN_MAX).map_while(|command| command).peekable();
     let Some(&first) = commands.peek() else { return 1 };

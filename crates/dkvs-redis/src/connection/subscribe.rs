@@ -1,4 +1,4 @@
-//! `SUBSCRIBE` and its kin, and the messages that follow.
+//! The commands that subscribe and unsubscribe, and the delivery of messages to a subscriber.
 
 use bytes::Bytes;
 use dkvs_proto::message::front_end::TopicKind;
@@ -35,7 +35,7 @@ impl Connection {
         Ok(())
     }
 
-    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`: without names, from all.
+    /// `UNSUBSCRIBE`, `PUNSUBSCRIBE` and `SUNSUBSCRIBE`: without names, they end all subscriptions of their kind.
     pub(super) async fn unsubscribe(
         &mut self,
         spec: &Spec,
@@ -57,7 +57,8 @@ impl Connection {
             if let Some(subscriber) = &mut self.session.subscriber {
                 subscriber.unsubscribe(kind, &name);
             }
-            // No message may follow the confirmation, nor stand in the reply to `EXEC`.
+            // Pending messages are delivered first, because none may follow the confirmation. But none may appear
+            // inside the reply to `EXEC`.
             if !self.session.caller.is_in_exec {
                 self.deliver().await?;
             }
@@ -69,7 +70,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Appends the messages that wait now. Later ones must not keep the client's requests waiting.
+    /// Appends the messages that are queued now. It ignores later ones, which must not delay the client's requests.
     pub(super) async fn deliver(&mut self) -> std::io::Result<()> {
         for _ in 0..self.session.subscriber.as_deref().map_or(0, Subscriber::waiting) {
             if let Some(message) = self.session.subscriber.as_deref().and_then(Subscriber::pop) {

@@ -1,5 +1,5 @@
-//! A connection's part in [tracking](crate::tracking): it numbers its commands, enters the keys that no follower knows,
-//! and writes its invalidations between the replies.
+//! A connection's part in [tracking](crate::tracking): it numbers its commands, tracks the keys that it reads outside
+//! bundles, and writes its invalidations between the replies.
 
 use bytes::Bytes;
 use dkvs::Operation;
@@ -12,7 +12,7 @@ use crate::keyspace::Keyspace;
 use crate::session::TrackingMode;
 use crate::tracking::TrackedRead;
 
-/// Comes after all commands.
+/// A command number that sorts after all real ones.
 pub(super) const NO_COMMAND: u64 = u64::MAX;
 
 impl Connection {
@@ -31,7 +31,8 @@ impl Connection {
         self.session.caller.tracked_read = read;
         let db = self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db);
         if is_redirected && spec.is_read() && !self.is_followed(db) {
-            // Such clients take each invalidation for a change.
+            // Clients with a redirect treat each invalidation as a change, but keys outside bundles are also
+            // invalidated by a timer.
             return Err(Failure::unsupported(
                 "with REDIRECT, only the keys of a bundle are tracked: end your Redis URL with /16 to use database 16",
             ));
@@ -88,7 +89,7 @@ impl Connection {
 
     /// Appends the invalidations that may come before the reply to the command with this number.
     pub(super) async fn deliver_invalidations(&mut self, command: u64) -> std::io::Result<()> {
-        // None may stand in the reply to `EXEC`.
+        // No invalidation may appear inside the reply to `EXEC`.
         if self.session.caller.is_in_exec {
             return Ok(());
         }

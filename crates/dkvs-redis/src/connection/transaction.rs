@@ -1,4 +1,4 @@
-//! `EXEC`.
+//! `EXEC`: runs the commands that `MULTI` has queued.
 //!
 //! If all queued commands that touch a key touch the same register, they run as one transaction on it. Otherwise they
 //! are a *batch* of separate steps, which others may see half done. A batch cannot honor a `WATCH`, so after one it is
@@ -6,7 +6,8 @@
 //! waits for the one before, except in a [long run](super::runs). All keys of a bundle are one register. Commands
 //! without a key, such as `PUBLISH`, run after the transaction.
 //!
-//! A [limit](Failure::is_limit) discards the transaction. One that shows in the arguments discards a batch too.
+//! A [limit](Failure::is_limit) discards the transaction. A limit that is evident from the arguments discards a batch
+//! too.
 
 use std::collections::VecDeque;
 use std::iter;
@@ -37,26 +38,28 @@ use crate::session::Watch;
 use crate::slow_log::ranking::Blame;
 use crate::tracking::TrackedRead;
 
-/// A long batch sends its first replies meanwhile. Otherwise its client would time out, and might send it again.
+/// A batch sends the replies that are ready at this interval. Otherwise the client of a long batch would time out, and
+/// might send it again.
 const BATCH_SILENCE_MAX: Duration = Duration::from_millis(100);
 
-/// The rest of a batch would overtake the failed command, and each would wait for its own timeout.
+/// The error for the rest of a batch after an outage. Those commands would overtake the failed one, and each would wait
+/// for its own timeout.
 const AFTER_OUTAGE: Failure = Failure::of(
     FailureKind::Unavailable,
     "TRYAGAIN nothing was done, because an earlier command of the transaction has found its servers away or overloaded",
 );
 
-/// What a queued command does.
+/// How `EXEC` runs a queued command.
 enum ExecStep {
-    /// It works on one register.
+    /// The command works on one register.
     Job(RegisterJob),
-    /// It works on this key that merges.
+    /// The command works on this key that merges.
     Edit(Bytes, Command, Finish),
-    /// Its arguments are wrong.
+    /// The command's arguments are invalid.
     Wrong(Failure),
-    /// It touches no key, and runs after the transaction.
+    /// The command touches no key, and runs after the transaction.
     Keyless,
-    /// It cannot be part of a transaction.
+    /// The command cannot be part of a transaction.
     Alone,
 }
 
@@ -85,7 +88,7 @@ fn only_register(
     if parts.iter().all(|(part, _)| fits(part)) { Some(name) } else { None }
 }
 
-/// The key, if the commands at the front are several of one key that merges, and change it.
+/// The key, if several commands at the front share a key that merges, and at least one of them changes it.
 fn shared_edit(parts: &VecDeque<(ExecStep, Queued)>) -> Option<Bytes> {
     let (ExecStep::Edit(key, ..), _) = parts.front()? else { return None };
     let is_change = commands_on(key, parts).any(|command| command.class() != Class::Read);
@@ -119,7 +122,7 @@ fn single_key_command((part, queued): &(ExecStep, Queued)) -> Option<SingleKeyCo
     Some(SingleKeyCommand { name: spec.name, script, key })
 }
 
-/// Separates the jobs from what makes each command's reply.
+/// Splits the parts into the jobs to run, and the source of each command's reply.
 async fn take_jobs(parts: Vec<(ExecStep, Queued)>) -> (Vec<Job>, Vec<(ReplySource, Queued)>) {
     let mut jobs = Vec::with_capacity(parts.len());
     let mut sources = Vec::with_capacity(parts.len());
@@ -138,7 +141,7 @@ async fn take_jobs(parts: Vec<(ExecStep, Queued)>) -> (Vec<Job>, Vec<(ReplySourc
     (jobs, sources)
 }
 
-/// The Lua scripts of a step, with their places in it.
+/// The Lua scripts of a step, with their indexes in it.
 fn scripts_in(parts: &[(ExecStep, Queued)]) -> Vec<(usize, Arc<dyn Procedure>)> {
     let mut scripts = Vec::new();
     for (index, (part, queued)) in parts.iter().enumerate() {
@@ -151,7 +154,8 @@ fn scripts_in(parts: &[(ExecStep, Queued)]) -> Vec<(usize, Arc<dyn Procedure>)> 
     scripts
 }
 
-/// The place of the job whose arguments and reply are the longest together, and its part in the step's time.
+/// The index of the job whose arguments and reply are the longest together, and whether it is to blame for the step's
+/// time.
 fn largest_job(parts: &[(ReplySource, Queued)], results: &[Done]) -> (usize, Blame) {
     let jobs = parts.iter().enumerate().filter(|(_, (source, _))| matches!(source, ReplySource::Job(_)));
     // A step that has failed has no results.
@@ -216,7 +220,7 @@ impl Connection {
 
     async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> ExecStep {
         let keyless_failure = match spec.name {
-            // A later `EVALSHA` must find it.
+            // The script is loaded now, because a later `EVALSHA` in the transaction must find it.
             "script|load" => load_script(&self.session.caller.front_end, &arguments[2]).await.err(),
             "publish" | "spublish" => pubsub::message(arguments).err(),
             _ => None,
@@ -258,7 +262,7 @@ impl Connection {
         }
     }
 
-    /// Among quorum keys, only those that merge can take several commands in one step.
+    /// Classifies a command on quorum keys. Only keys that merge can run several commands in one step.
     fn quorum_part(&self, spec: &Spec, arguments: &[Bytes]) -> ExecStep {
         match spec.planner().map(|planner| planner(arguments)) {
             Some(Ok(Plan { steps, finish })) => match steps.into_inner() {
@@ -269,7 +273,7 @@ impl Connection {
                 }
                 Ok(_) | Err(_) => ExecStep::Alone,
             },
-            // Plans have the limits of registers, which do not count here.
+            // Plans check the limits of registers, which do not apply to quorum keys.
             Some(Err(failure)) if !failure.is_limit() => ExecStep::Wrong(failure),
             Some(Err(_)) | None => ExecStep::Alone,
         }
@@ -277,7 +281,7 @@ impl Connection {
 
     /// Runs the commands in order: each begins when the one before has taken effect, unless both belong to a long run.
     async fn batch(&mut self, mut parts: VecDeque<(ExecStep, Queued)>) -> Result<(), End> {
-        // The replies leave while later commands still run, so the keys of all writes are invalidated beforehand.
+        // Replies are sent while later commands still run, so the keys of all writes are invalidated beforehand.
         self.track_step(parts.iter().map(|(_, queued)| queued), None);
         self.deliver_before_step().await?;
         self.begin_replies(parts.len());
@@ -288,7 +292,7 @@ impl Connection {
         for step in 0.. {
             pace_commands(step).await;
             if sent_at.elapsed() >= BATCH_SILENCE_MAX {
-                // The batch goes on even if its client has gone.
+                // The batch continues even if its client has disconnected.
                 let _ = self.write().await;
                 sent_at = Instant::now();
             }
@@ -358,7 +362,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Runs the jobs among `parts` in one step. `is_whole` if they are all that `EXEC` replies with.
+    /// Runs the jobs among `parts` in one step. `is_whole` means that `parts` are all commands of the `EXEC`.
     async fn transact(
         &mut self,
         name: RegisterName,
@@ -381,9 +385,9 @@ impl Connection {
             .await;
         self.track_step(parts.iter().map(|(_, queued)| queued), self.session.caller.tracked_read.as_ref());
         self.deliver_before_step().await?;
-        // The commands run as one step, so each has the time of all.
+        // The commands run as one step, so each is charged the time of the whole step.
         let took = begun.elapsed();
-        // One of them stands for the step among the slowest commands.
+        // One command represents the step in the ranking of the slowest commands.
         let results = if let Ok((Some(results), _)) = &transacted { &results[..] } else { &[] };
         let (ranked, blame) = match scripts.into_iter().max_by_key(|(_, script)| script.run_time()) {
             Some((index, script)) if self.blame_script(&*script) == Blame::Cause => (index, Blame::Cause),
@@ -417,7 +421,7 @@ impl Connection {
             pace_commands(index).await;
             let answer = match source {
                 ReplySource::Job(finish) => {
-                    // Earlier messages leave first.
+                    // Earlier commands finish first, so that their messages are published before a script's.
                     self.flush_pipeline().await?;
                     reply_of(&front_end, results.next().expect("each job has a result"), finish).await
                 }
@@ -443,7 +447,7 @@ impl Connection {
         }
     }
 
-    /// Appends the invalidations that go before the reply to `EXEC`.
+    /// Appends the invalidations that must precede the reply to `EXEC`.
     async fn deliver_before_step(&mut self) -> Result<(), End> {
         if self.has_invalidations() {
             Box::pin(self.deliver_invalidations(self.command_number())).await?;

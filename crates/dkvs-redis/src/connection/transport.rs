@@ -19,7 +19,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 /// TCP on the left, and a simulated stream on the right.
 pub(crate) type Transport = Either<TcpStream, Box<dyn ByteStream>>;
 
-/// Whether the client is known to send no more. Nothing is read, so only TCP can tell.
+/// Whether the client is known to have closed its sending side. This reads nothing, so it works only on TCP.
 pub(super) fn is_read_closed(transport: &Transport) -> io::Result<bool> {
     let Either::Left(tcp) = transport else { return Ok(false) };
     let state = tcp.ready(Interest::READABLE).now_or_never().transpose()?;

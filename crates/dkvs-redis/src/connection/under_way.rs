@@ -35,12 +35,12 @@ pub(super) struct UnderWay {
 /// What the slow log and tracking need to know of a command that has started.
 #[derive(Default)]
 pub(super) struct Trace {
-    /// Empty while a [`Held`] has them.
+    /// The command's arguments. Empty while its [`Held`] owns them.
     pub(super) arguments: Vec<Bytes>,
     pub(super) script: Option<Arc<Invocation>>,
-    /// How long the connection has waited for it before it was the oldest.
+    /// How long the connection waited for the command before it became the oldest.
     pub(super) waited: Duration,
-    /// Its number, if its connection tracks.
+    /// The command's number, if its connection has tracking on.
     pub(super) number: u64,
     pub(super) read: Option<TrackedRead>,
 }
@@ -49,16 +49,16 @@ pub(super) enum Stage {
     Held(Box<Held>),
     Running(Running),
     Cached(Box<CachedRead>),
-    /// It has ended before an earlier command.
+    /// The command has finished, and its reply waits for an earlier command.
     Done(Box<(Answer, Option<Permit>)>),
 }
 
 /// A read that has hit the cache.
 pub(super) struct CachedRead {
-    /// `None` once its barriers have confirmed it. The read is done then.
+    /// `None` once the barriers have confirmed the hit, which completes the read.
     pub(super) hit: Option<Hit>,
     pub(super) done: (Answer, Option<Permit>),
-    /// Its next stage if they do not.
+    /// The command to run if the barriers do not confirm the hit.
     pub(super) held: Held,
 }
 
@@ -67,8 +67,8 @@ impl Trace {
         Self { arguments, ..Self::default() }
     }
 
-    /// The command's time, given the wait once it was the oldest. A slow script may end together with an earlier
-    /// command that shares its transaction, so its own run counts in any case.
+    /// The command's time, given the `wait` since it became the oldest. A slow script may end together with an earlier
+    /// command that shares its transaction, so the result is at least the script's run time.
     pub(super) fn time(&self, wait: Duration) -> Duration {
         (self.waited + wait).max(self.script.as_ref().map_or(Duration::ZERO, |script| script.run_time()))
     }

@@ -1,4 +1,4 @@
-//! `WATCH`: notes the version of a register, or the revisions of some keys of a bundle. `EXEC` then checks those.
+//! `WATCH`: records the version of a register, or the revisions of some keys of a bundle, for `EXEC` to check.
 
 use bytes::Bytes;
 use dkvs_resp::Reply;
@@ -10,7 +10,7 @@ use crate::keyspace::atomic::{Done, FETCH_VERSION, Job, Revisions, Watched};
 use crate::keyspace::{Keyspace, RegisterName};
 use crate::session::Watch;
 
-/// The memory for a connection's watched keys, and about what one takes apart from its name.
+/// The limit on the memory of a connection's watched keys. `REVISION_LEN` estimates one key's memory beside its name.
 const WATCHED_LEN_MAX: usize = 1 << 20;
 const REVISION_LEN: usize = 64;
 
@@ -25,7 +25,8 @@ impl Connection {
             Ok(Keyspace::Quorum) => return Err(several_keys()),
             keyspace => keyspace,
         };
-        // A client may send `EXEC` before it reads an error here, so that must not run unguarded.
+        // A client may send `EXEC` before it reads an error from here, so the watch is marked as failed until it
+        // succeeds.
         let before = self.session.watch.replace(Box::new(Watch::Failed { is_told: false }));
         let keyspace = keyspace?;
         let earlier = watched_so_far(before.map(|watch| *watch))?;
@@ -87,7 +88,8 @@ impl Connection {
     }
 }
 
-/// What the connection's earlier `WATCH` commands have noted. Fails if one has failed unnoticed.
+/// What the connection's earlier `WATCH` commands have recorded. Fails if one of them failed and its error has not been
+/// sent yet.
 fn watched_so_far(watch: Option<Watch>) -> Result<Option<WatchedRegister>, Failure> {
     match watch {
         None | Some(Watch::Failed { is_told: true }) => Ok(None),

@@ -14,10 +14,10 @@ use crate::reply_budget;
 /// Budget for reads in flight. Writes have another of the same size.
 pub(super) const BYTES_MAX: usize = 16 << 20;
 
-/// Each read counts as at least this long.
+/// Each read is charged at least this many bytes.
 const READ_LEN_MIN: usize = BYTES_MAX / 32;
 
-/// A read of unknown length counts as this long.
+/// A read of unknown length is charged this many bytes.
 const UNKNOWN_LEN: usize = BYTES_MAX / 4;
 
 /// Values up to this length need no permit. Even hundreds of them would not exceed the budget.
@@ -32,7 +32,7 @@ pub(crate) struct Backpressure {
     reads: Budget,
     writes: Budget,
     pub(super) replies: Budget,
-    /// For an operation with a long value.
+    /// The timeout for an operation with a long value.
     pub(super) timeout: Duration,
 }
 
@@ -54,7 +54,7 @@ impl Backpressure {
         }
     }
 
-    /// Admits a read of unknown length, if that need not wait.
+    /// Admits a read of unknown length, unless it would have to wait.
     pub(super) fn try_admit_read(&self) -> Option<Permit> {
         self.reads.try_take(UNKNOWN_LEN).filter(|_| !self.replies.is_overdrawn())
     }
@@ -66,7 +66,7 @@ impl Backpressure {
         Ok(LongPermit { timeout: self.timeout, _bytes })
     }
 
-    /// Waits until `len` bytes may be written. `None` if they are short.
+    /// Waits until `len` bytes may be written. `None` for a short value, which needs no permit.
     pub(crate) async fn admit_write(&self, len: usize) -> Option<LongPermit> {
         if len <= SHORT_LEN {
             return None;

@@ -1,9 +1,10 @@
-//! The clients that wait for elements of a key, longest first.
+//! The queues of clients that are blocked on a key, in order of arrival.
 //!
-//! A key's queue follows the number of its elements. It wakes as many clients as there are elements for, so a push
-//! wakes one of a thousand. Front ends do not know each other's queues: their first clients race.
+//! A key's queue watches the number of its elements. It wakes only as many clients as there are elements for, so a push
+//! wakes one client of a thousand. Front ends do not know each other's queues: their first clients race.
 //!
-//! A stream has a queue for each group, and one for each id after which `XREAD` waits. Those count its new entries.
+//! A stream has a queue for each group, and one for each id after which `XREAD` waits. These queues count the stream's
+//! new entries.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,23 +23,23 @@ use crate::keyspace::RegisterName;
 use crate::keyspace::atomic::Registers;
 use crate::lock;
 
-/// Most keys that one command waits for, since each has a watch.
+/// Limit on the keys that one command waits for, because each key needs a watch.
 pub(crate) const KEYS_MAX: usize = 1_024;
 
-/// About what an entry in a queue takes, apart from its key.
+/// The approximate memory of a queue entry, beside its key.
 const WAITER_LEN: usize = 512;
 
 pub(crate) struct Blocked {
     queues: Mutex<BTreeMap<QueueName, WaiterQueue>>,
     tickets: AtomicU64,
-    /// The budget of requests, which the entries count against.
+    /// The memory budget that the queue entries are charged to.
     waiter_bytes: Budget,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct QueueName {
     register: RegisterName,
-    /// The command that counts, encoded.
+    /// The encoded command that counts the key's elements.
     length: Bytes,
 }
 
@@ -46,16 +47,16 @@ struct QueueName {
 pub(crate) struct Wanted {
     /// Keys, each with the command that counts its elements.
     lengths: Vec<(Bytes, Command)>,
-    /// How many elements it takes from the others.
+    /// How many elements the client consumes, which are then not available to the clients behind it.
     count: usize,
-    /// Whether it is also woken if that command fails. A consumer must learn that its group is gone.
+    /// Whether the client is also woken if the counting command fails. A consumer must learn that its group is gone.
     wakes_on_error: bool,
 }
 
 struct WaiterQueue {
-    /// By ticket.
+    /// The waiting clients, by ticket.
     waiters: BTreeMap<u64, QueuedWaiter>,
-    /// The elements of the key, or why the watch cannot tell.
+    /// The number of the key's elements, or the failure of the watch.
     len: Result<usize, Failure>,
     watch: AbortHandle,
 }
@@ -95,7 +96,7 @@ impl Blocked {
         Self { queues: Mutex::default(), tickets: AtomicU64::new(0), waiter_bytes }
     }
 
-    /// Orders a command that arrives now.
+    /// Returns the next ticket, which orders blocked commands by their arrival.
     pub(crate) fn ticket(&self) -> u64 {
         self.tickets.fetch_add(1, Ordering::Relaxed)
     }
@@ -141,7 +142,7 @@ impl Blocked {
     ) {
         while let Some(reply) = lengths.next().await {
             let mut queues = lock(&self.queues);
-            // On another thread, an aborted task may still finish its step.
+            // On another thread, an aborted task may still finish its current poll.
             let Some(queue) = queues.get_mut(&name).filter(|queue| queue.watch.id() == tokio::task::id())
             else {
                 return;
@@ -158,7 +159,8 @@ impl Blocked {
 }
 
 impl WaiterQueue {
-    /// Wakes the clients for which there are elements. After a failure, each that leaves wakes the next one.
+    /// Wakes as many clients as there are elements for. After a failure it wakes the first, and each client that leaves
+    /// wakes the next.
     fn wake(&mut self) {
         let mut left = *self.len.as_ref().unwrap_or(&1);
         for waiter in self.waiters.values_mut() {

@@ -1,7 +1,8 @@
-//! Which keys a database number stands for.
+//! Maps a database number to its keyspace.
 //!
-//! Databases 1 to 15 are registers, and 16 to 31 are bundles. For database 0 the cluster's view decides, and the front
-//! end follows it. A front end whose setting contradicts the view serves no keys there: its clients expect other ones.
+//! Databases 1 to 15 are registers, and 16 to 31 are bundles. The mode of database 0 is part of the cluster's view,
+//! which the front end follows. A front end whose setting contradicts the view refuses to serve database 0, because its
+//! clients expect another keyspace there.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::requests::refresh;
 /// How often the front end fetches the view.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often it does so while commands wait for the view.
+/// How often the front end fetches the view while commands wait for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long a command waits for the servers of a new cluster to meet.

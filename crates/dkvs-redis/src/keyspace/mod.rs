@@ -33,12 +33,12 @@ pub(crate) enum Keyspace {
     Bundle(u8),
 }
 
-/// What a client meets while the owners of its keys are away.
+/// What a client experiences while the owners of its keys are unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outage {
     /// The command gets an error. The connection stays useful, because other keys have other owners.
     FailsCommand,
-    /// All keys are away, so the database behaves like a Redis that is down.
+    /// All keys are unavailable, so the database behaves like a Redis that is down.
     ClosesConnection,
 }
 
@@ -55,7 +55,7 @@ impl Keyspace {
         if BUNDLES.contains(&db) { Self::Bundle(db) } else { Self::Registers(db) }
     }
 
-    /// The number under which the cluster stores the keys. Database 0 may stand for a bundle with another one.
+    /// The number under which the cluster stores the keys. Database 0 may be an alias of a bundle with another number.
     pub(crate) fn db(self) -> u8 {
         match self {
             Self::Quorum => 0,
@@ -101,8 +101,8 @@ impl Keyspace {
 }
 
 impl Outage {
-    /// How long a write with an unknown outcome waits to learn it. Many libraries send a write again after a closed
-    /// connection, so the wait keeps it from counting twice in a short outage.
+    /// How long a write with an unknown outcome waits to learn that outcome. Many libraries resend a write after a
+    /// closed connection, so the wait keeps it from being applied twice in a short outage.
     pub(crate) fn write_wait_max(self) -> Duration {
         match self {
             Self::FailsCommand => Duration::ZERO,
@@ -112,7 +112,7 @@ impl Outage {
 }
 
 impl RegisterName {
-    /// The name that stands for all keys of a bundle.
+    /// The name of a bundle's register, which holds all its keys.
     pub(crate) fn of_bundle(db: u8) -> Self {
         Self { db, key: Bytes::new() }
     }
@@ -121,7 +121,7 @@ impl RegisterName {
         Keyspace::numbered(self.db)
     }
 
-    /// A name that is the same for all keys of one register.
+    /// The name of the register that holds this key: the bundle's, or else the key's own.
     pub(crate) fn home(self) -> Self {
         self.keyspace().shared_register().unwrap_or(self)
     }

@@ -1,6 +1,7 @@
 //! One try of a blocking pop, and its elements on their way to the client.
 //!
-//! They exist nowhere else. So they go back to their key unless they are delivered, however their connection ends.
+//! Popped elements exist nowhere else. So they are put back into their key unless they are delivered, however their
+//! connection ends.
 
 use std::sync::Arc;
 
@@ -62,7 +63,8 @@ impl Popped {
         Ok(None)
     }
 
-    /// Lets a pop go on if its caller stops waiting, since only its result tells what to put back.
+    /// Runs a pop in a task, so that it finishes even if its caller stops waiting. Only its result says what to put
+    /// back.
     async fn guard(
         registers: Arc<Registers>,
         db: u8,
@@ -76,17 +78,18 @@ impl Popped {
         task.await.map_err(|_| Failure::STOPPING)?
     }
 
-    /// Whether it ends its command.
+    /// Whether this result completes the blocking command.
     pub(crate) fn is_final(&self) -> bool {
         self.has_elements() || matches!(self.reply, Reply::Error(_))
     }
 
-    /// The element of a move is safe in its new list, and never goes back.
+    /// Whether the pop found elements. That includes a move, whose element is safe in its new list and is never put
+    /// back.
     pub(crate) fn has_elements(&self) -> bool {
         self.elements().is_some() || matches!(self.reply, Reply::Bulk(_))
     }
 
-    /// The client has its reply.
+    /// Marks the elements as delivered to the client, so that they are not put back.
     pub(crate) fn delivered(mut self) {
         self.is_delivered = true;
     }
@@ -102,7 +105,7 @@ impl Drop for Popped {
         if self.is_delivered {
             return;
         }
-        // No client has got these elements, so they would be lost unless they go back.
+        // No client has received these elements, so they would be lost unless they are put back.
         let Some(elements) = self.elements() else { return };
         let Ok(runtime) = Handle::try_current() else { return };
         let registers = self.registers.clone();

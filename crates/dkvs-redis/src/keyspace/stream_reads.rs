@@ -16,27 +16,28 @@ use crate::keyspace::{Keyspace, RegisterName};
 use crate::reply_budget::values_len_max;
 use crate::tracking::TrackedRead;
 
-/// Few, because the reply of each may be long.
+/// The number of streams that are read concurrently. It is small, because each reply may be long.
 const REGISTERS_AT_ONCE: usize = 16;
 
 /// A step that meets a limit is repeated with these counts. Even the longest entry fits a reply alone.
 const SMALLER_COUNTS: [usize; 4] = [10_000, 500, 16, 1];
 
-/// A delivery that has changed so many bytes leaves its further streams to another step. That is about what the longest
-/// delivery of one stream changes, so a backlog holds up the bundle no longer than that does.
+/// A delivery that has changed this many bytes leaves its remaining streams to another step. The longest delivery of
+/// one stream changes about as much, so a backlog in many streams holds up the bundle no longer.
 const STEP_CHANGED_LEN_MAX: usize = 1 << 20;
 
-/// After a page miss nothing is delivered, so each further stream counts as this. Otherwise each step would fetch the
-/// backlogs of all streams.
+/// After a page miss nothing is delivered, so each further stream is assumed to change this many bytes. Otherwise each
+/// step would fetch the backlogs of all streams.
 const MISSED_STREAM_LEN: usize = STEP_CHANGED_LEN_MAX / 16;
 
-/// Makes the command for the stream with an index.
+/// Builds the command for the stream at the given index.
 type StreamStep = fn(&StreamRead, usize) -> Result<Command, ParseError>;
 
 /// The replies of the first streams of a read.
 type Replies = Result<Vec<Reply>, Failure>;
 
-/// `None` if the streams have nothing for the client. Each `$` then stands for the last id that this try has seen.
+/// Tries a read once. Returns `None` if the streams have nothing for the client, and then replaces each `$` in `read`
+/// with the last id that this try has seen.
 pub(crate) async fn try_read(
     registers: &Arc<Registers>,
     keyspace: Keyspace,
@@ -152,7 +153,8 @@ where
     }
     let has_delivered = read.group.is_some() && len > 0;
     let kept = results.into_iter().map(|result| match result {
-        // The consumer must learn of those entries. A fault that lasts shows in a later read.
+        // The consumer must receive the entries that other streams have delivered. A lasting fault appears in a later
+        // read.
         Ok(Reply::Error(_)) | Err(_) if has_delivered => Ok(Reply::Nil),
         result => result,
     });
@@ -184,7 +186,7 @@ fn has_error(replies: &[Reply]) -> bool {
     replies.iter().any(|reply| matches!(reply, Reply::Error(_)))
 }
 
-/// A read with so many bytes of entries leaves its further streams to the next one.
+/// A read that has this many bytes of entries leaves its remaining streams to the next read.
 fn enough_len() -> usize {
     values_len_max() / 2
 }

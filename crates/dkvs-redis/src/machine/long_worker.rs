@@ -1,7 +1,8 @@
-//! A thread for one piece of work that may take minutes, and that asks its task for what needs the network.
+//! A thread for one piece of work that may take minutes. The thread sends its async task a request for anything that
+//! needs the network.
 //!
-//! Only one of the two runs at a time. On a simulated machine the task blocks until the thread asks or ends, so the
-//! simulation stays deterministic.
+//! Only one of the two runs at a time. On a simulated machine the task blocks until the thread sends a request or ends,
+//! so the simulation stays deterministic.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
@@ -16,12 +17,12 @@ use crate::machine;
 
 const LOST: Failure = Failure::fixed("ERR no worker could run the transaction: see the server's log");
 
-/// The task's end. Once it is dropped, the work gets no more answers.
+/// The task's handle to the thread. Once it is dropped, the work gets no more answers.
 pub(crate) struct LongWorker<Question, Answer, Output> {
     events: Receiver<Event<Question, Output>>,
     has_event: Arc<Notify>,
     answers: Sender<Answer>,
-    /// On a simulated machine: when the present part of the work will have taken its time.
+    /// On a simulated machine: when the current slice of the work finishes.
     busy_until: Option<Instant>,
 }
 
@@ -31,7 +32,7 @@ pub(crate) enum Event<Question, Output> {
     Done(Output),
 }
 
-/// Asks the task, and waits for its answer. `None` if it is gone.
+/// Sends the task a request, and waits for the answer. `None` if the task is gone.
 pub(crate) type Ask<Question, Answer> = Box<dyn Fn(Question) -> Option<Answer> + Send>;
 
 /// Wakes the task when the thread ends, also by a panic.
@@ -59,7 +60,7 @@ impl<Question: Send + 'static, Answer: Send + 'static, Output: Send + 'static>
         let runtime = Handle::current();
         let run = move || {
             let _wake = wake;
-            // Dropped first, so that the task finds the channel closed.
+            // The sender is dropped before the waker, so that the woken task finds the channel closed.
             let tell = tell;
             // The work reads the runtime's clock.
             let _entered = runtime.enter();
@@ -70,7 +71,7 @@ impl<Question: Send + 'static, Answer: Send + 'static, Output: Send + 'static>
         Ok(Self { events, has_event, answers, busy_until: None })
     }
 
-    /// Waits until the work asks or ends. Dropping the future loses nothing.
+    /// Waits until the work sends a request or ends. It is cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Event<Question, Output>, Failure> {
         if let Some(machine) = machine::simulated() {
             sleep_until(*self.busy_until.get_or_insert_with(|| Instant::now() + machine.work_time())).await;
@@ -87,7 +88,7 @@ impl<Question: Send + 'static, Answer: Send + 'static, Output: Send + 'static>
     }
 
     pub(crate) fn answer(&self, answer: Answer) {
-        // If the thread has ended, `next` tells.
+        // If the thread has ended, `next` reports that.
         drop(self.answers.send(answer));
     }
 }

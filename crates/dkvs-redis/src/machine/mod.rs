@@ -1,7 +1,7 @@
 //! What a front end takes from its machine: the wall clock, randomness, threads, and memory for pages.
 //!
 //! A simulation replaces them with a [`Machine`]. It runs many front ends on one thread, each in its own Tokio runtime,
-//! so the current runtime tells whose machine is meant.
+//! so the current runtime identifies the machine.
 
 pub(crate) mod long_worker;
 pub(crate) mod time;
@@ -18,7 +18,7 @@ use dkvs_commands::tree::StepLimits;
 use dkvs_metrics::memory::{self, Share};
 use tokio::runtime::{Handle, Id};
 
-/// The bytes of the page cache, which all threads of a front end share, unless its client brings one.
+/// The size of the page cache that all threads of a front end share, unless its client has its own.
 const PAGE_CACHE_LEN: usize = 32 << 20;
 
 /// A simulated machine.
@@ -26,13 +26,13 @@ pub trait Machine: Send + Sync {
     /// Reads its wall clock.
     fn wall_ms(&self) -> WallMs;
 
-    /// Draws a number.
+    /// Returns a random number.
     fn random(&self) -> u64;
 
     /// Draws the time that a worker takes for one piece of work, such as a script.
     fn work_time(&self) -> Duration;
 
-    /// Draws other sizes of pages and of their cache than the usual ones.
+    /// Draws sizes for pages and their cache. `None` keeps the defaults.
     fn page_memory(&self) -> Option<PageMemory> {
         None
     }

@@ -13,13 +13,13 @@ use tokio::runtime::{Builder, Runtime};
 use crate::failure::Failure;
 use crate::machine;
 
-/// Each may take the memory of one script, so a small server has fewer.
+/// Limit on worker threads. Each may use the memory of one script, so a small server has fewer.
 pub(crate) const THREADS_MAX: usize = 16;
 
-/// With fewer, each slow script would delay all others.
+/// The fewest worker threads. With only one, each slow script would delay all others.
 const THREADS_MIN: usize = 2;
 
-/// The memory of a script that is no long step.
+/// The memory limit of a script that is not a long step.
 pub(crate) fn script_bytes_max() -> usize {
     memory::share(Share::Scripts) / thread_count()
 }
@@ -33,7 +33,7 @@ fn thread_count() -> usize {
 pub(crate) struct Workers(OnceLock<std::io::Result<Runtime>>);
 
 impl Workers {
-    /// Runs `work` on a worker, also if the caller stops waiting.
+    /// Runs `work` on a worker, even if the caller stops waiting.
     pub(crate) async fn run<A: Send + 'static>(
         &self,
         work: impl FnOnce() -> A + Send + 'static,

@@ -18,26 +18,26 @@ use crate::lock;
 /// How often a front end repeats that its abandoned writes still wait.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Without a renewal, another front end's write counts as ended after this time.
+/// Without a renewal, another front end's write is considered ended after this time.
 const LEASE: Duration = Duration::from_secs(3);
 
 /// A resend comes within this time after a timeout. The backoff of client libraries ends at 2 s.
 const BACKOFF_MAX: Duration = Duration::from_millis(2_500);
 
-/// A write that has run is forgotten after this time, even if its client goes on. That may be a program which repeats
-/// one slow script until a backlog is gone, and it must make progress.
+/// A write that has run is forgotten after this time, even if its client keeps sending it. The client may be repeating
+/// one slow script until a backlog is gone, and must make progress.
 const DONE_KEPT_MAX: Duration = Duration::from_secs(10);
 
-/// Most fingerprints that are remembered, beside those of the writes that wait here.
+/// Limit on remembered fingerprints, beside those of the writes that wait here.
 const REMEMBERED_MAX: usize = 65_536;
 
-/// Most fingerprints in one message.
+/// Limit on the fingerprints in one message.
 const NEWS_MAX: usize = 4_096;
 
 #[derive(Default)]
 pub(crate) struct AbandonedWrites {
     table: Mutex<Table>,
-    /// Spares all writes the lock while the table is empty.
+    /// Lets writes skip the lock while the table is empty.
     has_any: AtomicBool,
     has_news: Notify,
     has_ended: Notify,
@@ -48,7 +48,7 @@ struct Table {
     /// The writes that wait at this front end.
     waiting: BTreeMap<u64, Waiting>,
     remembered: BTreeMap<u64, Remembered>,
-    /// What the other front ends have not been told yet.
+    /// The events that have not been sent to the other front ends yet.
     news: Vec<AbandonedWrite>,
 }
 
@@ -62,7 +62,7 @@ struct Waiting {
 struct Remembered {
     /// The end of the lease of the first copy, if that waits at any front end.
     waits_until: Instant,
-    /// Until then, the same write is taken for a resend.
+    /// Until this time, an identical write is treated as a resend.
     resent_until: Instant,
     /// When the first copy has run.
     done_at: Option<Instant>,
@@ -87,7 +87,7 @@ impl AbandonedWrites {
         !self.has_any.load(Ordering::Relaxed)
     }
 
-    /// `None` if no client has abandoned such a write of late.
+    /// The state of the abandoned write with this fingerprint. `None` if no client has abandoned it recently.
     pub(crate) fn first_copy(&self, fingerprint: u64) -> Option<FirstCopy> {
         let table = lock(&self.table);
         if table.waiting.contains_key(&fingerprint) {
@@ -109,12 +109,12 @@ impl AbandonedWrites {
             if self.first_copy(fingerprint) != Some(FirstCopy::Waiting) {
                 return;
             }
-            // Nobody announces the end of a lease.
+            // No notification marks the end of a lease, so the wait needs a timeout.
             let _ = timeout(RENEWAL_INTERVAL, ended).await;
         }
     }
 
-    /// Notes a write that goes on here without its client.
+    /// Records a write that continues here without its client.
     pub(crate) fn add(self: &Arc<Self>, fingerprint: u64, bundle: Option<u8>) -> Abandoned {
         let mut table = lock(&self.table);
         let first = Waiting { connections: 0, bundle, since: Instant::now() };
@@ -129,7 +129,7 @@ impl AbandonedWrites {
         self.announce(&mut lock(&self.table), fingerprint, AbandonedEvent::TimedOut);
     }
 
-    /// Takes the news of another front end.
+    /// Records the events that another front end has reported.
     pub(super) fn learn(&self, news: &[AbandonedWrite]) {
         let mut table = lock(&self.table);
         for write in news {
@@ -137,7 +137,7 @@ impl AbandonedWrites {
         }
     }
 
-    /// Waits until there is something to tell the other front ends.
+    /// Waits for events to send to the other front ends, and returns them.
     pub(super) async fn next_news(&self) -> Vec<AbandonedWrite> {
         loop {
             let news = std::mem::take(&mut lock(&self.table).news);

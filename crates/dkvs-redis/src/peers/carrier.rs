@@ -1,7 +1,7 @@
-//! A message crosses once to each datacenter that may have a subscriber. One front end there, the *carrier*, passes it
-//! on to the others.
+//! Forwards messages between datacenters. A message crosses once to each datacenter that may have a subscriber. One
+//! front end there, the *carrier*, forwards it to the others.
 //!
-//! The way into a datacenter changes only while no message is under way to it, so messages keep their order. Until a
+//! The route into a datacenter changes only while no message is in flight to it, so messages keep their order. Until a
 //! front end is known there, each server gets its own copy.
 
 use std::sync::Arc;

@@ -6,8 +6,9 @@
 //! The checks fail first, so that a client that reconnects is sent elsewhere. Commands on keys are never refused for
 //! this: a client that knows no other server comes back, and keeps whatever still works.
 //!
-//! A server cannot tell whether it is cut off, or most other machines are down. It assumes the first, unless their
-//! ports refuse connections. Only its own datacenter counts: one that is cut off as a whole keeps its clients.
+//! A server cannot know whether it is cut off, or most other machines are down. It assumes the first, unless their
+//! ports refuse connections. It considers only its own datacenter, so a datacenter that is cut off as a whole keeps its
+//! clients.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -22,16 +23,17 @@ use super::outbox::{Peer, Reach};
 use crate::failure::{Failure, FailureKind};
 use crate::lock;
 
-/// How often the front end looks for a reason.
+/// How often the front end checks for a reason to drain.
 pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A reason that may pass must last so long. After a pause of this process, all others seem silent for a moment.
+/// How long a reason that may be transient must last before draining begins. After a pause of this process, all others
+/// seem silent for a moment.
 const HOLD: Duration = Duration::from_secs(2);
 
 /// Time for proxies to notice, and for clients that were just told this address to connect.
 const NOTICE: Duration = Duration::from_secs(1);
 
-/// Every so many partitions stand for all.
+/// The check for a cut samples one partition in this many.
 const SAMPLE_STEP: usize = 128;
 
 /// More than half, with a margin. If half of the servers fail, those that are left are still the best there are.
@@ -42,9 +44,9 @@ const MOST_PERCENT: usize = 60;
 pub(crate) enum Reason {
     /// Servers that may be running do not answer, and they have the quorums of most keys.
     CutOff,
-    /// Its server is no part of the cluster.
+    /// This front end's server is not part of the cluster.
     Outside(HealthState),
-    /// Its server is unfit, and another front end is not.
+    /// This front end's server is unfit, and another front end accepts clients.
     Unfit(HealthState),
 }
 
@@ -53,15 +55,16 @@ pub(crate) enum Reason {
 pub(crate) enum WhileDraining {
     Runs,
     Fails,
-    /// It fails if no messages pass between this server and the others.
+    /// The command fails if no messages pass between this server and the others.
     FailsIfAlone,
-    /// Each client library takes some error or nil for final. All ask the next sentinel after a closed connection.
+    /// The connection is closed. Each client library treats some error or nil as final, but all try the next sentinel
+    /// after a closed connection.
     Closes,
 }
 
 #[derive(Default)]
 pub(crate) struct Drain {
-    /// Spares commands the lock.
+    /// Lets commands skip the lock while the front end is not draining.
     is_on: AtomicBool,
     state: Mutex<DrainState>,
 }
@@ -118,8 +121,8 @@ impl Reason {
     }
 }
 
-/// Whether some servers of one datacenter are a majority of its owners for most keys. Their number does not tell that:
-/// a machine with many servers may have only one copy of each key.
+/// Whether these servers of one datacenter hold a majority of its copies for most keys. Counting servers is not enough:
+/// a machine with many servers may hold only one copy of each key.
 fn have_most_quorums(ring: &Ring, servers: &[ServerIndex]) -> bool {
     let Some(&first) = servers.first() else { return false };
     let has_majority = |&partition: &Partition| {
@@ -149,7 +152,7 @@ impl Drain {
         if let DrainState::Draining { reason, .. } = *lock(&self.state) { Some(reason) } else { None }
     }
 
-    /// Takes the latest finding. Returns whether all connections must close now.
+    /// Advances the state with the latest reason `found`. Returns whether all connections must close now.
     pub(crate) fn follow(&self, found: Option<Reason>, now: Instant) -> bool {
         let before = self.reason();
         let must_close = lock(&self.state).advance(found, now);
@@ -169,7 +172,7 @@ impl DrainState {
         *self = match (*self, found) {
             (_, None) => Self::Serving,
             (Self::Draining { close_at, .. }, Some(reason)) => Self::Draining { reason, close_at },
-            // Nobody was told to come here.
+            // No client has been given this address yet, so there are no connections to close.
             (Self::Starting, Some(reason @ Reason::Outside(_))) => Self::Draining { reason, close_at: None },
             (Self::Serving | Self::Doubting { .. }, Some(reason @ Reason::Outside(_))) => begin(reason),
             (Self::Doubting { since }, Some(reason)) if now >= since + HOLD => begin(reason),

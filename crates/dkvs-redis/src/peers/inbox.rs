@@ -15,12 +15,12 @@ use crate::peers::drain::is_unfit;
 use crate::peers::{Peers, carrier, number};
 use crate::pubsub;
 
-/// Most requests that wait. Each other front end has one with messages under way.
+/// Limit on queued requests. Each other front end has at most one request with messages in flight.
 const WAITING_MAX: usize = 1_024;
 
 type Request = (FrontEndAsk, oneshot::Sender<FrontEndAnswer>);
 
-/// The way from a server to a front end. Its clones serve one front end.
+/// The channel from a server to its front end. All clones serve the same front end.
 #[derive(Clone, Debug, Default)]
 pub struct Inbox {
     requests: Arc<OnceLock<mpsc::Sender<Request>>>,
@@ -40,12 +40,12 @@ impl Inbox {
     }
 
     /// Lets the front end follow the health of the servers in its process, so that it sends clients away when they are
-    /// unfit. Only the first call counts.
+    /// unfit. Only the first call has an effect.
     pub fn watch(&self, servers: Vec<Arc<dyn Source>>) {
         self.servers.get_or_init(|| servers);
     }
 
-    /// The health of these servers. One that is fit is enough.
+    /// The health of the servers in this process. One fit server is enough.
     pub(crate) fn health(&self) -> HealthState {
         let states = self.servers.get().into_iter().flatten().filter_map(|server| server.health());
         states.map(|health| health.state).min_by_key(|state| is_unfit(*state)).unwrap_or_default()
@@ -56,19 +56,19 @@ impl Inbox {
         states.all(|health| health.state.is_ready())
     }
 
-    /// The counts of requests of the first of these servers.
+    /// The request counters of this process's first server.
     pub(crate) fn server_requests(&self) -> Option<&Requests> {
         self.servers.get()?.first()?.requests()
     }
 
-    /// Adds to the evictions of the first of these servers.
+    /// Adds to the eviction count of this process's first server.
     pub(crate) fn count_evicted(&self, keys: u64) {
         if let Some(server) = self.servers.get().and_then(|servers| servers.first()) {
             server.count_evicted(keys);
         }
     }
 
-    /// The figures of all these servers. Each has a budget of its own, so the fullest cache stands for all.
+    /// The combined figures of this process's servers. Each has its own budget, so the fullest cache represents all.
     pub(crate) fn key_figures(&self) -> KeyFigures {
         let mut all = KeyFigures::default();
         for figures in self.servers.get().into_iter().flatten().map(|server| server.key_figures()) {
@@ -79,7 +79,7 @@ impl Inbox {
         all
     }
 
-    /// Answers requests until it is dropped. An empty host in `address` stands for that of the server.
+    /// Answers requests until the future is dropped. An empty host in `address` means the server's host.
     pub(crate) async fn serve(
         self,
         peers: Arc<Peers>,
@@ -139,7 +139,8 @@ impl Inbox {
             FrontEndAsk::Subscribed(server) => {
                 if let Some(outbox) = peers.outbox(&server) {
                     outbox.interest().forget();
-                    // It may have restarted. A message that finds this out is lost, so a probe goes first.
+                    // That server may have restarted. The first request to discover this is lost, so a probe is sent
+                    // before any message.
                     outbox.request_probe();
                 }
                 FrontEndAnswer::Counts(Vec::new())

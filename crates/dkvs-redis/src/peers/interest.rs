@@ -6,8 +6,9 @@
 //!   filters, for a minute    <──topics────
 //!   sends everything again   <─Subscribed──  SUBSCRIBE of a new topic, which is confirmed after the answer
 //! ```
-//! Invariant: once a subscription is confirmed, no front end that seems up filters it out. One that seems down is
-//! told again until its lease ends. A front end that starts assumes that all have a lease from its last process.
+//! Invariant: once a subscription is confirmed, no front end that seems up filters it out. A front end may filter for
+//! the length of a *lease*. If it seems down, the notification is repeated until its lease ends. A front end that
+//! starts assumes that all others hold a lease from its previous process.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -20,19 +21,20 @@ use crate::pubsub::is_match;
 
 const LEASE: Duration = Duration::from_secs(60);
 
-/// The time until a front end asks again. It grows with the answer, and bounds the cost of changing subscriptions.
+/// The pause before a front end requests the topics again. It grows with their number, and bounds the cost of changing
+/// subscriptions.
 const ASK_PAUSE: Duration = Duration::from_secs(1);
 const TOPIC_PAUSE: Duration = Duration::from_millis(1);
 
 /// What this front end knows of another one's subscriptions.
 #[derive(Default)]
 pub(super) struct Interest {
-    /// `None` while nothing is known.
+    /// The end of the lease for filtering. `None` while nothing is known.
     until: Option<Instant>,
     topics: HashSet<Topic>,
     patterns: Vec<Bytes>,
     ask_after: Option<Instant>,
-    /// When the question under way was asked, unless news has overtaken it.
+    /// When the pending request for topics was sent. `None` if news of a subscription has overtaken it.
     asked: Option<Instant>,
 }
 
@@ -80,7 +82,7 @@ impl Interest {
 }
 
 impl Told {
-    /// What it may know from before `now`.
+    /// Assumes that the other front end may hold a lease from before `now`, for any version.
     pub(super) fn unknown(now: Instant) -> Self {
         Self { version: 0, until: Some(now + LEASE), answers: 0 }
     }
@@ -91,12 +93,13 @@ impl Told {
         *self = Self { version, until: Some(now + LEASE), answers: self.answers + 1 };
     }
 
-    /// Whether it may filter out a topic of `version`.
+    /// Whether the other front end may filter out a topic of `version`.
     pub(super) fn is_before(self, version: u64, now: Instant) -> bool {
         self.version < version && self.until.is_some_and(|until| now < until)
     }
 
-    /// It has confirmed news that left at `version`, in the state `before`. It may have asked again meanwhile.
+    /// Records that the other front end has dropped its filter, after news that was sent at `version` in the state
+    /// `before`. It may have requested the topics again meanwhile.
     pub(super) fn note_forgotten(&mut self, before: Self, version: u64) {
         self.version = version;
         let has_asked_again = self.answers != before.answers;

@@ -41,19 +41,19 @@ use crate::lock;
 use crate::peers::drain::{Reason, is_unfit};
 use crate::pubsub::Subscriptions;
 
-/// A subscription is confirmed after this time, even if a server that seems up has not heard of it.
+/// A subscription is confirmed after this time, even if a server that seems up has not acknowledged it.
 const ANNOUNCE_MAX: Duration = Duration::from_secs(2);
 
-/// How often a waiting publisher looks at the outboxes.
+/// How often a waiting publisher checks the outboxes.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 
-/// The news of abandoned writes that come within this time share a message.
+/// Reports of abandoned writes that arise within this time share one message.
 const NEWS_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Peers {
     pub(crate) abandoned: Arc<AbandonedWrites>,
     cluster: Client,
-    /// Told when a front end goes down.
+    /// The local subscriptions, through which Sentinel clients are notified when a front end goes down.
     subscriptions: Arc<Subscriptions>,
     /// Knows the health of this front end's own server.
     inbox: Inbox,
@@ -67,11 +67,11 @@ pub(crate) struct Peers {
 
 #[derive(Default)]
 struct Outboxes {
-    /// The ring that they match.
+    /// The ring from which the outboxes were built.
     ring: Option<Arc<Ring>>,
-    /// The guard ends the outbox's task.
+    /// Each server's outbox, with a guard that ends its task.
     by_name: BTreeMap<ServerName, (Arc<Outbox>, DropGuard)>,
-    /// From the server after this one.
+    /// The outboxes in the order of the servers, starting after this front end's own.
     in_order: Arc<[Arc<Outbox>]>,
     by_distance: Arc<ByDistance>,
 }
@@ -79,7 +79,7 @@ struct Outboxes {
 #[derive(Default)]
 struct ByDistance {
     near: Vec<Arc<Outbox>>,
-    /// By the number of their datacenter.
+    /// The outboxes of other datacenters, by datacenter number.
     far: BTreeMap<u8, Vec<Arc<Outbox>>>,
 }
 
@@ -93,12 +93,12 @@ impl ByDistance {
     }
 }
 
-/// Why a front end takes no part in [`interest`].
+/// Why a front end has no server name, without which it takes no part in [`interest`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Nameless {
-    /// No server of the ring leads to it, or the protocol is too old.
+    /// No server of the ring leads to this front end, or the protocol is too old.
     Unreachable,
-    /// A server of its process has not answered.
+    /// A server of this process has not answered.
     Unknown,
 }
 
@@ -192,7 +192,7 @@ impl Peers {
         lock(&self.outboxes).by_distance.clone()
     }
 
-    /// Has all front ends in a carrier's datacenter asked for their topics.
+    /// Makes the outboxes of all front ends in a carrier's datacenter request their topics again.
     fn doubt_interest(self: &Arc<Self>, carrier: &ServerName) {
         let by_distance = self.by_distance();
         let there =
@@ -227,20 +227,21 @@ impl Peers {
         probes::after_change(&self.follow_ring(), is_up);
     }
 
-    /// Waits until the other front ends send the messages for all present subscriptions.
+    /// Waits until the other front ends no longer filter out messages for any current subscription.
     pub(crate) async fn announce(self: &Arc<Self>) {
         let outboxes = self.follow_ring();
         let version = self.subscriptions.version();
         let _ = timeout(ANNOUNCE_MAX, join_all(outboxes.iter().map(|outbox| outbox.announce(version)))).await;
     }
 
-    /// The topics here, if the front end of `server` can be told of new ones.
+    /// Answers a request for this front end's topics. `None` if they are too many, or if the front end of `server`
+    /// could not be notified of new ones.
     fn tell_interest(self: &Arc<Self>, server: &str) -> Option<Vec<Topic>> {
         let outbox = self.outbox(server)?;
         if !self.cluster.ring().features().speaks(NEIGHBORS_PROTOCOL) {
             return None;
         }
-        // First, so that a subscription on another thread is either in the answer or announced.
+        // The answer is recorded first, so that a subscription on another thread is either in the answer or announced.
         outbox.told().answer(self.subscriptions.version(), Instant::now());
         self.subscriptions.all_topics()
     }
@@ -283,7 +284,7 @@ impl Peers {
         Ok(count(&mut ways.into_iter(), message))
     }
 
-    /// Sends a message to the subscribers here and elsewhere. A server for which too much waits already misses it.
+    /// Sends a message to the subscribers here and elsewhere. A server whose outbox is full misses it.
     pub(crate) fn broadcast(self: &Arc<Self>, message: Published) {
         for (outbox, way) in self.by_distance().ways(&message.topic) {
             outbox.push(message.clone(), way);
@@ -291,14 +292,15 @@ impl Peers {
         self.subscriptions.deliver(message);
     }
 
-    /// Waits while a server that may want such a message is far behind. So a burst slows its publishers down.
+    /// Waits while the outbox of a server that may want this topic is backed up, so that a burst slows its publishers
+    /// down.
     pub(crate) async fn wait_for_outboxes(self: &Arc<Self>, topic: &Topic) {
         while self.by_distance().ways(topic).iter().any(|(outbox, _)| outbox.is_backed_up()) {
             sleep(BACKLOG_PAUSE).await;
         }
     }
 
-    /// The answers of the servers that are up.
+    /// Sends a request to the servers that are up, and returns the answers that arrive.
     pub(crate) async fn ask_all(self: &Arc<Self>, ask: &FrontEndAsk) -> Vec<FrontEndAnswer> {
         self.ask_each(ask).await.into_iter().filter_map(|(_, answer)| answer).collect()
     }
@@ -316,7 +318,7 @@ impl Peers {
         .await
     }
 
-    /// Tells the other front ends of the writes that clients abandon here. It never returns.
+    /// Reports the writes that clients abandon here to the other front ends. Never returns.
     pub(crate) async fn announce_abandoned(self: Arc<Self>) {
         loop {
             let news = FrontEndAsk::Abandoned(self.abandoned.next_news().await);
@@ -333,14 +335,15 @@ impl Peers {
         self.follow_ring().iter().map(|outbox| outbox.peer()).collect()
     }
 
-    /// Why clients would be better off at another server.
+    /// The reason to send clients to another server, if there is one.
     pub(crate) fn drain_reason(self: &Arc<Self>) -> Option<Reason> {
         let outboxes = self.follow_ring();
         let peers: Vec<_> = outboxes.iter().map(|outbox| (&outbox.server, outbox.peer())).collect();
         Reason::of(self.inbox.health(), &self.cluster.ring(), &peers)
     }
 
-    /// Some clients follow any sentinel that tells of a failover, so one that does not want them must stay silent.
+    /// Announces a failover from `address` to Sentinel clients. Some follow any sentinel that announces one, so a front
+    /// end that is draining or unfit stays silent.
     fn note_down(self: &Arc<Self>, address: &Address) {
         if self.drain_reason().is_none() && !is_unfit(self.inbox.health()) {
             self.subscriptions.tell_failover(address);

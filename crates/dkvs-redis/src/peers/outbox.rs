@@ -1,8 +1,8 @@
-//! The messages for one other server, and the probe that tells whether it is up.
+//! The queue of messages for one other server, and the probe that checks whether it is up.
 //!
-//! One request is under way at a time, so messages keep their order, and those that wait share the next request. None
-//! is sent twice. Messages go to a server that seems down too, since it may just have returned, but nobody waits for
-//! it.
+//! One request is in flight at a time, so messages keep their order, and those that wait share the next request. No
+//! message is sent twice. Messages are also sent to a server that seems down, since it may just have returned, but no
+//! publisher waits for it.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,7 +26,7 @@ use crate::pubsub::message_len;
 /// Pause after a failed request, because one to a closed port fails at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The same for news of a topic, which is repeated for up to a minute.
+/// The pause after a failed announcement of a new topic, which is retried for up to a minute.
 const NEWS_PAUSE: Duration = Duration::from_millis(250);
 
 /// No further message joins a request of this many bytes.
@@ -35,26 +35,26 @@ const REQUEST_LEN: usize = 128 << 10;
 pub(crate) struct Outbox {
     pub(super) server: ServerName,
     state: Mutex<OutboxState>,
-    /// There is a message, or a probe is due.
+    /// Signals that a message is queued, or a probe is due.
     has_work: Notify,
     wants_probe: Notify,
     pacer: Arc<Pacer>,
     pub(super) is_neighbor: AtomicBool,
     interest: Mutex<Interest>,
     told: Mutex<Told>,
-    /// There may be a new topic to tell of.
+    /// Signals that there may be a new topic to announce.
     has_news: Notify,
-    /// An attempt at that has ended.
+    /// Signals that an attempt to announce new topics has ended.
     has_told: Notify,
-    /// A message has reached nobody in its datacenter.
+    /// Signals that a message has reached no subscriber in the server's datacenter.
     may_lack_interest: Notify,
 }
 
-/// Whom a server's messages are for.
+/// The route of a message: who receives it beyond the server to which it is sent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
     Direct,
-    /// Its [whole datacenter](super::carrier).
+    /// The server forwards the message to its [whole datacenter](super::carrier).
     Carrier,
 }
 
@@ -71,13 +71,13 @@ pub(crate) struct Peer {
 /// How the last request to a server has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// It has answered, or no request has ended yet.
+    /// The server has answered, or no request has ended yet.
     Fit,
-    /// It has answered, but has no front end that wants clients.
+    /// The server has answered, but has no front end that accepts clients.
     Unfit,
-    /// It has not answered, and may be running.
+    /// The server has not answered, and may be running.
     Silent,
-    /// Its port is closed.
+    /// The server's port is closed.
     Stopped,
 }
 
@@ -136,7 +136,7 @@ impl Outbox {
         lock(&self.state).peer.is_far = is_far;
     }
 
-    /// The way of the last message that is still under way, unless the server is down.
+    /// The route of the last message that is queued or in flight, unless the server is down.
     pub(super) fn way_in_use(&self) -> Option<Way> {
         let state = lock(&self.state);
         if !state.peer.is_up() {
@@ -154,7 +154,7 @@ impl Outbox {
         self.has_work.notify_one();
     }
 
-    /// Requests a probe that waits for those of other servers, unless this is a neighbor.
+    /// Requests a probe, which is paced together with the probes of other servers unless this one is a neighbor.
     pub(super) fn queue_probe(&self) {
         lock(&self.state).probe_requested = Some(Instant::now());
         self.wants_probe.notify_one();
@@ -172,7 +172,7 @@ impl Outbox {
         lock(&self.told)
     }
 
-    /// Waits until its front end filters out no topic of `version`, or is down.
+    /// Waits until the server's front end filters out no topic of `version`, or is down.
     pub(super) async fn announce(&self, version: u64) {
         loop {
             let has_told = self.has_told.notified();
@@ -187,13 +187,14 @@ impl Outbox {
         }
     }
 
-    /// It may know anything, because it could not be told of new topics until now.
+    /// Assumes that the server's front end may hold any filter, because new topics could not be announced to it until
+    /// now.
     pub(super) fn tell_anew(&self) {
         *self.told() = Told::unknown(Instant::now());
         self.has_news.notify_one();
     }
 
-    /// Ends the waits for it, because it has left the ring.
+    /// Ends all waits for the server, because it has left the ring.
     pub(super) fn close(&self) {
         self.note(Reach::Stopped);
     }
@@ -206,7 +207,8 @@ impl Outbox {
         lock(&self.state).waiting_len >= memory::share(Share::Messages)
     }
 
-    /// Whether publishers should wait. The other half is for scripts, which cannot, and for other threads.
+    /// Whether publishers should wait, because the outbox is half full. The other half is for scripts, which cannot
+    /// wait, and for other threads.
     pub(super) fn is_backed_up(&self) -> bool {
         let state = lock(&self.state);
         state.waiting_len >= memory::share(Share::Messages) / 2 && state.peer.is_up()
@@ -227,7 +229,7 @@ impl Outbox {
         count
     }
 
-    /// Does all calls to the server, while the front end lives.
+    /// Makes all calls to the server, for as long as the front end lives.
     pub(super) async fn run(self: Arc<Self>, cluster: Client, peers: Weak<Peers>) {
         let cluster = &cluster;
         let peers = &peers;
@@ -304,8 +306,8 @@ impl Outbox {
             self.note(reach);
             failures = if self.peer().is_up() { 0 } else { failures.saturating_add(1) };
             let has_turned_unfit = before.takes_clients() && reach == Reach::Unfit;
-            // After the second failure, the other outboxes know whether it is this server that is cut off, or was
-            // paused.
+            // By the second failure, the other outboxes have shown whether the local server is the one that is cut off,
+            // or was paused.
             if failures == 2 || has_turned_unfit {
                 let peers = peers.upgrade()?;
                 if let Some(address) = &before.address {
@@ -424,7 +426,7 @@ impl Outbox {
         if !state.peer.is_up() {
             state.waiting = VecDeque::new();
             state.waiting_len = 0;
-            // Its news may not have come through.
+            // The server's announcements of new topics may have been lost.
             self.interest().forget();
             self.has_told.notify_waiters();
         }

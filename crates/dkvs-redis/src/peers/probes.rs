@@ -1,8 +1,8 @@
-//! Which other front ends are probed when.
+//! The schedule by which a front end probes the other front ends.
 //!
-//! In a small cluster all are probed all the time. In a larger one the neighbors are probed round robin, and so are the
-//! rest, more slowly. Each server that is found down, or up again, has a few more probed at once. So a single failure
-//! costs a few probes, and a network partition is known within seconds.
+//! In a small cluster all are probed in every interval. In a larger one the neighbors are probed round robin, and so
+//! are the rest, more slowly. Each server that is found down, or up again, triggers a few more probes at once. So a
+//! single failure costs a few probes, and a network partition is known within seconds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::outbox::{Outbox, Peer};
 
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A distant server that seemed well is probed once in so many intervals.
+/// Once in this many intervals, the server with the oldest probe is probed, even if it is distant and seemed healthy.
 const DISTANT_INTERVALS: u64 = 5;
 
 /// Requests the probes of the interval with this number.
@@ -31,12 +31,12 @@ pub(super) fn of_interval(outboxes: &[Arc<Outbox>], interval: u64, wants_all: bo
     }
 }
 
-/// A server has turned out to be up, or not. Others may have changed with it.
+/// Probes more servers after one was found up or down, because others may have changed with it.
 pub(super) fn after_change(outboxes: &[Arc<Outbox>], is_up: bool) {
     oldest(outboxes, NEIGHBORS_MAX, |outbox| outbox.peer().is_up() != is_up);
 }
 
-/// Requests probes of the servers whose last ones are the oldest.
+/// Requests probes of the `count` wanted servers whose last probes are the oldest.
 fn oldest(outboxes: &[Arc<Outbox>], count: usize, is_wanted: impl Fn(&Outbox) -> bool) {
     let mut wanted: Vec<_> = outboxes.iter().filter(|outbox| is_wanted(outbox)).collect();
     wanted.sort_by_cached_key(|outbox| outbox.probe_requested());

@@ -4,8 +4,8 @@
 //!   PUBLISH ─┬─> Subscriptions::deliver ──> a Mailbox for each subscriber ──> its connection
 //!            └─> an outbox for each other server ──> that server's inbox ──> Subscriptions::deliver
 //! ```
-//! Subscriptions stay where they are made, and a message goes to each server that may have one for it. Delivery is at
-//! most once, and in each publisher's order. Nothing is stored.
+//! A subscription is kept only at the front end where it was made, and a message is sent to each server that may have a
+//! subscriber for it. Delivery is at most once, and in each publisher's order. Nothing is stored.
 
 mod subscriber;
 
@@ -30,17 +30,19 @@ pub(crate) const MESSAGE_LEN_MAX: usize = 8 << 20;
 /// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
 const WAITING_LEN_MAX: usize = 32 << 20;
 
-/// The same while the messages for all subscribers exceed their budget, because publishers wait for nobody.
+/// The lower limit that applies while the messages for all subscribers exceed their budget, because publishers never
+/// wait for subscribers.
 const CROWDED_LEN_MAX: usize = 256 << 10;
 
 /// What a message or a subscription costs in a queue or a table, beside its bytes.
 const ENTRY_LEN: usize = 64;
 
-/// About a step for each byte of a name, unless the pattern backtracks.
+/// Limit on the units of work of one pattern match. A match takes about one for each byte of the name, unless the
+/// pattern backtracks.
 const MATCH_STEPS_MAX: usize = 100_000;
 
-/// Limit on the topics that other front ends filter by. A pattern counts as long, since each message is matched with
-/// it.
+/// Limit on the bytes of the topics that other front ends filter by. A pattern is charged `PATTERN_LEN`, since each
+/// message is matched against it.
 const TOPICS_LEN_MAX: usize = 256 << 10;
 const PATTERN_LEN: usize = TOPICS_LEN_MAX / 64;
 
@@ -53,7 +55,8 @@ pub(crate) struct Subscriptions {
     tables: Mutex<[Table; 3]>,
     /// The budget of replies, which undelivered messages count against.
     budget: Budget,
-    /// The undelivered messages alone. Long replies may overdraw the other budget, through no fault of a subscriber.
+    /// A second budget for undelivered messages alone. Long replies may overdraw `budget` through no fault of a
+    /// subscriber.
     undelivered: Budget,
     master_name: String,
     version: AtomicU64,
@@ -70,13 +73,13 @@ pub(crate) fn message_len(message: &Published) -> usize {
     ENTRY_LEN + message.topic.name.len() + message.payload.len()
 }
 
-/// A pattern that takes too long for a name does not match it, since all connections wait meanwhile.
+/// Matches a name against a pattern. A match that takes too long fails, because all connections wait meanwhile.
 pub(crate) fn is_match(pattern: &[u8], name: &[u8]) -> bool {
     glob::matches_within(pattern, name, &mut { MATCH_STEPS_MAX }) == Some(true)
 }
 
-/// Shortens a list of topics for the answer to another server. It keeps the one that passes the limit of bytes, so
-/// that the other server can tell.
+/// Truncates a list of topics for the answer to another server. It keeps the topic that crosses the byte limit, so that
+/// the other server can detect the truncation.
 pub(crate) fn cut(mut topics: Vec<Topic>) -> Vec<Topic> {
     let mut len = 0;
     let passes_limit = |topic: &Topic| {
@@ -105,7 +108,7 @@ impl Subscriptions {
         self.version.load(Ordering::SeqCst)
     }
 
-    /// All topics, unless they are too many to tell other front ends.
+    /// All topics, unless they are too many to send to other front ends.
     pub(crate) fn all_topics(&self) -> Option<Vec<Topic>> {
         let tables = lock(&self.tables);
         let mut len = 0;

@@ -15,12 +15,12 @@ use crate::failure::Failure;
 use crate::lock;
 use crate::metrics::Metrics;
 
-/// Dropping it ends all its subscriptions.
+/// One connection's subscriptions, which end when this is dropped.
 pub(crate) struct Subscriber {
     subscriptions: Arc<Subscriptions>,
     waiter_bytes: Budget,
     mailbox: Arc<Mailbox>,
-    /// Indexed by [`TopicKind`]. The names count against the budget of requests.
+    /// The subscribed names, indexed by [`TopicKind`]. They are charged to `waiter_bytes`.
     names: [BTreeMap<Bytes, Permit>; 3],
 }
 
@@ -33,7 +33,7 @@ pub(super) struct Mailbox {
 
 #[derive(Default)]
 struct Undelivered {
-    /// Each with the pattern that it has matched.
+    /// The messages, each with the pattern that it has matched.
     messages: VecDeque<(Arc<Delivery>, Option<Bytes>)>,
     len: usize,
 }
@@ -80,7 +80,8 @@ impl Subscriber {
         self.names[kind as usize].keys().cloned().collect()
     }
 
-    /// The number that Redis confirms a change with: channels and patterns count together, and shard channels apart.
+    /// The count in the confirmation of a subscribe or unsubscribe. As in Redis, channels and patterns are counted
+    /// together, and shard channels apart.
     pub(crate) fn count(&self, kind: TopicKind) -> usize {
         let [channels, patterns, shards] = self.names.each_ref().map(BTreeMap::len);
         if kind == TopicKind::Shard { shards } else { channels + patterns }
@@ -132,7 +133,7 @@ impl Drop for Subscriber {
 }
 
 impl Mailbox {
-    /// Disconnects the subscriber instead if it is `len_max` bytes behind.
+    /// Queues a message, or disconnects the subscriber if it is `len_max` bytes behind.
     pub(super) fn push(&self, delivery: Arc<Delivery>, pattern: Option<Bytes>, len_max: usize) {
         let mut waiting = lock(&self.waiting);
         if waiting.len < len_max {

@@ -1,4 +1,4 @@
-//! Tells which commands a script may call, before they run.
+//! Checks whether a script may call a command, before the command runs.
 
 use bytes::Bytes;
 use dkvs_auth::Role;

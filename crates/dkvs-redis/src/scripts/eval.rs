@@ -1,4 +1,4 @@
-//! `EVAL` and its kin: finds the script and its key, and starts it.
+//! `EVAL` and its variants: finds the script and its key, and starts it.
 
 use std::sync::{Arc, Mutex};
 
@@ -54,7 +54,8 @@ pub(crate) async fn parse_eval(
 }
 
 impl RegisterJob {
-    /// `None` if the script's register is not known before it runs. In a bundle it need not declare any key.
+    /// The job for a script. `None` if its register is not known before it runs. In a bundle a script need not declare
+    /// any key.
     pub(crate) fn of_script(keyspace: Keyspace, invocation: &Arc<Invocation>) -> Option<Self> {
         let register = keyspace.register_of(invocation.only_key())?;
         Some(Self { register, job: Job::Procedure(invocation.clone()), finish: None })

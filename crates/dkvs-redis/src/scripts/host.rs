@@ -4,9 +4,9 @@
 //!
 //! | result | the script |
 //! |---|---|
-//! | `Ok(Ok(reply))` | goes on |
+//! | `Ok(Ok(reply))` | continues |
 //! | `Ok(Err(failure))` | may catch the error. Its earlier writes stay, as in Redis |
-//! | `Err(abort)` | ends at once, without any effect. The [`Abort`] tells what follows |
+//! | `Err(abort)` | ends at once, without any effect. The [`Abort`] decides what follows |
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -32,7 +32,7 @@ use crate::keyspace::atomic::Returned;
 use crate::keyspace::databases;
 use crate::pubsub::message_len;
 
-/// What a reply or an argument counts as, beside its values.
+/// The estimated overhead of a reply or an argument, beside its values.
 const REPLY_LEN: usize = 16;
 
 /// Serves one run of a script.
@@ -43,7 +43,7 @@ pub(super) struct Host<'a, 'p> {
 
     /// How many commands on keys the script has run.
     key_commands: u64,
-    /// The bytes of their replies, and of the script's arguments.
+    /// The bytes of those commands' replies, and of the script's arguments.
     data_len: usize,
     may_have_written: bool,
     /// The messages to publish after the commit.
@@ -51,9 +51,9 @@ pub(super) struct Host<'a, 'p> {
     messages_len: usize,
     counted: Box<ScriptCalls>,
 
-    /// The kind of the last command's failure, which the script may pass on as its own.
+    /// The kind of the last command's failure, which the script may return as its own error.
     last_failure: Option<FailureKind>,
-    /// Why this host has ended the script. The sandbox cannot carry that, so it waits here.
+    /// Why this host has ended the script. It is kept here because the sandbox cannot carry it.
     abort: Option<Abort>,
 }
 
@@ -75,7 +75,7 @@ impl<'a, 'p> Host<'a, 'p> {
         }
     }
 
-    /// Makes the run's result of the one that the sandbox has returned.
+    /// Converts what the sandbox has returned into the result of the run.
     pub(super) fn conclude(mut self, ran: Result<Reply, String>) -> Result<Returned, Abort> {
         if let Some(abort) = self.abort {
             return Err(abort);
@@ -87,7 +87,7 @@ impl<'a, 'p> Host<'a, 'p> {
             }
             Ok(reply) => Ok(reply),
         };
-        // A refusal that the script passes on is counted with its reply.
+        // A refusal that the script returns is counted with its reply, so it must not also count as caught.
         if answer.as_ref().is_err_and(|failure| failure.refusal().is_some()) {
             self.counted.caught_refusal = None;
         }
@@ -101,8 +101,8 @@ impl<'a, 'p> Host<'a, 'p> {
 
     /// The failure of a script that the sandbox has ended at one of its own limits.
     fn sandbox_limit(&self, text: String) -> Failure {
-        // The script counts as oversized only if a long step could help. That has higher limits only for work on data.
-        // And after a page miss, made-up replies may have kept the script in a loop.
+        // The script is oversized only if a long step could help, and a long step raises the limits only for work on
+        // data. After a page miss, placeholder replies may have kept the script in a loop.
         let has_data = self.key_commands > 0 || self.data_len >= DATA_LEN_PER_ALLOWANCE;
         let is_oversized = has_data && !self.copy.has_missed();
         let kind =
@@ -178,7 +178,7 @@ impl<'a, 'p> Host<'a, 'p> {
         })
     }
 
-    /// The message leaves later, so only the subscribers of this front end can be counted.
+    /// Buffers a message until the commit. So the reply can count only the subscribers of this front end.
     fn publish(&mut self, words: &[Bytes]) -> Answer {
         let message = pubsub::message(words)?;
         self.messages_len += message_len(&message);
@@ -212,7 +212,7 @@ impl dkvs_lua::Host for Host<'_, '_> {
             }
             Err(abort) => {
                 self.abort = Some(abort);
-                // Any error ends the script. `conclude` goes by the abort, so nobody reads a text.
+                // Any error ends the script. `conclude` uses the abort, so nobody reads this text.
                 Err(String::new())
             }
         }

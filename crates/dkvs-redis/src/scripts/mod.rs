@@ -45,7 +45,8 @@ pub(crate) struct Invocation {
     pub(crate) role: Option<Role>,
     pub(crate) db: u8,
     pub(crate) may_flush: bool,
-    /// Each run draws the same numbers, so that it needs the pages that were fetched for the one before.
+    /// The random seed. Each run draws the same numbers, so that it needs the pages that were fetched for the run
+    /// before.
     pub(crate) seed: u64,
     pub(crate) subscriptions: Arc<Subscriptions>,
     /// The time of all its runs so far.
@@ -69,7 +70,7 @@ impl Invocation {
         self.keys.first().filter(|first| self.keys.iter().all(|key| key == *first))
     }
 
-    /// Runs the script until it touches a key. Only for workers.
+    /// Runs the script until it touches a key. Call this only on a worker.
     pub(crate) fn run_keyless(&self) -> Result<Keyless, Failure> {
         let mut copy = WorkingCopy::of_register(Slot::new(None, time::now().unsigned_abs()), None);
         copy.procedure_limits = procedure_limits::short();

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::commands::spec::Spec;
 use crate::failure::Failure;
 
-/// An error shows at most so many bytes of a key.
+/// An error shows at most this many bytes of a key.
 const SHOWN_KEY_LEN_MAX: usize = 128;
 
 /// The keys that a run may touch.
@@ -17,18 +17,19 @@ pub(super) enum Reach<'a> {
     Bundle,
     /// The one key of a register.
     Key(&'a Bytes),
-    /// None yet. The run only finds out which of these declared keys the script needs.
+    /// No key yet. The run only finds out which of these declared keys the script needs.
     OneOf(&'a [Bytes]),
 }
 
 /// Why a run has ended early. The script cannot catch that, and the run has no effect.
 pub(super) enum Abort {
-    /// The script has met a limit, or needs what DKVS lacks. Its client gets this error, unless a long step may cure
-    /// it.
+    /// The script has hit a limit, or needs a feature that DKVS lacks. Its client gets this error, unless it is retried
+    /// as a long step.
     Refused(Failure),
     /// The script has touched this one of its declared keys, and must run again on that key's register.
     NeedsKey(Bytes),
-    /// The run has missed pages, and finds no further ones. It must run again once they are fetched.
+    /// The run has missed pages, and has used up its budget for discovering more. It must run again once they are
+    /// fetched.
     NeedsPages,
 }
 

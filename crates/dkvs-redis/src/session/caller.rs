@@ -1,4 +1,4 @@
-//! What a command in flight keeps of its connection.
+//! The part of a connection's state that a command in flight keeps.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 

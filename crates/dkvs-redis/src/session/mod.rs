@@ -38,7 +38,7 @@ pub(crate) enum Watch {
     Register(RegisterName, Watched),
     /// A `WATCH` has failed, so `EXEC` runs nothing.
     Failed {
-        /// Whether the error has been sent. A new `WATCH` then begins anew, since libraries send no `UNWATCH` first.
+        /// Whether the error has been sent. A new `WATCH` then starts afresh, since libraries send no `UNWATCH` first.
         is_told: bool,
     },
 }
@@ -72,7 +72,7 @@ impl Session {
         &self.caller.front_end
     }
 
-    /// The client's subscriptions. From now on it is a subscriber.
+    /// Returns the client's subscriptions, and makes it a subscriber if it is not one yet.
     pub(crate) fn subscriber(&mut self) -> &mut Subscriber {
         let FrontEnd { subscriptions, waiter_bytes, config, .. } = &*self.caller.front_end;
         self.subscriber.get_or_insert_with(|| {
@@ -92,12 +92,13 @@ impl Session {
         self.client.about().redirect = None;
     }
 
-    /// Whether the client can tell a message that it has not asked for from a reply.
+    /// Whether the client can distinguish a push message from a reply.
     pub(crate) fn takes_pushes(&self) -> bool {
         self.version == Version::Three || self.subscriber.is_some()
     }
 
-    /// Whether the client could not tell a reply from a message, so that it may send only a few commands.
+    /// Whether the client is a RESP2 subscriber. It cannot distinguish a reply from a message, so it may send only a
+    /// few commands.
     pub(crate) fn is_listening(&self) -> bool {
         self.version == Version::Two && self.subscriber.is_some()
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use smallvec::SmallVec;
 
-/// How many writes `WAIT` can recheck. Older ones count with the acknowledgements they had at the time.
+/// How many writes `WAIT` can recheck. For older writes it uses the acknowledgements that they had at the time.
 const KEYS_MAX: usize = 64;
 
 /// A copy of a key, because a slice would pin the whole request buffer.

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use crate::clients::Client;
 use crate::tracking::{Reader, TrackedRead, Tracking};
 
-/// Dropping it turns tracking off.
+/// A connection's tracking state. Dropping it turns tracking off.
 pub(crate) struct Tracker {
     tracking: Arc<Tracking>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) mode: TrackingMode,
-    /// Whether `CLIENT CACHING` has made an exception of the next command or transaction.
+    /// Whether `CLIENT CACHING` has overridden the mode for the next command or transaction.
     pub(crate) has_exception: bool,
-    /// `NOLOOP` is only reported: a client hears of its own writes in any case.
+    /// `NOLOOP` is only reported: a client receives invalidations for its own writes in any case.
     pub(crate) has_no_loop: bool,
     /// The number of the present command.
     pub(crate) command: u64,
@@ -22,9 +22,9 @@ pub(crate) struct Tracker {
 pub(crate) enum TrackingMode {
     /// All reads are tracked.
     Always,
-    /// Only the exceptions are.
+    /// Only the reads after `CLIENT CACHING YES` are tracked.
     OptIn,
-    /// All but the exceptions are.
+    /// All reads are tracked except those after `CLIENT CACHING NO`.
     OptOut,
 }
 

@@ -26,7 +26,7 @@ const LEN_DEFAULT: i64 = 128;
 const LEN_MAX: usize = 4_096;
 
 pub(crate) struct SlowLog {
-    /// `slowlog-log-slower-than`. A negative one turns the log off.
+    /// `slowlog-log-slower-than`. A negative value turns the log off.
     pub(crate) threshold_us: AtomicI64,
     /// `slowlog-max-len`
     pub(crate) len_max: AtomicI64,
@@ -78,7 +78,7 @@ impl SlowLog {
         lock(&self.entries).kept.len()
     }
 
-    /// The ids go on, so that monitors can tell which entries are new.
+    /// Empties the log. The ids keep counting, so that monitors can recognize new entries.
     pub(crate) fn clear(&self) {
         let mut entries = lock(&self.entries);
         entries.kept.clear();

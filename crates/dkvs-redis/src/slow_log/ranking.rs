@@ -1,7 +1,8 @@
 //! The slowest commands of the last minutes, for `top` and the live page.
 //!
-//! The log cannot tell them: while one command holds up a bundle, all that wait for it are slow too, and push it out.
-//! They may even take longer than it does. So those that have mostly waited for a known cause are left out here.
+//! The slow log cannot show them: while one command holds up a bundle, all commands that wait for it are slow too, and
+//! push it out of the log. They may even take longer than it does. So this ranking leaves out the commands that mostly
+//! waited for a known cause.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
@@ -11,21 +12,21 @@ use bytes::Bytes;
 use dkvs_proto::message::activity::SlowCommand;
 use tokio::time::Instant;
 
-/// The commands of a period, and of a report.
+/// Limit on the commands in a period, and in a report.
 const COMMANDS_MAX: usize = 20;
 
-/// Each period has its own ranking, so that the next slowest commands are known when an old one goes.
+/// Each period has its own ranking, so that the next slowest commands are known when an old one ages out.
 const PERIOD: Duration = Duration::from_secs(15);
 const AGE_MAX: Duration = Duration::from_secs(120);
 
-/// So many causes are remembered for the commands that end after them.
+/// The number of causes that are remembered for the commands that end after them.
 const CAUSES_MAX: usize = 16;
 
 /// A slow command, with what the ranking needs to know of it.
 #[derive(Clone)]
 pub(crate) struct Candidate {
     pub(crate) command: SlowCommand,
-    /// Its name in the table.
+    /// The command's name in the command table.
     pub(crate) name: &'static str,
     pub(crate) first_key: Option<Bytes>,
     pub(crate) bundle: Option<u8>,
@@ -33,14 +34,14 @@ pub(crate) struct Candidate {
     pub(crate) blame: Blame,
 }
 
-/// What a command has to do with the time that it took.
+/// Whether a command caused the time that it took.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Blame {
-    /// It is a script whose own run was slow, or its reply is long.
+    /// The command is a script whose own run was slow, or its reply is long.
     Cause,
-    /// It may have worked or waited.
+    /// The command may have worked or waited.
     Unknown,
-    /// Another command of its step stands for it.
+    /// Another command of the same step represents it in the ranking.
     Companion,
 }
 
@@ -77,7 +78,7 @@ impl Ranking {
         }
     }
 
-    /// A command that was repeated appears once, so that it does not hide all others.
+    /// The slowest commands. A repeated command appears once, so that it does not hide all others.
     pub(super) fn slowest(&mut self, now: Instant) -> Vec<SlowCommand> {
         self.expire(now);
         let mut all = Vec::from_iter(self.periods.iter().flat_map(|period| &period.ranked));
@@ -109,14 +110,14 @@ impl Candidate {
         Duration::from_micros(self.command.duration_us)
     }
 
-    /// What its repeats have in common: the database, the name, the script's title and the first key.
+    /// What repeats of a command have in common: the database, the name, the script's title and the first key.
     fn identity(&self) -> (u8, &str, &Bytes, Option<&Bytes>) {
         // Libraries send a script once by its source, and then by its hash.
         let name = if self.name.starts_with("eval") { "eval" } else { self.name };
         (self.command.db, name, &self.command.script, self.first_key.as_ref())
     }
 
-    /// Whether these causes were under way on its bundle or key for most of its time.
+    /// Whether these causes were running on the command's bundle or key for most of its time.
     fn has_waited_for(&self, causes: &VecDeque<Self>) -> bool {
         let waits =
             causes.iter().filter(|cause| self.shares_register(cause)).map(|cause| self.overlap(cause));

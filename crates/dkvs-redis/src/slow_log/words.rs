@@ -8,7 +8,7 @@ use dkvs_commands::{integer, is};
 const WORDS_MAX: usize = 32;
 const WORD_LEN_MAX: usize = 128;
 
-/// A script's title is sought in so many bytes at its start.
+/// The number of bytes at the start of a script that are searched for its title.
 const TITLE_SEARCH_LEN: usize = 1_024;
 
 const REDACTED: Bytes = Bytes::from_static(b"(redacted)");
@@ -17,7 +17,7 @@ const REDACTED: Bytes = Bytes::from_static(b"(redacted)");
 const SECRET_PARAMETERS: [&str; 5] =
     ["masterauth", "masteruser", "requirepass", "tls-client-key-file-pass", "tls-key-file-pass"];
 
-/// `command` is the name in the table.
+/// The words to show for a command. `command` is its name in the command table.
 pub(crate) fn shown(command: &str, words: &[Bytes]) -> Vec<Bytes> {
     let kept = if words.len() > WORDS_MAX { WORDS_MAX - 1 } else { words.len() };
     let show = |at: usize| {

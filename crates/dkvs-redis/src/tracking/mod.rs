@@ -1,11 +1,11 @@
-//! `CLIENT TRACKING`: tells the clients that cache a key when it may have changed.
+//! `CLIENT TRACKING`: notifies the clients that cache a key when it may have changed.
 //!
 //! A front end has one [table] of the keys that its clients have read. Servers keep nothing. An invalidation takes its
 //! key out of the table, until the client reads it again.
 //!
 //! | a key of | enters the table | a write through this front end | a write through another one |
 //! |---|---|---|---|
-//! | a bundle | when its transaction counts | invalidates it at the commit | is found by the bundle's [follower](crate::keyspace::atomic) |
+//! | a bundle | when its transaction is decided | invalidates it at the commit | is found by the bundle's [follower](crate::keyspace::atomic) |
 //! | any other database | with the reply | invalidates it before the write's reply | goes unnoticed, so the key is invalidated after [`UNFOLLOWED_FOR`] in any case |
 //!
 //! A key is also invalidated when it expires, and when the table is full and it is the oldest.
@@ -45,12 +45,12 @@ pub(crate) struct Tracking {
     table: Mutex<Table>,
     /// The memory of the invalidations that wait for their connections.
     undelivered: Budget,
-    /// Whether the table has keys outside bundles. It spares all writes the lock.
+    /// Whether the table has keys outside bundles. While it has none, writes skip the lock.
     has_unfollowed: AtomicBool,
     /// The readers whose entries are still to be removed.
     gone: Mutex<Vec<u64>>,
     has_chores: Notify,
-    /// For each database, wakes its follower.
+    /// One signal for each database, which wakes its follower.
     has_new_keys: [Notify; BUNDLES.end as usize],
     /// The number of readers now, and since the start.
     readers: AtomicUsize,
@@ -119,7 +119,7 @@ impl Tracking {
 
     fn add(&self, scope: Scope, key: &[u8], read: &TrackedRead, revision: u64, lasts: Option<Duration>) {
         let mut table = lock(&self.table);
-        // Under the lock, so that no entry follows the removal of its reader's.
+        // This check is under the lock, so that no entry is added after its reader's entries were removed.
         if read.reader.is_off() {
             return;
         }
@@ -187,7 +187,7 @@ impl Tracking {
         self.invalidate_key(Scope::Unfollowed, key);
     }
 
-    /// They are only those of the last moments, so it does not pause.
+    /// Invalidates all keys outside bundles. They are tracked only briefly, so there are few, and this does not yield.
     pub(crate) fn invalidate_all_unfollowed(&self) {
         while self.invalidate_chunk(|table| table.first_in(Scope::Unfollowed)) {}
     }
@@ -199,13 +199,13 @@ impl Tracking {
         self.reader_count() > 0 && lock(&self.table).first_in(Scope::Bundle(db)).is_some()
     }
 
-    /// Whether it has a key with one of these [orders](dkvs_commands::transaction::key_order).
+    /// Whether the bundle has a tracked key with one of these [orders](dkvs_commands::transaction::key_order).
     pub(crate) fn has_key_among(&self, db: u8, orders: RangeInclusive<u64>) -> bool {
         lock(&self.table).among(Scope::Bundle(db), orders).next().is_some()
     }
 
     pub(crate) fn add_sighted(&self, db: u8, key: &[u8], read: &TrackedRead, sighting: Sighting) {
-        // A key may outlast its expiry by a grace, in which the client should not ask for it without a pause.
+        // A key may outlive its expiry by a grace period, during which the client should not reread it in a tight loop.
         let lasts =
             sighting.ttl_ms.map(|ms| if ms == 0 { UNFOLLOWED_FOR } else { Duration::from_millis(ms) });
         self.add(Scope::Bundle(db), key, read, sighting.revision, lasts);
@@ -225,7 +225,7 @@ impl Tracking {
         self.invalidate_each(|table| table.first_in(Scope::Bundle(db))).await;
     }
 
-    /// All entries so far have at most this serial, and all later ones a higher one.
+    /// The serial of the newest entry. All later entries get a higher one.
     pub(crate) fn last_serial(&self) -> Serial {
         lock(&self.table).last_serial()
     }
@@ -253,8 +253,8 @@ impl Tracking {
         keys
     }
 
-    /// Invalidates the entries of a key that have another revision. Those after `last_serial` may have seen a later
-    /// state than the caller, so they stay.
+    /// Invalidates the entries of a key whose revision differs from `revision`. Entries after `last_serial` may have
+    /// seen a later state than the caller, so they stay.
     pub(crate) fn compare(&self, db: u8, key: &Bytes, revision: u64, last_serial: Serial) {
         let mut table = lock(&self.table);
         for serial in table.serials_of(Scope::Bundle(db), key) {

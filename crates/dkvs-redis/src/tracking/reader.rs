@@ -1,4 +1,4 @@
-//! A connection that tracks, and the way that its invalidations take.
+//! A connection with tracking on, and the routing of its invalidations.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -10,9 +10,9 @@ use crate::clients::Client;
 use crate::invalidations::Notice;
 use crate::lock;
 
-/// Lasts from `CLIENT TRACKING ON` to the next `OFF`.
+/// A connection's tracking, from `CLIENT TRACKING ON` to the next `OFF`.
 pub(crate) struct Reader {
-    /// No other reader of the front end has it, not even a later one of the same connection.
+    /// An id that is unique within the front end, even among the readers of one connection.
     pub(super) id: u64,
     client: Arc<Client>,
     redirect: Mutex<Option<Redirect>>,
@@ -78,7 +78,8 @@ impl TrackedRead {
     }
 }
 
-/// A client empties its cache when its connection ends. So that is the safe way to deal with one that does not read.
+/// Queues a notice, or closes the connection if the client does not read. That is safe, because a client empties its
+/// cache when its connection ends.
 fn tell(client: &Client, notice: Notice, after: u64, budget: &Budget) {
     if !client.about().takes_pushes() || client.closed.is_cancelled() {
         return;

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::reader::TrackedRead;
 
-/// About the memory of an entry in all indexes, beside its key.
+/// The approximate memory of an entry in all indexes, beside its key.
 const ENTRY_LEN: usize = 384;
 
 /// Numbers the entries in the order in which they were made.
@@ -25,7 +25,7 @@ pub(super) struct Table {
     len_max: usize,
 }
 
-/// The keys that share their names.
+/// A namespace of keys: one bundle, or all databases outside bundles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scope {
     Unfollowed,
@@ -61,9 +61,10 @@ impl Table {
         }
     }
 
-    /// Returns the reader's earlier entry for the key if that has another revision. The caller must remove it.
+    /// Adds an entry. Returns the reader's earlier entry for the key if that has another revision, and the caller must
+    /// remove it.
     pub(super) fn insert(&mut self, scope: Scope, key: &[u8], entry: Entry) -> Option<Serial> {
-        // A copy, because a slice would pin the whole request buffer.
+        // The key is copied, because a slice would pin the whole request buffer.
         let key = Bytes::copy_from_slice(key);
         let place = Place { scope, order: key_order(&key), key, reader: entry.read.reader.id };
         if let Some((_, known)) = self.by_place.get(&place).and_then(|serial| self.entries.get_mut(serial))

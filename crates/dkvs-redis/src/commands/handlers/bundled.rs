@@ -15,7 +15,7 @@ use crate::commands::spec::{Answer, CallContext};
 use crate::failure::{Failure, FailureKind};
 use crate::procedure_limits::SHORT_STEP_KEYS_MAX;
 
-/// `BLPOP` and its kin in a script or a transaction, where they do not block.
+/// `BLPOP` and the other blocking pops in a script or a transaction, where they do not block.
 pub(crate) fn pop_at_once(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let pop = BlockingPop::parse(&words[0], &words[1..])?;
     for key in &pop.keys {
@@ -42,7 +42,7 @@ pub(crate) fn across(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallConte
 pub(crate) fn sort(bundle: &mut WorkingCopy<'_>, words: &[Bytes], context: CallContext) -> Answer {
     let name = if is(&words[0], "SORT") { "sort" } else { "sort_ro" };
     match SortAcross::parse(name, &words[1], &words[2..])? {
-        // The table lets readers sort.
+        // The command table allows `SORT` for the read role, so `STORE` needs its own check.
         Some(sort) if sort.writes() && !context.may_write => Err(Failure::forbidden("sort|store")),
         Some(sort) => answer(&sort.run(bundle)?),
         None => answer(&bundle.run(&words[1], &Command::parse(&words[0], &words[2..])?)),
@@ -86,7 +86,7 @@ pub(crate) fn msetnx(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallConte
     Ok(Reply::Integer(1))
 }
 
-/// `BITOP AND|OR|XOR|NOT destination key [key …]`: a shorter string counts as filled up with zeros.
+/// `BITOP AND|OR|XOR|NOT destination key [key …]`: shorter strings are padded with zeros.
 pub(crate) fn bitop(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let (start, combine): (u8, fn(u8, u8) -> u8) = match &words[1].to_ascii_uppercase()[..] {
         b"AND" => (u8::MAX, |a, b| a & b),

@@ -190,7 +190,7 @@ fn failed(name: &[u8], reason: &str) -> String {
     format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}")
 }
 
-/// `CONFIG RESETSTAT`: the counters go on, because monitors compute rates from them.
+/// `CONFIG RESETSTAT`: does not reset the counters, because monitors compute rates from them.
 pub(crate) fn resetstat(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::OK)
 }

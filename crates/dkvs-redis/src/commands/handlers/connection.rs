@@ -62,7 +62,8 @@ pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
 
 /// `SELECT database`
 pub(crate) fn select(session: &mut Session, arguments: &[Bytes]) -> Answer {
-    // Some clients ignore an error here and go on in database 0. So it succeeds even without registers.
+    // Some clients ignore an error here and continue in database 0. So `SELECT` succeeds even if the cluster has no
+    // registers.
     session.caller.db = databases::parse(&arguments[1])?;
     session.client.about().db = session.caller.db;
     Ok(Reply::OK)
@@ -239,8 +240,9 @@ pub(crate) fn list(session: &mut Session, arguments: &[Bytes]) -> Answer {
     Ok(Reply::Verbatim(clients.iter().map(|client| client.describe() + "\n").collect()))
 }
 
-/// An admin sees all connections, and any other client those with its own credential: job queues find their workers
-/// that way. The secret is not compared, so that an application stays one while the cluster key changes.
+/// An admin sees all connections. Any other client sees those with its own credential, which is how job queues find
+/// their workers. The secret is not compared, so an application's connections still see each other while the cluster
+/// key is rotated.
 fn visible_clients(session: &Session) -> Vec<Arc<Client>> {
     let mut clients = session.front_end().clients.all();
     let own = session.client.about().credential.clone();
@@ -284,7 +286,7 @@ pub(crate) fn kill(session: &mut Session, arguments: &[Bytes]) -> Answer {
             () if is(name, "LADDR") => chosen.retain(|client| address_is(client.local, value)),
             () if is(name, "TYPE") => keep_type(&mut chosen, value)?,
             () if is(name, "USER") => {
-                // With a key, any name may belong to a client.
+                // In a cluster with a key, any user name may be valid.
                 if !session.front_end().config.credentials.has_secrets() && value != DEFAULT_USER {
                     let user = String::from_utf8_lossy(value);
                     return Err(Failure::other(format_args!("No such user '{user}'")));
@@ -303,7 +305,7 @@ pub(crate) fn kill(session: &mut Session, arguments: &[Bytes]) -> Answer {
     Ok(Reply::count(chosen.len()))
 }
 
-/// Closes a connection. The caller's own closes after its reply.
+/// Closes a connection. The caller's own connection closes after its reply.
 fn close(session: &mut Session, client: &Client) {
     if client.id == session.client.id {
         session.is_ending = true;

@@ -56,7 +56,7 @@ pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Runni
             Keyspace::Bundle(_) => return Err(CopyRequest::BEYOND_BUNDLE),
             Keyspace::Registers(_) => {}
         }
-        // This only saves a copy in vain: the write checks again that the destination is free.
+        // This check only avoids a useless copy: the write checks again that the destination is free.
         if !replaces
             && front_end.registers.run(to.clone(), Command::FetchShort(0)).await?.0 != StepReply::Whole(None)
         {

@@ -1,8 +1,8 @@
 //! The numbers of keys, for `INFO` and `DBSIZE`.
 //!
-//! Servers keep counts of their copies, and `INFO` adds these up. They include values that have expired but are not
-//! removed yet, and miss what an owner has missed. So `DBSIZE` lists a small database, and checks the count of a large
-//! one against a sample: keys are spread evenly over the partitions.
+//! Servers keep counts of their copies, and `INFO` adds these up. The counts include values that have expired but are
+//! not removed yet, and lack the writes that an owner has missed. So `DBSIZE` lists a small database, and checks the
+//! count of a large one against a sample, which works because keys are spread evenly over the partitions.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -34,7 +34,7 @@ const UNCOUNTED_PROTOCOL: u16 = 2;
 /// `DBSIZE` is exact up to this many keys.
 const EXACT_MAX: u64 = 10_000;
 
-/// The fewest keys in a sample. The chance that so many suggest twice the true size is below 10^-20.
+/// The fewest keys in a sample. The chance that a sample of this size suggests twice the true size is below 10^-20.
 const SAMPLE_MIN: u64 = 256;
 
 /// Records in the first page of a sample. A page ends with its last whole partition.
@@ -69,8 +69,8 @@ fn sample(caller: &Caller, keyspace: Keyspace) -> KeyPages {
     pages(caller, keyspace, Partition::new(0), SAMPLE_RECORDS)
 }
 
-/// Counts up to `exact_max` keys, and estimates the rest. It ends early with the `kept` count, if the first keys show
-/// that there are far more, and agree with that count.
+/// Counts up to `exact_max` keys, and estimates the rest. Returns the servers' `kept` count early if the first keys
+/// show that there are far more than `exact_max`, and agree with that count.
 async fn count(
     mut pages: KeyPages,
     exact_max: u64,
@@ -110,8 +110,8 @@ async fn kept_count(caller: &Caller, keyspace: Keyspace) -> Option<u64> {
     }
 }
 
-/// Estimates the quorum keys from the replica counts of the servers in the own datacenter, which has copies of all. A
-/// server that does not answer counts as average.
+/// Estimates the number of quorum keys from the replica counts of the servers in the local datacenter, which has copies
+/// of all keys. A server that does not answer is assumed to hold the average.
 async fn quorum_keys(caller: &Caller) -> u64 {
     let cluster = &caller.front_end.cluster;
     let (ring, statuses) = cluster.statuses(COUNTING_MAX).await;
@@ -150,7 +150,7 @@ async fn update_registers(caller: &Caller) {
     }
 }
 
-/// Samples each database. One such task runs at a time, and goes on if its caller stops waiting.
+/// Estimates each database by sampling. One such task runs at a time, and it continues if its caller stops waiting.
 async fn sample_registers(caller: &Caller) {
     let counting = caller.front_end.counting.clone();
     let caller = caller.clone();

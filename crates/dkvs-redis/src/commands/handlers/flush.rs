@@ -1,7 +1,7 @@
-//! `FLUSHDB` and `FLUSHALL`: they delete the keys page by page, not atomically. Only a bundle goes in one step.
+//! `FLUSHDB` and `FLUSHALL`, which delete the keys page by page. Only a bundle is flushed atomically.
 //!
-//! Each page is deleted as a run. The keys that this leaves are deleted one by one, and each is retried.
-//! Any delete may also remove a value that was written since the flush began.
+//! Each page is deleted as a *run*, a bulk write of many keys. Keys that the run does not delete are then deleted one
+//! by one, with retries. Any delete may also remove a value that was written since the flush began.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -35,7 +35,7 @@ struct Flush<'a> {
     caller: &'a Caller,
     keyspace: Keyspace,
     may_have_deleted: AtomicBool,
-    /// Set when a delete has failed for good. No further one begins.
+    /// Set when a delete has finally failed, so that no further delete begins.
     has_failed: AtomicBool,
 }
 
@@ -46,7 +46,8 @@ pub(crate) fn flushdb(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) 
     start(async move { flush(&caller, keyspace).await.map(|()| Reply::OK) })
 }
 
-/// `FLUSHALL [ASYNC | SYNC]`: all databases. While database 0 is atomic, quorum keys are in none.
+/// `FLUSHALL [ASYNC | SYNC]`: flushes all databases. Quorum keys belong to no database while database 0 is atomic, so
+/// they then stay.
 pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     check_flush(caller.front_end.config.flush, arguments)?;
     let caller = caller.clone();
@@ -83,7 +84,7 @@ pub(super) fn check_flush(is_allowed: bool, arguments: &[Bytes]) -> Result<(), F
 
 async fn flush(caller: &Caller, keyspace: Keyspace) -> Result<(), Failure> {
     let listing = match keyspace {
-        // Also the keys that `GET` does not find, but that have an older sibling.
+        // This listing includes the keys that `GET` does not find, but that have an older sibling.
         Keyspace::Quorum => Listing::Keys,
         Keyspace::Registers(db) => Listing::Registers(db),
         Keyspace::Bundle(db) => {

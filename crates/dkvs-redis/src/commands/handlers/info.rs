@@ -38,7 +38,7 @@ pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
                 add(&mut info, section, &lines);
             }
         }
-        // As in Redis, it is no default section.
+        // As in Redis, `Commandstats` is not a default section.
         if wanted.iter().any(|name| ["commandstats", "all", "everything"].iter().any(|word| is(name, word))) {
             add(&mut info, "Commandstats", &caller.front_end.command_stats.fields());
         }
@@ -138,7 +138,8 @@ struct Used {
     peak: u64,
 }
 
-/// The bytes that `bytes_max` limits, if it is a limit. Monitors divide `used_memory` by `maxmemory`.
+/// The memory use that `bytes_max` limits, or `None` if it limits nothing. Monitors divide `used_memory` by
+/// `maxmemory`, so the two must match.
 fn limited_bytes(
     caller: &Caller,
     bytes_max: u64,
@@ -148,13 +149,13 @@ fn limited_bytes(
     let is_budget = caller.is_in_cache() && bytes_max == caller.front_end.config.eviction.bytes_max;
     let caches = is_budget.then_some(Used { now: figures.cache_bytes, peak: figures.cache_bytes_peak });
     let Some(BundleLen { last, peak }) = bundle_len else { return caches };
-    // The figures of a server that is no owner lack the bundle.
+    // The server's figures do not include the bundle unless it is one of the bundle's owners.
     let caches = caches.unwrap_or(Used { now: 0, peak: 0 });
     Some(Used { now: caches.now.max(last), peak: caches.peak.max(peak) })
 }
 
-/// Each size in bytes and for people. Those of the process are 0 without `/proc`. Without `limited` bytes,
-/// `used_memory` is the resident set.
+/// The memory fields of `INFO`, each in bytes and in human-readable form. The process's sizes are 0 without `/proc`. If
+/// `limited` is `None`, `used_memory` is the resident set.
 fn memory_fields(bytes_max: u64, limited: Option<Used>) -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
@@ -190,7 +191,7 @@ fn cpu_times() -> String {
     let status = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     // The second field is the name of the program, in brackets. It may have spaces.
     let fields = status.rsplit_once(')').map_or("", |(_, fields)| fields).split_whitespace();
-    // In hundredths of a second on all common systems.
+    // The times are in hundredths of a second on all common systems.
     let mut times = fields.skip(11).map(|time| time.parse::<u32>().unwrap_or(0));
     let mut next = || f64::from(times.next().unwrap_or(0)) / 100.0;
     let user = next();

@@ -86,7 +86,7 @@ fn find(all: &'static [Spec], name: &[u8]) -> Option<&'static Spec> {
     with_subcommands(all).find(|spec| is(name, spec.name))
 }
 
-/// The ten fields of Redis 7.
+/// A command's entry in `COMMAND`, with the ten fields of Redis 7.
 fn describe(command: &Spec) -> Reply {
     let Spec { name, arity, flags, subcommands, .. } = command;
     // Clients route a shard channel like a key, so Redis gives its position here, though `GETKEYS` leaves it out.
@@ -145,7 +145,7 @@ fn document(all: &'static [Spec], spec: &'static Spec) -> (Reply, Reply) {
     (Reply::text(spec.name), Reply::Map(fields))
 }
 
-/// Splits arguments at spaces that are not in brackets, and tells which ones are optional.
+/// Splits a usage at the spaces outside brackets. Each argument comes with whether it is optional.
 fn split(arguments: &'static str) -> impl Iterator<Item = (&'static str, bool)> {
     let mut rest = arguments;
     iter::from_fn(move || {

@@ -10,7 +10,7 @@ use dkvs_resp::{BULK_LEN_MAX, Reply};
 use crate::commands::plan::Plan;
 use crate::failure::Failure;
 
-/// Limit on the table's cells. It is that of Redis, whose cells have four bytes.
+/// Limit on the table's cells. It matches the limit of Redis, whose cells have four bytes.
 const CELLS_MAX: usize = BULK_LEN_MAX / 4;
 
 #[derive(Default)]
@@ -47,7 +47,8 @@ fn string(reply: &StepReply) -> Result<&[u8], Failure> {
     if value.kind == Kind::STRING { Ok(&value.bytes) } else { Err(wrong) }
 }
 
-/// The runs of the subsequence in `a` and in `b`, the last first. Among equally long ones it picks that of Redis.
+/// The matching ranges of the subsequence in `a` and in `b`, last first. Among equally long subsequences it picks the
+/// same as Redis.
 fn matches(a: &[u8], b: &[u8]) -> Vec<[Range<usize>; 2]> {
     // The subsequence's length for all prefixes. The limit on cells keeps the shorter string below 2^16 bytes.
     let mut table = vec![0_u16; (a.len() + 1) * (b.len() + 1)];

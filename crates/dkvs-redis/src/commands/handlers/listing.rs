@@ -32,7 +32,7 @@ const PAGES_MAX: usize = 64;
 /// Records in a page when all keys are wanted.
 const PAGE: usize = 4_096;
 
-/// The memory that a key takes in that reply, beside its name.
+/// The memory that a key takes in the reply to `KEYS`, beside its name.
 const KEY_OVERHEAD: usize = size_of::<Reply>();
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
@@ -95,7 +95,7 @@ pub(crate) fn scan(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> 
     })
 }
 
-/// Those of `found` whose values are of the kind with this name.
+/// Filters `found` to the keys whose type has this name.
 async fn of_kind(
     caller: &Caller,
     keyspace: Keyspace,
@@ -163,7 +163,7 @@ pub(crate) fn randomkey(caller: &Caller, keyspace: Keyspace, _: &[Bytes]) -> Res
     })
 }
 
-/// The keys that `GET` finds. The first page has about `records`, and later ones grow.
+/// Lists the keys that `GET` finds, in pages. The first page has about `records` records, and later pages grow.
 pub(super) fn pages(caller: &Caller, keyspace: Keyspace, from: Partition, records: usize) -> KeyPages {
     let listing = match keyspace {
         Keyspace::Quorum => Listing::LastWrites,

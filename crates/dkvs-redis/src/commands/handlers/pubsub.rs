@@ -29,7 +29,7 @@ pub(crate) fn message(arguments: &[Bytes]) -> Result<Published, Failure> {
             "a message and its channel have at most {MESSAGE_LEN_MAX} bytes"
         )));
     }
-    // Copy it, because a slice would pin the whole request buffer.
+    // The payload is copied, because a slice would pin the whole request buffer.
     Ok(Published { topic: topic(arguments), payload: Bytes::copy_from_slice(&arguments[2]) })
 }
 

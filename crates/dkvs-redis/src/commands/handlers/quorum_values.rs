@@ -48,7 +48,7 @@ pub(crate) fn mget(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
 }
 
 /// `DEL key [key …]` and `UNLINK key [key …]`: reads first, because the reply counts the keys that existed. A missing
-/// key gets a tombstone only if it may be on its way from another datacenter.
+/// key gets a tombstone only if a write of it may still be in flight from another datacenter.
 pub(crate) fn del(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     let caller = caller.clone();
     let names: BTreeSet<Bytes> = arguments[1..].iter().cloned().collect();
@@ -79,7 +79,7 @@ pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
     Ok(Box::pin(async move { written.await.map(|_| Reply::OK) }))
 }
 
-/// Parses `SET` or one of its kin. The inner error is one of [`READING_SETS`].
+/// Parses `SET` or one of its variants. The inner error is one of [`READING_SETS`].
 pub(crate) fn change(
     name: &[u8],
     key: &Bytes,

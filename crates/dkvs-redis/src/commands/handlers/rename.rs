@@ -1,7 +1,7 @@
 //! `RENAME` and `RENAMENX` of registers. The client library moves the value.
 //!
-//! The keys may have different owners, so this is not one step. A failure in between leaves both keys, never none, and
-//! its error begins with `UNKNOWN`.
+//! The keys may have different owners, so a rename is not atomic. A failure halfway leaves both keys, never neither,
+//! and its error begins with `UNKNOWN`.
 
 use bytes::Bytes;
 use dkvs::register::Renamed;

@@ -21,7 +21,7 @@ const TOO_LATE: Failure =
 
 const NOT_ALLOWED: Failure = Failure::fixed("NOPERM this user may not kill a script that can write");
 
-/// A long step, and the server that runs it. That is `None` for this front end.
+/// A long step, and the server that runs it: `None` for this front end.
 type Found = (Option<ServerName>, LongStepReport);
 
 /// `SCRIPT KILL`
@@ -43,7 +43,8 @@ async fn find_and_kill(caller: &Caller) -> Answer {
     answers.into_iter().reduce(Result::or).unwrap_or(Err(NOT_ALLOWED))
 }
 
-/// The long steps of all front ends, and a sentence about those that could not tell.
+/// Collects the long steps of all front ends. If some front ends were not reached, it also returns a sentence that says
+/// so.
 async fn find(front_end: &FrontEnd) -> (Vec<Found>, Option<String>) {
     let own = front_end.registers.long_steps.reports();
     let mut steps: Vec<Found> = own.into_iter().map(|step| (None, step)).collect();
@@ -63,8 +64,8 @@ async fn find(front_end: &FrontEnd) -> (Vec<Found>, Option<String>) {
     (steps, silent)
 }
 
-/// Prefers the scripts of the selected database, and then those that `status` reports. So a script that merely waits
-/// behind a runaway, or works in another database, goes on.
+/// Prefers the scripts of the selected database, and then the overdue ones, which `status` reports. So a script that
+/// merely waits behind a runaway, or works in another database, keeps running.
 fn keep_likeliest(scripts: &mut Vec<Found>, db: u8) {
     let rank = |(_, step): &Found| (step.db == db, step.is_overdue());
     let best = scripts.iter().map(rank).max();

@@ -22,7 +22,7 @@ pub(crate) async fn load_script(front_end: &FrontEnd, source: &Bytes) -> Result<
     if source.len() > SOURCE_LEN_MAX {
         return Err(Failure::limit(format_args!("a script has at most {SOURCE_LEN_MAX} bytes")));
     }
-    // Copy it, because a slice would pin the whole request buffer.
+    // The source is copied, because a slice would pin the whole request buffer.
     let script = Script::new(Bytes::copy_from_slice(source));
     if let Some(cached) = front_end.scripts.get(script.sha().as_bytes()) {
         return Ok(cached);
@@ -37,7 +37,7 @@ pub(crate) async fn load_script(front_end: &FrontEnd, source: &Bytes) -> Result<
     Ok(script)
 }
 
-/// The keys and the other arguments of `EVAL` and its kin.
+/// Splits the arguments of `EVAL` and its variants into keys and other arguments.
 pub(crate) fn split_eval(arguments: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Failure> {
     let count = usize::try_from(integer(&arguments[2]).ok_or(Failure::NO_INTEGER)?)
         .map_err(|_| Failure::fixed("ERR Number of keys can't be negative"))?;

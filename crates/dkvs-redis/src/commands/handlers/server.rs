@@ -21,7 +21,7 @@ pub(crate) fn time_reply(now: Duration) -> Reply {
     Reply::Array(parts.map(Reply::text).to_vec())
 }
 
-/// `ROLE`: a primary without replicas, because each server takes writes.
+/// `ROLE`: a primary without replicas, because every server accepts writes.
 pub(crate) fn role(_: &mut Session, _: &[Bytes]) -> Answer {
     Ok(Reply::Array(vec![Reply::text("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
 }

@@ -1,4 +1,4 @@
-//! `SLOWLOG`
+//! `SLOWLOG`: reads and resets the front end's [slow log](crate::slow_log).
 
 use bytes::Bytes;
 use dkvs_commands::integer;
@@ -12,7 +12,7 @@ use crate::slow_log::SlowEntry;
 
 const COUNT_DEFAULT: usize = 10;
 
-/// `SLOWLOG GET [count]`: -1 stands for all.
+/// `SLOWLOG GET [count]`: -1 means all entries.
 pub(crate) fn get(session: &mut Session, arguments: &[Bytes]) -> Answer {
     let count = match &arguments[2..] {
         [] => COUNT_DEFAULT,

@@ -48,13 +48,13 @@ pub(crate) fn read(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan { steps, finish: Box::new(move |replies| reply_to(&read, replies)) })
 }
 
-/// The same for `XREADGROUP` in a bundle. It delivers nothing unless all streams have the group.
+/// Like [`read`], for `XREADGROUP` in a bundle. It delivers nothing unless all streams have the group.
 pub(crate) fn read_group(copy: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {
     let read = StreamRead::parse(&words[0], &words[1..])?;
     reply_to(&read, &read_copy(copy, &read, 0, usize::MAX)?)
 }
 
-/// Makes the reply from those of the steps.
+/// Builds the reply to `XREAD` or `XREADGROUP` from the reply for each stream.
 pub(crate) fn reply_to(read: &StreamRead, replies: &[StepReply]) -> Answer {
     let mut streams = Vec::new();
     for (key, reply) in read.keys.iter().zip(replies) {

@@ -76,7 +76,7 @@ pub(crate) fn tracking(session: &mut Session, arguments: &[Bytes]) -> Answer {
     Ok(Reply::OK)
 }
 
-/// `CLIENT CACHING (YES | NO)`: makes an exception of the next command, or of the next `MULTI` as a whole.
+/// `CLIENT CACHING (YES | NO)`: overrides the tracking mode for the next command, or for the next `MULTI` as a whole.
 pub(crate) fn caching(session: &mut Session, arguments: &[Bytes]) -> Answer {
     let tracker = session.tracker.as_mut().ok_or(Failure::fixed(
         "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
@@ -91,7 +91,7 @@ pub(crate) fn caching(session: &mut Session, arguments: &[Bytes]) -> Answer {
             format_args!("CLIENT CACHING {answer} is only valid when tracking is enabled in {option} mode.");
         return Err(Failure::other(text));
     }
-    // Within `EXEC` it runs after the reads that it was meant for.
+    // Within `EXEC` this command runs after the reads that it was meant for, so it has no effect there.
     tracker.has_exception = !session.caller.is_in_exec;
     Ok(Reply::OK)
 }
@@ -134,7 +134,8 @@ fn turn_on(session: &mut Session, options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Each front end counts its ids from a random number, so it does not take that of another server for its own.
+/// Finds the target of `REDIRECT`. Each front end counts its ids from a random number, so an id from another server
+/// does not match a local client.
 fn find_client(session: &Session, id: &[u8]) -> Result<Arc<Client>, Failure> {
     let id = integer(id).ok_or(Failure::NO_INTEGER)?;
     let client = u64::try_from(id).ok().and_then(|id| session.front_end().clients.find(id));

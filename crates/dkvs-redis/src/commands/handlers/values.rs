@@ -1,4 +1,4 @@
-//! The [plans](Plan) of commands on values. `dkvs-commands` knows what each step does.
+//! The [plans](Plan) of commands on values. `dkvs-commands` implements their operations.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::machine;
 const EXISTS: Command = Command::Key(KeyCommand::Exists);
 const YES: StepReply = StepReply::Integer(1);
 
-/// The longest string of Redis.
+/// Redis's limit on the length of a string.
 const REDIS_STRING_LEN_MAX: usize = 512 << 20;
 
 /// Any command whose first argument is its only key.
@@ -30,7 +30,8 @@ pub(crate) fn random(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::one(&arguments[1], command.seeded(machine::random()), answer))
 }
 
-/// `SETRANGE key offset value`: what is too long for Redis too gets its error, which is no limit of DKVS.
+/// `SETRANGE key offset value`: a string that is too long even for Redis gets Redis's error, which does not count as a
+/// limit of DKVS.
 pub(crate) fn setrange(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let plan = one(arguments)?;
     let offset = integer(&arguments[2]).and_then(|offset| usize::try_from(offset).ok()).unwrap_or(usize::MAX);
@@ -43,7 +44,8 @@ pub(crate) fn setrange(arguments: &[Bytes]) -> Result<Plan, Failure> {
     }))
 }
 
-/// A command on collections with several keys. A read takes them one by one, and a change needs them to be the same.
+/// A command on collections with several keys. A read fetches the keys one by one, and a change requires them all to be
+/// the same key.
 pub(crate) fn several(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(match SeveralKeys::parse(&arguments[0], &arguments[1..])? {
         SeveralKeys::Same(key, command) => Plan::one(key, command, answer),
@@ -67,7 +69,7 @@ pub(crate) fn mpop(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan { steps, finish: Box::new(named) })
 }
 
-/// `BLPOP` and its kin in a script or a transaction, where they do not block.
+/// `BLPOP` and the other blocking pops in a script or a transaction, where they do not block.
 pub(crate) fn blocking_pop(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let pop = BlockingPop::parse(&arguments[0], &arguments[1..])?;
     let key = pop.keys[0].clone();
@@ -78,9 +80,9 @@ pub(crate) fn blocking_pop(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::one(&pop.keys[0], pop.pop(), move |popped| Ok(with_key(key, answer(popped)?, is_nested))))
 }
 
-/// Adds its key to the reply of a pop with a count.
+/// Adds the key to the reply of a pop with a count.
 pub(crate) fn with_key(key: Bytes, popped: Reply, is_nested: bool) -> Reply {
-    // Only a pop whose reply is nested takes so many elements.
+    // Only a pop with a nested reply returns enough elements to be packed.
     if let Reply::Packed(mut packed) = popped {
         if packed.grouping == Grouping::Pairs {
             packed.grouping = Grouping::NestedPairs;
@@ -108,7 +110,7 @@ pub(crate) fn needs_bundle(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Err(Failure::needs_bundle(&String::from_utf8_lossy(&arguments[0])))
 }
 
-/// `MGET key [key …]`: a value that is no string is nil.
+/// `MGET key [key …]`: a value that is not a string is nil.
 pub(crate) fn mget(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::each(&arguments[1..], &Command::String(StringCommand::Get), |replies| {
         Ok(Reply::Array(replies.into_iter().map(|reply| answer(reply).unwrap_or(Reply::Null)).collect()))

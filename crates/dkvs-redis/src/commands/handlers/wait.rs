@@ -2,7 +2,7 @@
 //!
 //! A write is acknowledged once W owners hold it. Redis does not count the primary, so `WAIT` reports one less. If the
 //! client wants more, the front end reads each key with R set to that many owners. Read repair brings them up to date,
-//! and the read completes once they agree. A change of a register counts as held by a majority.
+//! and the read completes once they agree. A change of a register is reported as held by a majority.
 
 use std::time::Duration;
 

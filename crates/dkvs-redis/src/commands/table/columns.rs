@@ -1,4 +1,4 @@
-//! The words in which rows are written.
+//! The constants with which the rows of the command table are written.
 
 pub(super) use dkvs::Operation;
 pub(super) use dkvs_auth::Role;
@@ -14,7 +14,8 @@ use crate::commands::spec::{Execution, KeyPositions};
 pub(super) use crate::commands::spec::{Flags, Spec, row};
 pub(super) use crate::peers::drain::WhileDraining::{Closes, Fails, FailsIfAlone};
 
-// Flags. `_ALL` is what Redis does not call fast, `_NEW` what it refuses when full, and `_COUNTED` has `numkeys`.
+// Flags. The suffix `_ALL` marks commands that Redis does not call fast, `_NEW` those that it refuses when full, and
+// `_COUNTED` those with a `numkeys` argument.
 pub(super) const READ: Flags = Flags::reads(&["readonly", "fast"]);
 pub(super) const READ_ALL: Flags = Flags::reads(&["readonly"]);
 pub(super) const READ_COUNTED: Flags = Flags::reads(&["readonly", "movablekeys"]);
@@ -51,7 +52,8 @@ pub(super) const READS_ANY: Execution = Keys(Read, Reads(values::one));
 pub(super) const READS: Execution = Keys(Read, Atomic(values::one));
 pub(super) const CHANGES: Execution = Keys(Change, Atomic(values::one));
 pub(super) const CHANGES_SEVERAL: Execution = Keys(Change, Atomic(values::several));
-/// A `numkeys` tells where the keys are, so the pipeline does not know them.
+/// For commands whose keys follow a `numkeys`. The pipeline does not know these keys, so it orders the command against
+/// all others.
 pub(super) const COUNTED: Execution = Keys(All, Atomic(values::several));
 
 /// A command with subcommands. `run` is for a request that names none.

@@ -4,8 +4,9 @@
 //!   row("hstrlen", "key field", READ, FIRST, READS, "Tells the bytes of the value of a field")
 //!        name       usage       flags keys   handler help
 //! ```
-//! The usage gives the arity: arguments in brackets are optional. The flags give the role, and what the command counts
-//! as in the metrics. [`columns`] has the words, and [`Spec`]'s methods say where a command is an exception.
+//! The usage gives the arity: arguments in brackets are optional. The flags give the role, and the operation under
+//! which the metrics record the command. [`columns`] defines the constants that rows use, and [`Spec`]'s methods
+//! override the defaults.
 //!
 //! A handler's plan serves registers and bundles alike. Only a command that can do more in a bundle, where one step
 //! reaches all keys, names a second handler with `.in_bundle(…)`.
@@ -52,7 +53,7 @@ pub(crate) static COMMANDS: LazyLock<Vec<Spec>> = LazyLock::new(|| {
     all
 });
 
-/// Of all commands and subcommands.
+/// The names of all commands and subcommands.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     with_subcommands(&COMMANDS).map(|spec| spec.name)
 }
@@ -65,7 +66,7 @@ pub(crate) fn refused_by_quorum_keys() -> impl Iterator<Item = String> {
     commands.chain(READING_SETS).chain(["eval"]).map(str::to_uppercase)
 }
 
-/// The commands by their names. Clients cannot add to it, so its hash needs no key.
+/// The commands by their names. Clients cannot insert into this map, so it needs no keyed hash against flooding.
 static BY_NAME: LazyLock<FxHashMap<&[u8], &Spec>> =
     LazyLock::new(|| COMMANDS.iter().map(|spec| (spec.name.as_bytes(), spec)).collect());
 

@@ -1,16 +1,17 @@
 //! Runs a batch of transactions on one working copy of their register.
 //!
-//! A command's read and its time must lie between its arrival and its reply. The snapshot was read at some moment, and
-//! has that moment's time. For a transaction that was waiting by then, both are current. For a *latecomer* both are
-//! from the past. It may still run, because a commit proves that the value has not changed since. So:
+//! The value that a command reads, and the time that it uses, must be from between its arrival and its reply. A
+//! snapshot has the value and the time of the moment when it was read. Both are valid for a transaction that was
+//! already waiting then. For a *latecomer*, which arrived after the read began, both are from the past. It may still
+//! run, because a commit proves that the value has not changed since. So:
 //!
-//! - A latecomer counts only in a batch that changes the value.
+//! - A latecomer's result is kept only in a batch that changes the value.
 //! - The run of a latecomer that uses the time is thrown away. It runs again on the next snapshot.
 //!
-//! A transaction that reaches a [limit](Failure::is_limit) is undone as a whole. Some limits apply to the whole write,
-//! so only the first transaction of a batch fails for one. Any other runs again, as the first of the next batch.
-//! The same holds for a bundle that is full while it has expired keys or is a cache. It is [purged](super::purge)
-//! first.
+//! A transaction that reaches a [limit](Failure::is_limit) is rolled back as a whole. Some limits apply to the whole
+//! write, so only the first transaction of a batch fails at a limit. Any other runs again, as the first of the next
+//! batch. The same holds for a bundle that is full while it has expired keys or is a cache. Such a bundle is
+//! [purged](super::purge) first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +35,7 @@ const TIME_MAX: Duration = Duration::from_millis(10);
 /// A batch runs on the front end's own thread if its procedures are quick, and it touches at most this many bytes.
 const INLINE_LEN_MAX: usize = 1 << 20;
 
-/// What a job counts as, beside the bytes that it touches.
+/// The fixed cost of a job in bytes, beside the bytes that it touches.
 const JOB_LEN: usize = 4 << 10;
 
 /// Transactions that may share a write.
@@ -43,13 +44,13 @@ pub(super) struct Batch {
     pub(super) key: Bytes,
     pub(super) snapshot: RegisterSnapshot,
     pub(super) transactions: Vec<Arc<Transaction>>,
-    /// How many of them are older than the snapshot. The others are latecomers.
+    /// How many of the transactions arrived before the snapshot was read. The others are latecomers.
     pub(super) older_len: usize,
-    /// Whether it also deletes one portion of a bundle's expired keys.
+    /// Whether the batch also deletes one chunk of a bundle's expired keys.
     pub(super) purges: bool,
     /// Whether the register is a bundle that [evicts](super::eviction).
     pub(super) is_cache: bool,
-    /// Whether clients of this front end cache some of its keys.
+    /// Whether clients of this front end cache some of the register's keys.
     pub(super) has_tracked_keys: bool,
     /// Whether all servers know streams.
     pub(super) has_streams: bool,
@@ -62,7 +63,7 @@ pub(super) struct Batch {
 pub(super) struct Ran {
     pub(super) slot: Slot,
     pub(super) changes: Changes,
-    /// For a prefix of the transactions. It is empty only if all are latecomers.
+    /// The outcomes of a prefix of the transactions. Empty only if all are latecomers.
     pub(super) outcomes: Vec<Outcome>,
     pub(super) took: Duration,
     pub(super) has_used_time: bool,
@@ -74,12 +75,13 @@ pub(super) struct Ran {
     pub(super) portions_owed: usize,
     /// See [`WorkingCopy::expired_count`].
     pub(super) expired_count: u64,
-    /// What to [announce](super::notifications) once it counts.
+    /// What to [announce](super::notifications) once the batch is committed.
     pub(super) notes: Vec<Note>,
 }
 
 impl Batch {
-    /// `pages` is `None` in a cluster without pages. The inner error is a limit that the changes have met together.
+    /// Runs the batch. `pages` is `None` in a cluster without pages. The inner error is a limit that the changes exceed
+    /// together.
     pub(super) fn run(
         &self,
         pages: Option<&RunPages>,
@@ -100,7 +102,7 @@ impl Batch {
         let mut replies_len = 0;
         for (index, transaction) in self.transactions.iter().enumerate() {
             let is_latecomer = index >= self.older_len;
-            // If the older ones only read, they must not wait for a write.
+            // If the older transactions only read, they must not wait for a latecomer's write.
             if is_latecomer && self.older_len > 0 && !copy.is_changed() && !copy.has_missed() {
                 break;
             }
@@ -126,7 +128,7 @@ impl Batch {
                 }
             }
             if let Ok(applied) = &outcome {
-                // Elements that go back to their key exist nowhere else.
+                // Popped elements that are being put back exist nowhere else, so their write ranks higher than a put.
                 let effect_max = if transaction.must_be_known { Effect::Job } else { Effect::Put };
                 effect = effect.max(applied.effect.min(Some(effect_max)));
                 replies_len += applied.replies_len;
@@ -184,7 +186,8 @@ impl Batch {
         }
     }
 
-    /// How many bytes of pages it may touch on the front end's own thread. `None` if it needs a worker in any case.
+    /// How many bytes of pages the batch may touch on the front end's own thread. `None` if it needs a worker in any
+    /// case.
     pub(super) fn inline_work_left(&self) -> Option<usize> {
         let mut jobs = self.transactions.iter().flat_map(|transaction| &transaction.jobs);
         jobs.try_fold(INLINE_LEN_MAX, |left, job| {

@@ -1,13 +1,13 @@
 //! Keeps the bundles that are caches within their size. The [purges](super::purge) delete the keys, and this file gives
 //! them their [goals](EvictionGoal):
 //!
-//! | goal | comes from | takes |
+//! | goal | comes from | evicts |
 //! |---|---|---|
 //! | the bundle alone fits the budget, and stays clear of its own limit | the settings | any key with an expiry |
 //! | all caches of an owner fit its budget | that owner, who is asked in each round | only keys that expire before the values of its other caches |
 //!
-//! A front end that has made a bundle grow pursues them itself, so eviction takes turns with the writes wherever they
-//! arrive. The front ends of the owners see to a bundle that nobody writes.
+//! A front end that has made a bundle grow pursues the goals itself, so eviction alternates with the writes wherever
+//! they arrive. The front ends of the owners evict from a bundle that nobody writes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -27,16 +27,16 @@ use crate::keyspace::RegisterName;
 use crate::lock;
 use crate::peers::inbox::Inbox;
 
-/// The pause between two rounds, which is that between an owner's passes.
+/// The pause between two rounds. It matches the pause between an owner's eviction passes.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The first owner may be down, or have no front end. So the other owners look after so many rounds.
+/// The first owner may be down, or have no front end. So the other owners also check, once in this many rounds.
 const ROUNDS_PER_TAKEOVER: usize = 5;
 
 /// How long a round waits for an owner's goal.
 const ASKING_MAX: Duration = Duration::from_millis(400);
 
-/// After this time a round begins no further purge, because its goals are old.
+/// After this time a round begins no further purge, because its goals are stale.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 
 /// Writers owe the eviction of this many times what they add, so that a backlog shrinks.
@@ -63,9 +63,9 @@ pub(crate) struct BundleLen {
 
 #[derive(Default)]
 struct BundleState {
-    /// Those of its owners, as of the last round.
+    /// The goals of the bundle's owners, as of the last round.
     goals: Vec<EvictionGoal>,
-    /// The size to which this front end has made it grow since that round.
+    /// The size to which this front end has grown the bundle since the last round.
     grown_len: Option<u64>,
     measured: BundleLen,
 }
@@ -97,13 +97,14 @@ impl Registers {
         self.page_memory.limits().bundle_len_max(self.cluster.bundle_len_max()) as u64
     }
 
-    /// The size beyond which a bundle that is a cache evicts, whatever the other caches hold. Two thirds of its limit
-    /// keep it below the reserves for workers, and below the three quarters at which its owners call it nearly full.
+    /// The size beyond which a bundle that is a cache evicts, whatever the other caches hold. It is at most two thirds
+    /// of the bundle's limit, which is below the reserves for workers, and below the three quarters at which its owners
+    /// report it as nearly full.
     pub(crate) fn cache_len_max(&self) -> u64 {
         self.bundle_sizes.eviction.bytes_max.min(self.bundle_len_max() / 3 * 2)
     }
 
-    /// Reads the size of a bundle. In an outage it is the last one that was read.
+    /// Reads the size of a bundle. In an outage it returns the last known size.
     pub(crate) async fn measure(&self, bundle: &RegisterName) -> BundleLen {
         let opened = timeout(MEASURING_MAX, bundle.register(&self.cluster, None).open()).await;
         let measured = &mut self.bundle_sizes.state(bundle.db).measured;
@@ -114,7 +115,7 @@ impl Registers {
         *measured
     }
 
-    /// Evicts from the bundles that are caches. It returns only if the settings name none.
+    /// Evicts from the bundles that are caches. Returns only if the settings name no such bundle.
     pub(crate) async fn evict_in_background(self: Arc<Self>) {
         // Database 0 may become a bundle later.
         let bundles = BUNDLES.filter(|db| self.bundle_sizes.eviction.covers(*db, Db0::Bundle));
@@ -139,7 +140,7 @@ impl Registers {
         goals
     }
 
-    /// Notes a commit to a cache. Returns the portions to purge after it, to keep pace with what it has added.
+    /// Records a commit to a cache. Returns how many chunks to purge after it, to keep pace with what it has added.
     pub(super) fn note_growth(
         &self,
         name: &RegisterName,
@@ -152,7 +153,7 @@ impl Registers {
         }
         self.bundle_sizes.state(name.db).grown_len = Some(len);
         let portions = portions_added(before, after, self.page_memory.limits());
-        // A small batch waits for nothing, because each turn of the background purge frees more than it adds.
+        // A small batch need not wait, because each background purge frees more than such a batch adds.
         if portions <= 1 || self.eviction_goals(name).iter().all(|goal| len <= goal.len_max) {
             return 0;
         }
@@ -175,7 +176,7 @@ impl Registers {
         }
     }
 
-    /// Whether this front end looks at a bundle that it has not written.
+    /// Whether this front end must check, in this round, a bundle that it has not written.
     fn has_eviction_duty(&self, db: u8, round: usize) -> bool {
         let rounds_per_purge = usize::try_from(BACKGROUND_PAUSE.as_millis() / PAUSE.as_millis()).unwrap_or(1);
         if self.is_on_duty(db, round / rounds_per_purge) {

@@ -1,6 +1,6 @@
-//! Keeps what the last transaction on each key has learned, for the next one.
+//! Caches the [`Forecast`] of each register: what its last transaction has learned, for use by the next one.
 //!
-//! It is a cache of two generations. When the young one is full, it replaces the old one.
+//! The cache has two generations. When the young one is full, it replaces the old one.
 
 use std::collections::HashMap;
 

@@ -19,7 +19,7 @@ use crate::keyspace::stream_reads::read_copy;
 use crate::reply_budget::values_len_max;
 use crate::tracking::TrackedRead;
 
-/// The most portions of one [`Job::Purge`]. More would save syncs, but keep clients waiting longer.
+/// The most chunks that one [`Job::Purge`] deletes. More would save syncs, but keep clients waiting longer.
 pub(super) const PURGE_PORTIONS_MAX: usize = 4;
 
 /// Jobs that run in one step.
@@ -28,7 +28,7 @@ pub(super) struct Transaction {
     pub(super) watched: Option<Watched>,
     /// Whether an unknown outcome may lose data, even though the replies have none.
     pub(super) must_be_known: bool,
-    /// Set if its client caches what it reads.
+    /// Set if the client caches what the transaction reads.
     pub(super) read: Option<TrackedRead>,
 }
 
@@ -36,12 +36,12 @@ pub(super) struct Transaction {
 pub(super) struct QueuedTransaction {
     pub(super) transaction: Arc<Transaction>,
     pub(super) caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
-    /// The id of its connection, if that may have others in the queue.
+    /// The id of the client's connection, if that may have other transactions in the queue.
     pub(super) pipeline: Option<u64>,
     pub(super) size: StepSize,
 }
 
-/// How a transaction runs. It begins as `Shared`, and the [table](super::next) may move it down.
+/// How a transaction runs. It begins as `Shared`, and the [decision table](super::next) may move it to a later variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StepSize {
     /// In a batch with others.
@@ -58,7 +58,7 @@ pub(crate) enum Watched {
     Revisions(Revisions),
 }
 
-/// Keys of a bundle, each with the number that its next write changes.
+/// Watched keys of a bundle, each with its revision, which the key's next write changes.
 pub(crate) type Revisions = BTreeMap<Bytes, u64>;
 
 pub(crate) enum Job {
@@ -74,7 +74,7 @@ pub(crate) enum Job {
         keys: Vec<Bytes>,
         may_write: bool,
     },
-    /// Pops from the first of these keys of a bundle that has more than so many elements.
+    /// Pops from the first of these keys of a bundle that has more elements than the number beside it.
     Pop(Box<BlockingPop>, Vec<(Bytes, usize)>),
     /// Reads streams of a bundle, with [`read_copy`].
     ReadStreams {
@@ -84,7 +84,7 @@ pub(crate) enum Job {
     },
     /// Deletes all keys of a bundle.
     Flush,
-    /// Deletes so many portions of a bundle's expired keys, and of those that the goals evict.
+    /// Deletes this many chunks of a bundle's expired keys, and of the keys that the goals evict.
     Purge {
         portions: usize,
         goals: Vec<EvictionGoal>,
@@ -93,15 +93,15 @@ pub(crate) enum Job {
 
 /// Code that runs several commands on the working copy: a script with its arguments, or a command such as `LMOVE`.
 pub(crate) trait Procedure: Send + Sync {
-    /// The length of the longest argument, which it may store.
+    /// The length of the longest argument, which the procedure may store.
     fn carried_len(&self) -> usize;
 
-    /// Whether it may run without a worker, because the pages that it touches show all of its work.
+    /// Whether the procedure may run without a worker, because its work is bounded by the pages that it touches.
     fn is_quick(&self) -> bool {
         false
     }
 
-    /// Whether it is sure to write nothing.
+    /// Whether the procedure is certain to write nothing.
     fn is_read_only(&self) -> bool;
 
     /// The SHA-1 of its script. `None` for a command.
@@ -114,18 +114,18 @@ pub(crate) trait Procedure: Send + Sync {
         Duration::ZERO
     }
 
-    /// Runs it on the register with this `key`. After an error, the caller must undo its changes.
+    /// Runs the procedure on the register with this `key`. After an error, the caller must roll back its changes.
     fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>) -> Result<Returned, Failure>;
 }
 
 /// A procedure's result.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Returned {
-    /// An error here undoes nothing.
+    /// The reply. An error here rolls nothing back.
     pub(crate) answer: Result<dkvs_resp::Reply, Failure>,
-    /// To publish once its writes are done.
+    /// The messages to publish once the procedure's writes are committed.
     pub(crate) messages: Vec<Published>,
-    /// Whether it has run a command that may write.
+    /// Whether the procedure has run a command that may write.
     pub(crate) may_have_written: bool,
     /// The commands of a script. Any other procedure has none.
     pub(crate) calls: Option<Box<ScriptCalls>>,
@@ -151,7 +151,7 @@ pub(super) struct Applied {
     pub(super) results: Results,
     /// The bytes that the client will get.
     pub(super) replies_len: usize,
-    /// `None` if it has changed nothing, like a pop of an empty list.
+    /// `None` if the transaction has changed nothing, like a pop of an empty list.
     pub(super) effect: Option<Effect>,
 }
 
@@ -164,7 +164,7 @@ pub(crate) enum Done {
     Command(Reply),
     Procedure(Returned),
     Revisions(Revisions),
-    /// With the key that had the elements.
+    /// The key that had the elements, and the pop's reply.
     Popped(Bytes, Reply),
     Streams(Vec<Reply>),
     Purged {
@@ -174,7 +174,8 @@ pub(crate) enum Done {
 }
 
 impl QueuedTransaction {
-    /// Whether nobody waits for it. Then it must not begin its commit, because its client may have sent it again.
+    /// Whether nobody waits for the transaction any more. Its commit must not begin then, because its client may have
+    /// resent it.
     pub(super) fn is_withdrawn(&self) -> bool {
         self.caller.is_closed()
     }
@@ -210,7 +211,7 @@ impl Done {
     }
 }
 
-/// A status, such as `OK`, does not count.
+/// Whether the reply contains a string. A status, such as `OK`, does not count.
 fn has_string(reply: &dkvs_resp::Reply) -> bool {
     use dkvs_resp::Reply as Resp;
     match reply {
@@ -228,10 +229,11 @@ impl Transaction {
         Self { jobs, watched: None, must_be_known: false, read: None }
     }
 
-    /// `version` is that of the slot before any transaction changed it. After an error, the caller must undo its
-    /// changes.
+    /// Runs the jobs. `version` is the register's version before any transaction of the batch changed it. After an
+    /// error, the caller must roll back the changes.
     pub(super) fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>, version: u64) -> Outcome {
-        // After a page miss the jobs have to name their pages, whatever the watch seems to say.
+        // After a page miss the watch's result is unreliable, so the jobs run anyway to report the pages that they
+        // need.
         if !self.is_unchanged(copy, version)? && !copy.has_missed() {
             return Ok(Applied { results: None, replies_len: 0, effect: copy.effect() });
         }
@@ -245,7 +247,7 @@ impl Transaction {
             }
             results.push(done);
         }
-        // Elements that go back to their key exist nowhere else.
+        // Popped elements that are being put back exist nowhere else, so a full bundle must accept them.
         if !self.must_be_known {
             copy.check_capacity()?;
         }
@@ -273,7 +275,7 @@ impl Transaction {
         matches!(self.jobs[..], [Job::Purge { .. }])
     }
 
-    /// What is at stake in the commit of a run that has had this outcome.
+    /// What the client loses if a run with this outcome is committed and the commit's result stays unknown.
     pub(super) fn stake(&self, outcome: &Outcome) -> Stake {
         let Ok(Applied { results: Some(results), effect: Some(_), .. }) = outcome else {
             return Stake::Nothing;
@@ -317,7 +319,8 @@ impl Job {
         }
     }
 
-    /// The placeholders that `WATCH` leaves, and the expired keys that a read deletes, mean nothing to the client.
+    /// Whether the job may have made a write that matters to its client. The placeholders that `WATCH` leaves, and the
+    /// expired keys that a read deletes, do not.
     fn may_have_written(&self, done: &Done) -> bool {
         match self {
             Self::Command { command, .. } => command.class() != Class::Read,

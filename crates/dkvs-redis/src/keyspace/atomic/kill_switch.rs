@@ -12,7 +12,7 @@ use crate::lock;
 pub(super) const KILLED: Failure =
     Failure::fixed("ERR Script killed by user with SCRIPT KILL. It had no effect");
 
-/// Lets others see a long step, and end it.
+/// A handle through which `SCRIPT KILL` and reports can see a long step, and end it.
 pub(super) struct KillSwitch {
     pub(super) id: u64,
     pub(super) db: u8,
@@ -26,9 +26,9 @@ pub(super) struct KillSwitch {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StepState {
     Running,
-    /// It may take effect.
+    /// The step may take effect, so kills are refused.
     Committing,
-    /// It never will.
+    /// The step will never take effect.
     Killed,
 }
 
@@ -68,12 +68,12 @@ impl KillSwitch {
         *state == StepState::Killed
     }
 
-    /// Notes that no commit is under way, so that a kill may come. Fails if one has.
+    /// Records that no commit is under way, so that a kill may succeed. Fails if the step was already killed.
     pub(super) fn note_running(&self) -> Result<(), Failure> {
         self.enter(StepState::Running)
     }
 
-    /// Refuses each kill from now on. Fails if one has come.
+    /// Refuses all kills from now on. Fails if the step was already killed.
     pub(super) fn refuse_kills(&self) -> Result<(), Failure> {
         self.enter(StepState::Committing)
     }

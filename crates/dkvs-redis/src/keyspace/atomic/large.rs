@@ -9,11 +9,11 @@ use crate::failure::Failure;
 use crate::keyspace::RegisterName;
 use crate::reply_budget;
 
-/// Most long reads at a time.
+/// Limit on concurrent long reads.
 pub(super) const LONG_READS_MAX: usize = 2;
 
 impl Registers {
-    /// Makes a reply that is too long for a server, from the pages of one version. It holds up no change.
+    /// Builds a reply that is too long for a server, from the pages of one version. It blocks no writes.
     pub(super) async fn read_long(
         &self,
         name: &RegisterName,

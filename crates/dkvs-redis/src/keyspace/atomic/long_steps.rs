@@ -8,9 +8,9 @@
 //!   this task                          └fetch─┘                   └upload─┘          commit
 //!   the proposer    reserved ── renewed ── renewed ── renewed ── renewed ──────────── decided
 //! ```
-//! Like a script in Redis, it holds up the other commands on its register or bundle, and no others. Unlike there, it
-//! has no effect before its commit. So a script can be [killed](super::kill_switch) until then, and a crash leaves
-//! nothing of it.
+//! Like a script in Redis, a long step blocks the other commands on its register or bundle, and no others. Unlike in
+//! Redis, it has no effect before its commit. So a script can be [killed](super::kill_switch) until then, and a crash
+//! leaves nothing of it.
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -34,7 +34,7 @@ use crate::machine::long_worker::{Event, LongWorker};
 
 const TIME_MAX: Duration = Duration::from_secs(600);
 
-/// How often the task looks after a run that asks for nothing.
+/// How often the task checks on a run that requests no pages.
 pub(super) const TICK: Duration = Duration::from_millis(100);
 
 const TOO_LONG: Failure = Failure::of(
@@ -49,7 +49,7 @@ const STOPPED: Failure =
 pub(crate) struct LongSteps {
     pub(super) limits: StepLimits,
     permits: Arc<Semaphore>,
-    /// Those that wait for a permit are among them.
+    /// The kill switches of all long steps, including those that wait for a permit.
     switches: Mutex<Vec<Weak<KillSwitch>>>,
     next_id: AtomicU64,
     is_stopping: AtomicBool,
@@ -63,7 +63,7 @@ pub(super) struct LongStep<'a> {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Ends a run when its task is done with it.
+/// Cancels a run when its task stops waiting for it.
 struct CancelOnDrop(Arc<AtomicBool>);
 
 impl LongSteps {
@@ -81,7 +81,8 @@ impl LongSteps {
         self.switches().iter().any(|switch| switch.id == id && switch.kill())
     }
 
-    /// Ends the long steps, and the waits for those of other front ends. So their clients learn that nothing was done.
+    /// Ends the long steps, and the waits for other front ends' long steps, so that their clients learn that nothing
+    /// was done.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
@@ -99,7 +100,7 @@ impl LongSteps {
         switch
     }
 
-    /// Waits until a further one may run. Fails if it is killed meanwhile.
+    /// Waits until another long step may run. Fails if the step is killed meanwhile.
     pub(super) async fn begin<'a>(&'a self, switch: &'a KillSwitch) -> Result<LongStep<'a>, Failure> {
         let mut waiting = pin!(self.permits.clone().acquire_owned());
         loop {
@@ -122,8 +123,8 @@ impl LongSteps {
 }
 
 impl LongStep<'_> {
-    /// Runs a batch of one transaction on the present snapshot. `None` if that is out of date. The result of a
-    /// run may be committed, so no kill succeeds until the next one.
+    /// Runs a batch of one transaction on the current snapshot. `None` if the snapshot is out of date. The result may
+    /// be committed, so kills are refused from then until the next run.
     pub(super) async fn run(
         &self,
         transaction: &mut RegisterTransaction,

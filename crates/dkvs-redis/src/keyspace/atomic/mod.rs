@@ -8,7 +8,7 @@
 //! A *bundle* is a database whose keys all share one register. There, each command that the read cache does not answer
 //! is a transaction.
 //!
-//! This file has the direct way. To follow a script or any other transaction, read [`transactions`], [`step`] and
+//! This file has the direct path. To follow a script or any other transaction, read [`transactions`], [`step`] and
 //! [`next`] in that order.
 
 mod transactions;
@@ -79,7 +79,7 @@ const FETCH_SHORT: Command = Command::FetchShort(SHORT_LEN as u32);
 /// Reads no bytes of the value.
 pub(crate) const FETCH_VERSION: Command = Command::FetchShort(0);
 
-/// Before a commit is tried again, because some failures return at once.
+/// The pause before a commit is retried, because some failures return at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Registers {
@@ -103,7 +103,7 @@ pub(crate) struct Registers {
     pub(crate) expired_keys: Arc<AtomicU64>,
 }
 
-/// A result that counts against the budget of replies until it is dropped.
+/// A result that is charged to the reply budget until it is dropped.
 pub(crate) type Charged<A> = (A, Option<Permit>);
 
 impl Registers {
@@ -134,7 +134,7 @@ impl Registers {
         }
     }
 
-    /// The same queues of transactions and the same pages, for another thread.
+    /// A handle for another thread, which shares the transaction queues and the page cache.
     pub(crate) fn with_thread(&self, cluster: Client, workers: Arc<Workers>) -> Arc<Self> {
         let arrivals = self.arrivals.clone();
         let forecasts = self.forecasts.clone();
@@ -176,7 +176,7 @@ impl Registers {
         Ok((reply, charge))
     }
 
-    /// Runs a read or a short change, and tells the version too.
+    /// Runs a read or a short change, and also returns the register's version.
     async fn run_directly(
         &self,
         name: &RegisterName,
@@ -208,7 +208,8 @@ impl Registers {
         matches!(kind, FailureKind::Oversized | FailureKind::Held) && self.has_long_steps()
     }
 
-    /// Older owners cannot decode some commands. A transaction runs those itself, or refuses them.
+    /// Whether all owners can decode the command. If older ones cannot, a transaction runs it at the front end, or
+    /// refuses it.
     fn owners_know(&self, command: &Command) -> bool {
         if matches!(command, Command::Bits(bits) if bits.is_for_hyperloglog()) {
             return self.cluster.ring().features().speaks(NOTIFICATIONS_PROTOCOL);
@@ -242,7 +243,7 @@ impl Registers {
     }
 }
 
-/// What such a read counts as at most, however long its value is. A longer reply is a [long read](large).
+/// The most bytes that a read is charged, however long its value is. A longer reply is a [long read](large).
 fn read_len_max(command: &Command) -> usize {
     if let Command::String(StringCommand::GetRange(start @ 0.., end @ 0..)) = command {
         return usize::try_from(end - start).unwrap_or(0).min(SHORT_STRING_LEN_MAX);

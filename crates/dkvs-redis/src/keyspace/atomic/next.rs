@@ -15,7 +15,7 @@
 //! | | it had several transactions, or a purge beside its one | separate them |
 //! | | otherwise | reply with the error |
 //! | unavailable | | reply with the error |
-//! | unable to delete expired keys | every server takes them for expired | reply |
+//! | unable to delete expired keys | every server considers them expired | reply |
 //! | | some may not yet | wait, in a batch of its own |
 //! | abandoned | | restart |
 //!
@@ -37,13 +37,13 @@ const OUTPACED: Failure = Failure::of(
 /// The circumstances of an attempt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attempt {
-    /// Whether it ran as a short step, in a cluster that has long ones.
+    /// Whether the attempt ran as a short step, in a cluster that supports long steps.
     pub(super) can_become_long: bool,
-    /// Whether its batch may also delete expired keys, so that a refusal may be for their sake.
+    /// Whether the attempt's batch may also delete expired keys, so that those deletions may be the cause of a refusal.
     pub(super) may_purge: bool,
-    /// Whether its step has used up its slow attempts, so that other writers would outpace a further one too.
+    /// Whether the step has used up its slow attempts, so that other writers would outpace another attempt too.
     pub(super) is_outpaced: bool,
-    /// How many portions to purge before a full bundle refuses its transaction. `None` if that would not help.
+    /// How many chunks to purge before a full bundle refuses the transaction. `None` if purging would not help.
     pub(super) purge_portions: Option<usize>,
     /// Whether the server is stopping, so that nobody should wait.
     pub(super) is_stopping: bool,
@@ -52,10 +52,11 @@ pub(super) struct Attempt {
 /// How an attempt has ended. `count` and `outcomes` refer to the first transactions of the queue.
 #[derive(Clone, Debug)]
 pub(super) enum Ended {
-    /// Its outcomes hold: it has committed, or it has changed nothing. A transaction that was undone has its error.
+    /// The outcomes are final: the batch has committed, or has changed nothing. A transaction that was rolled back has
+    /// its error.
     Decided {
         outcomes: Vec<Outcome>,
-        /// How many portions to purge afterwards, to keep pace with what it has written.
+        /// How many chunks to purge afterwards, to keep pace with what the batch has written.
         portions_owed: usize,
     },
     /// Another writer has changed the register since the snapshot, or the snapshot was a guess that lacked pages.
@@ -64,10 +65,10 @@ pub(super) enum Ended {
     Refused { count: usize, failure: Failure },
     /// The owners or the memory are not available, so each transaction would meet the same failure alone.
     Unavailable { count: usize, failure: Failure },
-    /// It has only read, and a full disk has refused to delete the expired keys that it has met.
+    /// The batch has only read, and a full disk has refused to delete the expired keys that it found.
     ExpiredKeysStay {
         outcomes: Vec<Outcome>,
-        /// Whether another server may still take one of them for live.
+        /// Whether another server may still consider one of these keys live.
         is_expiry_fresh: bool,
     },
     /// Nobody waits for its result any more.
@@ -77,7 +78,7 @@ pub(super) enum Ended {
 /// What the register's task does next.
 #[derive(Debug, PartialEq)]
 pub(super) enum Next {
-    /// Give the first transactions these outcomes, and then purge so many portions.
+    /// Give the first transactions these outcomes, and then purge `portions_owed` chunks.
     Reply { outcomes: Vec<Outcome>, portions_owed: usize },
     /// Make another attempt in the same step, which now reserves the register.
     Reread,
@@ -85,7 +86,7 @@ pub(super) enum Next {
     Separate { count: usize },
     /// Run the first transaction as a [long step](super::long_steps).
     BecomeLong,
-    /// Purge so many portions, and then run the first transaction again.
+    /// Purge this many chunks, and then run the first transaction again.
     Purge { portions: usize },
     /// Pause, and then run the first transaction again.
     Wait(WaitFor),
@@ -97,7 +98,7 @@ pub(super) enum Next {
 pub(super) enum WaitFor {
     /// The end of another front end's long step.
     LongStep,
-    /// The time when all servers take the keys for expired.
+    /// The time when all servers consider the keys expired.
     Expiry,
 }
 
@@ -149,7 +150,8 @@ impl Attempt {
         if first_error == Some(FailureKind::Held) && !self.is_stopping {
             return Next::Wait(WaitFor::LongStep);
         }
-        // If others have outcomes too, they have taken effect, and it cannot run before them any more.
+        // If later transactions have outcomes too, they have taken effect, so the first can no longer be retried before
+        // them.
         if first_error == Some(FailureKind::BundleFull)
             && outcomes.len() == 1
             && let Some(portions) = self.purge_portions

@@ -1,7 +1,8 @@
-//! Tells clients what a commit on a bundle has done: it publishes its events, and keeps the tracked keys up to date.
+//! Notifies clients of a commit on a bundle: publishes its keyspace events, and keeps the tracked keys up to date.
 //!
-//! Each change of a bundle, even an expiry, is the commit of exactly one front end. That one publishes the events once
-//! the commit is decided. So an event is durable, and comes at most once. It is lost if the outcome stays unknown.
+//! Each change of a bundle, even an expiry, is the commit of exactly one front end. That front end publishes the events
+//! once the commit is decided. So an event describes a durable change, and is sent at most once. It is lost if the
+//! outcome stays unknown.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use crate::failure::Failure;
 use crate::keyspace::RegisterName;
 use crate::tracking::Tracking;
 
-/// Those who hear of the changes of bundles.
+/// The recipients of notifications about changes in bundles: tracking clients and subscribers.
 #[derive(Clone)]
 pub(crate) struct Audience {
     pub(crate) tracking: Arc<Tracking>,
@@ -28,13 +29,13 @@ pub(crate) struct Audience {
     pub(crate) publish: Arc<dyn Fn(Published) + Send + Sync>,
 }
 
-/// How far the run of a batch counts.
+/// How much of a batch's run has taken effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Standing {
     Decided,
-    /// Its reads get their replies, but its deletions of expired keys were refused.
+    /// The batch's reads get their replies, but its deletions of expired keys were refused.
     OnlyReads,
-    /// Its commit may take effect now, later or never.
+    /// The batch's commit may take effect now, later or never.
     Unknown,
 }
 

@@ -1,13 +1,13 @@
 //! Removes the expired keys of bundles that batches leave behind.
 //!
-//! Each shared batch deletes one *portion* of them in passing. A *purge* is a transaction of the front end's own that
-//! removes more:
+//! Each shared batch deletes one *chunk* of expired keys in passing. A *purge* is a transaction of the front end's own
+//! that removes more:
 //!
 //! | when | how much | clients |
 //! |---|---|---|
 //! | after a batch that wrote many keys with an expiry | twice what that wrote | wait, so writers cannot outrun it |
 //! | before a refusal for a full bundle | until the transaction fits, or no key is due | wait |
-//! | in the [background](Registers::purge_in_background) | all that is due | take turns with it |
+//! | in the [background](Registers::purge_in_background) | all that is due | alternate with it |
 //!
 //! In a bundle that is a cache, each purge also [evicts](super::eviction) the keys that expire next. A shared batch never
 //! does, so a reply cannot show an eviction that a full disk then refuses.
@@ -35,13 +35,14 @@ use crate::keyspace::RegisterName;
 /// The pause between two rounds of the background purge.
 pub(super) const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
 
-/// A bundle's first owner may be down, or have no front end. So one of the others looks after so many rounds.
+/// A bundle's first owner may be down, or have no front end. So one of the other front ends checks once in this many
+/// rounds.
 const ROUNDS_PER_TURN: usize = 12;
 
 type Purged = Result<Charged<Results>, Failure>;
 
 impl Registers {
-    /// Purges up to so many portions that a commit has left owing.
+    /// Purges up to the number of chunks that a commit has left owing.
     pub(super) async fn pay_debt(&self, queue: &mut Queue<'_>, portions: usize) {
         if portions > 0 {
             let goals = self.eviction_goals(&queue.name);
@@ -49,14 +50,14 @@ impl Registers {
         }
     }
 
-    /// Purges up to so many portions for a transaction that does not fit. Returns whether more can be purged.
+    /// Purges up to this many chunks for a transaction that does not fit. Returns whether more can be purged.
     pub(super) async fn make_room(&self, queue: &mut Queue<'_>, portions: usize) -> bool {
-        // Nobody knows how much it needs, so a cache gives up whole portions.
+        // The space that the transaction needs is unknown, so a cache evicts whole chunks.
         let goal = self.evicts_from(&queue.name).then_some(EvictionGoal::of_len(0));
         self.purge_ahead(queue, portions, goal.as_slice()).await
     }
 
-    /// Purges ahead of all in `queue`. Returns whether more can be purged.
+    /// Purges ahead of all transactions in `queue`. Returns whether more can be purged.
     async fn purge_ahead(&self, queue: &mut Queue<'_>, portions: usize, goals: &[EvictionGoal]) -> bool {
         for done in (0..portions).step_by(PURGE_PORTIONS_MAX) {
             let (purge, mut answer) = new_purge(PURGE_PORTIONS_MAX.min(portions - done), goals.to_vec());
@@ -73,7 +74,8 @@ impl Registers {
         true
     }
 
-    /// A purge runs like any transaction, within the advance that has asked for it.
+    /// A boxed `advance`, which a purge calls recursively: it runs like any transaction, inside the advance that needs
+    /// it.
     fn advance_boxed<'a>(&'a self, queue: &'a mut Queue<'_>) -> BoxFuture<'a, ()> {
         Box::pin(self.advance(queue))
     }
@@ -100,7 +102,7 @@ impl Registers {
         answer.await.is_ok_and(|purged| self.finish_purge(purged))
     }
 
-    /// Counts its evictions. Returns whether it has left more.
+    /// Records a purge's evictions. Returns whether more can be purged.
     fn finish_purge(&self, purged: Purged) -> bool {
         let purged =
             purged.inspect_err(|failure| tracing::debug!(error = failure.text(), "cannot purge a bundle"));
@@ -110,8 +112,8 @@ impl Registers {
         has_more
     }
 
-    /// The front end of a bundle's first owner looks in each round. The others take turns, so that the cost is the same
-    /// for any number of them.
+    /// Whether this front end checks the bundle in this round. The front end of the first owner always does. The others
+    /// check round robin, so that the cost is the same for any number of them.
     pub(super) fn is_on_duty(&self, db: u8, round: usize) -> bool {
         let ring = self.cluster.ring();
         if !ring.features().speaks(BUNDLES_PROTOCOL) {
@@ -129,7 +131,7 @@ impl Registers {
         self.cluster.own_servers().iter().filter_map(|name| ring.servers().position(name)).collect()
     }
 
-    /// Asks a single owner, so that an unused bundle costs no read of a quorum.
+    /// Whether the bundle has keys. It asks a single owner, so that an unused bundle costs no quorum read.
     async fn has_keys(&self, db: u8) -> bool {
         for owner in self.cluster.bundle_owners(db) {
             if let Some(count) = self.cluster.bundle_key_count(owner, db).await {

@@ -1,11 +1,11 @@
 //! The transactions that wait for one register.
 //!
-//! Connections add theirs to the [`Arrivals`], which all threads share. The register's task moves them to its own
-//! [`Queue`], and answers them from its front.
+//! Connections add their transactions to the [`Arrivals`], which all threads share. The register's task moves them to
+//! its own [`Queue`], and answers them from its front.
 //!
-//! A transaction is *withdrawn* once its connection has ended. A connection whose writes must go on outlives its
-//! client. So one that has ended was killed, had only reads left, found no memory for its writes, or carried a resend.
-//! A commit that has begun is never taken back.
+//! A transaction is *withdrawn* once its connection has ended. A connection whose writes must continue outlives its
+//! client. So a connection that has ended was killed, had only reads left, found no memory for its writes, or carried a
+//! resend. A commit that has begun is never cancelled.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;
@@ -30,8 +30,8 @@ pub(super) struct Queue<'a> {
     arrivals: &'a Arrivals,
 }
 
-/// How many portions to [purge](super::purge) before a full bundle refuses the first transaction.
-/// `None` once a purge has left nothing, so that the refusal stands.
+/// How many chunks to [purge](super::purge) before a full bundle refuses the first transaction. `None` once nothing is
+/// left to purge, which makes the refusal final.
 pub(super) struct PurgeBudget(Option<usize>);
 
 impl Arrivals {
@@ -62,7 +62,7 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// The budget of the first transaction. A purge has none, so that it starts no further one.
+    /// The purge budget of the first transaction. A purge has none, so that it starts no further purge.
     pub(super) fn purge_portions(&self) -> Option<usize> {
         let is_purge = self.waiting.front().is_some_and(|first| first.transaction.is_purge());
         self.purge_budget.0.filter(|_| !is_purge)
@@ -72,7 +72,8 @@ impl<'a> Queue<'a> {
         drop_withdrawn(&mut self.waiting);
     }
 
-    /// Returns once the first transaction is withdrawn. Meanwhile it keeps withdrawn ones from piling up behind that.
+    /// Returns once the first transaction is withdrawn. Meanwhile it drops the withdrawn transactions behind it, so
+    /// that they do not pile up.
     pub(super) async fn until_first_withdrawn(&mut self) {
         while !self.waiting[0].is_withdrawn() {
             sleep(TICK).await;

@@ -1,7 +1,7 @@
 //! Gives a step the values that make it short or [long](super::long_steps): the source of its pages, the limits of its
 //! scripts, and its rules for retries.
 //!
-//! The layers below take their own such values: `StepRules` in the client library, for the reservation and the timeout,
+//! The lower layers have their own such values: `StepRules` in the client library, for the reservation and the timeout,
 //! and `RunLimits` in `dkvs-commands`, for the sizes.
 
 use std::sync::Arc;
@@ -25,9 +25,9 @@ const SHORT_FETCHED_LEN_MAX: usize = 64 << 20;
 
 /// Runs a batch on a snapshot.
 pub(super) enum StepRunner<'a> {
-    /// It repeats the run after each page miss. Its permit is for the memory of long values.
+    /// A short step repeats the run after each page miss. The permit covers the memory of long values.
     Short { _permit: Option<LongPermit> },
-    /// It runs once, on a thread of its own that waits for its pages.
+    /// A long step runs once, on a thread of its own that waits for its pages.
     Long(LongStep<'a>),
 }
 
@@ -42,28 +42,30 @@ pub(super) struct RetryRules {
 /// How long an attempt has run its batch.
 #[derive(Clone, Copy)]
 pub(super) struct RunTimes {
-    /// The time of all its runs, and of the fetches between them.
+    /// The time of all runs of the attempt, and of the fetches between them.
     pub(super) total: Duration,
     /// The time of the run that had all its pages.
     pub(super) last: Duration,
 }
 
 impl RetryRules {
-    /// A short reservation would hardly cover a slower attempt, so beside another writer it might never commit.
+    /// The rules for a short step. Its reservation would hardly cover a slower attempt, which might therefore never
+    /// commit beside another writer.
     const SHORT: Self = Self {
         is_slow: |times| times.total > Duration::from_secs(1),
         slow_attempts_max: 1,
         can_become_long: true,
     };
 
-    /// A long attempt is outdated only if it loses its reservation or its pages, as in a failover. A purge before a
-    /// refusal ends the step, so the run after it counts anew.
+    /// The rules for a long step. Its attempt is outdated only if it loses its reservation or its pages, as in a
+    /// failover. A purge before a refusal ends the step, so the count of attempts then starts again.
     const LONG: Self = Self { is_slow: |_| true, slow_attempts_max: 5, can_become_long: false };
 
     /// In a cluster that is too old for long steps, only the timeout ends the attempts at one key.
     const OLD: Self = Self { is_slow: |_| false, slow_attempts_max: 1, can_become_long: false };
 
-    /// In a bundle of such a cluster, all other keys would wait behind a run that no reservation covers.
+    /// In a bundle of a cluster without long steps, attempts are limited, because all other keys would wait behind a
+    /// run that no reservation covers.
     const OLD_BUNDLE: Self =
         Self { is_slow: |times| times.last > Duration::from_secs(2), slow_attempts_max: 2, ..Self::OLD };
 }
@@ -88,7 +90,7 @@ impl StepRunner<'_> {
         }
     }
 
-    /// Runs a batch on the present snapshot of `transaction`. `None` if it needs a newer snapshot, or is withdrawn.
+    /// Runs a batch on the current snapshot of `transaction`. `None` if it needs a newer snapshot, or is withdrawn.
     pub(super) async fn run(
         &self,
         registers: &Registers,
@@ -132,7 +134,7 @@ impl Registers {
     ) -> Result<Result<Ran, CommandError>, Miss> {
         let began = Instant::now();
         if let Some(work_left) = batch.inline_work_left() {
-            // Only the run itself can tell how many pages it touches.
+            // The number of pages that a run touches is known only by running it, so the run gets a budget.
             pages = pages.map(|pages| pages.with_work_max(work_left));
             let ran = batch.run(pages.as_ref(), began);
             if !pages.as_ref().is_some_and(RunPages::is_over_budget) {

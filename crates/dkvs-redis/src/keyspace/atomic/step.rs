@@ -9,7 +9,7 @@
 //! | after | it repeats | in | until |
 //! |---|---|---|---|
 //! | a page miss | the run, on the same snapshot | [`dkvs::register::PageReader::run`] | it has all its pages |
-//! | an unknown outcome | the same commit, which counts once | [`await_outcome`] | nobody waits for it |
+//! | an unknown outcome | the same commit, which is applied once | [`await_outcome`] | nobody waits for it |
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -39,7 +39,7 @@ struct Step<'a> {
     registers: &'a Registers,
     transaction: RegisterTransaction,
     runner: StepRunner<'a>,
-    /// How many of its attempts were slow, by the runner's rules.
+    /// How many of the step's attempts were slow, by the runner's rules.
     slow_attempts: usize,
     /// See [`Attempt::may_purge`].
     may_purge: bool,
@@ -90,7 +90,7 @@ impl<'a> Step<'a> {
         let (transaction, runner) = match switch {
             None => (register.unless_held().transaction(forecast), StepRunner::Short { _permit: permit }),
             Some(switch) => {
-                // It has memory of its own, and the long values of other keys must not wait for it.
+                // A long step has memory of its own, and the long values of other keys must not wait for it.
                 drop(permit);
                 let long_step = registers.long_steps.begin(switch).await;
                 let long_step = long_step.map_err(|failure| Next::failure(1, failure))?;
@@ -112,7 +112,7 @@ impl<'a> Step<'a> {
         }
     }
 
-    /// The error is an end before the commit.
+    /// Makes one attempt. `Err` means that it ended before the commit.
     async fn attempt(&mut self, queue: &mut Queue<'_>) -> Result<Ended, Ended> {
         let batch = Arc::new(self.read(queue).await?);
         let ran = self.run(queue, &batch).await?;
@@ -133,7 +133,7 @@ impl<'a> Step<'a> {
     /// Reads a snapshot, and chooses the transactions that run on it.
     async fn read(&mut self, queue: &mut Queue<'_>) -> Result<Batch, Ended> {
         queue.take_arrivals();
-        // A read is current only for those that have arrived before it begins. So only they fail with it.
+        // A read is current only for the transactions that arrived before it began, so only they fail with it.
         let before_read = queue.waiting.len();
         let snapshot = self.transaction.read().await;
         let snapshot =
@@ -154,7 +154,7 @@ impl<'a> Step<'a> {
         Batch {
             key: queue.name.key.clone(),
             transactions: [first].into_iter().chain(others).map(|it| it.transaction.clone()).collect(),
-            // A guess is from before all of them.
+            // A guessed snapshot predates all the transactions.
             older_len: if snapshot.is_guess { 0 } else { before_read },
             snapshot,
             // Servers remove the expired keys that have registers of their own.
@@ -172,7 +172,7 @@ impl<'a> Step<'a> {
         let began = Instant::now();
         let ran = self.runner.run(self.registers, &mut self.transaction, batch, queue).await;
         if queue.waiting[0].is_withdrawn() {
-            // This releases the register.
+            // Ending the transaction without changes releases the register.
             drop(self.transaction.end(batch.snapshot.slot.clone(), Changes::default()).await);
             return Err(Ended::Abandoned);
         }
@@ -185,7 +185,7 @@ impl<'a> Step<'a> {
 
         let ran = ran.ok_or(Ended::Outdated { count })?;
         match &ran.outcomes[..] {
-            // This error is not its outcome yet, so there is nothing to commit.
+            // The transaction may still succeed as a long step, so there is nothing to commit yet.
             [Err(failure)] if rules.can_become_long && is_oversized(failure) => {
                 Err(Ended::Refused { count: 1, failure: failure.clone() })
             }
@@ -212,7 +212,7 @@ impl<'a> Step<'a> {
         match decided {
             None => Ended::Abandoned,
             Some(Ok(None)) => Ended::Outdated { count },
-            // The commit was too large, or the disk takes only some kinds of writes.
+            // The commit was too large, or a full disk accepts only some kinds of writes.
             Some(Err(error)) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::DiskFull) => {
                 Ended::Refused { count, failure: error.into() }
             }

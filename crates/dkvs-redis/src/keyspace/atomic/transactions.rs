@@ -1,7 +1,7 @@
 //! Transactions: scripts, `MULTI`, changes whose reply may be long, and all commands in a bundle.
 //!
 //! A register has one [queue](super::queue) here, and one [transaction of the client
-//! library](dkvs::register::Transaction) under way. Those in the queue run in order on its working copy, as a
+//! library](dkvs::register::Transaction) under way. The queued transactions run in order on its working copy, as a
 //! [batch](super::batch), and share its commit. So many connections on a hot key neither conflict nor each wait for a
 //! sync.
 //!
@@ -71,7 +71,7 @@ impl Registers {
         }
     }
 
-    /// Runs a change that must be done exactly once, and tries until it is.
+    /// Runs a change that must be applied exactly once, and retries it while the cluster is unavailable.
     pub(crate) async fn run_surely(
         self: &Arc<Self>,
         name: RegisterName,
@@ -151,7 +151,7 @@ impl Registers {
                 queue.purge_budget = PurgeBudget::after(portions, has_more);
             }
             Next::Wait(WaitFor::LongStep) => {
-                // The next step asks with a reservation, which is shorter than a commit.
+                // The next step then begins by requesting a reservation, which is cheaper than a commit.
                 lock(&self.forecasts).put(&queue.name, Forecast::CONTENDED);
                 sleep(RETRY_PAUSE).await;
             }

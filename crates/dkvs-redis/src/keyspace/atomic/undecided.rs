@@ -1,8 +1,9 @@
 //! Decides who waits when the outcome of a commit is unknown.
 //!
-//! The transactions of a batch share one commit, but each has its own [stake](Stake) in it. A client that waits cannot
-//! fail over, so it waits only if an error would cost it more. Then its whole pipeline waits: many libraries discard
-//! all replies of a pipeline if one is an error. The transactions of other clients fail meanwhile.
+//! The transactions of a batch share one commit, but their clients differ in [what they lose](Stake) if its outcome
+//! stays unknown. A client that waits cannot fail over, so it waits only if an error would cost it more. Then its whole
+//! pipeline waits: many libraries discard all replies of a pipeline if one is an error. The transactions of other
+//! clients fail meanwhile.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -27,15 +28,15 @@ pub(super) type Sent = Result<Option<u64>, Error>;
 /// A commit that may take effect now, later or never.
 struct Undecided<'a> {
     report: &'a QuorumReport,
-    /// Whether sending it again may still tell.
+    /// Whether resending the commit may still reveal its outcome.
     can_be_learned: bool,
     write_wait_max: Duration,
-    /// The time since its first attempt has failed.
+    /// The time since the commit's first attempt failed.
     age: Duration,
 }
 
-/// Sends a commit again while its outcome is unknown. `None` once nobody waits for it. `outcomes` are those of the
-/// commit's transactions, which are the first of `queue`.
+/// Resends a commit while its outcome is unknown. Returns `None` once nobody waits for it. `outcomes` belong to the
+/// commit's transactions, which are at the front of `queue`.
 pub(super) async fn await_outcome(
     transaction: &mut RegisterTransaction,
     mut sent: Sent,
@@ -102,7 +103,7 @@ impl Undecided<'_> {
 
     fn failure(&self, stake: Stake) -> Failure {
         match stake {
-            // Its reply may show writes of the batch that never take effect.
+            // The transaction's reply may show writes of the batch that never take effect.
             Stake::Nothing => Failure::new(
                 FailureKind::Unavailable,
                 format!("TRYAGAIN the command has shared its step with a write, and {}", self.report),

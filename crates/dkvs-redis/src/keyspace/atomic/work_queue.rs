@@ -1,8 +1,8 @@
 //! Hands the scripts of many keys to one [worker](crate::machine::workers) at a time.
 //!
 //! Most scripts take less time than waking a thread does. So one worker runs all that wait, and their results come back
-//! together. If that takes longer than [`DELAY_MAX`], the results so far are told, and another worker joins in. So a
-//! slow script delays the others only for a moment.
+//! together. If that takes longer than [`DELAY_MAX`], the finished results are delivered, and another worker joins in.
+//! So a slow script delays the others only for a moment.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -19,7 +19,7 @@ use crate::machine::workers::{THREADS_MAX, Workers};
 
 const DELAY_MAX: Duration = Duration::from_millis(1);
 
-/// It has at most one entry for each key with a transaction.
+/// The work that waits for a worker: at most one entry for each register with a transaction.
 pub(super) struct WorkQueue {
     workers: Arc<Workers>,
     state: Mutex<Backlog>,
@@ -34,7 +34,8 @@ struct Backlog {
 
 type Work = Box<dyn FnOnce() -> Tell + Send>;
 
-/// Gives a result to its caller. On a worker that would wake the front end's thread each time.
+/// Delivers a result to its caller. The supervisor calls it, because a worker would wake the front end's thread for
+/// each result.
 type Tell = Box<dyn FnOnce() + Send>;
 
 impl WorkQueue {
@@ -64,7 +65,7 @@ impl WorkQueue {
             .map_err(|_| Failure::fixed("ERR no worker could run the transaction: see the server's log"))
     }
 
-    /// Starts workers and tells their results, until nothing is left to do.
+    /// Starts workers and delivers their results, until nothing is left to do.
     async fn supervise(self: Arc<Self>) {
         let mut running = FuturesUnordered::new();
         loop {

@@ -1,9 +1,9 @@
 //! Sends the gets, puts and edits of quorum keys to the cluster, under [backpressure](crate::keyspace::backpressure).
 //!
-//! A value's length is unknown until it is read. A batch fetches values in memory of up to 256 KiB, and counts as long
-//! as recent ones were. Of the keys that it leaves, a few at a time are fetched outright. The rest ask for [short
-//! values only](dkvs::Get::if_short), and wait for a permit if theirs is long, so short values never queue behind
-//! long ones.
+//! A value's length is unknown until it is read. A batch fetches values of up to 256 KiB that are in memory, and is
+//! charged by the length of recent values. The keys that it misses are fetched outright, a few at a time. Any beyond
+//! those request [short values only](dkvs::Get::if_short), and wait for a permit if their value is long, so short
+//! values never queue behind long ones.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -19,18 +19,18 @@ use crate::keyspace::backpressure::{BYTES_MAX, Backpressure, SHORT_LEN};
 use crate::lock;
 use crate::requests::{Call, Change, QuorumChoice};
 
-/// Each batch counts as at least this long.
+/// Each batch is charged at least this many bytes.
 const BATCH_LEN_MIN: usize = BYTES_MAX / 64;
 
 /// Attempts at an operation with a long value while the servers are unavailable, and the pause between them.
 const TRIES: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Each thread has its own.
+/// One thread's client for quorum keys.
 pub(crate) struct QuorumClient {
     cluster: Client,
     backpressure: Backpressure,
-    /// For the batches in flight, of all threads.
+    /// The budget for the batches in flight, shared by all threads.
     batches: Budget,
     /// The mean length of the values in recent batches.
     batched_len: LenEstimate,
@@ -53,7 +53,7 @@ impl QuorumClient {
         }
     }
 
-    /// The same budgets, for another thread.
+    /// A client for another thread, which shares the budgets.
     pub(crate) fn with_thread(&self, cluster: Client) -> Arc<Self> {
         Arc::new(Self { batches: self.batches.clone(), ..Self::new(cluster, self.backpressure.clone()) })
     }
@@ -123,7 +123,7 @@ impl QuorumClient {
         })
     }
 
-    /// Sends commands for a key that merges, once.
+    /// Sends commands for a key that merges, without retries.
     pub(super) async fn edit(
         &self,
         key: &Bytes,
@@ -135,7 +135,7 @@ impl QuorumClient {
         choice.merging(&self.cluster, key.clone()).timeout(timeout).run(commands).await
     }
 
-    /// Whether clients in other datacenters may have written what no read here finds yet.
+    /// Whether clients in other datacenters may have made writes that reads here do not see yet.
     pub(super) fn has_far_writers(&self) -> bool {
         self.cluster.ring().datacenters().len() > 1
     }

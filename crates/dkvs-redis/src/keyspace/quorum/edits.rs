@@ -1,7 +1,8 @@
-//! Serializes the changes of each key that merges. All that wait go to its owner as one edit, in their order.
+//! Serializes the changes of each key that merges. All waiting commands are sent to its owner as one *edit*, in their
+//! order.
 //!
-//! The owner queues edits by key once more. The queue here keeps the order of a pipeline, and saves requests. The one
-//! there lets the edits of all front ends and clients share a read and a write.
+//! The owner queues edits by key once more. The queue here keeps the order of a pipeline, and saves requests. The
+//! owner's queue lets the edits of all front ends and clients share a read and a write.
 
 use std::slice;
 use std::sync::{Arc, Mutex};
@@ -25,7 +26,8 @@ const SHARED_LEN_MAX: usize = 64 << 10;
 /// Sends edits to the cluster.
 pub(crate) struct Edits {
     client: Arc<QuorumClient>,
-    /// A value that is too long has its whole edit refused, so it must not share one.
+    /// Limit on the bytes of a shared edit. A value that is too long makes its whole edit fail, so it must be sent
+    /// alone.
     shared_len_max: usize,
     waiting: Arc<Mutex<KeyQueue<QueueName, WaitingCommands>>>,
 }
@@ -41,7 +43,7 @@ impl Edits {
         Arc::new(Self { client, shared_len_max: value_len_max.min(SHARED_LEN_MAX), waiting: Arc::default() })
     }
 
-    /// The same queues, for another thread.
+    /// A handle for another thread, which shares the queues.
     pub(crate) fn with_thread(&self, client: Arc<QuorumClient>) -> Arc<Self> {
         Arc::new(Self { client, waiting: self.waiting.clone(), ..*self })
     }
@@ -67,7 +69,8 @@ impl Edits {
         while let Some(round) = self.next_round(&name) {
             let edited = self.send(&name, &round).await;
             if round.len() > 1 && edited.as_ref().is_ok_and(has_overfilled) {
-                // Nothing was changed. Only those that do not fit may get the error.
+                // Nothing was changed. The commands are resent for each client alone, so that only those that do not
+                // fit get the error.
                 for waiting in round {
                     let edited = self.send(&name, slice::from_ref(&waiting)).await;
                     tell([waiting], edited);
@@ -83,7 +86,7 @@ impl Edits {
         Ok(self.client.edit(&name.key, name.choice, &commands).await?)
     }
 
-    /// Takes as many as fit an edit. If nobody waits, it releases the key.
+    /// Dequeues as many commands as fit one edit. If none waits, it releases the key.
     fn next_round(&self, name: &QueueName) -> Option<Vec<WaitingCommands>> {
         let mut waiting = lock(&self.waiting);
         if waiting.try_release(name) {

@@ -73,8 +73,8 @@ impl Reads {
         self: Arc<Self>,
         Batch { options: choice, keys, mut waiters, .. }: Batch<QuorumChoice, Reader>,
     ) {
-        // Replies leave in the order of the keys, so later values must not take the budget that earlier ones wait for.
-        // Once it runs short, long values are left to the reads below, which keep that order.
+        // Replies are sent in the order of the keys, so later values must not take the budget that earlier ones wait
+        // for. Once the budget runs short, long values are left to the reads below, which keep that order.
         let found = |index: usize, got| {
             if len(&got) <= FREE_LEN_MAX || self.budget.taken() < self.budget.limit() / 2 {
                 tell(waiters[index].drain(..), Ok::<_, Failure>(self.fetched(got)));
@@ -104,7 +104,7 @@ pub(crate) fn shown(got: &Got) -> Option<(&Bytes, &Version)> {
     last.value.as_ref().map(|value| (value, last))
 }
 
-/// The expiry of that value, in Unix milliseconds.
+/// The expiry of the last write, in Unix milliseconds.
 pub(crate) fn expires(got: &Got) -> Option<i64> {
     got.versions().first()?.expires.map(|time| i64::try_from(time).unwrap_or(i64::MAX))
 }

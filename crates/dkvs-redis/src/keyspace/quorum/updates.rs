@@ -3,8 +3,8 @@
 //! ```text
 //!   read the key ──> apply the updates in order, in memory ──> write the last action ──> answer each update
 //! ```
-//! Each applies to the result of the one before, and only the final result is written. As concurrent writes they would
-//! each leave a sibling, and every `DEL` would count the key.
+//! Each update applies to the result of the one before, and only the final result is written. As concurrent writes they
+//! would each leave a sibling, and every `DEL` would count the key.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub(super) struct Update {
 #[derive(Clone, Copy)]
 enum KeyState {
     Missing,
-    /// Missing here, but it may have been written in another datacenter.
+    /// The key is missing here, but may have been written in another datacenter.
     MissingHere,
     Present {
         expires: Option<i64>,
@@ -62,7 +62,7 @@ enum KeyState {
 
 /// An update that was applied in memory.
 struct AppliedUpdate {
-    /// What the updates before it have left.
+    /// The key's state after the earlier updates.
     seen: KeyState,
     action: UpdateAction,
 }
@@ -92,13 +92,13 @@ pub(super) async fn run_some(
         let result = match &written {
             Ok(acked) if has_changed => Ok(Updated::new(&got, seen, *acked)),
             Ok(_) => Ok(Updated::new(&got, seen, None)),
-            // The updates before it have failed, so it meets the stored key, and would have to change that.
+            // The earlier updates have failed, so this one applies to the stored key, which it would have to change.
             Err(failure) if update.action_on(stored) != UpdateAction::Keep => Err(failure.clone()),
             // The write may still take effect, and this update with it.
             Err(failure) if has_changed && failure.outcome() == dkvs_metrics::Outcome::Unknown => {
                 Err(failure.clone())
             }
-            // It leaves the stored key alone, so the read is enough for its reply.
+            // This update does not change the stored key, so the read is enough for its reply.
             Err(_) => Ok(Updated::new(&got, stored, None)),
         };
         tell([update.updater], result);

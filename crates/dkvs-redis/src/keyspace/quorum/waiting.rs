@@ -10,14 +10,14 @@ use tokio::sync::oneshot;
 use crate::failure::Failure;
 use crate::requests::QuorumChoice;
 
-/// Writes share a queue if their keys and their numbers are equal.
+/// Writes share a queue if they have the same key and the same choice of quorum.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct QueueName {
     pub(super) key: Bytes,
     pub(super) choice: QuorumChoice,
 }
 
-// A key seldom has several queues, and its numbers would cost more to hash than its bytes.
+// Only the key is hashed: it seldom has several queues, and its quorum would cost more to hash than its bytes.
 impl Hash for QueueName {
     fn hash<H: Hasher>(&self, state: &mut H) {
         state.write(&self.key);

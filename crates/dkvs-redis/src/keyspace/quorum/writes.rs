@@ -53,7 +53,7 @@ impl Writes {
         Arc::new(Self { client, reads, value_len_max, waiting: Arc::default() })
     }
 
-    /// The same queues, for another thread. A key's queue is served by the thread that has found it empty.
+    /// A handle for another thread, which shares the queues. A key's queue is served by the thread that found it empty.
     pub(crate) fn with_thread(&self, client: Arc<QuorumClient>, reads: Arc<Reads>) -> Arc<Self> {
         Arc::new(Self { client, reads, waiting: self.waiting.clone(), ..*self })
     }

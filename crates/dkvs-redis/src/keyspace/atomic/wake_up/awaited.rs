@@ -1,7 +1,7 @@
-//! The counts that blocked clients wait for in one register, and which of them are due to be taken again.
+//! The counts that blocked clients wait for in one register, and which of them are *due* to be recomputed.
 //!
-//! A count is due when it is new, and when its key has changed. One that was not 0 is due after any change: the clients
-//! that it has woken may have seen a later version, and the key may have gone back to the same state since.
+//! A count is due when it is new, and when its key has changed. A nonzero count is due after any change: the clients
+//! that it has woken may have seen a later version, and the key may have returned to the same state since.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -13,21 +13,21 @@ use tokio::sync::watch;
 
 use crate::failure::Failure;
 
-/// `None` until it is first taken.
+/// A count's latest result. `None` until it is first computed.
 pub(super) type Counted = Option<Result<Reply, Failure>>;
 
 #[derive(Default)]
 pub(super) struct Awaited {
     counts: BTreeMap<CountId, Count>,
     last_number: u64,
-    /// The longest due first. Some may have been removed.
+    /// The due counts, oldest first. Some may have been removed from `counts`.
     due: VecDeque<CountId>,
     nonzero: BTreeSet<CountId>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CountId {
-    /// The key's place in a bundle.
+    /// The key's position in a bundle's directory.
     order: u64,
     number: u64,
 }
@@ -86,12 +86,12 @@ impl Awaited {
         }
     }
 
-    /// At least the number of counts that are due.
+    /// An upper bound on the number of counts that are due.
     pub(super) fn due_len(&self) -> usize {
         self.due.len()
     }
 
-    /// The next count to take, with its key and its command.
+    /// Removes the next due count from the queue, and returns it with its key and its command.
     pub(super) fn pop_due(&mut self) -> Option<(CountId, Bytes, Command)> {
         loop {
             let id = self.due.pop_front()?;

@@ -1,14 +1,15 @@
 //! Keeps the counts that blocked clients wait for up to date, with work in proportion to the changes.
 //!
-//! The owners of a register run one command for a watch. That serves a pop on a register, but not the keys of a bundle,
-//! nor the readers of a stream, who each have another command. For those, one task follows the register's [`states`].
-//! It compares each state of a bundle with the one before, and runs the commands of the [`awaited`] keys that differ.
-//! They run on that state, with the front end's cached pages.
+//! The owners of a register run one command for a watch. That is enough for a pop on a register, but not for the keys
+//! of a bundle, nor for the readers of a stream, who each need another command. For those cases, one task follows the
+//! register's [`states`]. It compares each state of a bundle with the one before, and runs the commands of the
+//! [`awaited`] keys that differ. They run on that state, with the front end's cached pages.
 //!
 //! # Invariants
-//! - Each count is that of the task's present state, or else it is due. So skipping states loses no wake-up.
+//! - Each count either matches the task's current state, or is *due* to be recomputed. So skipping states loses no
+//!   wake-up.
 //! - If two states cannot be compared, all counts are due.
-//! - The counts take no key for expired. A client that is woken in vain deletes it with its try.
+//! - The counts ignore expiry. A client that is woken for an expired key deletes it with its try.
 
 mod awaited;
 
@@ -41,10 +42,10 @@ use crate::failure::Failure;
 use crate::keyspace::RegisterName;
 use crate::lock;
 
-/// Before a read for blocked clients is tried again.
+/// The pause before a read for blocked clients is retried.
 const READ_PAUSE: Duration = Duration::from_millis(100);
 
-/// The registers that have a task. Whoever takes two locks takes this one first.
+/// The registers that have a task. Code that takes two locks must take this one first.
 #[derive(Default)]
 pub(super) struct Followed(Mutex<BTreeMap<RegisterName, (Arc<Counts>, AbortHandle)>>);
 
@@ -67,7 +68,7 @@ struct CountReceiver {
 struct Follower {
     register: Register,
     counts: Arc<Counts>,
-    /// `None` if the register has only one key, which each change concerns.
+    /// `None` if the register has only one key, so that every change affects it.
     comparer: Option<BundleComparer>,
 }
 
@@ -132,7 +133,7 @@ impl Follower {
         }
     }
 
-    /// Goes on until an outage has lasted too long.
+    /// Keeps the counts up to date, until an outage has lasted too long.
     async fn follow(&mut self) -> Result<Infallible, Failure> {
         let mut states = States::new(self.register.clone());
         let mut state = states.next().await?;
@@ -161,7 +162,7 @@ impl Follower {
         }
     }
 
-    /// The orders of the awaited keys that differ. `None` if any may.
+    /// The directory positions (*orders*) of the awaited keys that differ. `None` if any key may differ.
     async fn changed_keys(&mut self, before: Option<&Value>, after: Option<&Value>) -> Option<BTreeSet<u64>> {
         let comparer = self.comparer.as_mut()?;
         let mut opened = self.register.open_known(after.cloned());
@@ -173,7 +174,7 @@ impl Follower {
         opened.reader.run(compare).await.ok()?
     }
 
-    /// Takes the counts that are due now. It stops at a failure that may pass, since a later state may be the cure.
+    /// Recomputes the counts that are due. It stops at a transient failure, which a later state may resolve.
     async fn count_due(&self, state: Option<&Value>) -> Result<(), Failure> {
         let due_len = lock(&self.counts.awaited).due_len();
         for _ in 0..due_len {

@@ -1,8 +1,8 @@
-//! The states of a register that blocked clients wait on. It may skip some, but never misses the last.
+//! The sequence of states of a register that blocked clients wait on. It may skip some states, but never the last.
 //!
-//! They come from a watch. But each change costs a watch a message to and from each owner, which is about half the work
-//! of a lone write. So while a bundle changes often, and only in keys that nobody here awaits, it is polled instead.
-//! The first change of an awaited key is then seen up to [`POLL_PAUSE`] later, and brings the watch back.
+//! The states come from a watch. But each change costs a watch a message to and from each owner, which is about half
+//! the work of a lone write. So while a bundle changes often, and only in keys that nobody here awaits, it is polled
+//! instead. The first change of an awaited key is then seen up to [`POLL_PAUSE`] later, and brings the watch back.
 
 use std::time::Duration;
 
@@ -18,16 +18,16 @@ use crate::failure::Failure;
 
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
-/// Polling begins after a period with so many changes of other keys: two for each poll that it would have had. It ends
-/// after one in which less than half of the polls have found any.
+/// Polling begins after a period with `WATCHED_CHANGES_MAX` changes of other keys: two for each poll that the period
+/// would have had. It ends after a period in which less than half of the polls found a change.
 const PERIOD: Duration = Duration::from_millis(500);
 const WATCHED_CHANGES_MAX: usize = 20;
 const POLLED_CHANGES_MIN: usize = 5;
 
-/// Blocked clients hear of an outage after this time, as a watch's readers do.
+/// Blocked clients get an error after an outage of this length, as the readers of a watch do.
 const OUTAGE_MIN: Duration = Duration::from_secs(10);
 
-/// Each is a short value, a descriptor or nothing.
+/// A stream of states, each a short value, a descriptor or nothing.
 type Values = BoxStream<'static, Result<Option<Value>, Failure>>;
 
 pub(super) struct States {
@@ -35,7 +35,7 @@ pub(super) struct States {
     values: Values,
     is_polled: bool,
     period_start: Instant,
-    /// In this period.
+    /// The changes of other keys in this period.
     changes: usize,
 }
 
@@ -45,17 +45,17 @@ impl States {
         Self { register, values, is_polled: false, period_start: Instant::now(), changes: 0 }
     }
 
-    /// It is cancel safe. The first is the present state.
+    /// Waits for the next state, beginning with the current one. It is cancel safe.
     pub(super) async fn next(&mut self) -> Result<Option<Value>, Failure> {
         self.values.next().await.unwrap_or(Err(Failure::STOPPING))
     }
 
-    /// An awaited key may have changed in the last state.
+    /// Records that an awaited key may have changed in the last state.
     pub(super) fn note_awaited_change(&mut self) {
         self.begin_period(false);
     }
 
-    /// None has. A poll may have found no change at all.
+    /// Records a state in which no awaited key has changed. `is_change` is false if a poll found no change at all.
     pub(super) fn note_other_state(&mut self, is_change: bool) {
         self.changes += usize::from(is_change);
         if self.period_start.elapsed() >= PERIOD {
@@ -76,7 +76,8 @@ impl States {
 }
 
 fn watched(register: Register) -> Values {
-    // Its reply has the time, so the watch shows each version, also one without a value after another.
+    // The reply to `FetchStored` includes the time, so the watch reports every version, even consecutive ones without a
+    // value.
     let begin = move || {
         let mut watch = register.watch_reply(&Command::FetchStored);
         async move {

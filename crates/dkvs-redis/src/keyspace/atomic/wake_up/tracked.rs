@@ -1,15 +1,15 @@
 //! The *follower* of a bundle's [tracked](crate::tracking) keys, which finds the writes of other front ends.
 //!
-//! It works in rounds. Each reads the present state, and looks up two kinds of keys in it: those that were tracked
-//! since the last round, and those in which the state differs from that round's. An entry with another revision is
-//! stale.
+//! The follower works in rounds. Each round reads the current state, and looks up two kinds of keys in it: those that
+//! were tracked since the last round, and those that differ from the last round's state. An entry whose revision
+//! differs from its key's is stale.
 //!
-//! The bundle's [states](super::states) only tell when a round is due. They may be older than a client's read, so a
+//! The bundle's [states](super::states) only signal that a round is due. They may be older than a client's read, so a
 //! comparison with them would invalidate keys that have not changed.
 //!
 //! # Invariants
-//! - An entry that a round has passed has the revision of that round's state. So a key that comes and goes between two
-//!   rounds does no harm.
+//! - An entry that a round has checked has the revision of that round's state. So a key that is created and deleted
+//!   between two rounds does no harm.
 //! - If the follower fails, all keys of the bundle are invalidated.
 
 use std::collections::BTreeSet;
@@ -46,7 +46,7 @@ struct TrackedKeys<'a> {
     comparer: BundleComparer,
     /// The state of the last round.
     state: Option<Value>,
-    /// That round has passed all entries up to this one.
+    /// The last round has checked all entries up to this serial.
     last_serial: Serial,
 }
 
@@ -105,9 +105,9 @@ impl TrackedKeys<'_> {
         }
     }
 
-    /// Returns whether a tracked key may have changed since the last round.
+    /// Runs one round. Returns whether a tracked key may have changed since the last round.
     async fn round(&mut self) -> Result<bool, Failure> {
-        // First, so that the state is no older than the reads of these entries.
+        // The serial is read first, so that the state is no older than the reads of these entries.
         let last_serial = self.tracking.last_serial();
         let state = outlast_outage(|| self.register.open()).await?.slot.value;
         let changed = self.changed_orders(state.as_ref()).await;
@@ -124,7 +124,8 @@ impl TrackedKeys<'_> {
         Ok(has_changed)
     }
 
-    /// The orders of the tracked keys that differ from the last round. `None` if any may.
+    /// The directory positions (*orders*) of the tracked keys that differ from the last round. `None` if any key may
+    /// differ.
     async fn changed_orders(&mut self, after: Option<&Value>) -> Option<BTreeSet<u64>> {
         let Self { tracking, db, register, comparer, state, last_serial } = self;
         if *last_serial == 0 || state.as_ref() == after {
