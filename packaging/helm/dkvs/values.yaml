@@ -19,7 +19,7 @@ keySecret: dkvs-key
 # A secret of the type kubernetes.io/tls for the Redis and HTTP front ends. Without one they are not encrypted.
 tlsSecret: ""
 
-# Further settings from `dkvs-server settings`, such as `redis_db0: atomic` or `revoked: [shop]`.
+# Further settings from `dkvs-server settings`, such as `redis_db0: bundle` or `revoked: [shop]`.
 settings: {}
 
 storage:
