@@ -1,7 +1,7 @@
 //! Authenticates a request by its bearer credential, and checks the role that its path needs.
 //!
-//! Unlike a cookie, a browser never sends `Authorization: Bearer` on its own, so other sites cannot forge requests with
-//! a user's credential.
+//! A browser sends cookies on its own, but never `Authorization: Bearer`. So other sites cannot forge requests with a
+//! user's credential.
 
 use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};

@@ -18,7 +18,7 @@ use crate::memory::{Reservation, ValueMemory};
 /// The header with the context of a key, in both directions.
 pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("dkvs-context");
 
-/// Values are sent in chunks of this size, so that a slow client's response holds its memory to the end.
+/// Values are sent in chunks of this size, so that a response to a slow client keeps its memory reserved until the end.
 const PIECE_LEN: usize = 64 << 10;
 
 /// A response, with the outcome to count in the metrics.
@@ -69,7 +69,7 @@ pub(crate) fn error(error: &dkvs::Error) -> Early {
     (outcome, answer)
 }
 
-/// A failure within a response: that of an item, or of a stream of events.
+/// The JSON of a failure inside a response body: for one item of many, or in an event stream.
 pub(crate) fn error_json(error: &dkvs::Error) -> Json_ {
     failure(classify(error).2, &error.to_string()).0
 }

@@ -17,7 +17,8 @@ use dkvs_commands::ReadableBytes;
 use dkvs_json::hex;
 use serde_json::{Value as Json, json};
 
-/// The status of a write whose outcome is unknown. A proxy's own 504 means the same, and by default none repeats it.
+/// The status of a write whose outcome is unknown. A proxy's own 504 means the same, and by default no proxy retries
+/// such a write.
 pub(crate) const UNKNOWN: StatusCode = StatusCode::GATEWAY_TIMEOUT;
 
 /// The context of a key that has never had a value.
@@ -32,7 +33,7 @@ pub(crate) enum Api {
 impl Api {
     pub(crate) const ALL: [Self; 2] = [Self::V1, Self::V2];
 
-    /// The version in a request's path. Pages without one are as in the newest.
+    /// The version in a request's path. Paths without one behave as in the newest version.
     pub(crate) fn of(uri: &Uri) -> Self {
         if uri.path().starts_with("/v1/") { Self::V1 } else { Self::V2 }
     }
@@ -49,7 +50,7 @@ impl Api {
         Self::ALL.into_iter().find_map(|api| path.strip_prefix(api.prefix())?.strip_prefix(route))
     }
 
-    /// The status to send for that of a handler.
+    /// Translates a handler's status code for this version.
     pub(crate) fn status(self, status: StatusCode) -> StatusCode {
         if self == Self::V1 && status == UNKNOWN { StatusCode::ACCEPTED } else { status }
     }

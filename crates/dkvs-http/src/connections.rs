@@ -38,10 +38,10 @@ use crate::stop::{GRACE, STOPPING, close_port, notice_ends};
 /// The default limit on concurrent connections. Seven eighths of them may wait for a key.
 pub const CONNECTIONS_MAX: usize = 4_096;
 
-/// So many connections above the limit are refused at once. Further ones wait in the kernel's queue.
+/// The most connections above the limit that are being refused at a time. Further ones wait in the kernel's backlog.
 const REFUSALS_MAX: usize = 32;
 
-/// The times that one of them has for its handshake, and then for its request.
+/// The time limits of a refused connection: for its TLS handshake, and then for its request.
 const REFUSAL_HANDSHAKE_MAX: Duration = Duration::from_secs(2);
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(5);
 
@@ -63,7 +63,7 @@ const HEAD_TIME_MAX: Duration = Duration::from_secs(30);
 /// Limit on the head of a request. The longest key takes 98,304 bytes when fully escaped.
 const HEAD_LEN_MAX: usize = 256 << 10;
 
-/// The time for the last bytes of a connection to leave.
+/// The time allowed for sending the last bytes of a connection.
 const CLOSE_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// Backoff after `accept` fails, usually for lack of file descriptors.
@@ -87,7 +87,7 @@ impl Caller {
 pub(crate) struct Limits {
     pub(crate) connections: Budget,
     pub(crate) memory: ValueMemory,
-    /// Cancelled when a stop waits no longer for requests.
+    /// Cancelled when the grace period of a shutdown ends.
     pub(crate) cutoff: CancellationToken,
 }
 
@@ -99,15 +99,15 @@ struct Admission {
 
 /// What a connection still needs after its requests.
 enum Rest {
-    /// It has failed or stalled.
+    /// Nothing, because the connection has failed or stalled.
     Nothing,
     /// An [orderly close](linger), perhaps after a last response.
     Close(Option<Refusal>),
-    /// The body of the last response.
+    /// The endless body of the last response, which is still to be sent.
     Endless(Body),
 }
 
-/// Serves connections until `stop` is cancelled, and then [stops in order](crate::stop).
+/// Serves connections until `stop` is cancelled, and then [shuts down gracefully](crate::stop).
 pub(crate) async fn serve(
     listener: TcpListener,
     tls: Option<Tls>,
@@ -117,7 +117,7 @@ pub(crate) async fn serve(
 ) {
     let tasks = TaskTracker::new();
     let refusals = Budget::new(REFUSALS_MAX);
-    // Cancelled only once the port is closed, or clients would connect again just as it closes.
+    // `closing` is cancelled only after the port is closed, or clients would reconnect just as it closes.
     let closing = CancellationToken::new();
     let start = |(stream, from): (TcpStream, SocketAddr), admission: Admission| {
         // This fails only if the connection has ended, which its first read shows.
@@ -227,7 +227,7 @@ async fn converse(
         opened = timeout(HEAD_TIME_MAX, open(stream, tls)) => opened??,
         () = notice_ends(closing) => return Ok(()),
     };
-    // Boxed, so that its memory is free during an endless body.
+    // The future is boxed, so that its memory is freed while an endless body is sent.
     let rest = Box::pin(requests(&mut stream, caller, router, &progress, closing)).await;
     match rest {
         Rest::Nothing => {}
@@ -251,7 +251,7 @@ async fn requests(
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX).max_buf_size(HEAD_LEN_MAX);
     let router = TowerToHyperService::new(router);
-    // Set by a response that is the last of its connection.
+    // `rest` is set by a response that is the last of its connection.
     let rest = Mutex::new(None);
     let exchanges = Arc::new(Exchanges::default());
     let service = service_fn(|mut request: hyper::Request<hyper::body::Incoming>| {

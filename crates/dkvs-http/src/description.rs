@@ -1,4 +1,4 @@
-//! The OpenAPI description. `openapi.json` has the present routes. Those that resemble others are derived.
+//! The OpenAPI description. `openapi.json` has the current routes, and those that resemble others are derived here.
 
 use std::sync::LazyLock;
 
@@ -82,7 +82,7 @@ fn in_v1(path: &str, route: &Value) -> Option<(String, Value)> {
         operation["description"] = format!("Use {path} instead.").into();
         operation["responses"] = json!({ "default": { "description": V1_ANSWER } });
         if let Some(Value::Array(parameters)) = operation.get_mut("parameters") {
-            // A write without a context needs no permission there.
+            // In `/v1`, a write without a context needs no `overwrite`.
             parameters.retain(|parameter| parameter["$ref"] != "#/components/parameters/overwrite");
         }
     }

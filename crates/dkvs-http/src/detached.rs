@@ -1,6 +1,6 @@
 //! Sends an endless body without hyper, whose buffers take 16 KiB for each connection.
 //!
-//! Hyper sends only the head. It is one of HTTP/1.0, where a body has no chunks and ends with the connection.
+//! Hyper sends only the head, as HTTP/1.0, in which a body is not chunked and ends with the connection.
 
 use std::convert::Infallible;
 use std::io;
@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// The extension that marks such a response.
+/// The response extension that marks an endless body.
 #[derive(Clone, Copy)]
 pub(crate) struct Endless;
 
@@ -25,7 +25,7 @@ pub(crate) fn detach(response: &mut Response) -> Option<Body> {
     Some(std::mem::replace(response.body_mut(), of_unknown_length))
 }
 
-/// Returns when the body ends or the client leaves. A write fails if `stalled` completes first.
+/// Sends the body, and returns when it ends or the client disconnects. A write fails if `stalled` completes first.
 pub(crate) async fn send<F: Future<Output = ()>>(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     body: Body,

@@ -1,13 +1,13 @@
 //! `?escape=tilde`: in the path, `~XX` stands for a byte, as `%XX` does.
 //!
-//! A proxy may decode `%2F`, and then merge slashes and resolve dots, so that a request reaches another key. A tilde
-//! means nothing to it.
+//! A proxy may decode `%2F`, and then merge slashes and resolve dots, so that a request reaches another key. Proxies do
+//! not decode a tilde escape.
 
 use axum::http::Uri;
 
 use crate::answer::{Early, usage};
 
-/// Rewrites a URI that has the parameter to the same with `%XX`, so that handlers know only one form.
+/// If a URI has the parameter, rewrites its `~XX` to `%XX`, so that handlers see only one form.
 pub(crate) fn normalize(uri: &mut Uri) -> Result<(), Early> {
     let is_escape = |pair: &&str| pair.split('=').next() == Some("escape");
     let pairs = uri.query().unwrap_or_default().split('&');

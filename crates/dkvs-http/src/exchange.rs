@@ -1,9 +1,9 @@
-//! Follows the requests and responses of a connection, to learn two things that hyper does not tell.
+//! Tracks the requests and responses of a connection, to learn two things that hyper does not expose.
 //!
 //! - Whether a request's body is unread. Hyper then closes the connection, but its response does not say so. The client
 //!   would send its next write there, and never learn the outcome.
 //! - Whether hyper answers by itself, as it does to a malformed head. That response has no body, and so no `kind`. It
-//!   is the only one that is written while no request is open, so it can be held back and replaced.
+//!   is the only one that is written while no request is open, so it can be intercepted and replaced.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -21,7 +21,7 @@ use crate::linger::Refusal;
 /// The state of one connection. Only its own task uses it.
 #[derive(Default)]
 pub(crate) struct Exchanges {
-    /// The requests whose responses hyper has not taken whole.
+    /// The number of requests whose responses hyper has not fully consumed.
     open: AtomicUsize,
     /// Whether some request is open, or a part of its response is still in hyper's buffer.
     is_answering: AtomicBool,
@@ -36,8 +36,8 @@ pub(crate) struct Tracked<B> {
     exchanges: Arc<Exchanges>,
 }
 
-/// A connection as hyper gets it. Its shutdown only flushes it, since hyper's `without_shutdown` would drop the unsent
-/// end of a response.
+/// The connection as it is lent to hyper. A shutdown only flushes it, because hyper's own `without_shutdown` would drop
+/// the unsent end of a response.
 pub(crate) struct LentStream<'a, S> {
     pub(crate) stream: S,
     pub(crate) exchanges: &'a Exchanges,

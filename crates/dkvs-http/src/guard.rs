@@ -22,7 +22,7 @@ use crate::{FrontEnd, access, escape, stop, timeout};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// A refusal quotes so much of a name.
+/// The most characters of a host name that a refusal quotes.
 const NAME_LEN_MAX: usize = 256;
 
 /// Added to every response. They keep a stored value from running as a page or script of this origin, and other sites
@@ -90,8 +90,8 @@ impl Hosts<'_> {
     }
 }
 
-/// Middleware: applies the cross-site and credential checks, adds the security headers, and gives the
-/// status its form in the request's version.
+/// Middleware: applies the cross-site and credential checks, adds the security headers, and translates the status code
+/// for the request's API version.
 pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Request, next: Next) -> Response {
     let api = Api::of(request.uri());
     let ring = front_end.client.ring();

@@ -37,7 +37,8 @@ pub(crate) struct Readiness {
     filled: Flag,
 }
 
-/// 200 unless a restart may help a server of this process. A server that waits for its operator passes.
+/// The liveness probe: 200 unless a restart may help a server of this process. A server that waits for its operator
+/// passes.
 pub(crate) async fn health(State(front_end): State<Arc<FrontEnd>>) -> Response {
     let check = async |(name, source): &(ServerName, Arc<dyn Source>)| {
         let start = Instant::now();
@@ -57,8 +58,9 @@ pub(crate) async fn health(State(front_end): State<Arc<FrontEnd>>) -> Response {
     answer(join_all(front_end.servers.iter().map(check)).await)
 }
 
-/// 200 if all servers of this process should get traffic. With `?quorum`, every key must also have a quorum up.
-/// With `?filled`, none of them may be filling, so that another server may stop.
+/// The readiness probe: 200 if all servers of this process should get traffic. With `?quorum`, every key must also have
+/// a quorum up. With `?filled`, none of these servers may still be receiving its data, so that it is safe to stop
+/// another server.
 pub(crate) async fn ready(
     State(front_end): State<Arc<FrontEnd>>,
     query: Result<Query<Readiness>, QueryRejection>,
@@ -102,7 +104,7 @@ fn has_quorum(front_end: &FrontEnd, status: &Status) -> Result<(), String> {
     let down = status.peers.iter().filter(|peer| peer.liveness == Liveness::Down);
     let down: Vec<_> = down.map(|peer| peer.server).filter(is_near).collect();
     let is_placed = !down.is_empty() && !ring.is_changing() && status.ring == ring.id().to_string();
-    // Otherwise assume the worst: that all of them own one key.
+    // If the placement of the down servers is unknown, the worst is assumed: that all of them own one key.
     let missing = if is_placed { ring.most_copies_on(|server| down.contains(&server)) } else { down.len() };
     if missing + quorum.r().max(quorum.w()) <= quorum.n() {
         return Ok(());

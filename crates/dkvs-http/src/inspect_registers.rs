@@ -25,15 +25,15 @@ pub(crate) async fn statuses(client: &Client, time_max: Duration) -> HashMap<Ser
     statuses.into_iter().flatten().collect()
 }
 
-/// Shows each acceptor's promise and state, the proposer's first. Settles no difference. The keys of a bundle
-/// share one register.
+/// Shows each acceptor's promise and state, the proposer's first. It repairs no difference. The keys of a bundle share
+/// one register.
 pub(crate) async fn explain(client: &Client, db: u8, key: Bytes) -> Value {
     let ring = client.ring();
     let key = if BUNDLES.contains(&db) { Bytes::copy_from_slice(&bundle_key(db)) } else { key };
     let owners = client.register_owners(&key);
     let reports = join_all(owners.iter().map(|owner| client.explain_register(*owner, db, key.clone()))).await;
     let owner = |(server, report): (&ServerIndex, &Result<RegisterReport, dkvs::Error>)| {
-        // As text, because JavaScript would round 64 bits.
+        // The version is sent as text, because JavaScript would round a 64-bit number.
         Some(AcceptorJson::of(&ring.servers().get(*server)?.name, report, |version| version.to_string()))
     };
     json!({

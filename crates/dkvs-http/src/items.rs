@@ -32,10 +32,10 @@ use crate::request::{self, bytes_in_query, item_name, settings, unescaped};
 use crate::syntax::Flag;
 use crate::{FrontEnd, timeout};
 
-/// The delete of a range begins no further page after this time.
+/// A range delete starts no further page after this time.
 const DELETE_TIME: Duration = Duration::from_secs(1);
 
-/// A step that times out says more than the end of the request's time does, so it gets this long to report.
+/// Extra time for a page's delete to report its own timeout, which is more informative than the request's.
 const REPORT_TIME: Duration = Duration::from_millis(50);
 
 /// The puts of one POST that are under way at once.
@@ -44,7 +44,7 @@ const PUTS_AT_ONCE: usize = 128;
 /// The most items in one POST.
 const PUT_ITEMS_MAX: usize = 1_000;
 
-/// Its body may be this long even if `value_len_max` is lower.
+/// The body of a POST may be this long even if `value_len_max` is lower.
 const PUT_LEN_MIN: usize = 1 << 20;
 
 /// Query parameters of a range.
@@ -121,7 +121,7 @@ fn partition_key_in(uri: &Uri) -> Bytes {
     unescaped(Api::rest_of(uri.path(), "/items/").unwrap_or_default())
 }
 
-/// A failure with further fields.
+/// The failure of a write to many items, with one extra field. Its outcome is unknown if it `has_written` anything.
 fn stopped(error: &Error, has_written: bool, reason: &str, field: &str, value: Value) -> Early {
     let (outcome, status, kind) =
         if has_written { (Outcome::Unknown, api::UNKNOWN, "unknown") } else { classify(error) };

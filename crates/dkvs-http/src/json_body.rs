@@ -1,8 +1,8 @@
-//! Parses a JSON body, so that a wrong one costs about its own size, and gets a short message.
+//! Parses a JSON body so that an invalid one needs about its own size in memory, and gets a short error message.
 //!
-//! Derived parsers alone do not. An untagged enum buffers any JSON before it looks at it, an error quotes a whole
-//! string, and a list takes many times the size of its short elements. [`Text`], [`NoString`] and [`Checked`] prevent
-//! one of these each.
+//! Derived parsers alone guarantee neither. An untagged enum buffers any JSON before it inspects it, an error quotes a
+//! whole string, and a list needs many times the size of its short elements. [`Text`], [`NoString`] and [`Checked`]
+//! each prevent one of these.
 
 use std::fmt;
 use std::io::Write;
@@ -19,7 +19,7 @@ use crate::answer::{Early, usage};
 
 const TEXT_RULE: &str = "names and values must be strings, or objects with the field base64";
 
-/// What [`dkvs_commands::ReadableBytes`] writes.
+/// Bytes in JSON, as [`dkvs_commands::ReadableBytes`] writes them.
 pub(crate) enum Text {
     Plain(String),
     Base64(String),
@@ -31,7 +31,7 @@ pub(crate) struct NoString<T>(pub(crate) T);
 /// A `T` that is parsed and dropped. A list of these takes no memory, so a first pass can check and count with it.
 pub(crate) struct Checked<T>(PhantomData<T>);
 
-/// `forms` shows the right bodies, for the error.
+/// Parses a body. `forms` describes the valid bodies, for the error message.
 pub(crate) fn parsed<T: DeserializeOwned>(body: &[u8], forms: &str) -> Result<T, Early> {
     serde_json::from_slice(body).map(|NoString(parsed)| parsed).map_err(|wrong| {
         let place = format!("line {}, column {}", wrong.line(), wrong.column());

@@ -90,7 +90,7 @@ pub(crate) fn scope(name: &str) -> Result<Scope, Early> {
     name.parse::<Scope>().map_err(|error| usage(&error.to_string()))
 }
 
-/// Names the servers that stood in for owners, since such an answer promises less.
+/// Names the servers that stood in for owners, because a sloppy quorum guarantees less.
 fn add_stand_ins(answer: &mut Response, stand_ins: &[StandIn]) {
     let names: Vec<_> = stand_ins.iter().map(|stand_in| stand_in.server.to_string()).collect();
     if let (false, Ok(names)) = (names.is_empty(), names.join(", ").try_into()) {
@@ -161,7 +161,7 @@ fn context_to_await(front_end: &FrontEnd, head: &Parts, key: &[u8], after: &str)
     checked_context(front_end, head, key, "DKVS-Context", &text)
 }
 
-/// In `/v1`, a malformed header is one that matches nothing.
+/// Parses the precondition headers. In `/v1`, a malformed header matches nothing instead of being an error.
 fn preconditions(head: &Parts) -> Result<Preconditions, Early> {
     let nothing = |name| head.headers.contains_key(name).then(|| Tags::List(Vec::new()));
     match Preconditions::parse(&head.headers) {
@@ -230,7 +230,7 @@ pub(crate) fn siblings(api: Api, got: &Got) -> Json_ {
     };
     let values: Vec<Json_> = shown.map(sibling).collect();
     let mut all = json!({ "ok": true, "siblings": values.len(), "context": api.context(got.context()) });
-    // The macro would copy them.
+    // The values are moved in afterwards, because `json!` would copy them.
     all["values"] = values.into();
     all
 }

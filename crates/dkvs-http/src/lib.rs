@@ -14,7 +14,7 @@
 //! ```
 //! - `guard` refuses cross-site requests and DNS rebinding.
 //! - `access` checks credentials in a cluster with a key.
-//! - `exchange` and `linger` see to it that a refusal reaches its client, with a `kind`.
+//! - `exchange` and `linger` ensure that a refusal reaches its client, with a `kind`.
 //! - `api` has the differences between `/v1` and `/v2`.
 //! - `keys` and `registers` map outcomes to status codes, and `watch` lets their reads wait.
 //!
@@ -139,7 +139,8 @@ pub struct Config {
 /// The state that all requests share. Each thread has a client of its own.
 #[derive(Clone, Debug)]
 struct FrontEnd {
-    /// It takes the names of items as keys. So a plain key must pass [`request::key`], which refuses such names.
+    /// The client, which accepts the encoded names of items as keys. So a plain key must pass [`request::key`], which
+    /// rejects such names.
     client: Client,
     servers: Vec<(ServerName, Arc<dyn Source>)>,
     front_ends: Vec<Arc<dyn Source>>,
@@ -148,12 +149,12 @@ struct FrontEnd {
     credentials: Keys,
     memory: ValueMemory,
     connections: Budget,
-    /// The connections that wait for a key.
+    /// Limits the requests that wait for a key: long polls, event streams and lock waits.
     waiters: Budget,
     /// The requests that browse.
     browsers: Budget,
     stop: CancellationToken,
-    /// Cancelled when a stop waits no longer for requests.
+    /// Cancelled when the grace period of a shutdown ends.
     cutoff: CancellationToken,
     requests: Arc<Requests>,
     read_caches: Arc<ReadCacheMetrics>,
@@ -163,7 +164,8 @@ struct FrontEnd {
 }
 
 impl FrontEnd {
-    /// Like [`FrontEnd::count`] for a get. The time of one that `waits` is no latency, so it is not counted.
+    /// Like [`FrontEnd::count`] for a get. A get that `waits` for a change is not counted, because its duration is not
+    /// a latency.
     async fn count_get(&self, waits: bool, answer: impl Future<Output = Result<Early, Early>>) -> Response {
         if waits {
             answer.await.unwrap_or_else(|early| early).1
@@ -185,7 +187,7 @@ impl FrontEnd {
     }
 }
 
-/// Serves HTTP clients on `listener` until `stop` is cancelled. Then it answers the requests that are on their way.
+/// Serves HTTP clients on `listener` until `stop` is cancelled. Then it answers the requests that are in flight.
 pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToken) {
     serve_on(listener, Vec::new(), config, stop).await;
 }

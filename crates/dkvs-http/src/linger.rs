@@ -1,8 +1,8 @@
 //! Closes a connection so that its last response arrives (RFC 9112, §9.6).
 //!
 //! A closed socket answers further bytes with a reset. A client that is still sending its request then sees only a
-//! broken connection, and cannot know that nothing was written. So the server ends its own direction first, and
-//! discards what arrives until the client ends the other.
+//! broken connection, and cannot know that nothing was written. So the server half-closes the connection first, and
+//! discards what arrives until the client closes too.
 
 use std::io;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::answer::failure;
 /// A client may pause for this long while it sends the rest of its request.
 pub(crate) const PATIENT: Duration = Duration::from_secs(5);
 
-/// The wait for a request that may never come, while others wait for the close: at a stop, or at the limit.
+/// The wait for a request that may never come, when the close is urgent: at a shutdown, or at the connection limit.
 pub(crate) const BRIEF: Duration = Duration::from_millis(250);
 
 /// A client that sends for longer than this gets the reset.
@@ -33,7 +33,7 @@ pub(crate) struct Refusal {
 }
 
 /// Sends the refusal, if there is one. Returns when the client has closed too, or has paused for too long.
-/// `first_pause_max` holds until it sends anything.
+/// `first_pause_max` is the limit until the client sends anything.
 pub(crate) async fn close(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     refusal: Option<Refusal>,

@@ -29,7 +29,8 @@ use crate::{FrontEnd, stop, watch};
 
 const ROUTE: &str = "/locks/";
 
-/// Short enough that no connection counts as stalled. A client asks again to wait on, and keeps its place.
+/// The longest wait for a lock, short enough that no connection is closed as stalled. A client repeats the request to
+/// wait longer, and keeps its place in the queue.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 
 #[derive(Debug, Deserialize)]
@@ -38,7 +39,7 @@ pub(crate) struct Taking {
     holder: String,
     /// The lease, in seconds.
     ttl: Option<f64>,
-    /// In seconds. Without it, the client takes no place in the queue.
+    /// How long to wait for the lock, in seconds. If it is absent, the client does not join the queue.
     wait: Option<f64>,
 }
 
@@ -74,7 +75,7 @@ pub(crate) async fn take(
             Err(failed) => Err(not_done(&failed)),
         }
     };
-    // Its time is mostly that of the holder before, so it is not counted as a latency.
+    // The request is not counted in the metrics: its duration is mostly the previous holder's time, not a latency.
     answer.await.unwrap_or_else(|early| early).1
 }
 
@@ -108,7 +109,7 @@ fn lock_in(front_end: &FrontEnd, head: &Parts) -> Result<Lock, Early> {
     Ok(register_in(front_end, head, ROUTE)?.lock())
 }
 
-/// The number under which a holder stands in the queue.
+/// Hashes a holder's name to its id in the lock's queue.
 fn id_of(holder: &str) -> Result<u64, Early> {
     if holder.is_empty() {
         return Err(usage("holder is empty: choose a text that no other client uses, such as a UUID"));

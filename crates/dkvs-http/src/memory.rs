@@ -1,11 +1,12 @@
-//! Limits the memory of values in flight, so that a slow client costs only itself.
+//! Limits the memory of values in flight, so that a slow client harms only itself.
 //!
 //! - Short values are not counted. The limit on connections bounds them.
-//! - A body takes memory as it arrives, and is refused if it gets none. So no body waits for another.
+//! - A body reserves memory as it arrives, and is refused if it gets none. So no body waits for another.
 //! - One value at a time may exceed the budget: it has the *overdraft*. So some body always completes, however many
 //!   compete, and siblings can be read even if their JSON is longer than the whole budget.
-//! - Events have a budget of their own. They wait for it, and other requests would have to wait behind them.
-//! - While a budget is more than half taken, clients that move their values slowly are cut off.
+//! - Server-sent events have a budget of their own, because they wait for memory, and other requests would queue behind
+//!   them.
+//! - While a budget is more than half used, clients that transfer their values slowly are disconnected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +18,11 @@ use tokio::task::yield_now;
 
 const SHORT_LEN: usize = 8 << 10;
 
-/// A client is slow if it moves fewer bytes than these in this time.
+/// A client is slow if it transfers fewer than `SLOW_LEN` bytes in `SLOW_TIME`.
 pub(crate) const SLOW_LEN: u64 = 64 << 10;
 pub(crate) const SLOW_TIME: Duration = Duration::from_secs(1);
 
-/// Clones share the budgets.
+/// The memory budgets for values. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct ValueMemory {
     requests: Budget,
@@ -58,7 +59,7 @@ impl ValueMemory {
         Reservation { bytes: self.requests.empty_permit(), overdraft: None }
     }
 
-    /// `None` if so many bytes do not fit now.
+    /// Reserves `len` bytes. `None` if they do not fit now.
     pub(crate) fn try_take(&self, len: usize) -> Option<Reservation> {
         let mut reserved = self.empty_reservation();
         if !self.try_grow(&mut reserved, len) {
@@ -67,7 +68,7 @@ impl ValueMemory {
         Some(reserved)
     }
 
-    /// Whether so many bytes fit the budget now, without the overdraft.
+    /// Whether `len` bytes fit the budget now, without the overdraft.
     pub(crate) fn could_take(&self, len: usize) -> bool {
         len <= SHORT_LEN || self.requests.taken() + len <= self.requests.limit()
     }
@@ -82,8 +83,8 @@ impl ValueMemory {
         reserved.overdraft.is_some()
     }
 
-    /// Long events begin one at a time. All watchers of a key wake together, and requests must not wait until each of
-    /// them has encoded its event.
+    /// Waits for the memory for an event. Long events then start one at a time: all watchers of a key wake together,
+    /// and requests must not wait until each of them has encoded its event.
     pub(crate) async fn take_for_event(&self, len: usize) -> Permit {
         if len <= SHORT_LEN {
             return self.events.empty_permit();
@@ -94,7 +95,7 @@ impl ValueMemory {
         permit
     }
 
-    /// Whether slow clients must give way.
+    /// Whether memory is so scarce that slow clients are disconnected.
     pub(crate) fn is_scarce(&self) -> bool {
         [&self.requests, &self.overdraft, &self.events]
             .iter()

@@ -24,7 +24,7 @@ use crate::keys::{DurabilityLevel, check_unconditional, scope};
 use crate::request::{self, settings};
 use crate::{FrontEnd, timeout};
 
-/// The largest change fits, also in base64.
+/// The longest body. The largest change fits, even in base64.
 const BODY_LEN_MAX: usize = 2 * VALUE_LEN_MAX;
 
 /// Query parameters.
@@ -164,7 +164,7 @@ impl Options {
     }
 }
 
-/// Refuses what a client could mistake for a guard.
+/// Refuses headers that a client could mistake for a precondition or a protection against duplicates.
 fn check_headers(headers: &HeaderMap) -> Result<(), Early> {
     if headers.contains_key(CONTEXT) || headers.contains_key("DKVS-Operation") {
         return Err(usage("a key that merges takes no DKVS-Context or DKVS-Operation; nothing was written"));

@@ -1,4 +1,4 @@
-//! Tells when a connection has stalled.
+//! Detects stalled connections: those without any traffic, and slow readers while memory is scarce.
 
 use std::io;
 use std::sync::Arc;
@@ -41,12 +41,12 @@ impl ConnectionActivity {
         }))
     }
 
-    /// Counts bytes that have moved. A long poll counts some too, since it stands still by right.
+    /// Counts transferred bytes. A long poll also calls this, because it is legitimately idle.
     pub(crate) fn count(&self, bytes: usize) {
         self.0.moved.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Lets the connection stand still for so much longer, since its request may take that time.
+    /// Lets the connection stay idle for `work` longer, because its request may take that long.
     pub(crate) fn allow_for(&self, work: Duration) {
         self.0.work_ms.store(u64::try_from(work.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }

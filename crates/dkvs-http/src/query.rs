@@ -1,4 +1,4 @@
-//! Says what is wrong with a query in the manual's words. The parser tells it only as text, in its own.
+//! Rewords the errors of the query parser, which are available only as text, in the manual's terms.
 
 use axum::extract::rejection::QueryRejection;
 
@@ -8,7 +8,7 @@ use crate::syntax::NO_FLAG;
 const NAME_LEN_MAX: usize = 40;
 
 pub(crate) fn fault(rejection: &QueryRejection) -> String {
-    // It has the form "Failed to deserialize query string: NAME: REASON", where the name may be missing.
+    // The text has the form "Failed to deserialize query string: NAME: REASON", where the name may be missing.
     let text = rejection.body_text();
     let text = text.split_once(": ").map_or(&*text, |(_, rest)| rest);
     if let Some(name) = text.strip_prefix("missing field ") {

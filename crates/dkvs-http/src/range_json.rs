@@ -20,7 +20,7 @@ use crate::keys::siblings;
 /// The names, punctuation and numbers of one item take at most this many bytes.
 const ITEM_FRAME_LEN: usize = 112;
 
-/// The same for a page, with a short cursor.
+/// The most bytes that a page adds to its items, with a short cursor.
 const PAGE_FRAME_LEN: usize = 128;
 
 struct PageWriter(Vec<u8>);
@@ -52,7 +52,8 @@ impl PageWriter {
         Ok(())
     }
 
-    /// The latest sibling, and all of them if there are several. An item has a value, so its context is never empty.
+    /// Writes an item: its latest sibling, and all siblings if there are several. An item has a value, so its context
+    /// is never empty.
     fn item(&mut self, Item { sort_key, got, .. }: &Item) -> io::Result<()> {
         let latest = got.versions().iter().find(|version| !version.has_expired());
         let latest = latest.expect("a page has only items with a value");
@@ -66,7 +67,7 @@ impl PageWriter {
             self.raw(r#","deleted":true"#);
         }
 
-        // The text of `got.cursor()`, from the digits above.
+        // The ETag equals the text of `got.cursor()`, but reuses the context's digits from above.
         self.raw(r#","etag":""#);
         self.0.extend_from_within(context);
         self.raw(".").value(&got.siblings().iter().flatten().count())?;

@@ -6,7 +6,8 @@
 //!   400, 409, 413, 422 change the request
 //! ```
 //!
-//! A request makes at most one change, under one operation id. The proposer checks its precondition in the same step.
+//! A request makes at most one change, under one operation id. The proposer checks the precondition and applies the
+//! change atomically.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -41,7 +42,7 @@ const ROUTE: &str = "/registers/";
 /// The header with the id of a change: in a 504, and in the request that repeats the change.
 const OPERATION: HeaderName = HeaderName::from_static("dkvs-operation");
 
-/// About so many records of each server make one page of a listing.
+/// The approximate number of records that each server scans for one page of a listing.
 const PAGE_RECORDS: usize = 1_000;
 
 /// The query of a delete. Unknown parameters are errors, so that a typo cannot go unnoticed.
@@ -299,7 +300,7 @@ impl<'a> RegisterWrite<'a> {
         if let Some(ttl) = ttl {
             change = change.ttl(ttl);
         }
-        // Drawn last: on a busy key, the older an id is, the likelier is an unknown outcome.
+        // The id is created last: on a busy key, an older id is more likely to get an unknown outcome.
         let id = self.repeated.unwrap_or_else(|| self.front_end.client.operation_id());
         let changed = self.front_end.cutoff.run_until_cancelled(change.id(id).into_future()).await;
         changed
@@ -307,10 +308,10 @@ impl<'a> RegisterWrite<'a> {
             .map_err(|failed| if failed.is_unknown() { unknown(&failed, id) } else { not_done(&failed) })
     }
 
-    /// Picks the one version of an `If-Match` that can hold, since a change takes only one.
+    /// Picks the one version in an `If-Match` that can match, because a change accepts only one.
     ///
-    /// If none holds, the change is still sent. It may repeat one that has raised the version, and only the proposer
-    /// knows that.
+    /// If none matches, the change is still sent. It may be the retry of a change that has raised the version, and only
+    /// the proposer knows that.
     async fn choose(&self, tags: &[String]) -> Result<u64, Early> {
         // Tags are compared as text, so "07" is not "7". No value has version 0.
         let is_canonical = |tag: &&String| !tag.starts_with(['0', '+']);
@@ -339,7 +340,8 @@ fn done(answer: impl IntoResponse, version: u64) -> Early {
     (Outcome::Ok, answer)
 }
 
-/// The tag lets a long poll go on from here, and tells this 404 from that of a wrong URL.
+/// The 404 for a register without a value. The ETag 0 lets a long poll continue from here, and distinguishes this 404
+/// from that of a wrong URL.
 fn absent(has_tag: bool) -> Early {
     let (outcome, mut answer) = no_value();
     if has_tag {

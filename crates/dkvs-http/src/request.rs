@@ -100,7 +100,7 @@ pub(crate) async fn value(
     if len > len_max {
         return Err(too_long());
     }
-    // A newcomer that cannot fit must not take memory from bodies that can.
+    // A new body that cannot fit is refused at once, so that it takes no memory from bodies that can.
     if announced.is_some_and(|len| !memory.could_take(len)) {
         return Err(no_capacity());
     }

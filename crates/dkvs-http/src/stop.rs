@@ -1,10 +1,10 @@
-//! An orderly stop, which leaves no client in doubt about a request.
+//! Graceful shutdown, which leaves no client in doubt about a request.
 //!
 //! ```text
 //!   the port closes ──> each response closes its connection ──NOTICE──> idle connections get a 503, and close
 //! ```
-//! A request may cross the close of its connection, and its client could not tell whether it has run. So the last bytes
-//! on an idle connection are a response that nobody has asked for. Such a client reads it as a refusal of its request.
+//! A request may race with the close of its connection, and its client could not tell whether it has run. So the last
+//! bytes on an idle connection are an unsolicited 503. A client whose request lost the race reads that as a refusal.
 
 use std::io;
 use std::net::SocketAddr;
@@ -23,10 +23,11 @@ use crate::linger::Refusal;
 /// The time for requests in flight. Those that take longer are [cut off](cut_off).
 pub(crate) const GRACE: Duration = Duration::from_secs(3);
 
-/// Busy clients use up their open connections in this time, and so need not understand the 503.
+/// The time between closing the port and closing idle connections. Busy clients get a last regular response on each
+/// connection meanwhile, and so need not understand the 503.
 const NOTICE: Duration = Duration::from_millis(250);
 
-/// More than the kernel queues for the port.
+/// An upper bound on the kernel's accept backlog.
 const BACKLOG_MAX: usize = 4_096;
 
 pub(crate) const STOPPING: Refusal = Refusal {
@@ -41,7 +42,7 @@ pub(crate) const CUT_OFF: &str =
 
 /// Closes the port. Returns the connections that the kernel has accepted already, since it would reset them.
 pub(crate) fn close_port(listener: TcpListener) -> Vec<(TcpStream, SocketAddr)> {
-    // Tokio may not have heard of them yet.
+    // The std listener is used, because Tokio may not have been notified of these connections yet.
     let Ok(listener) = listener.into_std() else { return Vec::new() };
     let accept = || {
         let (stream, from) = listener.accept()?;
@@ -53,7 +54,7 @@ pub(crate) fn close_port(listener: TcpListener) -> Vec<(TcpStream, SocketAddr)> 
     accepted.take_while(|accepted| !accepted.as_ref().is_err_and(is_empty)).flatten().collect()
 }
 
-/// Returns when connections get no further request.
+/// Returns [`NOTICE`] after `closing` is cancelled. Connections then accept no further request.
 pub(crate) async fn notice_ends(closing: &CancellationToken) {
     closing.cancelled().await;
     sleep(NOTICE).await;

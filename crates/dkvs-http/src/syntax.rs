@@ -15,7 +15,7 @@ pub(crate) struct Flag(pub(crate) bool);
 /// The preconditions of a request (§13.1). `None` stands for an absent header.
 #[derive(Debug, Default)]
 pub(crate) struct Preconditions {
-    /// Without weak tags, which never match here.
+    /// The tags of `If-Match`, without weak ones, which never match here.
     pub(crate) if_match: Option<Tags>,
     pub(crate) if_none_match: Option<Tags>,
 }
@@ -25,7 +25,7 @@ pub(crate) struct Preconditions {
 pub(crate) enum Tags {
     /// `*`
     Any,
-    /// Without their quotes.
+    /// The tags, without their quotes.
     List(Vec<String>),
 }
 
@@ -91,7 +91,7 @@ impl Tags {
     }
 }
 
-/// Whether `Accept` names this media type, and likes none better (§12.5.1). A wildcard does not name it.
+/// Whether `Accept` names this media type, and gives no other a higher weight (§12.5.1). A wildcard does not name it.
 pub(crate) fn prefers(headers: &HeaderMap, media_type: &str) -> bool {
     let accepted = joined(headers, header::ACCEPT.as_str()).unwrap_or_default();
     let ranges: Vec<_> = accepted.split(',').map(weighted).collect();
@@ -118,7 +118,8 @@ pub(crate) fn token<'h>(headers: &'h HeaderMap, scheme: &str) -> Option<&'h str>
     Some(token.trim_start())
 }
 
-/// The value of a header. Several lines mean the same as one with commas (§5.3), which no single value has.
+/// The value of a header. Several lines are joined with commas (§5.3), so a repeated header with a single value fails
+/// to parse.
 pub(crate) fn joined(headers: &HeaderMap, name: &str) -> Option<String> {
     let lines: Vec<_> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
     if lines.is_empty() {

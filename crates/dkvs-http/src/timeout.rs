@@ -12,13 +12,14 @@ use crate::syntax;
 /// The default of the servers' own limit, `timeout_max_ms`.
 const SECONDS_MAX: f64 = 60.0;
 
-/// Requests share messages only if their timeouts are equal. So those above a second are rounded down to such steps.
+/// Timeouts above a second are rounded down to a multiple of this, because requests share messages only if their
+/// timeouts are equal.
 const STEP_SECONDS: f64 = 0.25;
 
 #[derive(Clone, Copy)]
 struct Asked(Duration);
 
-/// Checks the header, and notes it for [`of`].
+/// Validates the header, and stores it in the request for [`of`].
 pub(crate) fn note(request: &mut Request) -> Result<(), Early> {
     let asked = syntax::joined(request.headers(), "dkvs-timeout").map(|text| parse(&text)).transpose()?;
     if let Some(progress) = request.extensions().get::<ConnectionActivity>() {
@@ -35,7 +36,8 @@ pub(crate) fn of(head: &Parts) -> Option<Duration> {
     head.extensions.get().map(|Asked(timeout)| *timeout)
 }
 
-/// Gives an operation the timeout of its request. Without one it keeps the default, which follows the distance.
+/// Gives an operation the timeout of its request. Without the header it keeps the default, which grows with the
+/// distance to the servers.
 pub(crate) fn apply<T>(head: &Parts, operation: T, set: fn(T, Duration) -> T) -> T {
     match of(head) {
         Some(timeout) => set(operation, timeout),
@@ -44,7 +46,7 @@ pub(crate) fn apply<T>(head: &Parts, operation: T, set: fn(T, Duration) -> T) ->
 }
 
 fn parse(text: &str) -> Result<Duration, Early> {
-    // A client whose time is almost up may round it to 0. That is a timeout, and no wrong request.
+    // A client whose time is almost up may round it to 0. That should time out, not be rejected as invalid.
     let Some(seconds) = text.parse::<f64>().ok().filter(|seconds| *seconds >= 0.0) else {
         return Err(usage("DKVS-Timeout must be a number of seconds, such as 10 or 0.5"));
     };

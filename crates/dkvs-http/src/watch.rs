@@ -1,9 +1,9 @@
 //! Requests that wait for a key: long polls, and streams of server-sent events.
 //!
-//! Neither takes silence for proof that the key is unchanged. A long poll confirms that by a read before it answers
-//! 304, and a stream tells an outage as an event.
+//! Neither treats silence as proof that the key is unchanged. A long poll confirms that by a read before it answers
+//! 304, and a stream reports an outage as an event.
 //!
-//! Either ends when its client leaves, when its credential is revoked, or when the server stops.
+//! Both end when the client disconnects, when its credential is revoked, or when the server stops.
 
 use std::convert::Infallible;
 use std::str::FromStr;
@@ -33,7 +33,7 @@ use crate::{FrontEnd, access};
 
 const EVENT_STREAM: &str = "text/event-stream";
 
-/// Without the second one, nginx holds events back until its buffer is full.
+/// The headers of an event stream. Without `x-accel-buffering`, nginx holds events back until its buffer is full.
 const HEADERS: [(&str, &str); 2] = [("content-type", EVENT_STREAM), ("x-accel-buffering", "no")];
 
 const WAIT_MAX: Duration = Duration::from_secs(600);
@@ -44,7 +44,8 @@ const HEARTBEAT: Duration = Duration::from_secs(25);
 /// Heartbeats fall on multiples of this, so that many streams share a wake-up of the thread.
 const HEARTBEAT_STEP_MS: u32 = 100;
 
-/// A stream that resumes holds back its status for this long, in case its id is wrong.
+/// A resuming stream delays its status code by up to this long, so that a wrong `Last-Event-ID` can still fail the
+/// request.
 const STATUS_DELAY: Duration = Duration::from_millis(250);
 
 /// A state of a key, as an event.
@@ -86,7 +87,8 @@ pub(crate) fn last_event_id<A: FromStr>(headers: &HeaderMap) -> Result<Option<A>
     id.parse().map(Some).map_err(|_| usage("Last-Event-ID must be the id of an event of this key, unchanged"))
 }
 
-/// The state that a long poll has, and how long it waits for another. `None` for a request that does not wait.
+/// The state that a long poll's client already has, and how long it waits for another. `None` for a request that does
+/// not wait.
 pub(crate) fn long_poll_of<A: FromStr>(
     seconds: Option<f64>,
     preconditions: &Preconditions,
@@ -107,7 +109,7 @@ pub(crate) fn long_poll_of<A: FromStr>(
     Ok(Some((tag.ok_or_else(|| usage(reason))?, time)))
 }
 
-/// The next state. Without one, the answer is a 304.
+/// Waits up to `time` for the next state. If there is none, the error is a 304.
 pub(crate) async fn long_poll<T: Event>(
     front_end: &Arc<FrontEnd>,
     head: &Parts,
@@ -200,7 +202,7 @@ impl<T: Event> Waiter<T> {
 }
 
 impl<T> Wake<T> {
-    /// For a request that has no response yet.
+    /// Converts the wake-up for a request whose status code is not sent yet, so that failures become error responses.
     fn before_status(self) -> Result<Option<T>, Early> {
         match self {
             Self::State(state) => state.map(Some).map_err(|failure| error(&failure)),
