@@ -14,7 +14,7 @@ const SECONDS_MAX: f64 = 60.0;
 
 /// Timeouts above a second are rounded down to a multiple of this, because requests share messages only if their
 /// timeouts are equal.
-const STEP_SECONDS: f64 = 0.25;
+const GRANULARITY_SECONDS: f64 = 0.25;
 
 #[derive(Clone, Copy)]
 struct Asked(Duration);
@@ -51,5 +51,5 @@ fn parse(text: &str) -> Result<Duration, Early> {
         return Err(usage("DKVS-Timeout must be a number of seconds, such as 10 or 0.5"));
     };
     let seconds = seconds.min(SECONDS_MAX);
-    Ok(Duration::from_secs_f64(if seconds > 1.0 { seconds - seconds % STEP_SECONDS } else { seconds }))
+    Ok(Duration::from_secs_f64(if seconds > 1.0 { seconds - seconds % GRANULARITY_SECONDS } else { seconds }))
 }

@@ -42,7 +42,7 @@ const WAIT_MAX: Duration = Duration::from_secs(600);
 const HEARTBEAT: Duration = Duration::from_secs(25);
 
 /// Heartbeats fall on multiples of this, so that many streams share a wake-up of the thread.
-const HEARTBEAT_STEP_MS: u32 = 100;
+const HEARTBEAT_ALIGNMENT_MS: u32 = 100;
 
 /// A resuming stream delays its status code by up to this long, so that a wrong `Last-Event-ID` can still fail the
 /// request.
@@ -178,8 +178,8 @@ pub(crate) fn take_permit(front_end: &FrontEnd) -> Result<Permit, Early> {
 }
 
 fn until_heartbeat() -> Duration {
-    let into_step = UNIX_EPOCH.elapsed().map_or(0, |now| now.subsec_millis() % HEARTBEAT_STEP_MS);
-    HEARTBEAT.saturating_sub(Duration::from_millis(into_step.into()))
+    let offset_ms = UNIX_EPOCH.elapsed().map_or(0, |now| now.subsec_millis() % HEARTBEAT_ALIGNMENT_MS);
+    HEARTBEAT.saturating_sub(Duration::from_millis(offset_ms.into()))
 }
 
 impl<T: Event> Waiter<T> {

@@ -8,18 +8,18 @@ use dkvs_commands::double_text;
 use dkvs_resp::{Grouping, Reply, Version};
 use mlua::{IntoLua, Lua, LuaString, Table, Value};
 
-use crate::meter::VALUE_STEPS;
+use crate::meter::VALUE_UNITS;
 use crate::native::{Call, Outcome, until_nul};
 use crate::number;
 
 /// The deepest nesting of a reply. Encoding and dropping a reply also recurse, and run on threads with ordinary stacks.
 const DEPTH_MAX: usize = 256;
 /// The cost of converting a table, which is searched for six special fields.
-const TABLE_STEPS: usize = 100;
+const TABLE_UNITS: usize = 100;
 
 /// Converts a command's reply to a Lua value. `version` is the protocol version that the script has chosen.
 pub(crate) fn to_value(call: &Call<'_>, reply: &Reply, version: Version) -> Outcome<Value> {
-    call.meter.charge(VALUE_STEPS)?;
+    call.meter.charge(VALUE_UNITS)?;
     let lua = call.lua;
     let tagged = |tag, value| Ok(Value::Table(single_field(lua, tag, value)?));
     match (reply, version) {
@@ -91,7 +91,7 @@ fn map<R: Borrow<Reply>>(call: &Call<'_>, pairs: impl Iterator<Item = (R, R)>) -
 
 /// Converts a Lua value to the reply for a client that speaks `version`. No metamethod runs.
 pub(crate) fn to_reply(call: &Call<'_>, value: &Value, version: Version, depth: usize) -> Outcome<Reply> {
-    call.meter.charge(VALUE_STEPS)?;
+    call.meter.charge(VALUE_UNITS)?;
     Ok(if let Value::String(text) = value {
         Reply::Bulk(to_bytes(call, text)?)
     } else if let Value::Table(table) = value {
@@ -144,7 +144,7 @@ fn table_to_reply(call: &Call<'_>, table: &Table, version: Version, depth: usize
             .stop(format!("ERR reached lua stack limit: a reply may nest {DEPTH_MAX} tables"))
             .into());
     }
-    call.meter.charge(TABLE_STEPS)?;
+    call.meter.charge(TABLE_UNITS)?;
     if let Some(reply) = scalar_reply(call, table, version)? {
         return Ok(reply);
     }

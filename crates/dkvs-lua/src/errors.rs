@@ -12,7 +12,7 @@ use crate::native::{Call, Failure, Outcome, type_name, until_nul};
 /// The chunk name of `prelude.lua`, which clients are not shown.
 pub(crate) const PRELUDE_NAME: &str = "=prelude";
 /// The cost of raising an error. It is high because mlua builds a traceback for each one.
-const RAISE_STEPS: usize = 2000;
+const RAISE_UNITS: usize = 2000;
 
 /// Saves the error's Lua value, and returns the mlua error that unwinds the Lua stack.
 pub(crate) fn raise(call: &Call<'_>, failure: Failure) -> mlua::Error {
@@ -96,7 +96,7 @@ impl Frame {
 }
 
 fn value_of(call: &Call<'_>, failure: Failure) -> Outcome<Value> {
-    call.meter.charge(RAISE_STEPS)?;
+    call.meter.charge(RAISE_UNITS)?;
     let message = match failure {
         Failure::Message(message) => message,
         Failure::Argument(index, complaint) => bad_argument(call.lua, index, &complaint),

@@ -18,9 +18,9 @@ use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-const STEPS_MAX: usize = 10_000_000;
+const UNITS_MAX: usize = 10_000_000;
 /// After a page miss, a run may still spend at least this many units between two commands.
-const STEPS_AFTER_MISS_MIN: usize = 100_000;
+const UNITS_AFTER_MISS_MIN: usize = 100_000;
 pub(crate) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// The limit of Lua's heap, including garbage that is not collected yet.
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 << 20;
@@ -33,13 +33,13 @@ const ALLOWANCES_PER_MEMORY: usize = 16;
 
 /// VM instructions between two clock reads. The number is small because any single instruction may be slow.
 pub(crate) const HOOK_INSTRUCTIONS: u16 = 8;
-const INSTRUCTION_STEPS: usize = 2;
-const HOOK_STEPS: usize = INSTRUCTION_STEPS * HOOK_INSTRUCTIONS as usize;
+const INSTRUCTION_UNITS: usize = 2;
+const HOOK_UNITS: usize = INSTRUCTION_UNITS * HOOK_INSTRUCTIONS as usize;
 /// Units of native work between two clock reads.
-const CHECK_STEPS: usize = 128;
+const CHECK_UNITS: usize = 128;
 /// The cost of moving one value between Lua and Rust.
-pub(crate) const VALUE_STEPS: usize = 6;
-const BYTES_PER_STEP: usize = 8;
+pub(crate) const VALUE_UNITS: usize = 6;
+const BYTES_PER_UNIT: usize = 8;
 /// The start of a run that is not timed. Reading the CPU time is a system call, which shorter scripts thus avoid.
 const UNTIMED: Duration = Duration::from_millis(5);
 
@@ -48,9 +48,9 @@ const UNTIMED: Duration = Duration::from_millis(5);
 pub(crate) struct Stopped;
 
 pub(crate) struct Meter {
-    steps: Cell<usize>,
-    steps_max: Cell<usize>,
-    next_check_steps: Cell<usize>,
+    units: Cell<usize>,
+    units_max: Cell<usize>,
+    next_check_units: Cell<usize>,
     /// The CPU time cannot run out before this moment.
     next_cpu_check: Cell<Instant>,
     cpu_time_max: Duration,
@@ -68,9 +68,9 @@ impl Meter {
     pub(crate) fn new(cpu_time_max: Duration) -> Self {
         Self {
             cpu_time_max,
-            steps: Cell::new(0),
-            steps_max: Cell::new(STEPS_MAX),
-            next_check_steps: Cell::new(0),
+            units: Cell::new(0),
+            units_max: Cell::new(UNITS_MAX),
+            next_check_units: Cell::new(0),
             next_cpu_check: Cell::new(Instant::now()),
             cpu_deadline: Cell::new(None),
             allowances: Cell::new(1),
@@ -83,9 +83,9 @@ impl Meter {
 
     /// Begins a run. A stopped meter stays stopped.
     pub(crate) fn restart(&self) {
-        self.steps.set(0);
-        self.steps_max.set(STEPS_MAX);
-        self.next_check_steps.set(0);
+        self.units.set(0);
+        self.units_max.set(UNITS_MAX);
+        self.next_check_units.set(0);
         self.next_cpu_check.set(Instant::now() + UNTIMED);
         self.cpu_deadline.set(None);
         self.allowances.set(1);
@@ -102,9 +102,9 @@ impl Meter {
     pub(crate) fn renew(&self, data_len: usize) {
         let allowances = u16::try_from(1 + data_len / DATA_LEN_PER_ALLOWANCE).unwrap_or(u16::MAX);
         self.allowances.set(allowances.into());
-        self.steps.set(0);
-        self.steps_max.set(STEPS_MAX.saturating_mul(allowances.into()));
-        self.next_check_steps.set(CHECK_STEPS);
+        self.units.set(0);
+        self.units_max.set(UNITS_MAX.saturating_mul(allowances.into()));
+        self.next_check_units.set(CHECK_UNITS);
         self.next_cpu_check.set(Instant::now() + UNTIMED);
         self.cpu_deadline.set(None);
     }
@@ -123,21 +123,21 @@ impl Meter {
     /// units that it has used so far, so that a script with much work between its commands does not need a new run for
     /// each command.
     pub(crate) fn limit_after_page_miss(&self) {
-        let steps = self.steps.get();
-        self.steps_max.set(steps.saturating_add(steps).saturating_add(STEPS_AFTER_MISS_MIN).min(STEPS_MAX));
+        let units = self.units.get();
+        self.units_max.set(units.saturating_add(units).saturating_add(UNITS_AFTER_MISS_MIN).min(UNITS_MAX));
     }
 
     #[inline]
-    pub(crate) fn charge(&self, steps: usize) -> Result<(), Stopped> {
-        let steps = self.steps.get().saturating_add(steps);
-        self.steps.set(steps);
-        if steps < self.next_check_steps.get() { Ok(()) } else { self.check() }
+    pub(crate) fn charge(&self, units: usize) -> Result<(), Stopped> {
+        let units = self.units.get().saturating_add(units);
+        self.units.set(units);
+        if units < self.next_check_units.get() { Ok(()) } else { self.check() }
     }
 
     /// Charges for [`HOOK_INSTRUCTIONS`].
     pub(crate) fn charge_instructions(&self) -> Result<(), Stopped> {
-        self.next_check_steps.set(0);
-        self.charge(HOOK_STEPS)
+        self.next_check_units.set(0);
+        self.charge(HOOK_UNITS)
     }
 
     /// Charges for bytes that are about to be read or copied.
@@ -145,13 +145,13 @@ impl Meter {
         if len > self.memory_bytes_max() {
             return Err(self.stop_for_memory());
         }
-        self.charge(len.div_ceil(BYTES_PER_STEP))
+        self.charge(len.div_ceil(BYTES_PER_UNIT))
     }
 
     /// Ends the run: all further charges fail. Only the first reason is kept.
     pub(crate) fn stop(&self, reason: String) -> Stopped {
         self.reason.borrow_mut().get_or_insert(reason);
-        self.next_check_steps.set(0);
+        self.next_check_units.set(0);
         Stopped
     }
 
@@ -177,8 +177,8 @@ impl Meter {
     }
 
     #[cfg(test)]
-    pub(crate) fn steps(&self) -> usize {
-        self.steps.get()
+    pub(crate) fn units(&self) -> usize {
+        self.units.get()
     }
 
     fn stop_at_limit(&self, limit: std::fmt::Arguments<'_>) -> Stopped {
@@ -193,8 +193,8 @@ impl Meter {
         if self.cancellation.borrow().as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed)) {
             return Err(self.stop("ERR the script was cancelled".into()));
         }
-        if self.steps.get() > self.steps_max.get() {
-            let millions = self.steps_max.get().div_ceil(INSTRUCTION_STEPS * 1_000_000);
+        if self.units.get() > self.units_max.get() {
+            let millions = self.units_max.get().div_ceil(INSTRUCTION_UNITS * 1_000_000);
             return Err(self.stop_at_limit(format_args!("{millions} million instructions")));
         }
         let now = Instant::now();
@@ -208,7 +208,7 @@ impl Meter {
             self.cpu_deadline.set(Some(deadline));
             self.next_cpu_check.set(now + left);
         }
-        self.next_check_steps.set(self.steps.get() + CHECK_STEPS);
+        self.next_check_units.set(self.units.get() + CHECK_UNITS);
         Ok(())
     }
 }

@@ -5,12 +5,12 @@ use std::cell::{Cell, RefCell};
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
 use crate::host::HostLink;
-use crate::meter::{Meter, Stopped, VALUE_STEPS};
+use crate::meter::{Meter, Stopped, VALUE_UNITS};
 use crate::number;
 use crate::settings::Settings;
 
 /// The cost of a native call, without its arguments and results.
-pub(crate) const CALL_STEPS: usize = 12;
+pub(crate) const CALL_UNITS: usize = 12;
 /// Lua's limit on the arguments and results of one native call, taken together.
 pub(crate) const VALUES_MAX: usize = 8000;
 pub(crate) const EXCERPT_LEN_MAX: usize = 4096;
@@ -126,7 +126,7 @@ impl Call<'_> {
         if let Value::String(text) = value {
             return Ok(Some(text.clone()));
         }
-        self.meter.charge(number::TEXT_STEPS)?;
+        self.meter.charge(number::TEXT_UNITS)?;
         Ok(self.lua.coerce_string(value.clone())?)
     }
 
@@ -164,11 +164,11 @@ impl Call<'_> {
 
     /// Calls back into Lua. Unlike `Function::call`, this keeps the value of an error as it is.
     pub(crate) fn invoke(&self, function: &Function, arguments: impl IntoLuaMulti) -> Outcome {
-        self.meter.charge(2 * CALL_STEPS)?;
+        self.meter.charge(2 * CALL_UNITS)?;
         let mut arguments = arguments.into_lua_multi(self.lua)?;
         arguments.push_front(Value::Function(function.clone()));
         let mut results: MultiValue = self.state.pcall.call(arguments)?;
-        self.meter.charge(results.len() * VALUE_STEPS)?;
+        self.meter.charge(results.len() * VALUE_UNITS)?;
         if results.pop_front() == Some(Value::Boolean(true)) {
             return Ok(results);
         }

@@ -3,7 +3,7 @@
 use mlua::Value;
 
 /// The cost of printing a number.
-pub(crate) const TEXT_STEPS: usize = 30;
+pub(crate) const TEXT_UNITS: usize = 30;
 
 /// The value if it is a number. mlua presents whole numbers as integers, but Lua 5.1 has only floats.
 pub(crate) fn of(value: &Value) -> Option<f64> {

@@ -5,8 +5,8 @@ use std::rc::Rc;
 use mlua::{Function, Lua, MultiValue, Table};
 
 use crate::errors;
-use crate::meter::VALUE_STEPS;
-use crate::native::{CALL_STEPS, Call, Failure, Native, NativeState};
+use crate::meter::VALUE_UNITS;
+use crate::native::{CALL_UNITS, Call, Failure, Native, NativeState};
 
 /// Sets fields of `table` to native functions.
 pub(crate) fn register(
@@ -35,6 +35,6 @@ pub(crate) fn error_handler(lua: &Lua, state: &Rc<NativeState>, native: Native) 
 
 fn run(lua: &Lua, state: &NativeState, native: Native, arguments: MultiValue) -> mlua::Result<MultiValue> {
     let call = Call { lua, state, meter: &state.meter, arguments };
-    let charged = call.meter.charge(CALL_STEPS + call.len() * VALUE_STEPS).map_err(Failure::from);
+    let charged = call.meter.charge(CALL_UNITS + call.len() * VALUE_UNITS).map_err(Failure::from);
     charged.and_then(|()| native(&call)).map_err(|failure| errors::raise(&call, failure))
 }

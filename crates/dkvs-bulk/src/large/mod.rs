@@ -30,7 +30,7 @@ pub(crate) use self::stream_collector::StreamCollector;
 pub(crate) use self::stream_parts::StreamParts;
 
 /// A long loop yields after this many bytes of entries.
-const STEP_LEN: usize = 1 << 20;
+const YIELD_AFTER_LEN: usize = 1 << 20;
 
 /// Yields periodically in a long loop, so that other requests make progress and Ctrl-C is noticed.
 #[derive(Default)]
@@ -41,7 +41,7 @@ pub(crate) struct Pacer {
 impl Pacer {
     pub(crate) async fn passed(&mut self, entry: &[u8]) {
         self.len += entry.len();
-        if self.len > STEP_LEN {
+        if self.len > YIELD_AFTER_LEN {
             self.len = 0;
             tokio::task::yield_now().await;
         }

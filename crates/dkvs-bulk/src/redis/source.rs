@@ -102,13 +102,13 @@ impl Source {
     /// Runs `operation`, and repeats it on a new connection if Redis is busy or closes this one.
     pub(super) async fn retry<T>(
         &mut self,
-        step: impl AsyncFn(&Self) -> Result<T, Error>,
+        operation: impl AsyncFn(&Self) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let mut attempts = 0;
         let mut was_closed = false;
         loop {
             self.redis.peer.take_transient();
-            let failure = match step(self).await {
+            let failure = match operation(self).await {
                 Ok(result) => return Ok(result),
                 Err(failure) => failure,
             };

@@ -29,7 +29,7 @@ const GO_BACK: &str =
     "registers may go back to older values: a counter may lose increments, and a lock may get two holders";
 
 /// The request that carries out a command.
-enum Step {
+enum Operation {
     ChangeTo(Layout),
     Abort,
     Recover,
@@ -37,7 +37,7 @@ enum Step {
 
 /// A command, computed for the current view.
 struct Plan {
-    step: Step,
+    operation: Operation,
     lost: BTreeSet<ServerName>,
     /// The view that will follow.
     next: View,
@@ -64,7 +64,7 @@ pub(super) async fn run(
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let status = client.cluster().await?;
-    let Plan { step, lost, next } = plan(&status, command)?;
+    let Plan { operation, lost, next } = plan(&status, command)?;
     let view = status.view;
     let registers_may_go_back = client.has_registers() && !lost.is_empty() && has_lost_half(&next);
     if registers_may_go_back && out.format() != Format::Json {
@@ -81,10 +81,10 @@ pub(super) async fn run(
     let epoch = if is_dry_run {
         None
     } else {
-        let changed = match step {
-            Step::ChangeTo(goal) => client.change(view.epoch, Some(goal), &lost).await,
-            Step::Abort => client.change(view.epoch, None, &lost).await,
-            Step::Recover => client.recover(view.epoch, &lost).await,
+        let changed = match operation {
+            Operation::ChangeTo(goal) => client.change(view.epoch, Some(goal), &lost).await,
+            Operation::Abort => client.change(view.epoch, None, &lost).await,
+            Operation::Recover => client.recover(view.epoch, &lost).await,
         };
         Some(begun(changed)?)
     };
@@ -255,7 +255,9 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
                     Ok(latest.clone())
                 }
                 Err(ChangeError::Enough { .. }) => dkvs::datacenters::remove(latest, name),
-                next => return Ok(Plan { step: Step::Recover, lost, next: next.map_err(refused)? }),
+                next => {
+                    return Ok(Plan { operation: Operation::Recover, lost, next: next.map_err(refused)? });
+                }
             }
         }
         ClusterCommand::Weight { server, count } => cluster::weight(latest, &server.name()?, *count),
@@ -267,12 +269,12 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
         }
         ClusterCommand::Abort => {
             let next = view.aborted().map_err(refused)?;
-            return Ok(Plan { step: Step::Abort, lost: BTreeSet::new(), next });
+            return Ok(Plan { operation: Operation::Abort, lost: BTreeSet::new(), next });
         }
         ClusterCommand::Recover { lost, .. } => {
             let lost = names(lost)?;
             let next = view.recovered(&lost, view.disks.clone()).map_err(refused)?;
-            return Ok(Plan { step: Step::Recover, lost, next });
+            return Ok(Plan { operation: Operation::Recover, lost, next });
         }
         ClusterCommand::Status { .. } => unreachable!("it changes nothing"),
     };
@@ -284,7 +286,7 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
     }
     // The old disks suffice for the plan: the servers add those of joining servers themselves.
     let next = view.changed(goal.clone(), &lost, view.disks.clone()).map_err(refused)?;
-    Ok(Plan { step: Step::ChangeTo(goal), lost, next })
+    Ok(Plan { operation: Operation::ChangeTo(goal), lost, next })
 }
 
 fn refused(error: ChangeError) -> Failure {

@@ -24,7 +24,7 @@ use crate::failure::{Exit, Failure};
 use crate::output::{Format, OutcomeJson, Output, uptime};
 
 /// The polling interval of `--wait`.
-const LOOK_PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// After this time, `--wait` says what it waits for.
 const QUIET_TIME: Duration = Duration::from_secs(5);
@@ -163,7 +163,7 @@ pub(super) async fn await_health(common: &Common) {
             note(&format!("waiting: {problem}"));
             has_told = true;
         }
-        sleep(LOOK_PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -22,7 +22,7 @@ use self::signals::{Signals, is_from_keyboard};
 use crate::failure::Failure;
 
 /// The polling interval for descendants. SIGCHLD reports only the end of a direct child.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A started program, with its descendants. If it is dropped before the program ends, they all get SIGTERM.
 pub(crate) struct Program {
@@ -64,7 +64,7 @@ impl Program {
             {
                 return status;
             }
-            let pause = if self.status.is_some() { LOOK_PAUSE } else { Duration::MAX };
+            let pause = if self.status.is_some() { POLL_INTERVAL } else { Duration::MAX };
             tokio::select! {
                 biased;
                 signal = signals.next() => self.forward(signal),
@@ -97,13 +97,13 @@ impl Program {
         self.signal_all(Signal::TERM);
         let all_gone = async {
             while !descendants::list().is_empty() {
-                let _ = timeout(LOOK_PAUSE, self.child_ended.recv()).await;
+                let _ = timeout(POLL_INTERVAL, self.child_ended.recv()).await;
             }
         };
         let _ = timeout(grace, all_gone).await;
         // The kill is repeated, because a process may start another just before it dies.
         while self.signal_all(Signal::KILL) {
-            let _ = timeout(LOOK_PAUSE, self.child_ended.recv()).await;
+            let _ = timeout(POLL_INTERVAL, self.child_ended.recv()).await;
         }
         self.reap();
     }

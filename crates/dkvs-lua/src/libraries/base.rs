@@ -2,14 +2,14 @@
 
 use mlua::{MultiValue, Table, Value};
 
-use crate::meter::VALUE_STEPS;
+use crate::meter::VALUE_UNITS;
 use crate::native::{Call, Failure, Native, Outcome, VALUES_MAX, excerpt};
 use crate::proxy::{behind, writable};
 
 /// The cost of a coroutine: its allocation, and its last instructions, which end before its hook is due.
-const COROUTINE_STEPS: usize = 200;
+const COROUTINE_UNITS: usize = 200;
 /// The heap's size depends on earlier scripts, so a collection has a fixed price.
-const COLLECTION_STEPS: usize = 100_000;
+const COLLECTION_UNITS: usize = 100_000;
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("collectgarbage", collectgarbage),
@@ -22,7 +22,7 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
 ];
 
 pub(super) fn charge_coroutine(call: &Call<'_>) -> Outcome {
-    call.meter.charge(COROUTINE_STEPS)?;
+    call.meter.charge(COROUTINE_UNITS)?;
     call.returns(())
 }
 
@@ -31,7 +31,7 @@ fn collectgarbage(call: &Call<'_>) -> Outcome {
     let option = if call.get(1).is_nil() { call.lua.create_string("collect")? } else { call.string(1)? };
     match &*option.as_bytes() {
         option @ (b"collect" | b"step") => {
-            call.meter.charge(COLLECTION_STEPS)?;
+            call.meter.charge(COLLECTION_UNITS)?;
             call.lua.gc_collect()?;
             if option == b"step" { call.returns(true) } else { call.returns(0) }
         }
@@ -57,7 +57,7 @@ fn pairs(call: &Call<'_>) -> Outcome {
     let mut table = call.table(1)?.clone();
     if let Some(contents) = behind(call, &table)? {
         let fields = contents.pairs::<Value, Value>().collect::<mlua::Result<Vec<_>>>()?;
-        call.meter.charge(4 * VALUE_STEPS * fields.len())?;
+        call.meter.charge(4 * VALUE_UNITS * fields.len())?;
         table = call.lua.create_table_from(fields)?;
     }
     call.returns((call.state.internals.raw_get::<Value>("next")?, table, Value::Nil))
@@ -99,6 +99,6 @@ fn unpack(call: &Call<'_>) -> Outcome {
     if count > VALUES_MAX - call.len().min(VALUES_MAX) {
         return Err(Failure::message("too many results to unpack"));
     }
-    call.meter.charge(count * VALUE_STEPS)?;
+    call.meter.charge(count * VALUE_UNITS)?;
     Ok((first..=last).map(|index| table.raw_get(index)).collect::<mlua::Result<MultiValue>>()?)
 }

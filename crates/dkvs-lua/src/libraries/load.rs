@@ -9,8 +9,8 @@ use crate::native::{Call, EXCERPT_LEN_MAX, Failure, Native, Outcome, until_nul};
 /// Lua's parser has no hook, and takes quadratic time on long chains of `or` and on colliding constants. So it gets
 /// the source in pieces, and the meter is checked for each.
 const PIECE_LEN: usize = 256;
-const STEPS_PER_BYTE: usize = 4;
-const COMPILE_STEPS: usize = 500;
+const UNITS_PER_BYTE: usize = 4;
+const COMPILE_UNITS: usize = 500;
 /// The first byte of bytecode.
 const ESCAPE: u8 = 27;
 
@@ -19,7 +19,7 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[("load", load), ("loadstring",
 /// The inner error is a syntax error.
 pub(crate) fn compile(call: &Call<'_>, source: &[u8], name: &[u8]) -> Outcome<Result<Function, LuaString>> {
     let lua = call.lua;
-    call.meter.charge(COMPILE_STEPS)?;
+    call.meter.charge(COMPILE_UNITS)?;
     // The parser does not protect its copy of the name from the collector (CVE-2025-49844). Lua interns strings, so a
     // name without a NUL is the same string as that copy, and keeps it alive.
     let name = call.text(until_nul(&name[..name.len().min(EXCERPT_LEN_MAX)]))?;
@@ -29,7 +29,7 @@ pub(crate) fn compile(call: &Call<'_>, source: &[u8], name: &[u8]) -> Outcome<Re
     let mut results = lua.scope(|scope| {
         let reader = scope.create_function_mut(|lua, ()| {
             let piece = pieces.next().unwrap_or_default();
-            call.meter.charge(piece.len() * STEPS_PER_BYTE).map_err(|_| errors::unwind())?;
+            call.meter.charge(piece.len() * UNITS_PER_BYTE).map_err(|_| errors::unwind())?;
             lua.create_string(piece)
         })?;
         Ok(call.invoke_internal("load", (reader, name)))

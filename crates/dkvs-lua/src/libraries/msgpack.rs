@@ -3,7 +3,7 @@
 use mlua::{MultiValue, Table, Value};
 
 use super::table::indexes;
-use crate::meter::{Buffer, VALUE_STEPS};
+use crate::meter::{Buffer, VALUE_UNITS};
 use crate::native::{Call, Failure, Native, Outcome, VALUES_MAX};
 use crate::number;
 
@@ -71,7 +71,7 @@ fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Outcome {
 
 impl Packer<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Outcome<()> {
-        self.call.meter.charge(VALUE_STEPS)?;
+        self.call.meter.charge(VALUE_UNITS)?;
         if let Value::String(text) = value {
             let text = text.as_bytes();
             match i64::try_from(text.len()).unwrap_or(i64::MAX) {
@@ -92,7 +92,7 @@ impl Packer<'_> {
     }
 
     fn table(&mut self, table: &Table, depth: usize) -> Outcome<()> {
-        self.call.meter.charge(4 * VALUE_STEPS)?;
+        self.call.meter.charge(4 * VALUE_UNITS)?;
         if let Some((len, _)) = indexes(self.call, table)?.filter(|(count, highest)| count == highest) {
             self.table_header(0x90, 0xdc, len)?;
             return (1..=len).try_for_each(|index| self.value(&table.raw_get(index)?, depth));
@@ -149,7 +149,7 @@ impl Packer<'_> {
 
 impl<'a> Unpacker<'a> {
     fn value(&mut self, depth: usize) -> Outcome<Value> {
-        self.call.meter.charge(VALUE_STEPS)?;
+        self.call.meter.charge(VALUE_UNITS)?;
         let [marker] = self.bytes()?;
         let number = match marker {
             0x00..=0x7f | 0xe0..=0xff => marker.cast_signed().into(),
@@ -180,7 +180,7 @@ impl<'a> Unpacker<'a> {
         if depth == UNPACK_DEPTH_MAX {
             return Err(self.call.meter.refuse(format_args!("{UNPACK_DEPTH_MAX} nested tables")).into());
         }
-        self.call.meter.charge(4 * VALUE_STEPS)?;
+        self.call.meter.charge(4 * VALUE_UNITS)?;
         let table = self.call.lua.create_table()?;
         for index in 1..=len {
             let key = if is_map { self.value(depth + 1)? } else { Value::Number(index as f64) };

@@ -11,7 +11,7 @@ use crate::number;
 use crate::script::sha1_hex;
 
 /// The cost of a command, without its arguments and its reply.
-const COMMAND_STEPS: usize = 40;
+const COMMAND_UNITS: usize = 40;
 const LOGGED_LINES_MAX: usize = 100;
 const LOGGED_LINE_LEN_MAX: usize = 1024;
 const BAD_REPLY_ARGUMENT: &[u8] = b"wrong number or type of arguments";
@@ -51,7 +51,7 @@ pub(super) fn set_constants(library: &Table) -> mlua::Result<()> {
 }
 
 fn ask(call: &Call<'_>, request: Request) -> Outcome<Reply> {
-    call.meter.charge(COMMAND_STEPS)?;
+    call.meter.charge(COMMAND_UNITS)?;
     Ok(call.state.host.ask(request)?.map_err(|reason| call.meter.stop(reason))?)
 }
 
@@ -62,7 +62,7 @@ fn words(call: &Call<'_>) -> Outcome<Vec<Bytes>> {
     let word = |value: &Value| match (value.as_string(), number::of(value)) {
         (Some(text), _) => to_bytes(call, text),
         (None, Some(number)) => {
-            call.meter.charge(number::TEXT_STEPS)?;
+            call.meter.charge(number::TEXT_UNITS)?;
             Ok(number::argument_text(number).into())
         }
         (None, None) => Err(Failure::Redis("Lua redis lib command arguments must be strings or integers")),

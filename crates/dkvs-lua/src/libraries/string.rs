@@ -5,7 +5,7 @@ use std::ops::Range;
 use mlua::{MultiValue, Value};
 
 use super::pattern::{Capture, Matcher};
-use crate::meter::{Buffer, VALUE_STEPS};
+use crate::meter::{Buffer, VALUE_UNITS};
 use crate::native::{Call, Failure, Native, Outcome, type_name, until_nul};
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -139,7 +139,7 @@ impl Found<'_> {
     }
 
     fn value(&self, index: usize) -> Outcome<Value> {
-        self.call.meter.charge(2 * VALUE_STEPS)?;
+        self.call.meter.charge(2 * VALUE_UNITS)?;
         match self.captures.get(index) {
             None if index == 0 => self.call.text(self.whole()),
             None => Err(Failure::message("invalid capture index")),

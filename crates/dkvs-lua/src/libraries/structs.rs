@@ -2,7 +2,7 @@
 
 use mlua::{MultiValue, Value};
 
-use crate::meter::{Buffer, Meter, VALUE_STEPS};
+use crate::meter::{Buffer, Meter, VALUE_UNITS};
 use crate::native::{Call, Failure, Native, Outcome, VALUES_MAX, until_nul};
 use crate::number;
 
@@ -156,7 +156,7 @@ impl<'a> Format<'a> {
     /// The next field, if the one before ends at `offset`.
     fn next(&mut self, offset: usize) -> Outcome<Option<Field>> {
         while let Some(&option) = self.rest.split_off_first() {
-            self.meter.charge(VALUE_STEPS)?;
+            self.meter.charge(VALUE_UNITS)?;
             let integer = if option.is_ascii_lowercase() { FieldType::Signed } else { FieldType::Unsigned };
             let (kind, size) = match option {
                 b'b' | b'B' => (integer, 1),

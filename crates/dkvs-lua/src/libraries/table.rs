@@ -4,7 +4,7 @@
 
 use mlua::{Table, Value};
 
-use crate::meter::{Buffer, VALUE_STEPS};
+use crate::meter::{Buffer, VALUE_UNITS};
 use crate::native::{Call, Failure, Native, Outcome, type_name};
 use crate::proxy::writable;
 
@@ -27,7 +27,7 @@ pub(super) fn indexes(call: &Call<'_>, table: &Table) -> Outcome<Option<(i64, i6
     let mut count = 0;
     let mut highest = 0;
     for pair in table.pairs::<Value, Value>() {
-        call.meter.charge(VALUE_STEPS)?;
+        call.meter.charge(VALUE_UNITS)?;
         let (Value::Integer(index @ 1..=0x7fff_ffff), _) = pair? else { return Ok(None) };
         count += 1;
         highest = highest.max(index);
@@ -43,7 +43,7 @@ fn concat(call: &Call<'_>) -> Outcome {
     let first = call.integer_or(3, 1)?;
     let last = call.integer_or(4, len(table))?;
     for index in first..=last {
-        call.meter.charge(VALUE_STEPS)?;
+        call.meter.charge(VALUE_UNITS)?;
         let item = table.raw_get(index)?;
         let Some(text) = call.to_string(&item)? else {
             let kind = type_name(&item);

@@ -122,13 +122,13 @@ fn no_command_follows_the_hosts_abort() {
 fn the_hosts_abort_raises_one_error_and_keeps_the_vm() {
     let mut sandbox = patient();
     assert_eq!(outcome(&mut sandbox, "redis.call('abort')", Version::Two), "limit: ABORT by the host");
-    let steps = sandbox.vm.as_ref().expect("it is kept").meter().steps();
-    assert!(steps < 4_000, "{steps}");
+    let units = sandbox.vm.as_ref().expect("it is kept").meter().units();
+    assert!(units < 4_000, "{units}");
     assert_eq!(outcome(&mut sandbox, "return redis.call('ping')", Version::Two), "+PONG");
 }
 
 #[test]
-fn a_script_stops_at_the_same_step_in_a_new_and_in_a_used_sandbox() {
+fn a_script_stops_at_the_same_point_in_a_new_and_in_a_used_sandbox() {
     let script = Script::new("local s = ('x'):rep(1000) while true do redis.call('echo', s) end".into());
     let mut sandbox = patient();
     let counts = ["", "for _ = 1, 12345 do end"].map(|earlier| {
@@ -154,7 +154,7 @@ fn a_run_with_a_page_miss_ends_early_only_if_it_calls_no_more_commands() {
     assert_eq!(run(busy, true), Ok(Reply::Integer(1)));
 
     run("redis.call('ping')", true).unwrap();
-    assert_eq!(run(spin, false), Ok(Reply::Integer(1)), "the next run has all its steps");
+    assert_eq!(run(spin, false), Ok(Reply::Integer(1)), "the next run has all its units");
 }
 
 #[test]

@@ -44,7 +44,7 @@ impl Check {
             misfits(&databases),
             commands.as_ref().map(command_lines).unwrap_or_default(),
             conclusion(verdict),
-            next_steps(verdict),
+            what_to_do_next(verdict),
         ];
         let paragraphs = paragraphs.iter().filter(|lines| !lines.is_empty()).map(|lines| lines.join("\n"));
         Vec::from_iter(paragraphs).join("\n\n")
@@ -122,7 +122,7 @@ fn conclusion(verdict: &Verdict) -> Vec<String> {
     if lines.is_empty() { vec!["This Redis fits.".into()] } else { lines }
 }
 
-fn next_steps(verdict: &Verdict) -> Vec<String> {
+fn what_to_do_next(verdict: &Verdict) -> Vec<String> {
     let mode = verdict.redis_db0.filter(|_| !verdict.is_quorum(0));
     let mode = mode.map(|mode| format!(" with --redis-db0 {mode}")).unwrap_or_default();
     let title = match (verdict.fits(), verdict.next.is_empty()) {

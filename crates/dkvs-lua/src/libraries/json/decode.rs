@@ -3,7 +3,7 @@
 use mlua::Value;
 
 use super::check_one_argument;
-use crate::meter::VALUE_STEPS;
+use crate::meter::VALUE_UNITS;
 use crate::native::{Call, Failure, Outcome, until_nul};
 use crate::settings::{JSON_DEPTH_MAX, JsonSettings};
 
@@ -60,7 +60,7 @@ impl Decoder<'_> {
         if depth > JSON_DEPTH_MAX {
             return Err(self.call.meter.refuse(format_args!("{JSON_DEPTH_MAX} nested tables")).into());
         }
-        self.call.meter.charge(4 * VALUE_STEPS)?;
+        self.call.meter.charge(4 * VALUE_UNITS)?;
         let table = self.call.lua.create_table()?;
         let mut token = self.token()?;
         let mut index = 0;
@@ -93,7 +93,7 @@ impl Decoder<'_> {
     }
 
     fn token(&mut self) -> Outcome<Token> {
-        self.call.meter.charge(VALUE_STEPS)?;
+        self.call.meter.charge(VALUE_UNITS)?;
         self.at += self.text[self.at..].iter().take_while(|byte| b" \t\n\r".contains(byte)).count();
         self.token_at = self.at;
         let rest = &self.text[self.at..];
@@ -115,7 +115,7 @@ impl Decoder<'_> {
     fn number(&self, text: &[u8]) -> Outcome<(usize, Token)> {
         let is_allowed = self.settings.decodes_invalid_numbers || !is_invalid_number(text);
         let digits = &text[..if is_allowed { number_len(text) } else { 0 }];
-        self.call.meter.charge(VALUE_STEPS + digits.len())?;
+        self.call.meter.charge(VALUE_UNITS + digits.len())?;
         let number = match str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()) {
             Some(number) => Some(number),
             // Lua reads hexadecimal numbers, which Rust does not.

@@ -4,7 +4,7 @@ use mlua::{Table, Value};
 
 use super::check_one_argument;
 use crate::libraries::table::indexes;
-use crate::meter::{Buffer, VALUE_STEPS};
+use crate::meter::{Buffer, VALUE_UNITS};
 use crate::native::{Call, Failure, Outcome, type_name};
 use crate::number;
 use crate::settings::{InvalidNumbers, JSON_DEPTH_MAX, JsonSettings};
@@ -25,7 +25,7 @@ pub(super) fn encode(call: &Call<'_>) -> Outcome {
 
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: i64) -> Outcome<()> {
-        self.call.meter.charge(2 * VALUE_STEPS)?;
+        self.call.meter.charge(2 * VALUE_UNITS)?;
         if let Value::String(text) = value {
             self.string(&text.as_bytes())
         } else if let Value::Table(table) = value {
@@ -48,7 +48,7 @@ impl Encoder<'_> {
         if depth > JSON_DEPTH_MAX {
             return Err(self.call.meter.refuse(format_args!("{JSON_DEPTH_MAX} nested tables")).into());
         }
-        self.call.meter.charge(4 * VALUE_STEPS)?;
+        self.call.meter.charge(4 * VALUE_UNITS)?;
         let Some(len) = self.array_len(table)? else { return self.object(table, depth) };
         for index in 1..=len {
             self.put(if index == 1 { "[" } else { "," })?;
@@ -92,7 +92,7 @@ impl Encoder<'_> {
     }
 
     fn number(&mut self, number: f64) -> Outcome<()> {
-        self.call.meter.charge(number::TEXT_STEPS)?;
+        self.call.meter.charge(number::TEXT_UNITS)?;
         match (number.is_finite(), self.settings.invalid_numbers) {
             (false, InvalidNumbers::Refuse) => Err(refusal("number", "must not be NaN or Inf")),
             (false, InvalidNumbers::Null) => self.put("null"),
