@@ -25,10 +25,10 @@ pub(crate) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// The limit of Lua's heap, including garbage that is not collected yet.
 pub(crate) const MEMORY_BYTES_MAX: usize = 64 << 20;
 const LONG_MEMORY_BYTES_MAX: usize = 1 << 30;
-/// A long step gets one more *allowance*, the usual units and CPU time, for each this many bytes of data. An allowance
-/// is enough to sort or decode that data.
+/// The bytes of data that earn a long step one more *allowance*: the usual units and CPU time. An allowance is enough
+/// to sort or decode that data.
 pub const DATA_LEN_PER_ALLOWANCE: usize = 64 << 10;
-/// A long step's memory limit grows by [`MEMORY_BYTES_MAX`] for each this many allowances.
+/// The allowances that raise a long step's memory limit by [`MEMORY_BYTES_MAX`].
 const ALLOWANCES_PER_MEMORY: usize = 16;
 
 /// VM instructions between two clock reads. The number is small because any single instruction may be slow.
