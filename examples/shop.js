@@ -9,31 +9,29 @@ const { DKVS_CREDENTIAL: password, DKVS_CA: authority } = process.env;
 const tls = authority ? { ca: readFileSync(authority) } : undefined;
 
 // Every server is also a sentinel, so the client moves to another one when its own fails.
-const connect = (db) => new Redis({
-  name: 'mymaster', sentinels, db, password, sentinelPassword: password,
+// Database 16 is a bundle: it has most commands of Redis, and each is atomic.
+const client = new Redis({
+  name: 'mymaster', sentinels, db: 16, password, sentinelPassword: password,
   tls, sentinelTLS: tls, enableTLSForSentinelMode: Boolean(tls),
   connectTimeout: 2000, socketTimeout: 2000, sentinelCommandTimeout: 2000,
 });
 
 const UNLOCK = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end";
 
-async function main(cache, registers) {
-  // Database 0 has quorum keys, which suit sessions and caches.
-  await cache.set('session:42', 'alice', 'EX', 1800);
-  console.log('session:', await cache.get('session:42'));
+async function main() {
+  await client.set('session:42', 'alice', 'EX', 1800);
+  console.log('session:', await client.get('session:42'));
 
-  // Databases 1 to 15 have registers, so they can count and lock.
-  console.log('orders:', await registers.incr('orders'));
+  console.log('orders:', await client.incr('orders'));
 
   // The lock expires if its holder dies. The token keeps a late holder from freeing the lock of the next one.
   const token = randomUUID();
-  if (await registers.set('lock:invoices', token, 'EX', 30, 'NX')) {
+  if (await client.set('lock:invoices', token, 'EX', 30, 'NX')) {
     console.log('lock: taken');
-    await registers.eval(UNLOCK, 1, 'lock:invoices', token);
+    await client.eval(UNLOCK, 1, 'lock:invoices', token);
   } else {
     console.log('lock: busy');
   }
 }
 
-const clients = [connect(0), connect(1)];
-main(...clients).finally(() => clients.forEach((client) => client.disconnect()));
+main().finally(() => client.disconnect());

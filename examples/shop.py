@@ -14,16 +14,14 @@ if authority := os.environ.get("DKVS_CA"):
 
 # Every server is also a sentinel, so the client moves to another one when its own fails.
 sentinel = redis.Sentinel(servers, sentinel_kwargs=options, decode_responses=True, **options)
-cache: redis.Redis = sentinel.master_for("mymaster", db=0)
-atomic: redis.Redis = sentinel.master_for("mymaster", db=1)
+# Database 16 is a bundle: it has most commands of Redis, and each is atomic.
+client: redis.Redis = sentinel.master_for("mymaster", db=16)
 
-# Database 0 has quorum keys, which suit sessions and caches.
-cache.set("session:42", "alice", ex=1800)
-print("session:", cache.get("session:42"))
+client.set("session:42", "alice", ex=1800)
+print("session:", client.get("session:42"))
 
-# Databases 1 to 15 have registers, so they can count and lock.
-print("orders:", atomic.incr("orders"))
+print("orders:", client.incr("orders"))
 
 # The lock expires if its holder dies.
-with atomic.lock("lock:invoices", timeout=30, blocking_timeout=5):
+with client.lock("lock:invoices", timeout=30, blocking_timeout=5):
     print("lock: taken")
