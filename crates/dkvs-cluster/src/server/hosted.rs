@@ -89,8 +89,9 @@ impl<S: Socket, T: Store> Hosted<S, T> {
         Ok(Self { work, local_addr, local, metrics })
     }
 
-    /// Returns when a lone server takes commands on registers. On a new or copied store it first waits for a cluster
-    /// that may know it, which takes longer than a client's default timeout. Call this before clients are invited.
+    /// Waits until a lone server accepts commands on registers. On a new or copied store it first waits for a cluster
+    /// that may claim it as a member, which takes longer than a client's default timeout. Call this before admitting
+    /// clients.
     pub async fn settle_alone(&self) {
         self.with(|server| async move { server.settle_alone().await }).await;
     }
@@ -101,7 +102,7 @@ impl<S: Socket, T: Store> Hosted<S, T> {
         self.local_addr
     }
 
-    /// The way to the server for clients in this process.
+    /// The in-process connection to the server, for clients in the same process.
     #[must_use]
     pub fn local(&self) -> &LocalServer {
         &self.local

@@ -117,7 +117,7 @@ impl ServerCore {
         Ok(Self::run(net, parts, group_commit, start))
     }
 
-    /// Starts the tasks that serve requests. They hold them until rollback detection has opened the dispatcher.
+    /// Starts the tasks that serve requests. Requests are held until rollback detection has opened the dispatcher.
     fn run(
         net: dkvs_net::Server<DynSocket, CurrentDispatcher>,
         parts: Rc<ServerParts>,
@@ -203,7 +203,7 @@ impl ServerCore {
         Box::pin(async move {
             self.net.service().dispatcher().watches.close();
             self.drain(Instant::now() + grace).await;
-            // Group commit and the event loop go on, because the last puts still store their hints.
+            // Group commit and the event loop keep running, because the last puts still store their hints.
             self.tasks.view_follower.abort();
             self.tasks.health_monitor.abort();
             drop(self.background.take());
@@ -220,7 +220,7 @@ impl ServerCore {
     async fn drain(&self, deadline: Instant) {
         let notice = self.net.service().notice.left();
         self.net.finish(deadline).await;
-        // It runs from the last answer, which may be lost and asked for again.
+        // The notice period starts only after the last answer, because that answer may be lost and requested again.
         let notice = notice.min(deadline.saturating_duration_since(Instant::now()));
         if !notice.is_zero() {
             sleep(notice).await;

@@ -63,7 +63,8 @@ impl<S: Socket, T: Store> Server<S, T> {
         Ok(Self { core: starting.await?, types: PhantomData })
     }
 
-    /// Returns when a lone server has stopped waiting for a cluster that may know it, and takes commands on registers.
+    /// Waits until a lone server accepts commands on registers. It first waits for a cluster that may claim it as a
+    /// member.
     pub(crate) async fn settle_alone(&self) {
         self.core.settle_alone().await;
     }
@@ -74,7 +75,7 @@ impl<S: Socket, T: Store> Server<S, T> {
         self.core.local_addr()
     }
 
-    /// The way to this server for clients in this process.
+    /// The in-process connection to this server, for clients in the same process.
     #[must_use]
     pub fn local(&self) -> dkvs_net::LocalServer {
         self.core.local()

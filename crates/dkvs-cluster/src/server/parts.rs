@@ -42,11 +42,12 @@ use crate::shared::kind::is_known_on;
 use crate::shared::owners::Owners;
 use crate::shared::peers::Peers;
 
-/// Bounds of the timeout of a background call with records. No message may outlive `timeout_max` or a second.
+/// Bounds for the timeout of a background call that carries records. No message may outlive `timeout_max`, or one
+/// second if that is longer.
 pub(super) const CALL_MIN: Duration = Duration::from_secs(1);
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// The time between two notes of the lag of other datacenters.
+/// How often the lag of other datacenters is stored.
 const LAG_NOTE_PAUSE: Duration = Duration::from_secs(30);
 
 /// The background tasks of the current ring.
@@ -58,7 +59,7 @@ pub(super) struct Tasks(JoinSet<()>);
 
 impl Tasks {
     fn spawn(&mut self, task: impl Future<Output = ()> + 'static) {
-        // With a box, Tokio's code for tasks is compiled once for all of them.
+        // Boxing makes Tokio's task code compile once for all these tasks.
         self.0.spawn_local(task.boxed_local());
     }
 }
@@ -94,7 +95,8 @@ impl ServerParts {
             Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock, eviction))
         });
         let peers = Rc::new(peers);
-        // A disk that replaces a lost one knows nothing of the writes that the old one had yet to send across.
+        // A disk that replaces a lost one knows nothing of the writes that the old disk had yet to send to other
+        // datacenters.
         let knows_lags = !views.view().lost.contains(&views.name);
         let far = if knows_lags {
             peers.others().filter_map(|server| peers.far_datacenter(server)).collect()
@@ -177,7 +179,8 @@ impl ServerParts {
         tasks
     }
 
-    /// The tasks that keep this server's disk intact and free of garbage, and the clock by which registers expire.
+    /// Starts the tasks that keep this server's disk intact and free of garbage, and the clock by which registers
+    /// expire.
     fn start_disk_tasks(&self, dispatcher: &Dispatcher, gc_seed: u64, tasks: &mut Tasks) {
         let Self { config, replica, clock, views, scrubs, .. } = self;
         let owners = &dispatcher.owners;
@@ -217,7 +220,7 @@ impl ServerParts {
         tasks.spawn(scrub::run(replica.clone(), clock.clone(), rate, pause, scrubs.clone()));
     }
 
-    /// Membership, registers, failure detection and hinted handoff.
+    /// Starts the tasks for membership, registers, failure detection and hinted handoff.
     fn start_cluster_tasks(&self, dispatcher: &Dispatcher, tasks: &mut Tasks) {
         let owners = &dispatcher.owners;
         let peers = &owners.peers;
@@ -318,7 +321,7 @@ impl ServerParts {
                 return dispatcher.membership.leave(seat, ring.id());
             }
         };
-        // A check without witnesses, or with those of a view that is long gone, has proven nothing.
+        // The disk check must be repeated if it had no witnesses, or only those of a long outdated view.
         let entered = &dispatcher.membership.entered;
         let is_copy = entered.skips_a_change(&view, &self.views.name);
         if is_copy || entered.is_alone() {
@@ -366,7 +369,7 @@ fn exclude_older_copy(dispatcher: &Dispatcher, background: &Background) {
     dispatcher.membership.exclude(Exclusion::OlderCopy);
 }
 
-/// Stores the lags now and then, until dropped.
+/// Stores the lags of other datacenters periodically, until dropped.
 async fn note_lags(owners: Rc<Owners>, views: Rc<Views>) {
     loop {
         if let Err(error) =

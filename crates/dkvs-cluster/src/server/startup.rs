@@ -1,4 +1,4 @@
-//! The steps of a server's start, in the order in which [`super::life_cycle`] takes them.
+//! The checks and setup of a server's start, in the order in which [`super::life_cycle`] calls them.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ use crate::dispatch::Dispatcher;
 use crate::shared::exclusion::Exclusion;
 use crate::shared::peers::Peers;
 
-/// So many keys of the command line share a commit.
+/// How many initial keys from the command line share a commit.
 const INITIAL_KEYS_AT_ONCE: usize = 128;
 
 pub(super) fn invalid(reason: impl ToString) -> ReplicaError {
     ReplicaError::Refused(Refusal::Invalid(reason.to_string()))
 }
 
-/// The view of a disk that has stored none. It follows from the list of servers.
+/// The view for a disk that has no stored view. It is derived from the list of servers.
 pub(super) fn first_view(config: &ServerConfig) -> View {
     let listed = config.ring.servers();
     let view = View::first(Layout { copies: first_copies(config), servers: listed.clone() });
@@ -37,7 +37,7 @@ pub(super) fn first_view(config: &ServerConfig) -> View {
     View { protocol: features.0, ..view }
 }
 
-/// N, as far as the listed servers allow it.
+/// The configured N, capped at what the listed servers allow.
 fn first_copies(config: &ServerConfig) -> usize {
     config.quorum.n().min(Layout::new(config.ring.servers().clone()).copies_max())
 }
@@ -118,8 +118,8 @@ pub(super) fn ring_of(config: &ServerConfig, view: &View) -> Ring {
     }
 }
 
-/// The dispatcher for the stored view. A server that is no member of it gets one for its own list, which refuses all
-/// work and tells why.
+/// Builds the dispatcher for the stored view. A server that is not a member of that view gets a dispatcher for its own
+/// list of servers, which refuses all work with the reason.
 pub(super) fn first_dispatcher(
     parts: &ServerParts,
     ring: Ring,
@@ -144,7 +144,7 @@ pub(super) fn first_dispatcher(
     let lease_max = config.timeout_max.max(CALL_MIN);
     let peers = Peers::new(ring, me, endpoint, addresses, config.ping_interval, lease_max);
     if start == Start::New {
-        // Nobody has a count for a new disk.
+        // No peer has a GC count for a new disk, so there is nothing to confirm.
         peers.far.confirmed.set();
     }
     let dispatcher = parts.dispatcher(peers, None);

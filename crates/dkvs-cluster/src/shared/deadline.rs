@@ -1,8 +1,8 @@
 //! How long a server works on a client's request, and waits for other servers.
 //!
-//! A request names its timeout. A client that waits for progress goes on renewing the request's lease beyond that
-//! timeout, and the server then works *overtime*. A lease that is long from the start is no such sign: it only leaves
-//! time for the answer.
+//! A request names its timeout. A client that waits for progress keeps renewing the request's lease beyond that
+//! timeout, and the server then works *overtime*. A lease that is long from the start does not request overtime: it
+//! only leaves time for the answer.
 //!
 //! # Invariants
 //! - Overtime ends `timeout_max` after the request's arrival, so tombstone GC and membership changes keep their bounds.
@@ -21,19 +21,19 @@ const REPORT_MAX: Duration = Duration::from_millis(100);
 /// Clients round their timeouts down to milliseconds.
 const ROUNDING: Duration = Duration::from_millis(2);
 
-/// Overtime is granted in steps of this length. A client retransmits within one.
+/// Overtime is granted in increments of this length. A client retransmits at least once per increment.
 pub(crate) const OVERTIME_STEP: Duration = Duration::from_millis(250);
 
 const LEASE_POLL: Duration = Duration::from_millis(10);
 
-/// The time that a request has.
+/// The time limits of one request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
-    /// When it ends without overtime.
+    /// When the request ends without overtime.
     pub(crate) regular: Instant,
-    /// When its client gives up, unless that waits for progress.
+    /// When the client gives up, unless it waits for progress.
     asked: Instant,
-    /// The regular time, and the end of overtime.
+    /// The length of the regular time, and the latest end of overtime.
     extension: Extension,
 }
 
@@ -58,35 +58,38 @@ impl Deadline {
         self.extension.step
     }
 
-    /// An owner that is silent for this long gets no overtime. It was asked a little after the request had arrived.
+    /// An owner that is silent for this long gets no overtime. It is shorter than the regular time, because the owner
+    /// was called a little after the request arrived.
     pub(crate) fn silence_max(self) -> Duration {
         self.span() * 3 / 4
     }
 
-    /// Whether the client waits beyond its timeout. A busy one may be late with a renewal.
+    /// Whether the client is waiting beyond its timeout. A lapsed lease is tolerated for a while, because a busy client
+    /// may renew it late.
     fn is_awaited(self, lease: &Lease) -> bool {
         lease.until().is_some_and(|until| until > self.asked && Instant::now() < until + self.span())
     }
 
-    /// The end of the next step of overtime, if the request gets one.
+    /// The end of the next increment of overtime, if the request gets one.
     pub(crate) fn overtime(self, lease: &Lease) -> Option<Instant> {
         let step = self.next_step()?;
         if self.is_awaited(lease) { Some(step) } else { None }
     }
 
-    /// One more step if a timer has fired long after it was `due`. This process has stood still then, and has heard
-    /// neither the client nor the owners.
+    /// Grants one more increment if a timer has fired long after it was `due`. That means that this process was paused,
+    /// and could receive nothing from the client or the owners.
     pub(crate) fn after_pause(self, due: Instant) -> Option<Instant> {
         let step = self.next_step()?;
         if due.elapsed() > REPORT_MAX { Some(step) } else { None }
     }
 
-    /// When to look again after a timer that was `due`. `None` if the time is up.
+    /// The new deadline after a timer that was `due` has fired. `None` if the time is up.
     pub(crate) fn renewed(self, lease: &Lease, due: Instant) -> Option<Instant> {
         self.overtime(lease).or_else(|| self.after_pause(due))
     }
 
-    /// For a call that begins now. It may outlast the request, whose own timer ends it then.
+    /// The deadline for a call that begins now. The call may outlast the request, in which case the request's own timer
+    /// ends it.
     pub(crate) fn of_call(self, lease: &Lease) -> CallDeadline {
         let at = if self.is_awaited(lease) {
             (Instant::now() + self.span() / 2).clamp(self.regular, self.extension.limit)

@@ -5,15 +5,16 @@ use dkvs_proto::message::Refusal;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Exclusion {
-    /// The view names another disk, and this one is empty. The server waits for it to replace the old one.
+    /// The view names another disk, and this one is empty. The server waits until a membership change replaces the old
+    /// disk with this one.
     EmptyDisk,
     /// The view names another disk, and this one has data.
     OtherDisk,
     /// The disk was rolled back, for example to a backup.
     OlderCopy,
-    /// Another cluster runs under the names of most servers of its ring, or claims this lone server's name.
+    /// Another cluster runs under the names of most servers of this ring, or claims this lone server's name.
     OtherCluster,
-    /// It has left the cluster.
+    /// The server has left the cluster.
     Left,
 }
 

@@ -1,4 +1,5 @@
-//! Decides when this server leads a round of tombstone GC, so that a delete takes as few messages in any cluster.
+//! Decides when this server leads a round of tombstone GC, so that the messages per delete do not grow with the
+//! cluster.
 //!
 //! A round calls every server, however few keys it has. So in a large cluster each leader has one *time slot* in a
 //! cycle, and waits until it has several keys for each server. A few tombstones take little space, and can wait.
@@ -17,10 +18,10 @@ const KEYS_PER_SERVER: usize = 8;
 /// The keys of a batch in a small cluster.
 const BATCH_KEYS_MIN: usize = 2_048;
 
-/// The same if a path between servers may be narrow.
+/// The keys of a batch if some peer is distant, because the path to it may have little bandwidth.
 const DISTANT_BATCH_KEYS_MIN: usize = 512;
 
-/// Steps that are under way at once. Each has a copy of its batch's keys.
+/// The most concurrent calls in one phase. Each holds a copy of its batch's keys.
 pub(crate) const CALLS_AT_ONCE: usize = 32;
 
 /// One leader's schedule, for one kind of record.
@@ -28,12 +29,12 @@ pub(crate) const CALLS_AT_ONCE: usize = 32;
 pub(crate) struct GcSchedule {
     /// The number of the next interval in its cycle.
     interval: u32,
-    /// The time slots that have to pass before a round may have few keys. The first round need not wait.
+    /// The number of time slots that must pass before a round with few keys is allowed. The first round need not wait.
     slots_to_wait: u32,
 }
 
 impl GcSchedule {
-    /// Call it once in each interval. Returns whether it is this server's time slot.
+    /// Advances the schedule; call it once per interval. Returns whether this interval is this server's time slot.
     pub(crate) fn next_interval(&mut self, peers: &Peers) -> bool {
         let has_time_slot = peers.has_time_slot(self.interval);
         self.interval = (self.interval + 1) % peers.intervals_per_cycle();
@@ -52,7 +53,7 @@ impl GcSchedule {
     }
 }
 
-/// The keys that share the messages of each step.
+/// The number of keys in a batch, which share the messages of each phase.
 pub(crate) fn batch_keys(peers: &Peers) -> usize {
     let has_distant = peers.others().any(|server| peers.is_distant(server));
     full_round(peers).max(if has_distant { DISTANT_BATCH_KEYS_MIN } else { BATCH_KEYS_MIN })

@@ -1,4 +1,5 @@
-//! The kinds of records, as the tasks between servers see them. `replica/kind/` has their side on the disk.
+//! How the two kinds of records, quorum keys and registers, differ for the tasks that run between servers.
+//! `replica/kind/` has the differences on disk.
 //!
 //! Anti-entropy, membership changes and the status loop over [`RecordKind::ALL`]. State is kept in a `PerKind`.
 
@@ -13,7 +14,7 @@ pub(crate) enum Repair {
     /// Each server merges the other's copy into its own.
     Merge,
     /// The proposer writes the state to all owners, under a new ballot. A plain copy could put a state that was never
-    /// decided on a majority, so a run copies only those that are known to be.
+    /// decided on a majority, so bulk transfers copy only states that are known to be decided.
     Repropose,
 }
 
@@ -25,7 +26,7 @@ pub(crate) fn is_known_on(kind: RecordKind, ring: &Ring) -> bool {
     }
 }
 
-/// Whether this server's copies count. Its registers do not while it has no vote.
+/// Whether this server's copies of a kind may be used. Its registers may not while it does not vote.
 pub(crate) fn is_trusted_in(kind: RecordKind, replica: &Replica) -> bool {
     match kind {
         RecordKind::QuorumKey => true,
@@ -33,7 +34,7 @@ pub(crate) fn is_trusted_in(kind: RecordKind, replica: &Replica) -> bool {
     }
 }
 
-/// The message for one step of a comparison of this kind's Merkle trees.
+/// Wraps one request of a Merkle tree comparison in the message for this kind.
 pub(crate) fn comparison(kind: RecordKind, compare: Compare) -> Ask {
     match kind {
         RecordKind::QuorumKey => Ask::Repair(compare),

@@ -1,4 +1,4 @@
-//! Durations as whole milliseconds, for messages and wall-clock times. One that does not fit becomes the maximum.
+//! Converts durations to whole milliseconds, for messages and wall-clock times. The conversions saturate.
 
 use std::time::Duration;
 

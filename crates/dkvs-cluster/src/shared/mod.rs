@@ -1,4 +1,4 @@
-//! What requests, background tasks and membership stand on. It uses none of them.
+//! The building blocks that requests, background tasks and membership share. This folder depends on none of them.
 //!
 //! | module | job |
 //! |---|---|

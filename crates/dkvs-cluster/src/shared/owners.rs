@@ -59,12 +59,12 @@ pub(crate) struct Relayed {
 pub(crate) enum FetchedRecord {
     /// The record; empty if the server does not know the key.
     Whole(Record),
-    /// The record was corrupt. This holds only the writes since then.
+    /// The record was corrupt, so this copy holds only the writes since then.
     Incomplete(Record),
 }
 
 impl Owners {
-    /// A server's largest collections and bundles. It is asked as by a client, which all releases answer.
+    /// Fetches a server's largest collections and bundles. Uses a client request, because all releases answer that.
     pub(crate) async fn largest_collections(&self, server: ServerIndex) -> Option<Vec<CollectionSize>> {
         if server == self.peers.me {
             return self.replica.largest_collections(LARGEST_MAX).await.ok();
@@ -122,7 +122,7 @@ impl Owners {
         merged(self.peers.ask(server, ask, deadline).await?)
     }
 
-    /// Has a remote server merge a run. Before protocol 18 it takes that as any batch.
+    /// Sends a sorted run for a remote server to merge. Before protocol 18 it is sent as an ordinary batch.
     pub(crate) async fn send_run(
         &self,
         server: ServerIndex,
@@ -155,7 +155,8 @@ impl Owners {
         }
     }
 
-    /// Has a remote server merge records that it has missed, at the speed of the path. A far one relays them.
+    /// Sends a remote server records that it has missed, paced to the speed of the network path. A server in another
+    /// datacenter also relays them.
     pub(crate) async fn deliver(
         &self,
         to: ServerIndex,
@@ -174,13 +175,13 @@ impl Owners {
         self.peers.transfer(transfer, call).await
     }
 
-    /// The options for hints and anti-entropy.
+    /// The write options for hinted handoff and anti-entropy.
     pub(crate) fn catch_up(&self) -> WriteOptions {
         let cause = if self.peers.ring.has_datacenters() { Cause::CatchUp } else { Cause::Background };
         WriteOptions { cause, ..WriteOptions::BACKGROUND }
     }
 
-    /// Sorts records by the other servers of this datacenter that hold their keys.
+    /// Groups records by the other servers of this datacenter that hold their keys.
     pub(crate) fn near_shares(&self, entries: &[Entry], copies: u16) -> BTreeMap<ServerIndex, Vec<Entry>> {
         let peers = &self.peers;
         let mut shares = BTreeMap::<_, Vec<_>>::new();
@@ -194,12 +195,14 @@ impl Owners {
         shares
     }
 
-    /// Counts a write that is on its way to a server in the lag of that datacenter.
+    /// Counts a write towards the lag of the datacenter of `to`, until the result is dropped. `None` if `to` is in this
+    /// datacenter.
     pub(crate) fn crossing(&self, to: ServerIndex, since: Instant) -> Option<Crossing> {
         self.lags.begin(self.peers.far_datacenter(to)?, since)
     }
 
-    /// Empty while the server serves nobody: its disk may not be the one that has taken the writes.
+    /// The lag of each other datacenter. Empty while this server serves no requests, because its disk may not be the
+    /// one that accepted the writes.
     pub(crate) fn lag(&self) -> Vec<LagReport> {
         if self.peers.exclusion.get().is_some() || self.peers.far.views_awaited_since.get().is_some() {
             return Vec::new();
@@ -377,7 +380,7 @@ impl Owners {
         if self.replica.load_now(entries.iter().map(|entry| &entry.key)) {
             return merge_loaded(entries);
         }
-        // Each is merged as soon as it is loaded, because the next load may evict it.
+        // Each record is merged as soon as its key is loaded, because the next load may evict it.
         let mut merges = stream::iter(entries)
             .map(|entry| async move {
                 self.replica.load(&entry.key).await?;
@@ -391,8 +394,8 @@ impl Owners {
         Ok(merged)
     }
 
-    /// The copies to store with a record. If its sender has `asked` for none and this server is no owner, it infers
-    /// them.
+    /// The number of copies to store with a record. If the sender has `asked` for none and this server is not an owner,
+    /// the number is inferred from the ring.
     fn copies_here(&self, key: &[u8], asked: u16) -> u16 {
         let Peers { ring, me, .. } = &*self.peers;
         if asked > 0 || ring.owns_partition(*me, || self.replica.partition_of(key)) {

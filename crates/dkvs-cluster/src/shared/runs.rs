@@ -1,4 +1,5 @@
-//! What the coordinator and the proposer of a run share: they divide its keys among the owners, and wait for all.
+//! Helpers for *runs*, the bulk writes of the coordinator and the proposer. Both divide a run's keys among the owners,
+//! and wait for all of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,10 +10,10 @@ use tokio::time::Instant;
 
 use super::deadline::CallDeadline;
 
-/// A run waits for each owner that seems up. So one that has just stopped must not hold it up for longer than this.
+/// A run waits for every owner that seems up. This limits the delay that an owner causes if it has just stopped.
 const SILENCE_MAX: Duration = Duration::from_millis(500);
 
-/// A busy owner gets up to `call_max` for its part of a run, while it shows signs of life.
+/// The deadline for an owner's part of a run. A busy owner gets up to `call_max`, as long as it shows signs of life.
 pub(crate) fn call_deadline(call_max: Duration) -> CallDeadline {
     let now = Instant::now();
     CallDeadline {
@@ -21,7 +22,8 @@ pub(crate) fn call_deadline(call_max: Duration) -> CallDeadline {
     }
 }
 
-/// Takes the owners of each key. Returns the indices of the keys that each server other than `me` owns.
+/// Groups a run's keys by owner. Given the owners of each key, returns the indices of the keys that each server other
+/// than `me` owns.
 pub(crate) fn shares<'a>(
     owners: impl Iterator<Item = &'a [ServerIndex]>,
     me: ServerIndex,

@@ -1,6 +1,7 @@
-//! The acceptor's messages: votes for proposers, states for direct reads, and the steps of tombstone GC.
+//! The acceptor's side of registers: votes for proposers, serves direct reads, and runs the phases of tombstone GC.
 //!
-//! A request whose registers are cached runs within its tick. Each answer waits for the commit of what it tells.
+//! A request whose registers are cached runs within its tick. Each answer is sent only after the state that it reports
+//! is committed.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,24 +27,24 @@ use super::{CALL_MAX, Registers, check_name};
 /// Concurrent loads of one request. They reach the disk as one group.
 const LOADS_AT_ONCE: usize = 32;
 
-/// An answer takes no more states beyond this many bytes. Their proposer asks again.
+/// The most bytes of states in one answer. The proposer asks again for the remaining ones.
 const STATES_LEN_MAX: usize = 4 << 20;
 
-/// Most bytes of pages for a read on a thread of the store, while others in its message wait for it.
+/// The most bytes of pages that one read may use on a store thread while other reads in its message wait for it.
 const SHARED_READ_LEN_MAX: usize = 48 << 10;
 
 type Answered<A> = Result<A, Refusal>;
 
 /// A direct read that needs a thread of the store.
 pub(crate) struct SlowRead {
-    /// The answer, without its reply.
+    /// The answer so far, which still lacks the command's reply.
     held: Held,
     command: Command,
     slot: Slot,
 }
 
 impl Registers {
-    /// Answers a proposer.
+    /// Votes on each of a proposer's requests, and answers once the votes are committed.
     pub(crate) fn vote_all(
         self: &Rc<Self>,
         count: VoteCount,
@@ -53,7 +54,7 @@ impl Registers {
         let replica = &self.owners.replica;
         replica.hear_counter(count);
         if replica.voting() == Voting::Checking && !self.is_check_stuck() {
-            // It will vote in a moment, so the proposer asks again.
+            // The disk check ends in a moment, and `Overloaded` makes the proposer ask again.
             return answer(Err(Refusal::Overloaded));
         }
         if let Err(refusal) = replica.check_voting() {
@@ -110,7 +111,8 @@ impl Registers {
                 }
                 Phase::Accept(state) => accept(None, state, None),
                 Phase::AcceptFor(purpose, state) => accept(Some(*purpose), state, None),
-                // A majority does not wait for the slowest disk, whose commits would grow until it counts as hung.
+                // A majority does not wait for the slowest disk. Without this refusal, that disk's commits would grow
+                // until it is reported as hung.
                 Phase::AcceptPages(..) if replica.lags_on_pages() => Err(Voted::Refused(Refusal::Overloaded)),
                 Phase::AcceptPages(purpose, state, delta) => accept(*purpose, state, Some(delta)),
             }
@@ -167,7 +169,7 @@ impl Registers {
             }
             len.set(0);
         }
-        // The client asks again for a read that needs more, in a message of its own.
+        // A read that needs more pages is left out, and the client repeats it in a message of its own.
         let pages_len_max = if names.len() > 1 { SHARED_READ_LEN_MAX } else { usize::MAX };
         self.spawn(async move {
             let show = async |name: &Bytes| {
@@ -184,8 +186,8 @@ impl Registers {
         });
     }
 
-    /// The synced state of a cached register. `None` if only the proposer can tell: it is corrupt or may have expired,
-    /// or this server does not know the time yet.
+    /// Reads the synced state of a cached register. Returns `None` if only the proposer can answer: the state is
+    /// corrupt or may have expired, or this server does not know the cluster's time yet.
     pub(crate) fn show(
         &self,
         name: &[u8],
@@ -246,7 +248,7 @@ impl Registers {
             last_commit.update(|last| commit.max(last));
             Ok(())
         };
-        // The leader does not wait for long.
+        // The server that leads the GC round times out soon, so the work must not be throttled for long.
         let pacing = Pacing::KeepUp(Some(Instant::now() + CALL_MAX / 4));
         replica
             .visit_run(RecordKind::Register, names, pacing, &remove)
@@ -274,7 +276,7 @@ impl Registers {
     }
 }
 
-/// Whether an answer with `len` bytes so far takes one more. It always takes the first.
+/// Adds a state to the running length `len` of an answer, and returns whether it fits. The first state always fits.
 fn fits(held: Option<&Held>, len: &Cell<usize>, len_max: usize) -> bool {
     let before = len.replace(len.get() + held.map_or(1, Held::len_max));
     before == 0 || len.get() <= len_max

@@ -22,7 +22,7 @@ use super::pages::INLINE_LEN_MAX;
 use super::queue::{Change, Job, QueuedCommand};
 use crate::shared::millis::ms;
 
-/// Once the replies of a batch have this many bytes, its further reads wait for the next.
+/// Once the replies of a batch have this many bytes, its remaining reads end as `Late`, to be sent again.
 const REPLIES_LEN_MAX: usize = 64 << 20;
 
 /// The result of a batch. It has an entry for each command.
@@ -42,12 +42,12 @@ pub(super) struct AppliedBatch {
 
 struct AppliedCommand {
     outcome: Outcome,
-    /// Whether the state lists the command.
+    /// Whether the state's list of applied commands includes this one.
     is_listed: bool,
 }
 
 impl Registers {
-    /// Runs the commands at once. `None` if they need the disk, or are much work.
+    /// Runs the commands on the event loop. Returns `None` if they need the disk, or are too much work for it.
     pub(super) fn apply_now(
         &self,
         name: &[u8],
@@ -59,7 +59,7 @@ impl Registers {
         let may_have_pages = collection_len(&proposal.state).is_some()
             || commands.iter().any(|command| may_make_pages(&command.job));
         let reads_bits = commands.iter().any(|command| matches!(command.job, Job::Read(Command::Bits(_))));
-        // Only a runner counts work. The other commands on strings do no more than copy them.
+        // A runner is needed for pages, and to meter work. The remaining commands only copy strings, so they need none.
         if !(may_have_pages || reads_bits) || !self.has_pages() {
             return Some(AppliedBatch::of(jobs, proposal, clock, None));
         }
@@ -73,7 +73,7 @@ impl Registers {
         })
     }
 
-    /// Runs them on a thread of the store, and repairs the pages that they cannot read.
+    /// Runs the commands on a thread of the store, and repairs the pages that they cannot read.
     pub(super) async fn apply_slowly(
         &self,
         name: &Bytes,
@@ -113,7 +113,8 @@ impl Registers {
             replica.load_register(name).await.map_err(ReplicaError::refusal)?;
             if !read.is_complete {
                 if root.is_some_and(|root| !replica.has_tree(name, root)) {
-                    // A rival has replaced the tree while this waited for a permit, so its pages are swept, not lost.
+                    // A rival proposer replaced the tree while this batch waited for a permit. So the missing pages
+                    // were swept, and are not lost.
                     return Err(Refusal::Overloaded);
                 }
                 if read.unreadable == repaired || !self.repair_pages(name, read.unreadable.clone()).await {
@@ -122,7 +123,8 @@ impl Registers {
                 repaired = read.unreadable;
                 continue;
             }
-            // No change may begin after its lease.
+            // A change must not start after its lease has ended. If a lease ended during the run, run again without
+            // that change.
             if in_time() == in_time_before {
                 return self.check().map(|()| AppliedBatch { _permit: permit, ..read.result });
             }
@@ -144,7 +146,8 @@ impl Registers {
 }
 
 impl AppliedBatch {
-    /// A job is `None` if it is late. Without a runner, no value has or gets pages.
+    /// Applies the jobs to a proposal. A job is `None` if its lease has ended. Pass no runner only if no value has or
+    /// gets pages.
     fn of<'a>(
         jobs: impl Iterator<Item = Option<&'a Job>> + Clone,
         mut proposal: Proposal,
@@ -166,7 +169,8 @@ impl AppliedBatch {
         let delta =
             runner.zip(proposal.state.value.as_mut()).and_then(|(runner, value)| runner.finish(value));
         let has_reproposal = jobs.clone().any(|job| matches!(job, Some(Job::Repropose)));
-        // The purpose decides whether a nearly full disk takes the state. Removing elements must work there.
+        // The purpose decides whether a nearly full disk accepts the state. Removing elements must still work on such a
+        // disk.
         let purpose = if entries.iter().any(|entry| entry.is_listed) {
             let listed = jobs.zip(&entries).filter(|(_, entry)| entry.is_listed).filter_map(|(job, _)| job);
             collection_len(&proposal.state).and_then(|len| purpose_of_changes(listed, Some(len) < len_before))
@@ -175,7 +179,8 @@ impl AppliedBatch {
         } else if has_reproposal
             || collection_len(&proposal.state).is_some() && jobs.flatten().any(is_of_worker)
         {
-            // A worker repeats its commit until it knows the outcome, which a minority may hold.
+            // A queue worker repeats its commit until it knows the outcome. A minority may hold that commit, so a
+            // nearly full disk must still accept the state.
             Some(Purpose::Background)
         } else {
             None
@@ -191,8 +196,8 @@ impl AppliedBatch {
         }
     }
 
-    /// Marks the commands that are in the state, once that was proposed. They may take effect from now on, so another
-    /// attempt treats them as repeated.
+    /// Marks the commands in the state as proposed. They may take effect from now on, so another attempt treats them as
+    /// repeated.
     pub(super) fn mark_proposed(&self, commands: &mut [QueuedCommand]) {
         for (command, entry) in commands.iter_mut().zip(&self.entries) {
             if let Job::Change(change) = &mut command.job
@@ -209,7 +214,8 @@ impl AppliedBatch {
     }
 }
 
-/// The purpose of changes that leave a collection. Its size tells the effect of those whose client has not.
+/// The purpose of changes whose result is a collection. If a client has not declared a change's effect, it is inferred
+/// from whether the collection has shrunk.
 fn purpose_of_changes<'a>(changes: impl Iterator<Item = &'a Job>, has_shrunk: bool) -> Option<Purpose> {
     let by_size = if has_shrunk { Effect::Removal } else { Effect::Put };
     purpose_of(changes.map(|job| told_effect(job).unwrap_or(by_size)).max()?)
@@ -232,7 +238,7 @@ fn is_of_worker(job: &Job) -> bool {
     told_effect(job).is_some_and(|effect| effect != Effect::Put)
 }
 
-/// A string with pages counts as a collection here.
+/// The size of the state's collection, if it is one. A string with pages counts as a collection here.
 fn collection_len(state: &State) -> Option<usize> {
     state.value.as_ref().filter(|value| value.kind != Kind::STRING).map(Descriptor::flat_len_of)
 }
@@ -259,7 +265,7 @@ fn apply(
         None => Outcome::Late,
         Some(Job::Read(command)) => Outcome::Done { version: *version, reply: read(command) },
         Some(Job::Reserve(_, fetch)) => Outcome::Reserved { version: *version, reply: read(fetch), now },
-        // Its client sends it again at once.
+        // The runner is full, so the change is not applied. On `Late` its client sends it again at once.
         Some(Job::Change(_)) if runner.is_some_and(Runner::is_full) => Outcome::Late,
         Some(Job::Change(change)) => {
             let timekeeper = if change.has_own_time { timekeeper } else { NO_TIMEKEEPER };
@@ -273,7 +279,8 @@ fn apply(
                 is_crowded_out = runner.is_some_and(Runner::is_crowded_out);
                 ran
             };
-            // A change that is crowded out must leave no trace, but a repetition is listed even if it fails.
+            // A change that is crowded out of the batch must leave no trace. Keep a copy to roll back to, because a
+            // repeated change is listed even if it fails.
             let before = if change.stamp.is_repeated { Some(proposal.clone()) } else { None };
             match proposal.apply_timed_by(timekeeper, change.stamp, change.condition, run) {
                 _ if is_crowded_out => {

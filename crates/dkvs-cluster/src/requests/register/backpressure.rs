@@ -20,7 +20,8 @@ pub(super) const PROPOSAL_BYTES_MAX: usize = 4 << 20;
 /// States up to this length bypass the budget.
 pub(super) const SHORT_LEN: usize = 32 << 10;
 
-/// About how many bytes a proposal on this state will have. That of a large collection follows its commands.
+/// Estimates the bytes of a proposal on this state. For a large collection, the new pages are estimated from the data
+/// in the commands.
 pub(super) fn proposal_len(state: &Accepted, commands: &[QueuedCommand]) -> usize {
     let pages_len = state.descriptor().map_or(0, |_| commands.iter().map(QueuedCommand::carried_len).sum());
     state.bytes().len() + pages_len

@@ -5,8 +5,8 @@
 //!   B has answered ──────────┼──> ballot box ──> proposer
 //!   C has answered ──────────┘
 //! ```
-//! No vote needs a future or a channel of its own. Each phase has a new box, and only its proposer keeps that alive. So
-//! a late vote cannot count in another phase, and nobody is asked again once the phase has ended.
+//! No vote needs a future or a channel of its own. Each phase has a new box, and only its proposer keeps the box alive.
+//! So a late vote cannot count in another phase, and no request is retried once the phase has ended.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -19,14 +19,14 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::register::{Vote, Voted};
 use tokio::time::Instant;
 
-/// What the owners are asked in one phase, and the votes that the proposer has not taken yet.
+/// The request of one phase, and the votes that the proposer has not consumed yet.
 pub(super) struct BallotBox {
     pub(super) group: GroupId,
     pub(super) asked: Vote,
-    /// The attempt waits until then.
+    /// The deadline of the attempt.
     pub(super) deadline: Instant,
     votes: RefCell<VecDeque<(ServerIndex, Voted)>>,
-    /// A quorum takes at least this many more votes.
+    /// The minimum number of further votes that a quorum needs.
     missing: Cell<usize>,
     proposer: Cell<Option<Waker>>,
 }

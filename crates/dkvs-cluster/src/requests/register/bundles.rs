@@ -22,7 +22,7 @@ pub(super) struct BundleSize {
 }
 
 impl Registers {
-    /// The registers of each database, and the keys of each bundle.
+    /// Counts the registers of each database, and the keys of each bundle.
     pub(crate) async fn counts(&self) -> RegisterCounts {
         let mut counts = self.owners.replica.register_counts();
         for bundle in self.bundle_sizes().await {
@@ -58,7 +58,8 @@ impl Registers {
         self.owners.replica.bundle_descriptor(&name).await
     }
 
-    /// What the last pass of [eviction](crate::background::eviction) has left to the front ends.
+    /// The goal that the last pass of [eviction](crate::background::eviction) has set for a bundle, for the front ends
+    /// to reach.
     pub(crate) fn eviction_goal(&self, db: u8) -> Option<EvictionGoal> {
         self.eviction_goals.borrow().get(&db).copied()
     }
@@ -67,7 +68,7 @@ impl Registers {
         self.eviction_goals.replace(goals);
     }
 
-    /// Refuses a bundle while some server may be of a release that would take its pages for corrupt.
+    /// Refuses a bundle while some server may run a release that would treat its pages as corrupt.
     pub(super) fn check_bundle(&self, name: &[u8]) -> Result<(), Refusal> {
         if is_bundle(name) && !self.owners.peers.ring.features().speaks(BUNDLES_PROTOCOL) {
             return Err(Refusal::Invalid(format!(

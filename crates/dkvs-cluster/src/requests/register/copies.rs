@@ -2,14 +2,15 @@
 //!
 //! ```text
 //!   sender ──Holds: the digests of its run──> other owners of the old layout    which of them do you lack?
-//!   sender ──Copy: the states that a majority holds──> receiver                 it takes those above its fence
+//!   sender ──Copy: the states that a majority holds──> receiver                 it accepts those above its fence
 //! ```
-//! A state that a majority has accepted under one ballot is decided, so each later proposal builds on it. A copy of it
-//! can therefore show a read nothing that a proposal would miss. All other states are [proposed
+//! A state that a majority has accepted under one ballot is decided, so every later proposal builds on it. A read of a
+//! copy of that state therefore sees nothing that a proposal would miss. All other states are [proposed
 //! again](super::repropose).
 //!
-//! The receiver's fence stops a copy that arrives after its key's tombstone was collected. No tombstone is collected
-//! during a membership change, so the fence of a new server stays low while it is filled.
+//! The receiver's *fence*, the highest ballot of any tombstone that it has collected, rejects a copy that arrives after
+//! its key's tombstone was collected. No tombstone is collected during a membership change, so the fence of a new
+//! server stays low while it is filled.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -30,7 +31,8 @@ use super::{Registers, check_name};
 use crate::shared::peers::another_question;
 
 impl Registers {
-    /// Whether each register of this server's run, which begins `after` a storage key, is known to be decided.
+    /// Returns, for each register of this server's run, whether it is known to be decided. The run begins after the
+    /// storage key `after`.
     pub(crate) async fn find_decided(
         &self,
         after: &Bytes,
@@ -56,7 +58,8 @@ impl Registers {
         acceptors.iter().zip(holders).map(|(all, count)| is_majority(all, count)).collect()
     }
 
-    /// The indices of the registers that a server does not hold under the same ballot. `None` if it does not tell.
+    /// Asks a server which registers of a run it does not hold under the same ballot. Returns their indices, or `None`
+    /// if it does not answer.
     async fn ask_witness(
         &self,
         witness: ServerIndex,
@@ -74,7 +77,7 @@ impl Registers {
         Some(indices.into_iter().collect())
     }
 
-    /// Sends decided states. Returns the names of those that the receiver has not taken.
+    /// Sends decided states. Returns the names of the states that the receiver has not accepted.
     pub(crate) async fn send_copies(
         &self,
         receiver: ServerIndex,
@@ -120,7 +123,8 @@ impl Registers {
     }
 }
 
-/// Lost owners count among the copies. So fewer than that may be a quorum for proposals, but prove no decision.
+/// Whether `holders` servers are a majority of all copies, including those of lost owners. A smaller set may be a
+/// quorum for proposals, but does not prove a decision.
 fn is_majority(acceptors: &Acceptors, holders: usize) -> bool {
     2 * holders > acceptors.copies
 }

@@ -30,13 +30,14 @@ pub(crate) struct RegisterMetrics {
     unknown: AtomicU64,
     conflicts: AtomicU64,
     refused_rounds: AtomicU64,
-    /// The commands in the queue that changed last.
+    /// The length of the most recently changed command queue.
     pub(super) waiting: Gauge,
-    /// The bytes under way to the acceptor that was asked last.
+    /// The bytes in flight to the acceptor that was contacted most recently.
     pub(super) vote_bytes: Gauge,
-    /// The long states that are being proposed.
+    /// The budget for the bytes of long states that are being proposed.
     pub(super) proposal_bytes: Budget,
-    /// The large collections that are being pulled, and the pages that wait for them.
+    /// The budgets for large collections that are being pulled, and for the pages of proposals that wait for those
+    /// pulls.
     pub(super) catch_ups: Budget,
     pub(super) backlog_bytes: Budget,
     pulled_bytes: AtomicU64,

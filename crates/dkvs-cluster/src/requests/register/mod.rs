@@ -4,17 +4,17 @@
 //!   Propose ──> queue ──> proposer ──> votes ──> acceptor      here, and on the other owners
 //!   ReadRegisters ─────────────────────────────> acceptor
 //! ```
-//! - [`queue`] admits commands, and queues them by key. Those that wait together share a proposal. A
-//!   [`reservation`] holds them back for a transaction.
+//! - [`queue`] admits commands, and queues them by key. Commands that wait together share a proposal. A [`reservation`]
+//!   holds them back for a transaction.
 //! - [`proposer`] drives the two phases, [`apply`] runs the commands, and [`votes`] sends the phases in batches.
 //!   The answers to a phase collect in its [`ballot_box`].
 //! - [`backpressure`] paces long states, and [`overtime`] lets commands wait for slow owners.
 //! - [`acceptor`] answers proposers and direct reads.
-//! - [`repropose`] has a state accepted again. [`crate::background::anti_entropy`] and [`sweep`] repair with that.
-//!   [`copies`] sends decided states in bulk instead.
+//! - [`repropose`] writes a state again under a new ballot, which is how [`crate::background::anti_entropy`] and
+//!   [`sweep`] repair registers. [`copies`] sends decided states in bulk instead.
 //! - [`runs`] decides changes of many registers together.
 //! - [`sweep`] expires values, collects tombstones and repairs corruption. [`evict`] deletes for eviction.
-//! - [`pages`] moves and collects the pages of large collections. [`bundles`] are such trees too.
+//! - [`pages`] transfers and garbage-collects the pages of large collections. [`bundles`] are trees of pages too.
 //! - [`rollback`] keeps a disk that has lost votes from casting more.
 //!
 //! A [`Registers`] belongs to one ring. A new view ends its rounds and its commands, and clients repeat those.
@@ -110,17 +110,17 @@ pub(crate) struct Registers {
     rounds: RefCell<Rounds>,
     /// The registers that have a task.
     queues: RefCell<BTreeMap<Bytes, Rc<RefCell<Queue>>>>,
-    /// The requests with several changes that have no answer yet.
+    /// The unanswered requests that carry several changes, by batch id. Their clients may ask for the outcomes so far.
     batches: RefCell<BTreeMap<OpId, Weak<Request>>>,
-    /// The reproposals that are on their way to distant owners, with the commands that have joined them.
+    /// The reproposals in flight to distant owners, with the later commands that share their outcome.
     crossing: RefCell<BTreeMap<Bytes, Vec<QueuedCommand>>>,
-    /// Indexed by `ServerIndex`.
+    /// The messages in flight to each acceptor, indexed by `ServerIndex`.
     outboxes: Vec<VoteOutbox>,
     unsent: UnsentQuestions,
     disk_check: DiskCheck,
     catch_ups: CatchUps,
     missed: Missed,
-    /// For the bundles that have to shrink, by database.
+    /// The eviction goals of the bundles that have to shrink, by database.
     eviction_goals: RefCell<BTreeMap<u8, EvictionGoal>>,
     start: Instant,
 }
@@ -157,7 +157,7 @@ impl Registers {
         }
     }
 
-    /// The background work, until dropped.
+    /// Runs the background work of registers, until dropped.
     pub(crate) async fn run(self: Rc<Self>) {
         let others = async {
             self.confirm_disk().await;
@@ -174,12 +174,12 @@ impl Registers {
         if peers.ring.features().has_registers() { Ok(()) } else { Err(refusal()) }
     }
 
-    /// The cluster's time. `None` while other servers have yet to tell their clocks.
+    /// The cluster's time. `None` until enough other servers have reported their clocks.
     pub(crate) fn confirmed_time(&self) -> Option<Time> {
         self.clock.confirmed_time(&self.owners.peers)
     }
 
-    /// Every proposer takes a value that expires before this time for expired. 0 while the time is not known.
+    /// The time before which every proposer considers a value expired. 0 while the cluster's time is not known.
     pub(crate) fn expired_before(&self) -> WallMs {
         self.confirmed_time().map_or(0, |time| time.earliest.saturating_sub(EXPIRY_GRACE_MS))
     }
@@ -188,7 +188,7 @@ impl Registers {
         self.owners.peers.ring.group(self.owners.replica.partition_of_register(name))
     }
 
-    /// The group of a register that this server owns.
+    /// The group of a register. Fails if the name is invalid, or this server is not an owner.
     fn own_group(&self, name: &[u8]) -> Result<&Group, Refusal> {
         check_name(name)?;
         self.check_bundle(name)?;
@@ -210,7 +210,8 @@ impl Registers {
         VoteCount { disk: self.disk(), count: self.owners.replica.vote_counter() }
     }
 
-    /// A server that has not been able to store its disk id cannot store votes either.
+    /// This server's disk id, or 0 if it could not be stored. The placeholder is harmless, because such a server cannot
+    /// store votes either.
     fn disk(&self) -> DiskId {
         self.views.known_disk().unwrap_or(DiskId::from_bits(0))
     }
@@ -220,7 +221,8 @@ impl Registers {
     }
 
     fn spawn(&self, work: impl Future<Output = ()> + 'static) {
-        // Tokio and the wrappers move a future about ten times, and that of a proposer has kilobytes.
+        // Box the future first: Tokio and the wrappers move it about ten times, and a proposer's future is several
+        // kilobytes.
         let work = work.boxed_local();
         self.tasks.spawn_local(self.stopping.clone().run_until_cancelled_owned(work));
     }

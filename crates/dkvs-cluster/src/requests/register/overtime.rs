@@ -1,5 +1,6 @@
-//! Decides which commands go on after their [deadline](crate::shared::deadline): those whose client still waits, while
-//! a quorum of the register's owners shows signs of life and has not refused.
+//! Decides which commands get *overtime*, which lets them continue past their [deadline](crate::shared::deadline). A
+//! command gets it while its client still waits, and a quorum of the register's owners is responsive and has not
+//! refused.
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
@@ -13,7 +14,8 @@ use super::queue::{QueuedCommand, Request};
 type Refusals = [(ServerIndex, Refusal)];
 
 impl Registers {
-    /// Ends the commands whose time is up as `missed`. Returns the earliest deadline of the others, if any is left.
+    /// Ends the overdue commands with the outcome `missed`. Returns the earliest deadline of the remaining commands, if
+    /// there are any.
     pub(super) fn end_overdue(
         &self,
         name: &[u8],
@@ -27,7 +29,8 @@ impl Registers {
             commands.extract_if(.., |command| !self.try_continue(name, &command.request, refusals, now))
         {
             let Request { deadline, lease, .. } = &*command.request;
-            // Such a client would take `Late` for a slow server, and try again.
+            // The client is still waiting, so overtime was denied for lack of a quorum. Report that, because on `Late`
+            // it would assume a slow server and try again.
             let outcome = if *missed == Outcome::Late && deadline.overtime(lease).is_some() {
                 let voters = vec![self.owners.peers.me];
                 Outcome::NoQuorum { was_proposed: false, voters, refusals: Vec::new() }
@@ -39,7 +42,7 @@ impl Registers {
         commands.iter().map(QueuedCommand::deadline).min()
     }
 
-    /// The next deadline of an attempt whose timer was `due`. `None` unless all its commands go on.
+    /// The next deadline of an attempt whose timer was `due`. `None` unless all its commands may continue.
     pub(super) fn prolong(
         &self,
         name: &[u8],
@@ -59,7 +62,7 @@ impl Registers {
         commands.iter().map(QueuedCommand::deadline).min()
     }
 
-    /// Whether a request may go on with this register. Grants it overtime if necessary.
+    /// Whether a request may continue on this register. Grants it overtime if necessary.
     fn try_continue(&self, name: &[u8], request: &Request, refusals: &Refusals, now: Instant) -> bool {
         let Request { deadline, lease, due, .. } = request;
         if now < due.get() {

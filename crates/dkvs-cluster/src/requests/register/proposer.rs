@@ -1,20 +1,21 @@
-//! Decides the commands for one register: carries out the steps of a [`Proposer`], until one attempt succeeds.
+//! Decides the commands for one register: performs the actions of a [`Proposer`], until one attempt succeeds.
 //!
 //! The rules of Paxos are in [`dkvs_core::register::proposer`]. This file moves votes, watches deadlines and retries:
 //!
 //! | loop | repeats | ends |
 //! |---|---|---|
 //! | [`Registers::decide`] | attempts, after a [`Failure`] | with a decision, a final failure or the last deadline |
-//! | [`Registers::attempt`] | the steps of one proposer | with a quorum's answer, a refusal or the first deadline |
+//! | [`Registers::attempt`] | the actions of one proposer | with a quorum's answer, a refusal or the first deadline |
 //! | [`Registers::round`] | the pause after a rival's higher round | when this server may begin a round |
 //! | [`Registers::pull_base`] | short waits for a tree | when the pull ends, or no command waits any more |
 //!
 //! # Why a retry is safe
 //! - An attempt that fails before its second phase has stored only promises. Its results are dropped, and the next
 //!   attempt runs the commands anew, on the newest state.
-//! - After that, its proposal may be decided at any time, also by a rival. So the changes in it are marked as repeated.
-//!   The next attempt finds each in the [state's list](dkvs_core::register::state) and answers it again, or applies it
-//!   if the state lacks it. If the list cannot tell, the outcome is unknown.
+//! - Once the second phase has begun, the proposal may be decided at any time, even by a rival. So the changes in it
+//!   are marked as repeated. The next attempt looks each one up in the [state's list](dkvs_core::register::state) and
+//!   returns the recorded answer, or applies the change if the state lacks it. If the list is inconclusive, the outcome
+//!   is unknown.
 //! - A change that was proposed never ends as "nothing done": see [`Registers::end`].
 
 use std::pin::pin;
@@ -43,12 +44,13 @@ use super::reservation::Released;
 use super::votes::accept_phase;
 use crate::shared::deadline::OVERTIME_STEP;
 
-/// A proposer that seems cut off tries for this long, so that its clients have time for another one.
+/// How long a proposer that seems cut off from a quorum keeps trying. It is short, so that its clients have time to try
+/// another proposer.
 const CUT_OFF_MAX: Duration = Duration::from_millis(200);
 
 /// Why an attempt has decided nothing.
 enum Failure {
-    /// As in [`ProposerStep::Outbid`].
+    /// A rival has a higher round; see [`ProposerStep::Outbid`].
     Outbid,
     /// The state has this many bytes, and needs a share of the budget first.
     Long(usize),
@@ -56,7 +58,7 @@ enum Failure {
     Lacks(PageId),
     /// This server cannot propose.
     Refused(Refusal),
-    /// As in [`ProposerStep::NoQuorum`].
+    /// Too few owners have voted; see [`ProposerStep::NoQuorum`].
     NoQuorum { outcome: Outcome, is_final: bool },
 }
 
@@ -67,15 +69,17 @@ struct OwnVote {
 }
 
 impl Registers {
-    /// Gives each command its outcome. If the last one reserves the register, returns that reservation.
+    /// Decides the commands, and ends each with its outcome. If the last one reserves the register, returns that
+    /// reservation.
     ///
-    /// It makes attempts until one is decided, or no command is left. The module says why that is safe.
+    /// Retries until an attempt is decided, or no command is left. The module's documentation explains why retries are
+    /// safe.
     pub(super) async fn decide(
         self: &Rc<Self>,
         name: &Bytes,
         mut commands: Vec<QueuedCommand>,
     ) -> Option<Released> {
-        // The outcome of a command whose time runs out. After a missed quorum, it tells who has voted.
+        // This is the outcome for commands whose time runs out. After a missed quorum, it lists the owners that voted.
         let mut missed = Outcome::Late;
         let mut permit = None;
         let mut lost_roots = Vec::new();
@@ -88,7 +92,8 @@ impl Registers {
                 // If a rival has ended the round, the next attempt begins with a random pause.
                 Err(Failure::Outbid) => continue,
                 Err(Failure::Lacks(root)) => {
-                    // Perhaps that state was never decided, and the other owners are a quorum without it.
+                    // If the pull fails, that state may never have been decided, and the other owners may form a quorum
+                    // without it.
                     if !Box::pin(self.pull_base(name, root, &mut commands)).await {
                         lost_roots.push(root);
                     }
@@ -109,8 +114,8 @@ impl Registers {
             };
             let is_full_here = matches!(outcome, Outcome::Refused(Refusal::DiskFull { .. }));
             if is_full_here && commands.iter().filter(|command| command.is_change()).count() > 1 {
-                // The disk may take some changes alone, such as a delete. Each takes its own permit, and must not wait
-                // for this one. A call with one change does not come here, so the recursion ends.
+                // The disk may accept some of the changes on their own, such as a delete. Each takes its own permit, so
+                // release this one first. A call with a single change never reaches this branch, so the recursion ends.
                 permit = None;
                 for change in Vec::from_iter(commands.extract_if(.., |command| command.is_change())) {
                     Box::pin(self.decide(name, vec![change])).await;
@@ -121,8 +126,8 @@ impl Registers {
         }
     }
 
-    /// Ends the commands of an attempt that has failed for good. But a full disk that refuses changes may still serve
-    /// the reads beside them, so those stay for one more try.
+    /// Ends the commands of an attempt that has failed permanently. If a full disk refused the changes, it may still
+    /// serve the reads in the same batch, so the reads are kept for one more attempt.
     fn end_failed(&self, commands: &mut Vec<QueuedCommand>, outcome: &Outcome) {
         let spares_reads = has_full_disk(outcome) && commands.iter().any(QueuedCommand::is_change);
         for command in commands.extract_if(.., |command| !spares_reads || command.is_change()) {
@@ -130,9 +135,9 @@ impl Registers {
         }
     }
 
-    /// Runs one [`Proposer`] to its end. Takes out and answers all `commands`, or none.
+    /// Runs one [`Proposer`] to completion. Either removes and answers all `commands`, or none of them.
     ///
-    /// An owner that tells a state with one of the `lost_roots` counts as failed. That loses no decided state: any
+    /// An owner that reports a state with one of the `lost_roots` counts as failed. That loses no decided state: any
     /// quorum of the others has an owner that has accepted it.
     async fn attempt(
         self: &Rc<Self>,
@@ -150,7 +155,8 @@ impl Registers {
             Box::pin(self.refuse_before_round(name, commands)).await?;
         }
         let round = self.round(name, group).await?;
-        // Also when the first phase is skipped: this reads the own state, and fails if a rival has outbid the round.
+        // This runs even if the first phase is skipped: it reads the local state, and fails if a rival has outbid the
+        // round.
         let (promise, mut own_vote) = self.promise_here(group, name, round)?.unzip();
         let len = promise
             .as_ref()
@@ -161,7 +167,8 @@ impl Registers {
         }
         let mut proposer = Proposer::new(group, round, promise, is_cut_off);
 
-        // A pause of this process shows as a late timer. One that ends near the deadline needs an earlier timer.
+        // A pause of this process is detected by a timer that fires late. A pause that ends near the deadline would go
+        // unnoticed without an earlier timer.
         let first_due = if is_cut_off { deadline } else { deadline.min(Instant::now() + OVERTIME_STEP) };
         let mut timer = pin!(sleep_until(first_due));
         let mut votes = None;
@@ -185,15 +192,15 @@ impl Registers {
                 ProposerStep::Accept(ballot) => {
                     let proposal = Accepted::new(ballot, &run.state);
                     let own_vote = self.accept_here(&run, group, name, &proposal)?;
-                    // The own disk has the proposal, so it may be decided even if no message leaves.
+                    // The local disk now has the proposal, so it may be decided even if no message is sent.
                     run.mark_proposed(commands);
                     settled = Some(summary(ballot, &run.state, &proposal));
                     refusals.clear();
                     if is_cut_off {
-                        // To give up early now would make the outcome unknown.
+                        // Giving up early from here on would make the outcome unknown.
                         timer.as_mut().reset(deadline);
                     }
-                    // Older servers know no purposes.
+                    // Servers with an older protocol do not understand purposes.
                     let purpose =
                         run.purpose.filter(|_| peers.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL));
                     let phase = accept_phase(purpose, proposal.bytes().clone(), run.delta.take());
@@ -235,8 +242,9 @@ impl Registers {
         }
     }
 
-    /// Fails if the commands only add what this server's full disk refuses. A client that is refused tries each owner.
-    /// If each took the group's round for that, the deletes and the workers at the first one would hardly ever win.
+    /// Fails early if the commands only add data that this server's full disk refuses. A refused client tries one owner
+    /// after another. If each of those started a new round for the group, the deletes and queue workers at the first
+    /// owner would hardly ever win one.
     async fn refuse_before_round(&self, name: &Bytes, commands: &[QueuedCommand]) -> Result<(), Failure> {
         let replica = &self.owners.replica;
         let mut refusal = None;
@@ -248,7 +256,7 @@ impl Registers {
             let purpose = match change.effect {
                 Some(effect) => purpose_of(effect),
                 None => {
-                    // This server's own state is good enough for a guess, because a refusal does nothing.
+                    // The local state is good enough to guess the purpose, because a refusal has no effect.
                     self.load(name).await?;
                     let Some(Ok(held)) = replica.synced_register(name) else { return Ok(()) };
                     let base = held.map_or(Base::Absent { floor: 0 }, Base::Held);
@@ -259,7 +267,7 @@ impl Registers {
                 }
             };
             match replica.check_space_for(purpose) {
-                // A removal may use the last space.
+                // A removal may use the last free space, so it is never refused here.
                 Err(error) if purpose != Some(Purpose::Background) => refusal = Some(error.refusal()),
                 Ok(()) | Err(_) => return Ok(()),
             }
@@ -267,8 +275,8 @@ impl Registers {
         refusal.map_or(Ok(()), |refusal| Err(Failure::Refused(refusal)))
     }
 
-    /// This server's round in the group, once a pause after a refusal is over. Loads the register, and again after each
-    /// pause, in which it may have left the cache.
+    /// Returns this server's round in the group, after any backoff that follows a refusal. Also loads the register, and
+    /// reloads it after each pause, during which it may have been evicted from the cache.
     async fn round(&self, name: &Bytes, group: &Group) -> Result<Round, Failure> {
         loop {
             self.load(name).await?;
@@ -339,7 +347,7 @@ impl Registers {
 
     // ------------------------------------------------------------------------------------------------- votes
 
-    /// This server's promise, with its state. `None` if that is corrupt.
+    /// Promises `round` locally. Returns the promise with the local state, or `None` if that state is corrupt.
     fn promise_here(
         &self,
         group: &Group,
@@ -379,14 +387,14 @@ impl Registers {
         if let Voted::Refused(refusal) = voted { Failure::Refused(refusal) } else { Failure::Outbid }
     }
 
-    /// An acceptor has promised this round.
+    /// Records that an acceptor has promised the higher round `later`.
     pub(super) fn outbid(&self, group: GroupId, later: Round) {
         if self.rounds.borrow_mut().refused(group, later, self.start.elapsed(), self.views.random()) {
             self.metrics.count_refused_round();
         }
     }
 
-    /// Asks all owners. Without a vote of its own, this server's state is corrupt.
+    /// Sends a phase to all owners. `own` is this server's vote; `None` means that its state is corrupt.
     fn ask_owners(
         self: &Rc<Self>,
         group: &Group,
@@ -421,8 +429,8 @@ impl Registers {
 
     // ----------------------------------------------------------------------------------------------- answers
 
-    /// Ends the commands of a decided run. Returns its reservation, and the commands that want the state proposed
-    /// again.
+    /// Ends the commands of a decided batch. Returns its reservation, if any, and the reproposal commands, which are
+    /// answered later.
     fn answer(
         &self,
         name: &[u8],
@@ -469,7 +477,7 @@ fn has_full_disk(outcome: &Outcome) -> bool {
         || matches!(outcome, Outcome::NoQuorum { refusals, .. } if refusals.iter().any(|(_, refusal)| is_full(refusal)))
 }
 
-/// Describes a proposal that nobody holds yet.
+/// Summarizes a new proposal. Its list of holders is still empty.
 pub(super) fn summary(ballot: Ballot, state: &State, proposal: &Accepted) -> Settled {
     let deleted = state.value.is_none().then_some(state.time);
     let len = u32::try_from(proposal.bytes().len()).unwrap_or(u32::MAX);

@@ -40,7 +40,8 @@ const ORDERS_MAX: usize = 128;
 pub(super) struct Queue {
     pub(super) waiting: VecDeque<QueuedCommand>,
     pub(super) holder: Option<Reservation>,
-    /// The transaction that has ended last. A retransmission of its first step must not reserve the register again.
+    /// The transaction whose reservation ended last. A retransmission of its first request must not reserve the
+    /// register again.
     ended: Option<OpId>,
 }
 
@@ -49,7 +50,7 @@ pub(super) struct Queue {
 pub(super) enum Job {
     Read(Command),
     Change(Change),
-    /// With the command that fetches the value.
+    /// A reservation, with the command that fetches the value for its transaction.
     Reserve(Hold, &'static Command),
     Release(OpId),
     Repropose,
@@ -60,11 +61,12 @@ pub(super) struct Change {
     pub(super) command: Command,
     pub(super) condition: Condition,
     pub(super) stamp: Stamp,
-    /// Whether an expiry that it sets counts from this server's time.
+    /// Whether an expiry that the change sets is relative to this server's clock.
     pub(super) has_own_time: bool,
-    /// `None` unless its client has told it.
+    /// The change's effect on disk space, if its client has declared one.
     pub(super) effect: Option<Effect>,
-    /// Whether this server lacks the upload that it stores. It can then only learn the outcome of an earlier copy.
+    /// Whether this server lacks the uploaded pages that the change stores. The change then cannot be applied, and only
+    /// reports the outcome of an earlier transmission.
     pub(super) lacks_upload: bool,
 }
 
@@ -83,9 +85,9 @@ pub(super) struct Request {
     /// The deadline with the overtime so far.
     pub(super) due: Cell<Instant>,
     pub(super) lease: Lease,
-    /// The owners that have failed the client.
+    /// The owners that the client has already tried without success.
     pub(super) passed_over: Vec<ServerIndex>,
-    /// Keeps the trees that its commands store.
+    /// Pins the uploaded trees that the request's commands store.
     uploads: RefCell<Vec<Rc<Pin>>>,
     outcomes: RefCell<Vec<Outcome>>,
     answer: Cell<Option<OnOutcomes>>,
@@ -109,7 +111,7 @@ impl Drop for Request {
 }
 
 impl Queue {
-    /// The outcome for a transaction that asks for its reservation again. `None` if the request is new.
+    /// The outcome for a transaction that repeats its request for a reservation. `None` if the request is new.
     fn outcome_if_repeated(&mut self, op: OpId) -> Option<Outcome> {
         if let Some(holder) = &mut self.holder
             && holder.hold.op == op
@@ -128,7 +130,8 @@ impl QueuedCommand {
         self.request.due.get()
     }
 
-    /// `None` if it is the first copy of a change whose client may have gone elsewhere.
+    /// The job to run. `None` for the first transmission of a change whose lease has ended, because its client may have
+    /// turned to another server.
     pub(super) fn job_in_time(&self) -> Option<&Job> {
         let is_first_copy = matches!(&self.job, Job::Change(change) if !change.stamp.is_repeated);
         if is_first_copy && !self.request.lease.holds() {
@@ -137,7 +140,7 @@ impl QueuedCommand {
         Some(&self.job)
     }
 
-    /// The bytes that it may add to the register.
+    /// The bytes that the command may add to the register.
     pub(super) fn carried_len(&self) -> usize {
         if let Job::Change(change) = &self.job { change.command.carried_len() } else { 0 }
     }
@@ -162,7 +165,8 @@ impl Job {
 }
 
 impl Registers {
-    /// Takes a request. It is answered when all its commands have ended, or at its deadline.
+    /// Admits and queues the commands of a request. The request is answered when all of them have ended, or at its
+    /// deadline.
     pub(crate) fn propose(
         self: &Rc<Self>,
         Propose { passed_over, timeout_ms, orders, .. }: Propose,
@@ -229,13 +233,14 @@ impl Registers {
         }
     }
 
-    /// A command that has not ended shows as `Interrupted`. Empty if the request has not arrived, or has its answer.
+    /// The current outcomes of a request, with `Interrupted` for commands that have not ended. Empty if the request has
+    /// not arrived, or is already answered.
     pub(crate) fn outcomes_so_far(&self, batch: OpId) -> Vec<Outcome> {
         let request = self.batches.borrow().get(&batch).and_then(Weak::upgrade);
         request.map(|request| request.outcomes.borrow().clone()).unwrap_or_default()
     }
 
-    /// `now` is the cluster's time, if that is known.
+    /// Validates and decodes one command. `now` is the cluster's time, if that is known.
     fn admit(
         &self,
         name: &Bytes,
@@ -254,7 +259,7 @@ impl Registers {
         let now = now.ok_or(Outcome::Refused(Refusal::NoVote))?;
         let change = |command: Bytes, condition, stamp: Stamp, has_own_time, effect| {
             let ahead_ms = stamp.sent_ms.saturating_sub(now);
-            // Servers that agree on the time may still differ by the grace, and so may their front ends.
+            // Servers that agree on the time may still differ by `EXPIRY_GRACE_MS`, and so may their front ends.
             if ahead_ms > self.config.clock_skew_ms_max.max(EXPIRY_GRACE_MS) {
                 let ahead_s = ahead_ms / 1_000;
                 let reason = format!("the client's clock is {ahead_s} s ahead of the servers': set it right");
@@ -269,7 +274,7 @@ impl Registers {
                     None if stamp.is_repeated && matches!(condition, Condition::Unchanged(_)) => {
                         lacks_upload = true;
                     }
-                    // The client goes on to an owner that has got all of its upload.
+                    // This refusal makes the client move on to an owner that has received its whole upload.
                     None => return Err(Outcome::Refused(Refusal::NoVote)),
                 }
             }
@@ -293,7 +298,8 @@ impl Registers {
         })
     }
 
-    /// Returns whether other commands are before it.
+    /// Queues a command, and starts the register's task if there is none. Returns whether other commands are ahead of
+    /// it.
     fn enqueue(self: &Rc<Self>, name: Bytes, command: QueuedCommand) -> bool {
         let mut queues = self.queues.borrow_mut();
         let queue = queues.entry(name);
@@ -341,7 +347,7 @@ impl Registers {
         self.queues.borrow_mut().remove(&name);
     }
 
-    /// Holds back the register's further commands.
+    /// Reserves the register for a transaction, which holds back its further commands.
     pub(super) fn reserve(&self, name: &[u8], hold: Hold, outcome: Outcome) -> Released {
         let (reservation, released) = Reservation::new(hold, outcome);
         if let Some(queue) = self.queues.borrow().get(name) {
@@ -364,7 +370,8 @@ impl Registers {
         }
     }
 
-    /// Decides the reads that wait, and sends the changes back to their clients.
+    /// While a long step holds the register, decides the waiting reads, and sends the changes back for their clients to
+    /// retry.
     async fn serve_beside_long_step(self: &Rc<Self>, name: &Bytes, queue: &RefCell<Queue>) {
         let mut reads = Vec::new();
         let waiting = std::mem::take(&mut queue.borrow_mut().waiting);
@@ -384,7 +391,7 @@ impl Registers {
         }
     }
 
-    /// The commands of the next proposal. A reservation comes last.
+    /// Dequeues the commands of the next proposal. The batch ends with the first reservation.
     fn take(&self, queue: &RefCell<Queue>) -> Option<Vec<QueuedCommand>> {
         let Queue { waiting, holder, .. } = &mut *queue.borrow_mut();
         if waiting.is_empty() {
@@ -401,7 +408,7 @@ impl Registers {
 
     /// Stores a command's outcome, and drops it. Dropping the last command of a request sends the answer.
     ///
-    /// A change that was proposed may still take effect, so its client must not hear that nothing was done.
+    /// A change that was proposed may still take effect, so its client must not be told that nothing was done.
     pub(super) fn end(&self, command: QueuedCommand, mut outcome: Outcome) {
         if let Outcome::NoQuorum { was_proposed, .. } = &mut outcome {
             *was_proposed = command.was_proposed;

@@ -1,4 +1,4 @@
-//! Repairs registers: has their proposers write the newest state to all owners again, under a new ballot.
+//! Repairs registers by *reproposal*: their proposers write the newest state to all owners again, under a new ballot.
 //!
 //! A state that one owner holds may never have been decided. Copying it from owner to owner could put it on a majority
 //! without a promise, and a read would show what the next proposal misses. So a repair is a proposal, unless the
@@ -32,7 +32,7 @@ const BATCH_LEN: usize = 16;
 const AT_ONCE: usize = 4 * BATCH_LEN;
 
 impl Registers {
-    /// Has each register's state proposed again. `None` if no proposer could.
+    /// Reproposes each register. A register's result is `None` if no proposer could do so.
     pub(crate) async fn repropose(self: &Rc<Self>, names: &[Bytes]) -> Vec<Option<Settled>> {
         let mut settled = Vec::with_capacity(names.len());
         while let rest @ [first, ..] = &names[settled.len()..] {
@@ -52,7 +52,7 @@ impl Registers {
         self.group(name).owners.iter().copied().filter(is_distant).collect()
     }
 
-    /// Has the first registers proposed again, as many as the path to their `distant` owners takes at a time.
+    /// Reproposes a prefix of `names`: as many registers as fit in one message on the path to their `distant` owners.
     async fn repropose_across(
         self: &Rc<Self>,
         distant: &[ServerIndex],
@@ -62,7 +62,7 @@ impl Registers {
         let window = peers.window(distant[0]);
         // Each of these owners gets its own copy.
         let count = (window.records_per_message() / distant.len()).clamp(1, names.len());
-        // Their lengths are only a guess.
+        // The registers' lengths are only an estimate, so allow the same time as for a fetch.
         let work_max = peers.fetch_max(distant[0], CALL_MAX);
         let transfer = Transfer { to: distant[0], len: window.len_of(count * distant.len()), work_max };
         let repropose = self.repropose_some(&names[..count], work_max);
@@ -72,14 +72,14 @@ impl Registers {
         settled
     }
 
-    /// Asks each register's first owner that is up, and the next one if that cannot propose. One that is only slow is
-    /// not passed over, because a rival would make it slower.
+    /// Sends each reproposal to the register's first owner that is up, and to the next owner if that one cannot
+    /// propose. An owner that is merely slow is not skipped, because a rival proposer would slow it further.
     async fn repropose_some(self: &Rc<Self>, names: &[Bytes], time_max: Duration) -> Vec<Option<Settled>> {
         let peers = &self.owners.peers;
         let mut settled = vec![None; names.len()];
         let mut is_open = vec![true; names.len()];
         for rank in 0.. {
-            // By the owner to ask, and the owners before it.
+            // Batches are keyed by the owner to ask, together with the owners before it.
             let mut batches: BTreeMap<&[ServerIndex], Vec<usize>> = BTreeMap::new();
             for (index, name) in names.iter().enumerate().filter(|(index, _)| is_open[*index]) {
                 if let Some(owners) = self.group(name).owners.get(..=rank) {
@@ -113,7 +113,7 @@ impl Registers {
         settled
     }
 
-    /// Ends the commands that want a state proposed again, once all owners that are up have answered too.
+    /// Ends the reproposal commands once the remaining owners that are up have voted too.
     pub(super) fn answer_reproposals(
         self: &Rc<Self>,
         name: &Bytes,
@@ -149,15 +149,15 @@ impl Registers {
         });
     }
 
-    /// While a reproposal is on its way to distant owners, every pair of owners finds a difference, and asks for
-    /// another one. Takes such commands out, to share the outcome of the first.
+    /// While a reproposal is in flight to distant owners, every pair of owners finds a difference and requests another
+    /// one. Removes such requests from `commands`, so that they share the outcome of the first.
     pub(super) fn join_reproposal(&self, name: &[u8], commands: &mut Vec<QueuedCommand>) {
         if let Some(joined) = self.crossing.borrow_mut().get_mut(name) {
             joined.extend(commands.extract_if(.., |command| command.is_reproposal()));
         }
     }
 
-    /// Gives orders to a proposer, as a client would.
+    /// Sends commands to a proposer, as a client would.
     pub(super) async fn submit_to(
         self: &Rc<Self>,
         owner: ServerIndex,

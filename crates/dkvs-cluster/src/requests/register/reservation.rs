@@ -1,9 +1,10 @@
-//! A transaction *reserves* its register, so that other writers cannot starve it. The commands behind it wait until it
-//! ends, or for its time limit. Its last step skips the queue. Safety rests only on the condition of that last step.
+//! A transaction *reserves* its register, so that other writers cannot starve it. Later commands wait until the
+//! transaction ends or its time limit passes. Its final commit or release skips the queue. Safety does not depend on
+//! the reservation, only on the condition of that commit.
 //!
-//! A *long step* renews its reservation for as long as it runs, which may be minutes. A command that waited so long
-//! would make its client try another proposer, which knows no reservation. So changes are sent back, and their clients
-//! ask again. Reads go on, since the register does not change meanwhile.
+//! A *long step* renews its reservation for as long as it runs, which may be minutes. A command that waited that long
+//! would make its client try another proposer, which does not know of the reservation. So changes are sent back, and
+//! their clients retry. Reads continue, since the register does not change meanwhile.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ const HOLD_MAX: Duration = Duration::from_secs(2);
 /// The longest wait of a command behind a long step.
 const WAIT_MAX: Duration = Duration::from_millis(50);
 
-/// What a transaction asks for.
+/// A transaction's request for a reservation.
 #[derive(Clone, Copy)]
 pub(super) struct Hold {
     pub(super) op: OpId,
@@ -29,7 +30,7 @@ pub(super) struct Hold {
 pub(super) struct Reservation {
     pub(super) hold: Hold,
     until: Instant,
-    /// For a retransmission or a renewal.
+    /// The reply to the reservation request, kept for retransmissions and renewals.
     outcome: Outcome,
     /// Dropping it wakes the register's task.
     _end: oneshot::Sender<()>,
@@ -38,7 +39,7 @@ pub(super) struct Reservation {
 /// Completes when a transaction has ended its reservation.
 pub(super) type Released = oneshot::Receiver<()>;
 
-/// Until when the register's task waits for a release, and what it does if none comes.
+/// How long the register's task waits for a release, and what it does if none comes.
 pub(super) enum Wait {
     /// The reservation ends.
     ThenEnd(Instant),
@@ -75,7 +76,7 @@ impl Reservation {
         })
     }
 
-    /// Answers its transaction again. That renews the reservation of a long step.
+    /// Returns the reply to a repeated reservation request. For a long step, this also renews the reservation.
     pub(super) fn repeat(&mut self) -> Outcome {
         if self.hold.is_long {
             self.until = Instant::now() + self.hold.time;

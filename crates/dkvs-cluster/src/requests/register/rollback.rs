@@ -4,15 +4,15 @@
 //! older copy has the right id. So each disk counts its commits with votes, and the other servers store that counter:
 //!
 //! ```text
-//!   all the time:   votes carry the counter, and a server tells each rise: to its neighbors within a second,
+//!   all the time:   votes carry the counter, and a server sends each rise: to its neighbors within a second,
 //!                   and to the others round robin
 //!   at the start:   ask all others for it ──> one knows a higher one: this server votes no more
 //! ```
-//! [`dkvs_core::membership::witnesses`] says whose answers a server waits for. It asks the rest when they return, and
-//! tells them no counter before: a new one would overwrite their evidence.
+//! [`dkvs_core::membership::witnesses`] says whose answers a server waits for. The server asks the remaining witnesses
+//! when they come back. Until then it sends them no counter, because a new value would overwrite their evidence.
 //!
-//! A lone server has nobody to ask. On a new or copied disk it may be a member that has forgotten its cluster, so it
-//! waits until the members would have [told it](crate::membership).
+//! A lone server has no witnesses. On a new or copied disk it may be a member that has forgotten its cluster, so it
+//! waits long enough for the members to [push their view](crate::membership) to it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -39,20 +39,21 @@ use crate::shared::peers::ROUND_ROBIN_PINGS;
 
 const ASK_PAUSE: Duration = Duration::from_millis(50);
 
-/// The first questions after a start go to so many witnesses at once. They are not paced, because votes wait for them.
+/// How many witnesses are asked concurrently after a start. These first requests are not paced, because votes wait for
+/// them.
 const WITNESSES_AT_ONCE: usize = 8;
 
-/// Servers that start together have met by then.
+/// A check that takes longer is reported as overdue. Servers that start together have reached each other by then.
 const OVERDUE_AFTER: Duration = Duration::from_secs(10);
 
-/// Until then, servers that are down may only be starting later than this one.
+/// Before this much time has passed, a server that is down may simply be starting later than this one.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
 /// The check of this server's disk, on one ring.
 pub(super) struct DiskCheck {
     /// The servers' disks, indexed by `ServerIndex`.
     disks: Vec<Option<DiskId>>,
-    /// Indexed by `ServerIndex`.
+    /// Each witness's latest answer, indexed by `ServerIndex`.
     testimonies: RefCell<Vec<Testimony>>,
     is_overdue: Cell<bool>,
 }
@@ -68,7 +69,7 @@ impl DiskCheck {
 }
 
 impl Registers {
-    /// Returns once this server is an acceptor, which may be never.
+    /// Waits until this server's disk is confirmed and may vote, which may never happen.
     pub(super) async fn confirm_disk(&self) {
         let replica = &self.owners.replica;
         if replica.voting() == Voting::Checking && self.owners.peers.others().next().is_none() {
@@ -100,12 +101,13 @@ impl Registers {
         self.start.elapsed() >= STUCK_AFTER && peers.others().any(is_missed)
     }
 
-    /// What a server may hear of this disk's counter: nothing before it has told what it knew.
+    /// The vote counter to send to a server. It is 0 until that server has reported the counter that it had stored for
+    /// this disk.
     pub(crate) fn told_to(&self, server: ServerIndex, count: VoteCount) -> VoteCount {
         if self.has_confirmed(server) { count } else { VoteCount { count: 0, ..count } }
     }
 
-    /// Tells each other server the counter whenever it has risen, until dropped.
+    /// Sends the vote counter to each other server whenever it has risen, until dropped.
     pub(super) async fn tell_counter(&self) {
         let peers = &self.owners.peers;
         let close = self.close_witnesses();
@@ -136,7 +138,8 @@ impl Registers {
         join_all_local(peers.others().map(tell)).await;
     }
 
-    /// The check of a lone server. Its neighbors ping a member once in an interval, and then tell it their view.
+    /// The disk check of a lone server. If it is really a member, its neighbors ping it within one interval and then
+    /// push their view.
     async fn await_members(&self) {
         let Self { owners, config, .. } = self;
         if owners.replica.may_be_copy() || owners.replica.vote_counter_due() == 0 {
@@ -180,7 +183,7 @@ impl Registers {
         }
     }
 
-    /// Whether a server has confirmed the disk. If not, it is asked in the background.
+    /// Whether a server has confirmed the disk. If it has not, asks it first, paced like other background calls.
     async fn seek_confirmation(&self, server: ServerIndex) -> bool {
         self.has_confirmed(server) || {
             let _visit = self.owners.peers.visit(server).await;
@@ -188,7 +191,8 @@ impl Registers {
         }
     }
 
-    /// Asks a witness, unless it has confirmed already. Ends this server's vote if the witness knows of lost ones.
+    /// Asks a witness, unless it has confirmed already. This server stops voting if the witness knows of votes that the
+    /// disk has lost.
     async fn testimony_of(&self, server: ServerIndex) -> Testimony {
         if !self.has_confirmed(server)
             && let Err(testimony) = self.hear_witness(server).await
@@ -217,7 +221,7 @@ impl Registers {
             return Err(Testimony::Absent);
         }
         check_own_disk(peers, server).await.map_err(silence)?;
-        // The server may have got that disk only since it told the counter.
+        // Ask again, because the witness may have switched to its proper disk only after it reported the counter.
         if ask_counter().await? != heard {
             return Err(Testimony::Awaited);
         }
@@ -227,7 +231,8 @@ impl Registers {
         Ok(())
     }
 
-    /// The servers that are told each rise at once: the neighbors, and more until they are on two other machines.
+    /// The witnesses that are sent each rise of the counter promptly: the neighbors, plus further servers until two
+    /// other machines are covered.
     fn close_witnesses(&self) -> BTreeSet<ServerIndex> {
         let peers = &self.owners.peers;
         let mut hosts = BTreeSet::from([peers.name(peers.me).host()]);
@@ -238,7 +243,8 @@ impl Registers {
         elsewhere.take(2).chain(peers.neighbors()).collect()
     }
 
-    /// Those on this machine may share its rollback, and count only if there is no other machine.
+    /// Whether a close witness has confirmed the disk. Witnesses on this machine may have been rolled back with it, so
+    /// they count only if there is no other machine.
     fn has_close_one_confirmed(&self) -> bool {
         let peers = &self.owners.peers;
         let close = self.close_witnesses();

@@ -4,7 +4,7 @@
 //! owner, which works through it as a [run](dkvs_replica::Replica::visit_run), and no register needs a task.
 //!
 //! ```text
-//!   proposer ──Prepare, for all──> other owners      they promise, and tell only the ballots of their states
+//!   proposer ──Prepare, for all──> other owners      they promise, and report only the ballots of their states
 //!   proposer changes and accepts each state that is the newest of a quorum
 //!   proposer ──Accept, for all──> other owners
 //! ```
@@ -53,10 +53,10 @@ pub(super) enum InRun {
     Decided(Settled),
 }
 
-/// One run.
+/// The proposer's state for one run.
 struct RunProposer<'a> {
     registers: &'a Rc<Registers>,
-    /// `Background` for expiry and tombstone GC.
+    /// The purpose of the proposals: `Background` for expiry and tombstone GC, and `None` for a client's run.
     purpose: Option<Purpose>,
     /// Whether it writes only tombstones.
     removes: bool,
@@ -66,7 +66,7 @@ struct RunProposer<'a> {
 
 /// A register whose round this server has promised.
 struct Candidate<'a> {
-    /// Its place in the run.
+    /// The register's index in the run.
     index: usize,
     name: &'a Bytes,
     group: &'a Group,
@@ -118,7 +118,7 @@ impl Registers {
         run.propose(&names).await.into_iter().map(outcome).collect()
     }
 
-    /// Like [`Registers::repropose`], but quicker for those that have expired or are deleted.
+    /// Like [`Registers::repropose`], but faster for registers that have expired or are deleted.
     pub(super) async fn repropose_removed(self: &Rc<Self>, names: &[Bytes]) -> Vec<Option<Settled>> {
         let change = |_, proposal: &mut Proposal| proposal.state.value.is_none();
         let run = RunProposer {
@@ -150,7 +150,7 @@ impl Registers {
         value.bytes.len() <= len_max && Descriptor::of(value).is_none() && above.div_ceil(1_000) <= latest_ms
     }
 
-    /// Answers the proposer of a run.
+    /// Votes on all requests of a run, as an acceptor.
     pub(crate) async fn vote_on_run(
         self: &Rc<Self>,
         proposer: ServerIndex,
@@ -276,7 +276,7 @@ impl<'a> RunProposer<'a> {
         proposed.into_inner()
     }
 
-    /// Takes the attempt for a cached register through its first phase, and has this server accept its proposal.
+    /// Runs the first phase of the attempt for a cached register, and accepts the resulting proposal locally.
     fn accept_here<'c, 'v>(
         &self,
         candidate: &'c Candidate<'c>,
@@ -296,7 +296,7 @@ impl<'a> RunProposer<'a> {
         let own = Promise { ballot, state: own.held, floor: own.floor };
         let next = |proposer: &mut Proposer<'_, Accepted>| proposer.next(&mut registers.rounds.borrow_mut());
 
-        // The others have been asked already, so the attempt need not skip its first phase.
+        // The other owners have already been asked for promises, so there is no point in skipping the first phase.
         let mut proposer = Proposer::new(group, round, Some(own.clone()), true);
         next(&mut proposer);
         proposer.promised(registers.owners.peers.me, own);
@@ -315,7 +315,7 @@ impl<'a> RunProposer<'a> {
         };
         let (mut proposal, _) = registers.begin_proposal(state);
         let ends_expired_value = proposal.is_changed;
-        // In the background, a state that is gone must not come back as a tombstone.
+        // A background run must not recreate a state that was already collected, as a tombstone.
         if self.purpose.is_some() && ballot.is_none() || !(self.change)(index, &mut proposal) {
             return None;
         }
@@ -351,7 +351,7 @@ impl<'a> RunProposer<'a> {
         InRun::Decided(settled)
     }
 
-    /// Asks each other owner that is up for its votes. `question` gets the index of a candidate.
+    /// Requests votes from each other owner that is up. `question` builds the request for the candidate at an index.
     async fn ask_others<'c>(
         &self,
         candidates: impl Iterator<Item = &'c Candidate<'c>>,

@@ -40,7 +40,7 @@ const REPAIR_PAUSE: Duration = Duration::from_millis(200);
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Registers {
-    /// Has corrupt states replaced, until dropped.
+    /// Repairs corrupt states by reproposing them, until dropped.
     pub(super) async fn repair_corrupt(self: &Rc<Self>) {
         let peers = &self.owners.peers;
         let replica = &self.owners.replica;
@@ -48,7 +48,7 @@ impl Registers {
         let mut backoff = Backoff::new(REPAIR_PAUSE, SWEEP_PAUSE);
         loop {
             let repair = async |names: Vec<Bytes>| self.repropose(&names).await.iter().any(Option::is_some);
-            // The index has a register only after a commit, for which this also waits.
+            // A corrupt register appears in the index only after a commit, and this call also waits for that commit.
             let _ = replica.count_damaged_registers().await;
             if self.for_each_due(Due::Damaged, 1, is_own, repair).await {
                 match timeout(backoff.pause(), replica.register_damage_news.notified()).await {
@@ -88,7 +88,7 @@ impl Registers {
         }
     }
 
-    /// Collects the old tombstones whose first owner is this server, if they are enough for this time slot.
+    /// Collects the old tombstones whose first owner is this server, if there are enough of them for this time slot.
     async fn collect_all(self: &Rc<Self>, now: WallMs, schedule: &mut GcSchedule) {
         let peers = &self.owners.peers;
         let until = now.saturating_sub(ms(self.config.timeout_max));
@@ -106,7 +106,8 @@ impl Registers {
         }
     }
 
-    /// Gives pages of due registers to `work`, while that succeeds. Returns whether there may be any.
+    /// Passes the due registers to `work` page by page, for as long as it succeeds. Returns whether any register was
+    /// due, or may be due because the index could not be read.
     async fn for_each_due(
         &self,
         due: Due,
@@ -133,7 +134,7 @@ impl Registers {
         }
     }
 
-    /// Removes those of the registers that were deleted before `until`. Returns whether all servers took part.
+    /// Collects the tombstones among `names` that were deleted before `until`. Returns whether all servers took part.
     async fn collect(self: &Rc<Self>, names: Vec<Bytes>, until: WallMs) -> bool {
         let settled = self.repropose_removed(&names).await;
         let is_everywhere = |name: &Bytes, Settled { holders, .. }: &Settled| {
@@ -168,14 +169,15 @@ impl Registers {
             && self.forget(&tombstones).await.is_ok()
     }
 
-    /// Returns whether all other servers that have a request have carried it out.
+    /// Sends each other server the request that `ask` returns for it, if any. Returns whether all those requests
+    /// succeeded.
     async fn ask_others(&self, ask: impl Fn(ServerIndex) -> Option<RegisterAsk>) -> bool {
         let peers = &self.owners.peers;
         let call = async |(server, ask): (ServerIndex, RegisterAsk)| {
             let deadline = self.call_deadline();
             loop {
                 match peers.ask(server, Ask::Register(ask.clone()), deadline).await {
-                    // Among many busy servers, one would spoil every round.
+                    // Retry, because in a large busy cluster some overloaded server would otherwise fail every round.
                     Err(OwnerAnswer::Refused(Refusal::Overloaded))
                         if Instant::now() + BUSY_PAUSE < deadline =>
                     {

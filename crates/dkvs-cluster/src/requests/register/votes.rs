@@ -1,7 +1,8 @@
-//! Sends the proposer's questions to the other acceptors. Those of one tick share messages, and a task.
+//! Sends the proposer's *questions*, its prepare and accept requests, to the other acceptors. The questions of one tick
+//! share messages and a task.
 //!
-//! A message stays under way after its quorum is reached. So a slow acceptor gets the state too, and its refusal ends
-//! the round, which would otherwise go on without it.
+//! A message stays in flight after its quorum is reached. So a slow acceptor receives the state too, and a late refusal
+//! still ends the round, which would otherwise continue without that acceptor.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -25,19 +26,20 @@ use super::ballot_box::BallotBox;
 use super::{CALL_MAX, Registers};
 use crate::shared::deadline::CallDeadline;
 
-/// Bytes of a message with long questions, so that it fits a link.
+/// The size limit of a message with long questions, so that it fits a link.
 const LONG_LEN_MAX: usize = 256 << 10;
 
 /// Most questions in a message.
 pub(super) const VOTES_MAX: usize = 128;
 
-/// Bytes of a question or its answer beside the name and the state.
+/// The encoding overhead of a question or its answer, excluding the name and the state.
 const PREPARE_LEN: usize = 42;
 const ACCEPT_LEN: usize = 7;
 const DELTA_LEN: usize = 24;
 const PAGE_LEN: usize = 5;
 
-/// Limits for the messages under way to one acceptor. One that is down gets a few, to notice its return.
+/// Limits for the messages in flight to one acceptor. An acceptor that is down still gets a few, so that its return is
+/// noticed.
 pub(super) const BYTES_MAX: usize = 64 << 20;
 const MESSAGES_MAX: usize = 256;
 const MESSAGES_WHILE_DOWN_MAX: usize = 2;
@@ -45,21 +47,22 @@ const MESSAGES_WHILE_DOWN_MAX: usize = 2;
 /// The pause between two batches of questions that are asked again.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// The questions for all acceptors that have not left.
+/// The questions that have not been sent yet, for all acceptors.
 #[derive(Default)]
 pub(super) struct UnsentQuestions {
     /// The messages of this tick.
     open: RefCell<Packer<Lane, (Vote, Question)>>,
-    /// Those that are asked again after [`RETRY`].
+    /// The questions that are sent again after [`RETRY`].
     failed: RefCell<Vec<Question>>,
 }
 
-/// What is under way to one other acceptor.
+/// The messages in flight to one other acceptor.
 #[derive(Default)]
 pub(super) struct VoteOutbox {
     messages: Cell<usize>,
     bytes: Cell<usize>,
-    /// Whether it has failed a client or this server since its last vote. No client is redirected to it then.
+    /// Whether the acceptor has failed a client or this server since its last vote. Clients are not redirected to a
+    /// suspected acceptor.
     pub(super) is_suspected: Cell<bool>,
 }
 
@@ -75,9 +78,9 @@ struct Lane {
 struct Question {
     to: ServerIndex,
     group: GroupId,
-    /// Its attempt waits until then.
+    /// The deadline of the question's attempt.
     deadline: Instant,
-    /// Gone once the phase has ended.
+    /// Receives the vote. The box is dropped once the phase has ended.
     ballot_box: Weak<BallotBox>,
     /// Whether the acceptor has answered `Behind`. It keeps the pages or pulls them, so they are not sent again.
     is_behind: bool,
@@ -87,19 +90,20 @@ struct Question {
 struct VoteMessage {
     to: ServerIndex,
     votes: Vec<Vote>,
-    /// One for each vote.
+    /// The bookkeeping for each entry of `votes`.
     questions: Vec<Question>,
     len: usize,
 }
 
 impl Registers {
-    /// Asks an acceptor, and again after a failure that may pass, until its vote is in the box or that is dropped.
+    /// Requests an acceptor's vote. Retries after transient failures, until the vote is in the ballot box or the box is
+    /// dropped.
     pub(super) fn ask(self: &Rc<Self>, to: ServerIndex, ballot_box: &Rc<BallotBox>) {
         let BallotBox { group, deadline, .. } = **ballot_box;
         self.post(Question { to, group, deadline, ballot_box: Rc::downgrade(ballot_box), is_behind: false });
     }
 
-    /// Adds a question to this tick's messages. It has to wait if too much is under way.
+    /// Adds a question to this tick's messages, or defers it if too much is in flight to its acceptor.
     fn post(self: &Rc<Self>, question: Question) {
         let Some(vote) = question.to_vote() else { return };
         let to = question.to;
@@ -157,9 +161,10 @@ impl Registers {
         let awaited_until = questions.iter().map(|question| question.deadline).max();
         let ask = Ask::Register(RegisterAsk::Votes { count: self.told_to(to, self.vote_count()), votes });
         let asked_at = Instant::now();
-        // A slow acceptor must neither count as down, nor get the states again.
+        // Extend the deadline for a slow acceptor, so that it is neither marked as down nor sent the states again.
         let extension = Some(Extension { step: CALL_MAX, limit: asked_at + self.config.timeout_max });
-        // The path to a distant one may be narrow, and a second copy of a state would only lengthen its queue.
+        // The path to a distant acceptor may have little bandwidth, and a second copy of a state would only lengthen
+        // its queue.
         let awaited_until = match awaited_until {
             Some(until) if self.owners.peers.is_distant(to) => until,
             Some(_) | None => asked_at,
@@ -212,7 +217,7 @@ impl Registers {
 }
 
 impl Question {
-    /// Its form in a message. `None` if the phase has ended.
+    /// The question as it is sent. `None` if the phase has ended.
     fn to_vote(&self) -> Option<Vote> {
         let ballot_box = self.ballot_box.upgrade()?;
         let Vote { name, phase } = &ballot_box.asked;
@@ -239,7 +244,7 @@ fn encoded_len(Vote { name, phase }: &Vote) -> usize {
     }
 }
 
-/// The second phase, in the oldest form that can carry it.
+/// Encodes the accept phase as the oldest message variant that can carry it.
 pub(super) fn accept_phase(purpose: Option<Purpose>, state: Bytes, delta: Option<Delta>) -> Phase {
     match (purpose, delta) {
         (_, Some(delta)) => Phase::AcceptPages(purpose, state, Box::new(delta)),

@@ -1,4 +1,5 @@
-//! Finds the sessions that watch a key, and marks it there.
+//! The index from watched keys to sessions. After a commit, it marks the key as changed in every session that watches
+//! it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};
@@ -15,7 +16,7 @@ pub(super) struct Index {
     entries: Cell<u64>,
 }
 
-/// Those of a key are in the order of their entries.
+/// The watchers of each key, sorted by entry number.
 type Watchers = HashMap<Bytes, Vec<Watcher>>;
 
 struct Watcher {
@@ -29,7 +30,7 @@ struct Watcher {
 #[derive(Default)]
 pub(super) struct Marks {
     marked: RefCell<BTreeSet<u64>>,
-    /// Keys are served round robin from here on, so that hot ones starve no other.
+    /// The position of the round-robin scan over marked keys, so that hot keys do not starve the others.
     cursor: Cell<u64>,
     news: Notify,
 }

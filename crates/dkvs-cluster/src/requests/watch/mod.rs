@@ -4,7 +4,7 @@
 //!   commit ──> index: who watches this key? ──> session: mark it ──> parked request: read the copy, answer
 //!   expiry ──> the session's timers ──────────────┘
 //! ```
-//! An owner tells only of its own copies. The client forms the quorums, and orders the states: see `dkvs::watch`.
+//! An owner reports only on its own copies. The client forms the quorums, and orders the states: see `dkvs::watch`.
 //! [`dkvs_proto::message::watch`] has the messages.
 //!
 //! Invariants:
@@ -84,7 +84,8 @@ impl Watches {
         self.closed.cancel();
     }
 
-    /// The caller has checked role and ring.
+    /// Applies a watch request to its session, and parks it until there is a notice. The caller has checked role and
+    /// ring.
     pub(crate) fn handle(self: &Rc<Self>, watch: &Watch, mut reply: Responder) {
         let added = watch.add.iter().map(|(id, interest)| Ok((*id, Subject::of(interest)?)));
         let added = match added.collect() {
@@ -139,7 +140,7 @@ impl Watches {
         }
     }
 
-    /// Looks at the marked keys, until their notices fill a datagram.
+    /// Reads the marked keys, until their notices fill a datagram.
     async fn notices(&self, session: &RefCell<Session>) -> Vec<(u64, Notice)> {
         let len_max = self.copies.owners.peers.endpoint.batch_capacity().bytes;
         let mut notices = Vec::from_iter(session.borrow().refused.iter().map(|id| (*id, Notice::Full)));

@@ -1,4 +1,4 @@
-//! Makes a notice of this server's copy of a watched key.
+//! Builds a *notice*, which describes this server's copy of a watched key to the client.
 //!
 //! A copy can change without a commit: its value expires, or the checks after a start end. So reading a copy also
 //! returns when to read it next.
@@ -21,10 +21,10 @@ use crate::requests::register::{Registers, check_name, decode};
 use crate::shared::millis::ms;
 use crate::shared::owners::Owners;
 
-/// The pause between two looks at an unusable copy.
+/// The delay before an unusable copy is read again.
 const UNUSABLE_PAUSE_MS: u64 = 1_000;
 
-/// The pause between two looks at an expired value, until its bytes are dropped.
+/// The delay before an expired value is read again, until its bytes are dropped.
 const HIDDEN_PAUSE_MS: u64 = 5_000;
 
 /// Bounds the work that one watcher adds to each commit.
@@ -32,9 +32,9 @@ const COMMAND_LEN_MAX: usize = 256;
 
 /// A checked [`Interest`].
 pub(super) struct Subject {
-    /// For a register, its name.
+    /// The quorum key, or the name of the register.
     pub(super) key: Bytes,
-    /// `None` for a quorum key.
+    /// The read command to run on a register; `None` for a quorum key.
     command: Option<Box<Command>>,
     is_reply_only: bool,
     pub(super) len: usize,
@@ -42,7 +42,7 @@ pub(super) struct Subject {
 
 pub(super) struct ObservedCopy {
     pub(super) notice: Notice,
-    /// Equal for notices that tell the client the same.
+    /// A digest that is equal for notices with the same content, so that duplicates are not sent.
     pub(super) digest: u64,
     /// When to read the copy again, even if no commit changes it.
     pub(super) again: Option<Timer>,
@@ -56,9 +56,9 @@ pub(super) struct Timer {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum TimerClock {
-    /// Quorum keys expire by it.
+    /// The local wall clock, by which quorum keys expire.
     Wall,
-    /// Registers do.
+    /// The cluster's time, by which registers expire.
     Cluster,
     Monotonic,
 }
@@ -102,17 +102,17 @@ impl Subject {
 }
 
 impl Copies {
-    /// In milliseconds.
+    /// The current time on a clock, in milliseconds.
     pub(super) fn now(&self, clock: TimerClock) -> u64 {
         match clock {
             TimerClock::Wall => self.owners.clock.now(),
-            // Without a time, all timers run out, and find their copies unusable.
+            // If the cluster's time is unknown, all its timers fire, and their copies are then reported as unusable.
             TimerClock::Cluster => self.registers.confirmed_time().map_or(u64::MAX, |time| time.now),
             TimerClock::Monotonic => ms(self.start.elapsed()),
         }
     }
 
-    /// The notice has at most `len_max` bytes.
+    /// Reads the copy of a watched key. The notice is shortened to at most `len_max` bytes.
     pub(super) async fn read(&self, subject: &Subject, len_max: usize) -> ObservedCopy {
         let reading = match &subject.command {
             Some(command) => self.read_register(subject, command).await,
@@ -141,7 +141,8 @@ impl Copies {
             .any(|sibling| sibling.is_expired(now) && sibling.write.body.value().is_some())
             || record.heads().any(|head| head.is_expired(now) && !head.is_marked);
         let again = if hides_value {
-            // This clock may be wrong, and be set back.
+            // Keep polling, because the wall clock may be wrong, and setting it back would make the value visible
+            // again.
             let pause_ms =
                 next_expiry.map_or(HIDDEN_PAUSE_MS, |at| at.saturating_sub(now).min(HIDDEN_PAUSE_MS));
             Some(TimerClock::Monotonic.at(self.now(TimerClock::Monotonic) + pause_ms))
@@ -177,7 +178,7 @@ impl Copies {
     }
 }
 
-/// Leaves out the values, or else everything.
+/// Shortens a notice by dropping its values or, if it has none, all its content.
 fn shorten(notice: &mut Notice) {
     match notice {
         Notice::Key { values, .. } if !values.is_empty() => values.clear(),

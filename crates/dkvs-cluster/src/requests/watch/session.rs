@@ -1,4 +1,4 @@
-//! The keys that one client watches at this owner, and what it has heard of them.
+//! A watch session: the keys that one client watches at this owner, and which notices the client has received.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -12,7 +12,7 @@ use super::budgets::WatchBudgets;
 use super::index::{Index, IndexEntry, Marks};
 use super::notice::{ObservedCopy, Subject, Timer, TimerClock};
 
-/// About the memory of a session with its task, and that of a key beside its bytes.
+/// The approximate memory of a session with its task, and of a watched key excluding its bytes.
 const SESSION_LEN: usize = 4_096;
 const KEY_LEN: usize = 768;
 
@@ -26,11 +26,11 @@ pub(super) struct Session {
     revision: u64,
     /// When the last request must be answered.
     pub(super) deadline: Instant,
-    /// The keys of that request which did not fit.
+    /// The keys of the last request that exceeded the budgets.
     pub(super) refused: Vec<u64>,
-    /// The keys that were unmarked for its answer.
+    /// The keys that were unmarked for the last answer, which the client has not acknowledged yet.
     unheard: Vec<u64>,
-    /// The number of that answer, once it has left.
+    /// The number of the last answer, once it is sent.
     answer: Option<u64>,
     _bytes: Permit,
 }
@@ -47,16 +47,16 @@ struct Watched {
 /// How a request relates to the earlier ones of its session.
 pub(super) enum Arrival {
     New,
-    /// A retransmission of the last one.
+    /// A retransmission of the last request.
     Repeated,
-    /// A later one has overtaken it.
+    /// A later request has overtaken this one.
     Late,
     /// The session lacks some of the client's keys: it had ended, and a late duplicate has begun it again.
     Gap,
 }
 
 impl Session {
-    /// `None` if the budget is spent.
+    /// Creates an empty session. Returns `None` if the memory budget is exhausted.
     pub(super) fn new(index: Rc<Index>, budgets: &WatchBudgets) -> Option<Self> {
         Some(Self {
             _bytes: budgets.bytes.try_take(SESSION_LEN)?,
@@ -106,7 +106,7 @@ impl Session {
         self.answer = Some(number);
     }
 
-    /// Marks the keys of the last answer again, unless the client has it.
+    /// Processes the client's acknowledgement `heard`. If that is not the last answer, marks that answer's keys again.
     fn hear(&mut self, heard: u64) {
         if self.answer.take() == Some(heard) {
             self.unheard.clear();
@@ -137,14 +137,14 @@ impl Session {
         }
     }
 
-    /// Unmarks a key, to look at its copy.
+    /// Unmarks and returns the next key whose copy has to be read.
     pub(super) fn next_marked(&mut self) -> Option<(u64, Rc<Subject>)> {
         let id = self.marks.pop()?;
         self.unheard.push(id);
         Some((id, self.keys.get(&id)?.subject.clone()))
     }
 
-    /// Takes a reading of that key. Returns whether the client needs its notice.
+    /// Records the result of reading a key's copy. Returns whether the client needs its notice.
     pub(super) fn note_copy(&mut self, id: u64, reading: &ObservedCopy) -> bool {
         let Some(watched) = self.keys.get_mut(&id) else { return false };
         if let Some(timer) = std::mem::replace(&mut watched.timer, reading.again) {

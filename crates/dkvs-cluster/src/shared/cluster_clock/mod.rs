@@ -1,4 +1,5 @@
-//! The time that registers use: this server's wall clock, unless most of its witnesses contradict it.
+//! The time that registers use: this server's wall clock, unless most of its *witnesses*, the peers whose clocks it
+//! polls, contradict it.
 //!
 //! [`dkvs_core::register::clocks`] has the rules. A server asks at most four others, so the cost does not grow with
 //! the cluster. Its front ends read the same time, from their own threads.
@@ -22,10 +23,10 @@ use crate::config::{ServerConfig, SteadyClock};
 use crate::shared::millis::ms;
 use crate::shared::peers::Peers;
 
-/// A slower answer says too little about a clock.
+/// The timeout for reading a witness's clock. A slower answer would be too imprecise.
 const ANSWER_MAX: Duration = Duration::from_millis(500);
 
-/// Ping intervals between two rounds of questions, while all clocks agree. Otherwise it is one.
+/// Ping intervals between two rounds of polling while all clocks agree. Otherwise there is a round in every interval.
 const ROUND_PINGS: u32 = 10;
 
 /// The pause between two rounds until a witness has answered.
@@ -35,16 +36,17 @@ pub(crate) struct ClusterClock {
     wall: WallClock,
     steady: SteadyClock,
     heard: Mutex<Heard>,
-    /// Begins the next round at once.
+    /// Notified when the local clock has jumped, which starts the next round at once.
     jumped: Notify,
 }
 
 #[derive(Default)]
 struct Heard {
     clocks: Clocks<ServerName>,
-    /// Whether a witness has agreed with the own clock, or all have had their say.
+    /// Whether the time is confirmed: a witness has agreed with the local clock, or a whole round has ended with some
+    /// answers.
     is_enough: bool,
-    /// The own wall clock minus the steady one, at the start of the last round that has ended.
+    /// The local wall clock minus the steady clock, at the start of the last completed round.
     origin: WallMs,
 }
 
@@ -64,15 +66,15 @@ impl ClusterClock {
         })
     }
 
-    /// Until a witness has answered, this is the own clock.
+    /// The best estimate of the time. It is the local clock until a witness has answered.
     pub(crate) fn time(&self) -> Time {
         self.heard().clocks.time((self.wall)(), (self.steady)())
     }
 
-    /// The time, if it may decide anything. A server without peers trusts its own clock.
+    /// The time, if it is confirmed well enough to base decisions on. A server without peers trusts its own clock.
     ///
-    /// After the own clock has jumped, the witnesses are asked again first. Theirs may have jumped too, or this machine
-    /// may have been suspended.
+    /// After the local clock has jumped, the witnesses are polled again first. Their clocks may have jumped too, or
+    /// this machine may have been suspended.
     pub(crate) fn confirmed_time(&self, peers: &Peers) -> Option<Time> {
         let time = self.time();
         let heard = self.heard();
@@ -123,7 +125,7 @@ impl ClusterClock {
         let sent = (self.steady)();
         if let Ok(Some(wall_ms)) = timeout(ANSWER_MAX, time_of(peers, witness)).await {
             if !peers.shares_host(witness) {
-                // Another server of its machine may have been the witness before.
+                // Keep one clock per machine: another server on the witness's machine may have been polled before.
                 let name = peers.name(witness);
                 self.heard().clocks.retain(|other| other == name || other.host() != name.host());
             }

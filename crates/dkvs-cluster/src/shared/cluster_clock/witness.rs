@@ -19,7 +19,7 @@ use crate::shared::peers::Peers;
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// With two, a single slow clock does not delay expiry.
+/// Two witnesses are asked, so that a single slow clock does not delay expiry.
 const WITNESSES: usize = 2;
 
 /// The latest time that a witness reports; `None` if none replies. A server without peers trusts its own clock.
@@ -33,8 +33,9 @@ pub(crate) async fn time(peers: Rc<Peers>) -> Option<WallMs> {
     join_all_local(witnesses.map(|server| time_of(&peers, server))).await.into_iter().flatten().max()
 }
 
-/// The servers that follow this one in the list, so that each has the same share of questions. Those that are up come
-/// first. The servers of a machine share a clock, so each other machine has only one, if there are others.
+/// The possible witnesses, with those that are up first. They start after this server in the list, which spreads the
+/// requests evenly. The servers of a machine share a clock, so if there are other machines, the result has one server
+/// from each of those.
 pub(crate) fn candidates(peers: &Peers) -> Vec<ServerIndex> {
     let mut servers = peers.by_liveness(&Vec::from_iter(peers.successors()));
     if !servers.iter().all(|&server| peers.shares_host(server)) {
@@ -44,7 +45,7 @@ pub(crate) fn candidates(peers: &Peers) -> Vec<ServerIndex> {
     servers
 }
 
-/// Uses `Explain`, because its reply carries the clock in every release.
+/// Reads a peer's clock. Uses `Explain`, because its reply carries the clock in every release.
 pub(crate) async fn time_of(peers: &Peers, server: ServerIndex) -> Option<WallMs> {
     let address = peers.addresses.current(server).ok()?;
     let request = AdminRequest::Explain { ring: peers.ring.id(), key: Bytes::from_static(b"time") };

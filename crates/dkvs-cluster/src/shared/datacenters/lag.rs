@@ -1,13 +1,13 @@
-//! Replication lag: the age of this server's oldest write that another datacenter may lack. That much would be lost
-//! with this datacenter.
+//! Replication lag: the age of this server's oldest write that another datacenter may lack. Writes up to that age could
+//! be lost if this datacenter were destroyed.
 //!
 //! ```text
 //!   a write is in flight     until a relay acknowledges it
 //!   it is in a hint          until a pass over the hints has delivered it
 //!   nobody knows             after a start or a dropped hint, until anti-entropy has compared all partitions
 //! ```
-//! A server stores its result now and then. After a restart it counts from there, and so includes the writes that a
-//! crash has kept from becoming hints.
+//! A server stores its lags periodically. After a restart it counts from the stored values, which covers the writes
+//! whose hints were lost in a crash.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,13 +22,14 @@ use tokio::time::Instant;
 
 use crate::shared::millis::ms;
 
-/// Milliseconds since the server's start. A write of an earlier run has a negative time.
+/// Milliseconds since the server's start. A write from before the start has a negative time.
 type Ms = i64;
 
 /// The lags of all other datacenters. They outlive a ring.
 pub(crate) struct Lags {
     start: Instant,
-    /// What an earlier run has stored. `None` on a new disk, which has no earlier writes.
+    /// For each datacenter, the time up to which it had all writes, as stored before the restart. `None` on a new disk,
+    /// which has no earlier writes.
     stored: Option<BTreeMap<String, Ms>>,
     by_name: RefCell<BTreeMap<String, Rc<RefCell<Lag>>>>,
     crossings: Cell<u64>,
@@ -43,13 +44,13 @@ struct Lag {
 
 struct Hinted {
     oldest: Ms,
-    /// Of the hints that were stored since the last pass began.
+    /// The oldest write among the hints that were stored since the last pass began.
     oldest_new: Option<Ms>,
 }
 
 struct Unsure {
     oldest: Ms,
-    /// Rounds that began earlier prove nothing.
+    /// When the doubt arose. Anti-entropy rounds that began earlier cannot resolve it.
     noted: Ms,
     compared: PartitionSet,
 }
@@ -67,7 +68,7 @@ impl Drop for Crossing {
 }
 
 impl Lags {
-    /// `stored` is the last result of [`Lags::reached`], unless the disk is new.
+    /// Creates the tracker. `stored` is the last result of [`Lags::reached`], or `None` if the disk is new.
     pub(crate) fn new(stored: Option<&[(String, WallMs)]>, now: WallMs) -> Self {
         let before_start = |(name, time): &(String, WallMs)| {
             (name.clone(), -Ms::try_from(now.saturating_sub(*time)).unwrap_or(Ms::MAX))
@@ -76,7 +77,7 @@ impl Lags {
         Self { start: Instant::now(), stored, by_name: RefCell::default(), crossings: Cell::new(0) }
     }
 
-    /// Follows the other datacenters of a ring.
+    /// Starts tracking the other datacenters of a new ring, and drops those that are gone.
     pub(crate) fn enter(&self, datacenters: &BTreeSet<&str>, is_changing: bool) {
         let by_name = &mut *self.by_name.borrow_mut();
         let now = self.ms(Instant::now());
@@ -116,7 +117,7 @@ impl Lags {
         }
     }
 
-    /// A pass has delivered all hints that were there when it began.
+    /// Records that a pass has delivered all hints for `target` that existed when it began.
     pub(crate) fn end_pass(&self, target: Target) {
         for lag in self.by_name.borrow().values() {
             let hinted = &mut lag.borrow_mut().hinted;
@@ -142,12 +143,13 @@ impl Lags {
         });
     }
 
-    /// Whether a complete round of anti-entropy is wanted.
+    /// Whether a datacenter's lag is in doubt until a complete round of anti-entropy has run.
     pub(crate) fn is_unsure(&self, datacenter: &str) -> bool {
         self.with(datacenter, |lag| lag.unsure.is_some()).unwrap_or(false)
     }
 
-    /// Notes a complete round over the `shared` partitions. `all` are those that each server of the datacenter shares.
+    /// Records a complete round over the `shared` partitions. `all` lists, for each server of the datacenter, the
+    /// partitions that it shares with this one.
     pub(crate) fn compared(
         &self,
         datacenter: &str,
@@ -166,7 +168,7 @@ impl Lags {
         });
     }
 
-    /// The present lags. `has_hints` tells which targets still have some.
+    /// The current lags. `has_hints` says whether a target still has hints.
     pub(crate) fn report(&self, has_hints: impl Fn(Target) -> bool) -> Vec<LagReport> {
         let now = self.ms(Instant::now());
         let report = |(name, lag): (&String, &Rc<RefCell<Lag>>)| {
@@ -183,7 +185,8 @@ impl Lags {
         self.by_name.borrow().iter().map(report).collect()
     }
 
-    /// For each datacenter, the time before which it has all writes. A put under way is not in its lag yet.
+    /// For each datacenter, the time before which it has all writes. `put_max` is subtracted, because a put in flight
+    /// is not part of the lag yet.
     pub(crate) fn reached(lags: &[LagReport], now: WallMs, put_max: Duration) -> Vec<(String, WallMs)> {
         let now = now.saturating_sub(ms(put_max));
         lags.iter().map(|lag| (lag.datacenter.clone(), now.saturating_sub(lag.lag_ms))).collect()

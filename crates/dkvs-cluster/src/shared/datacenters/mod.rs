@@ -5,15 +5,15 @@
 //!                       └───── once ─────> us-2 ──> us-1, us-3        after the answer, or from a hint
 //! ```
 //! - [`crate::requests::coordinator::outbox`] sends a put to the datacenters outside its scope, and never delays it.
-//! - [`crate::requests::coordinator::relay`] spreads what has crossed to the other owners of its datacenter.
+//! - [`crate::requests::coordinator::relay`] passes records from another datacenter on to the other owners in its own.
 //! - [`crate::background::hinted_handoff`] delivers the hints for another datacenter in batches, through a relay too.
-//! - [`stagger`] keeps pairs of anti-entropy from carrying the same record across.
-//! - [`lag`] tells how far another datacenter may be behind.
-//! - [`crate::membership::rollback_detection`] lets a started server send nothing across until a far one has confirmed
-//!   its disk.
+//! - [`stagger`] keeps several anti-entropy pairs from sending the same record over the link.
+//! - [`lag`] tracks how far another datacenter may be behind.
+//! - [`crate::membership::rollback_detection`] keeps a restarted server from sending records to another datacenter
+//!   until a server there has confirmed its disk.
 //!
-//! Placement is in [`dkvs_core::ring::datacenters`], and quorums are in [`dkvs_core::quorum::scope`]. Registers know no
-//! relays: their proposers talk to each owner.
+//! Placement is in [`dkvs_core::ring::datacenters`], and quorums are in [`dkvs_core::quorum::scope`]. Registers do not
+//! use relays: their proposers contact each owner directly.
 
 pub(crate) mod stagger;
 

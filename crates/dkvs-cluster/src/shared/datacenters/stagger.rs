@@ -8,8 +8,9 @@
 //!               hints, and the   the first owners of each side   every pair compares
 //!               own datacenter   compare their partitions        all that it shares
 //! ```
-//! What crosses is relayed, so little is left for the last step. Only that one settles a pair, and in a small cluster
-//! it waits for all servers to be quiet. A new datacenter has nothing to wait for, so its first owners begin at once.
+//! Records that cross the link are relayed, so little is left for the last phase. Only that phase settles a pair, and
+//! in a small cluster it waits for all servers to be quiet. A new datacenter has nothing to wait for, so its first
+//! owners begin at once.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -26,7 +27,8 @@ use crate::shared::peers::{Peers, another_question};
 
 const LEAD_AFTER: Duration = Duration::from_secs(2);
 
-/// The first owners need the time in between to find their differences.
+/// The quiet time after which every pair compares. The gap after `LEAD_AFTER` lets the first owners find their
+/// differences.
 pub(crate) const ALL_AFTER: Duration = Duration::from_secs(6);
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -34,12 +36,12 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// What a far pair may compare now.
 pub(crate) enum Extent {
     Nothing,
-    /// The partitions of which they are the first owners.
+    /// Only the *led* partitions, of which the two servers are the first owners in their datacenters.
     Led(PartitionSet),
     All,
 }
 
-/// How far one pair has come in these steps.
+/// One pair's progress through these phases.
 #[derive(Default)]
 pub(crate) struct Stagger {
     /// Whether the led partitions were compared since the last complete round.

@@ -1,8 +1,8 @@
 //! Finds a peer whose host name has a stale address, as after a container has moved.
 //!
-//! A peer that is silent, but calls from elsewhere, is reached there. Its call has passed the checks of key, role and
-//! ring. The address of its name is preferred as soon as the peer answers there, since a call may have come through
-//! NAT.
+//! If a peer is silent at its known address but calls from another one, it is reached at the new address. Its call has
+//! passed the checks of key, role and ring. The address of its host name is preferred again as soon as the peer answers
+//! there, since a call may have come through NAT.
 
 use std::net::SocketAddr;
 
@@ -27,7 +27,7 @@ impl Peers {
         }
     }
 
-    /// Tries the address of a peer's host name while that is not in use, until dropped.
+    /// Pings the address of a peer's host name while another address is in use, until dropped.
     pub(super) async fn watch_name(&self, server: ServerIndex) {
         while self.name(server).ip().is_none() {
             let next = Instant::now() + self.stretched(server, self.ping_interval);
@@ -44,7 +44,8 @@ impl Peers {
         }
     }
 
-    /// Whether the peer itself answers at its address. A server of another ring there only keeps it up.
+    /// Whether the peer itself answers at its address. Being up is not enough, because replies from a server of another
+    /// ring at that address also keep it up.
     fn answers(&self, server: ServerIndex) -> bool {
         let unheard_since = self.pings(server).unheard_since.get();
         self.is_up(server) && unheard_since.is_none_or(|since| self.now() < since + self.ping_interval)

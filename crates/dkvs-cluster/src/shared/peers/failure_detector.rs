@@ -20,7 +20,7 @@ impl Peers {
         self.detector.borrow().is_up(server)
     }
 
-    /// Whether a server is up, and has left no call without a sign of life for `silence_max`.
+    /// Whether a server is up, and no call to it has gone without a sign of life for `silence_max`.
     pub(crate) fn shows_life(&self, server: ServerIndex, silence_max: Duration) -> bool {
         let is_heard = |address| !self.endpoint.overdue(silence_max).contains(&address);
         server == self.me || self.is_up(server) && self.addresses.current(server).is_ok_and(is_heard)
@@ -50,7 +50,8 @@ impl Peers {
         self.note(server, self.now(), CallEnd::Excluded);
     }
 
-    /// Records whether a member of another cluster has a peer's address. Returns whether that is so for most servers.
+    /// Records whether a member of another cluster has a peer's address. Returns whether most servers of the ring are
+    /// such strangers.
     pub(crate) fn note_stranger(&self, server: ServerIndex, is_stranger: bool) -> bool {
         let mut strangers = self.strangers.borrow_mut();
         if !is_stranger {
@@ -101,7 +102,7 @@ impl Peers {
                 }
             }
             Some(News::Down(reason)) => {
-                // Servers fail together, and this one can no longer tell of its neighbors.
+                // Servers often fail together, and the failed one can no longer report on its neighbors. So ping them.
                 for other in neighbors::of(&self.ring, server).into_iter().filter(|&other| self.is_up(other))
                 {
                     self.pings(other).ping_now.notify_one();

@@ -10,16 +10,16 @@ use tokio::time::Instant;
 use super::Peers;
 use super::latch::Latch;
 
-/// A server is *catching up* while hints and anti-entropy move so many records, or bytes, within a second. Less than
-/// that is the usual noise.
+/// A server is *catching up* while hints and anti-entropy move at least this many records, or bytes, within a second.
+/// Anything less is normal background noise.
 const CATCH_UP_RECORDS: usize = 64;
 const CATCH_UP_BYTES: usize = 64 << 10;
 const CATCH_UP_WINDOW: Duration = Duration::from_secs(1);
 
-/// From this round trip on, fewer round trips are worth more bytes.
+/// A peer with at least this round-trip time is *distant*: saving round trips to it is worth sending more bytes.
 const DISTANT: Duration = Duration::from_millis(20);
 
-/// The datacenters of a new cluster may start so far apart unnoticed.
+/// The datacenters of a new cluster may start this far apart before the wait for their views counts as overdue.
 const VIEWS_TIME: Duration = Duration::from_secs(3);
 
 /// Why a server refuses requests while the other datacenters' views are overdue.
@@ -65,7 +65,8 @@ impl Far {
         }
     }
 
-    /// Counts a record that a hint or anti-entropy has brought, or that a hint has taken across.
+    /// Counts a record that has arrived by hinted handoff or anti-entropy, or that a hint has delivered to another
+    /// datacenter.
     pub(crate) fn caught_up(&self, len: usize) {
         let now = Instant::now();
         let mut window = self.window.get();
@@ -80,7 +81,7 @@ impl Far {
         }
     }
 
-    /// Whether this empty server has waited for the other datacenters longer than a common start takes.
+    /// Whether this empty server has waited longer for the other datacenters than starting them together would explain.
     pub(crate) fn are_views_overdue(&self) -> bool {
         self.views_awaited_since.get().is_some_and(|since| since.elapsed() > VIEWS_TIME)
     }
@@ -110,12 +111,14 @@ impl Peers {
         if self.is_far(server) { self.ring.servers()[server].datacenter() } else { None }
     }
 
-    /// Whether no record may go to this server yet.
+    /// Whether records must not be sent to `server` yet, because it is in another datacenter and none there has
+    /// confirmed this disk.
     pub(crate) fn is_barred(&self, server: ServerIndex) -> bool {
         self.is_far(server) && !self.far.confirmed.is_set()
     }
 
-    /// The first of some owners that is up and has not failed lately, or else the next best.
+    /// Chooses a relay among `owners`. Prefers this server, then owners that are up, then those that have not failed as
+    /// a relay lately.
     pub(crate) fn best_relay(&self, owners: &[ServerIndex]) -> Option<ServerIndex> {
         let has_failed =
             |owner| self.work(owner).failed_as_relay.get().is_some_and(|at| at.elapsed() < SHUNNED);

@@ -1,6 +1,6 @@
 //! RPC to the other servers of the ring. The outcome of each call feeds the [`failure_detector`].
 //!
-//! A [`Peers`] belongs to one ring. A new view replaces it, and [`Peers::over`] tells its remaining users.
+//! A [`Peers`] belongs to one ring. A new view replaces it, and [`Peers::over`] notifies its remaining users.
 
 mod addresses;
 mod failure_detector;
@@ -41,8 +41,8 @@ use self::window::Window;
 use crate::shared::deadline::CallDeadline;
 use crate::shared::exclusion::Exclusion;
 
-/// A call with a long message may take so many round trips: to announce it, to connect, to shake hands, and two for TCP
-/// to gain speed.
+/// The round trips that a call with a long message may need: one each to announce it, connect and handshake, and two
+/// for TCP slow start.
 const CALL_ROUND_TRIPS: u32 = 5;
 
 /// Backoff of background work after a call has failed because the peer or this server is overloaded.
@@ -51,22 +51,23 @@ pub(crate) const CAPACITY_PAUSE: Duration = Duration::from_millis(100);
 /// The state of the background tasks that serve one peer.
 #[derive(Default)]
 pub(crate) struct Work {
-    /// The peer is up again, or has a new hint.
+    /// Wakes hinted handoff: the peer is up again, or there is a new hint for it.
     pub(crate) hinted_handoff: Notify,
     /// Starts anti-entropy: the peer is up again, or is known to have missed a write.
     pub(crate) anti_entropy: PerKind<ExtraRound>,
     pings: PingState,
-    /// Whether a call has failed to open a TCP connection to it since the health monitor has probed it.
+    /// Whether a call has failed to open a TCP connection to the peer since the health monitor last probed it.
     pub(crate) has_failed_to_connect: Cell<bool>,
-    /// When it last failed to relay records.
+    /// When the peer last failed to relay records.
     pub(crate) failed_as_relay: Cell<Option<Instant>>,
-    /// When it last answered a [`Transfer`].
+    /// When the peer last answered a [`Transfer`].
     transferred_at: Cell<Option<Instant>>,
     /// See [`Peers::window`].
     window: Window,
 }
 
-/// A round of anti-entropy outside the round robin. One is due at the start, and it stays due on the next ring.
+/// A request for an anti-entropy round outside the round robin. Such a round is due at startup, and remains due across
+/// a ring change.
 #[derive(Debug, Default)]
 pub(crate) struct ExtraRound {
     pub(crate) requested: Notify,
@@ -96,15 +97,15 @@ pub(crate) struct Peers {
     visits: Semaphore,
     pacer: Rc<Pacer>,
     pub(crate) far: Far,
-    /// When one of them has last filled this server in bulk.
+    /// When the last sorted run from a peer arrived, for each kind of record.
     pub(crate) run_arrived_at: PerKind<Cell<Option<Instant>>>,
     /// Peers found to be on another ring.
     elsewhere: RefCell<BTreeSet<ServerIndex>>,
-    /// The ring that the last of them has named.
+    /// The ring that such a peer has named most recently.
     pub(crate) other_ring: Cell<Option<RingId>>,
     /// Notified when `elsewhere` grows.
     pub(crate) elsewhere_news: Notify,
-    /// Peers at whose addresses a member of another cluster has answered last.
+    /// The peers at whose address the last answer came from a member of another cluster.
     strangers: RefCell<BTreeSet<ServerIndex>>,
     /// Set once this server has moved to another ring.
     next_ring: Cell<Option<RingId>>,
@@ -112,7 +113,7 @@ pub(crate) struct Peers {
     /// Cancelled when this server leaves the ring.
     pub(crate) over: CancellationToken,
     ping_interval: Duration,
-    /// No message may live longer, because tombstone GC waits only so long for it.
+    /// The longest lease of any message, because tombstone GC waits only this long for messages to expire.
     lease_max: Duration,
     start: Instant,
 }
@@ -251,8 +252,8 @@ impl Peers {
         (self.distance(server) * CALL_ROUND_TRIPS).min(self.lease_max)
     }
 
-    /// Calls a peer. A background call gets at least the time that the peer's distance needs. An error has the form in
-    /// which clients are told of it.
+    /// Calls a peer. A background call gets at least the time that the round trips to the peer need. Errors are
+    /// returned in the form in which clients receive them.
     pub(crate) async fn ask(
         &self,
         to: ServerIndex,
@@ -272,7 +273,7 @@ impl Peers {
         if !is_for_any_ring {
             self.expect_answer(to, began);
         }
-        // The time of a far server's answer shows its distance, not its load.
+        // The response time of a server in another datacenter reflects its distance, not its load.
         let is_quick = is_quick(&ask) && !self.is_far(to);
         let wants_link = matches!(ask, Ask::Relay { .. } | Ask::Register(RegisterAsk::Pages(_)));
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
@@ -331,7 +332,7 @@ impl Peers {
     }
 }
 
-/// Whether a background call needs no disk, so that its time shows the load.
+/// Whether a background call needs no disk, so that its response time reflects the peer's load.
 fn is_quick(ask: &Ask) -> bool {
     matches!(
         ask,

@@ -1,4 +1,5 @@
-//! Whom a server visits when: its [neighbors](dkvs_core::membership::neighbors) often, and the others round robin.
+//! Schedules a server's periodic calls to its peers, called *visits*: its [neighbors](dkvs_core::membership::neighbors)
+//! are visited often, and the others round robin.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +13,8 @@ use tokio::sync::SemaphorePermit;
 
 use super::Peers;
 
-/// Work that needs all servers asks so many at once, beside the neighbors. All may start at the same moment.
+/// How many peers other than neighbors are called concurrently by work that needs all servers. The limit matters
+/// because all servers may start at the same moment.
 pub(super) const VISITS_MAX: usize = 8;
 
 /// Ping intervals in one interval of the round robin. Anti-entropy has the same default, so all visits to a peer share
@@ -39,7 +41,8 @@ impl Peers {
         self.neighbors.contains(&server)
     }
 
-    /// The other servers, from the next one in the list. Servers that work through them do not all ask the same one.
+    /// The other servers, starting after this one in the list, so that different servers do not all call the same peer
+    /// first.
     pub(crate) fn successors(&self) -> impl Iterator<Item = ServerIndex> {
         self.others().filter(|&other| other > self.me).chain(self.others().filter(|&other| other < self.me))
     }
@@ -74,18 +77,18 @@ impl Peers {
         Duration::from_millis(u64::try_from(left).unwrap_or(u64::MAX))
     }
 
-    /// How far a peer lies ahead in the list, which wraps around.
+    /// How many positions a peer lies ahead of this server in the list, which wraps around.
     pub(crate) fn steps_to(&self, server: ServerIndex) -> u32 {
         let servers = u32::try_from(self.ring.servers().len()).expect("servers are counted in 16 bits");
         (u32::from(server.number()) + servers - u32::from(self.me.number())) % servers
     }
 
-    /// `pause` for a neighbor. For the others it grows with their number.
+    /// Scales a pause for a peer: unchanged for a neighbor, and growing with the cluster's size for the others.
     pub(crate) fn stretched(&self, server: ServerIndex, pause: Duration) -> Duration {
         if self.is_neighbor(server) { pause } else { pause * self.intervals_per_cycle() }
     }
 
-    /// Waits until work that needs all servers may ask this one.
+    /// Waits until work that needs all servers may call `server`. Neighbors need no permit.
     pub(crate) async fn visit(&self, server: ServerIndex) -> Option<SemaphorePermit<'_>> {
         if self.is_neighbor(server) {
             return None;
@@ -95,14 +98,16 @@ impl Peers {
         permit
     }
 
-    /// Waits until a background call to this peer may begin. A few servers cannot overload each other that way.
+    /// Waits until a background call to this peer may begin. A small cluster needs no pacing, because its few servers
+    /// cannot overload each other.
     pub(crate) async fn pace(&self, server: ServerIndex) {
         if self.is_large() && !self.is_neighbor(server) {
             self.pacer.wait().await;
         }
     }
 
-    /// Leaves distant peers to the round robin. A new disk is in a new cluster, or a membership change fills it.
+    /// In a large cluster, skips the anti-entropy rounds at startup with all peers but the neighbors. A new disk needs
+    /// none: it is in a new cluster, or a membership change fills it.
     pub(crate) fn skip_first_rounds(&self) {
         for work in self
             .others()

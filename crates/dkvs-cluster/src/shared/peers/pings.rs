@@ -4,8 +4,8 @@
 //!   a neighbor   is pinged after each interval of silence
 //!   any other    when a call to it is overdue, when a neighbor disagrees about it, while it is down, and round robin
 //! ```
-//! A server tells its neighbors whom it suspects. They look for themselves, and forward only what they have seen. So
-//! news of a failure reaches all servers, and a false suspicion ends after one step.
+//! A server sends its neighbors the list of peers that it suspects. They ping those peers themselves, and forward only
+//! what they have confirmed. So news of a failure reaches all servers, and a false suspicion ends after one hop.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -28,19 +28,19 @@ const OVERDUE_PART: u32 = 4;
 /// The reasons to ping one peer.
 #[derive(Debug, Default)]
 pub(super) struct PingState {
-    /// When the first call began since the peer's last answer.
+    /// The start of the first call since the peer's last answer.
     pub(super) unheard_since: Cell<Option<Duration>>,
     called: Notify,
     /// Asks for a ping now.
     pub(super) ping_now: Notify,
-    /// Whether a neighbor has missed it already.
+    /// Whether a neighbor has already reported the peer as a suspect.
     is_reported: Cell<bool>,
-    /// For a neighbor: this server's suspects have changed.
+    /// Notified, if the peer is a neighbor, when this server's list of suspects has changed.
     pub(super) news: Notify,
 }
 
 impl Peers {
-    /// Follows a server's liveness and address, until dropped.
+    /// Monitors a peer's liveness and address, until dropped.
     pub(crate) async fn watch(self: Rc<Self>, server: ServerIndex) {
         if self.is_neighbor(server) {
             tokio::join!(biased; self.ping_regularly(server), self.watch_name(server), self.tell_suspects(server));
@@ -49,7 +49,8 @@ impl Peers {
         }
     }
 
-    /// Has the next server that is up pinged, until dropped. All its own neighbors may be down.
+    /// Regularly triggers a ping to the next server that is up, until dropped. All of that server's neighbors may be
+    /// down, which would leave it unmonitored.
     pub(crate) async fn watch_successor(self: Rc<Self>) {
         while self.has_distant_peers() {
             sleep(self.ping_interval).await;
@@ -69,7 +70,7 @@ impl Peers {
         }
     }
 
-    /// Takes a neighbor's suspects, and pings the servers of which this one thinks otherwise.
+    /// Handles a neighbor's list of suspects: pings each server on whose liveness the two disagree.
     pub(crate) fn hear_suspects(&self, suspects: &[ServerIndex]) {
         for server in self.others().filter(|&server| self.is_up(server) == suspects.contains(&server)) {
             self.pings(server).is_reported.set(self.is_up(server));
@@ -136,8 +137,8 @@ impl Peers {
             }
             let began = Instant::now();
             self.ping(server).await;
-            // Of many that are down, each is pinged less often. One that returns calls this server, or a neighbor
-            // tells of it.
+            // The more peers are down, the less often each is pinged. A peer that returns calls this server, or a
+            // neighbor reports it.
             let intervals =
                 if self.is_up(server) { 1 } else { intervals_per_cycle(2 * self.suspects().len()) };
             next = began + self.ping_interval * intervals;
@@ -160,7 +161,8 @@ impl Peers {
         }
     }
 
-    /// A neighbor has waited for a whole interval, so a short silence counts as a timeout.
+    /// Verifies a neighbor's suspicion. The neighbor has already waited a whole interval, so a short silence counts as
+    /// a timeout.
     async fn check_report(&self, server: ServerIndex) {
         let answer = self.ask(server, Ask::Ping, Instant::now() + self.overdue_after(server)).await;
         if answer == Err(OwnerAnswer::TimedOut) {
@@ -168,7 +170,8 @@ impl Peers {
         }
     }
 
-    /// How long an answer may take before it raises a doubt. A far server that was not called lately gets the most.
+    /// How long an answer may take before it is overdue. A server in another datacenter that was not called lately gets
+    /// the maximum.
     fn overdue_after(&self, server: ServerIndex) -> Duration {
         let usual = self.addresses.current(server).ok().and_then(|to| self.endpoint.usual_wait(to));
         let unknown = if self.is_far(server) { self.ping_interval } else { Duration::ZERO };

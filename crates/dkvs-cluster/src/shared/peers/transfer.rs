@@ -1,8 +1,8 @@
 //! Calls that move records in the background, at whatever speed their path has.
 //!
 //! No fixed timeout suits both a rack and a congested link between continents. So such a call has the longest lease
-//! that any message may have, and a share of its path's [`Window`]. It is given up early only if its server is down, or
-//! has stopped making progress: each answer to any transfer starts the wait anew.
+//! that any message may have, and a share of its path's [`Window`]. It is abandoned early only if its server is down,
+//! or has stopped making progress: any answer to a transfer restarts the wait.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Peers;
 use super::window::{Share, Window};
 
-/// Until answers show otherwise, a path is taken to move so many bytes a second or more.
+/// The minimum throughput that is assumed of a path, until answers show otherwise.
 const BYTES_PER_S_MIN: f64 = 16e3;
 
-/// How often a call that waits looks whether its server is down.
+/// How often a waiting call checks whether its server is down.
 const POLL: Duration = Duration::from_millis(500);
 
-/// A shorter call that is late says nothing about the speed of its path.
+/// A late call is evidence of a slow path only if it has at least this many bytes.
 const LONG_LEN: usize = 8 << 10;
 
 /// One call with records.
@@ -31,12 +31,13 @@ pub(crate) struct Transfer {
     pub(crate) to: ServerIndex,
     /// The bytes of its records, in either direction.
     pub(crate) len: usize,
-    /// How long the server may take for it, apart from the time on the path.
+    /// The processing time that the server is allowed, excluding the time in the network.
     pub(crate) work_max: Duration,
 }
 
 impl Peers {
-    /// The `work_max` of a call that fetches records. Their length is only a guess, and a distant path may be narrow.
+    /// The `work_max` of a call that fetches records. A distant peer gets the maximum, because the records' length is
+    /// only an estimate and the path may be slow.
     pub(crate) fn fetch_max(&self, from: ServerIndex, work_max: Duration) -> Duration {
         if self.is_distant(from) { self.lease_max } else { work_max }
     }
@@ -131,7 +132,8 @@ impl Peers {
         progressed_at + work_max + on_path.max(2 * self.window(to).slowest())
     }
 
-    /// On a narrow link, seconds may pass between two records that arrive. The server is catching up meanwhile too.
+    /// Marks this server as catching up while a long transfer with another datacenter is pending. On a slow link,
+    /// seconds may pass between two records, which would otherwise look quiet.
     fn note_waiting(&self, Transfer { to, len, .. }: Transfer, began: Instant) {
         if self.is_far(to) && len >= LONG_LEN && began.elapsed() > 2 * self.distance(to) {
             self.far.note_busy();

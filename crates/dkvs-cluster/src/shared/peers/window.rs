@@ -1,15 +1,16 @@
 //! A congestion window for the records that a server sends or fetches in the background.
 //!
-//! TCP shares a narrow link fairly, but takes any backlog. Messages then wait in it until they expire, and the link
-//! carries nothing else. So the window limits the bytes under way to what the path has lately moved in a short time:
+//! TCP shares a slow link fairly, but buffers any backlog. Messages then wait in that backlog until they expire, and
+//! the link carries nothing else. So the window limits the bytes in flight to what the path has recently moved in a
+//! short time:
 //!
 //! ```text
 //!   an answer within the target time   the window grows by the message's length, and so doubles in a round trip
 //!   a later answer                     it shrinks by half of that length, and so halves
 //!   no answer                          it halves at once
 //! ```
-//! Two messages may always be under way, whatever their length, so that the link is not idle for a round trip. Only
-//! where that takes many seconds do they go one by one, because two would both miss their leases.
+//! Two messages may always be in flight, whatever their length, so that the link is not idle for a round trip. Messages
+//! are sent one at a time only on a path where one takes many seconds, because two would both miss their leases.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -21,26 +22,26 @@ const LIMIT_MIN: usize = 64 << 10;
 const LIMIT_FIRST: usize = 128 << 10;
 const LIMIT_MAX: usize = 16 << 20;
 
-/// Messages go one by one after one has taken this long.
+/// Messages are sent one at a time after one has taken this long.
 const VERY_SLOW: Duration = Duration::from_secs(20);
 
-/// A window has room for so many full messages.
+/// The number of full messages that fit in a window.
 const MESSAGES_PER_WINDOW: usize = 4;
 
-/// A message takes no more records beyond this length, and so fits a link.
+/// The most bytes of records in a message, so that it fits a link.
 const MESSAGE_LEN_MAX: usize = 256 << 10;
 
-/// Until some were seen, records are taken to be so long.
+/// The assumed length of a record until some have been seen.
 const RECORD_LEN_FIRST: usize = 2 << 10;
 
-/// The target time is this, and two round trips.
+/// The target time of a message is this queueing delay plus two round trips.
 const QUEUE_TIME: Duration = Duration::from_millis(500);
 
 pub(crate) struct Window {
     limit: Cell<usize>,
     bytes: Cell<usize>,
     messages: Cell<usize>,
-    /// Lets messages in by the order of their arrival.
+    /// Admits messages in order of arrival.
     queue: Mutex<()>,
     freed: Notify,
     /// A decaying maximum of the times of recent messages.
@@ -109,7 +110,7 @@ impl Window {
         (self.message_len() / self.record_len.get()).max(1)
     }
 
-    /// The likely length of so many records.
+    /// The estimated total length of this many records.
     pub(crate) fn len_of(&self, records: usize) -> usize {
         records * self.record_len.get()
     }
@@ -126,7 +127,7 @@ impl Window {
 }
 
 impl Share<'_> {
-    /// The message was answered after `took`, by a server that is a round trip of `distance` away.
+    /// Adapts the window to a message that was answered after `took`, by a server with the round-trip time `distance`.
     pub(super) fn answered(self, took: Duration, distance: Duration) {
         let window = self.window;
         let limit = window.limit.get();
@@ -140,7 +141,8 @@ impl Share<'_> {
         }
     }
 
-    /// The message was given up after `took`, although its server is up. The next one gets more time.
+    /// Halves the window after a message was abandoned after `took`, although its server is up. The next message gets
+    /// more time.
     pub(super) fn stalled(self, took: Duration) {
         let window = self.window;
         window.slowest.set(took.max(window.slowest.get()));

@@ -39,8 +39,8 @@ pub(super) struct WrittenEdit {
 }
 
 impl Coordinator {
-    /// The key must be cached. `read` is what the quorum holds beyond this server's record. `None` if the round is
-    /// refused.
+    /// Runs a round's commands on the local record, and returns the put that replicates the result, or `None` if the
+    /// round is refused. The key must be cached. `read` is what the quorum holds beyond this server's record.
     pub(super) fn write_round(
         self: &Rc<Self>,
         planned: PlannedRound,
@@ -49,7 +49,7 @@ impl Coordinator {
         let PlannedRound { round, quorums, slots, in_use } = planned;
         let Owners { peers, replica, .. } = &*self.owners;
         let key = round.name.key.clone();
-        // A removal frees space, so a full disk still takes it.
+        // A removal frees space, so a nearly full disk still accepts it.
         let may_grow = round.edits.iter().flat_map(|edit| &edit.commands).any(Command::may_grow);
         let cause = if may_grow { Cause::Put } else { Cause::Background };
         let durability = round.edits.iter().map(|edit| edit.durability).max().unwrap_or_default();
@@ -81,7 +81,7 @@ impl Coordinator {
         Some(put)
     }
 
-    /// The put that replicates an edit. Nobody waits for it yet.
+    /// Creates the put that replicates an edit. It has no requester yet.
     pub(super) fn put_of_edit(&self, written: WrittenEdit, times: Times, lease: Lease) -> Box<ActivePut> {
         let WrittenEdit { name, quorums, slots, in_use, options, record, commit } = written;
         let asked = AskedWriteQuorum { n: name.n, w: name.w, scoped: name.scoped, is_sloppy: false };
@@ -90,14 +90,15 @@ impl Coordinator {
         ActivePut::new(&self.owners, written, PutPlan { quorums, slots, hint_for: None }, asked, lease, times)
     }
 
-    /// Whether a round's read overlaps the quorum of each edit that has extended an expiry. With several
-    /// datacenters, only the read in `tidy.rs` counts for that.
+    /// Whether a round's read overlaps the quorum of every edit that has extended an expiry. With several datacenters,
+    /// only the read in `tidy.rs` guarantees that.
     fn finds_all_extensions(&self, quorums: &Quorums) -> bool {
         let is_majority = |count: &Count| 2 * count.quorum.r() > count.quorum.n();
         self.owners.peers.ring.datacenters().len() <= 1 && quorums.counts().iter().all(is_majority)
     }
 
-    /// In each datacenter, one coordinator has a share of a number, and so has its stand-by after a failover.
+    /// The number of shares that a counter may have before old ones are folded. It is two per datacenter: one for the
+    /// coordinator, and one for its successor after a failover.
     fn shares_max(&self) -> usize {
         let ring = &self.owners.peers.ring;
         if ring.features().speaks(FOLDING_PROTOCOL) {
@@ -128,7 +129,7 @@ impl Coordinator {
 
 fn run_edit(run: &mut MergingRun<'_>, edit: &WaitingEdit) -> Replies {
     let mut replies_len = 0;
-    // The commands may be a transaction, which a limit must not leave half done.
+    // The commands may be a transaction, so check the size limit up front instead of failing halfway.
     let overfills = edit.commands.len() > 1 && run.would_overfill(&edit.commands);
     let mut stopped_by = if overfills { Some(CommandError::MergingFull) } else { None };
     let reply = |command: &Command| {

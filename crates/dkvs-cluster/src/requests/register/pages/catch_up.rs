@@ -1,11 +1,12 @@
-//! Brings this server to a register's newest tree, while changes go on.
+//! Brings this server up to a register's newest tree, while changes continue.
 //!
 //! An acceptor that lacks the base of a proposal pulls that base. Meanwhile it joins the following proposals into one
 //! [`Backlog`]: their leaves go to the disk, and the inner pages that the newest one reaches stay in memory. When the
 //! base is whole, it handles that proposal like any late message. So one pull is enough, however fast the changes come.
 //! A proposal that does not continue the backlog begins a new one, which costs another pull.
 //!
-//! A proposer that lacks the newest tree pulls it too. If that takes long, it leaves its group to the next owner.
+//! A proposer that lacks the newest tree pulls it too. If that takes long, it lets the next owner propose for its
+//! group.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -30,13 +31,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::requests::register::Registers;
 
-/// Most registers that catch up at a time. Anti-entropy comes back for the others.
+/// The most registers that may catch up at a time. Anti-entropy retries the others later.
 pub(in crate::requests::register) const CATCH_UPS_MAX: usize = 128;
 
-/// A backlog drops its replaced pages when it has doubled, and has this many bytes.
+/// A backlog drops its replaced pages when it has doubled in size, and has at least this many bytes.
 const PRUNE_LEN_MIN: usize = 256 << 10;
 
-/// A proposer leaves its group to the next owner while a catch-up there is older than this.
+/// A proposer yields its group to the next owner while a catch-up in that group is older than this.
 const YIELD_AFTER: Duration = Duration::from_millis(100);
 
 /// The server's health shows a catch-up that is older than this.
@@ -54,14 +55,14 @@ struct CatchUp {
     backlog: RefCell<Option<Backlog>>,
     /// The tree that this server's proposer waits for.
     wanted: Cell<Option<PageId>>,
-    /// The last such tree that could not be pulled.
+    /// The last wanted tree that could not be pulled.
     failed: Cell<Option<PageId>>,
     ended: CancellationToken,
 }
 
-/// Proposals that build on each other, as one.
+/// A chain of proposals that build on each other, coalesced into one.
 struct Backlog {
-    /// Keeps the first one's base, and the leaves of all.
+    /// Pins the base tree of the first proposal, and the leaves of all proposals.
     base: Rc<Pin>,
     inner_pages: PageMap,
     permit: Permit,
@@ -69,7 +70,7 @@ struct Backlog {
     newest: Deferred,
 }
 
-/// A proposal that has got the answer `Behind`.
+/// A proposal that this server has answered with `Behind`.
 pub(in crate::requests::register) struct Deferred {
     pub(in crate::requests::register) purpose: Option<Purpose>,
     pub(in crate::requests::register) state: Accepted,
@@ -83,7 +84,7 @@ impl CatchUps {
 }
 
 impl Registers {
-    /// Keeps a proposal for which pages are lacking, and pulls them.
+    /// Defers a proposal whose pages this server lacks, and starts pulling them.
     pub(in crate::requests::register) fn defer(
         self: &Rc<Self>,
         name: &Bytes,
@@ -113,7 +114,8 @@ impl Registers {
         catch_up.failed.get() != Some(root)
     }
 
-    /// Whether another owner should propose for this group. All its keys go, because they share one promise.
+    /// Whether another owner should propose for this group. All keys of the group move together, because they share one
+    /// promise.
     pub(in crate::requests::register) fn should_yield(
         &self,
         group: &Group,
@@ -132,7 +134,8 @@ impl Registers {
         self.catch_ups.by_name.borrow().values().any(|catch_up| catch_up.began.elapsed() >= LONG)
     }
 
-    /// `None` if a limit or the disk does not allow it.
+    /// Adds a proposal to the backlog, or starts a new backlog if it does not build on the last one. Returns `None` if
+    /// a limit or the disk does not allow that.
     fn extend(
         &self,
         name: &Bytes,

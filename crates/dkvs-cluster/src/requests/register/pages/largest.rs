@@ -1,5 +1,5 @@
-//! A server's largest collection, for its health and its metrics. One that is nearly full comes before a larger bundle
-//! that is not.
+//! Finds a server's largest collection, for its health and its metrics. A collection that is nearly full takes
+//! precedence over a larger bundle that is not.
 
 use dkvs_core::register::bundle::{BUNDLES, is_bundle};
 use dkvs_proto::message::pages::CollectionSize;
@@ -14,7 +14,7 @@ const KEY_SHOWN_MAX: usize = 64;
 pub(crate) struct Largest {
     pub(crate) len: u64,
     len_max: usize,
-    /// Its name as `DB/KEY`, if it has three quarters of the limit.
+    /// The collection's name as `DB/KEY`, if it has reached three quarters of the limit.
     pub(crate) nearly_full: Option<String>,
     /// Its database, if it is a bundle.
     pub(crate) bundle: Option<u8>,
@@ -42,7 +42,7 @@ impl Largest {
         Self { len: *len, len_max, nearly_full, bundle }
     }
 
-    /// The reason for the server's health, if it is nearly full.
+    /// The reason to show in the server's health, if the collection is nearly full.
     pub(crate) fn warning(&self) -> Option<String> {
         let name = self.nearly_full.as_ref()?;
         let size = format!("{} of {} MiB", self.len >> 20, self.len_max >> 20);
@@ -56,7 +56,7 @@ impl Largest {
     }
 }
 
-/// It is safe in labels, logs and terminals.
+/// Encodes the start of a key so that it is safe in labels, logs and terminals.
 fn percent_encoded(key: &[u8]) -> String {
     let encode = |&byte: &u8| {
         let is_plain = byte.is_ascii_alphanumeric() || b":_-./".contains(&byte);

@@ -1,7 +1,8 @@
-//! Runs the sweeps that are due, and keeps track of the largest collection.
+//! Runs the *sweeps* that are due, which delete the pages that changes have replaced. Also keeps track of the largest
+//! collection.
 //!
-//! A sweep gives way to clients only until the next one is due. Its work is in proportion to their changes, and must
-//! keep up.
+//! A sweep yields to clients only until the next sweep is due. Its work is proportional to their changes, so it must
+//! keep up with them.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -20,10 +21,11 @@ use crate::requests::register::Registers;
 
 const TICK: Duration = Duration::from_millis(500);
 
-/// A sweep waits this long after its beginning. So a tree that was held can be read for this long without a pin.
+/// The delay between the start of a sweep and its first deletion. A tree that was current can therefore be read for
+/// this long without a pin.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Most sweeps that have begun, and most that read and delete at a time.
+/// Limits for the sweeps that have begun, and for those that read and delete concurrently.
 const BEGUN_MAX: usize = 8_192;
 const WORKING_MAX: usize = 16;
 
@@ -38,7 +40,7 @@ const ARRIVAL_PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// The sweeps under way. Dropping it stops them.
 struct Sweeps {
-    /// Each returns its register.
+    /// The sweep tasks. Each returns the name of its register.
     tasks: JoinSet<Bytes>,
     names: BTreeSet<Bytes>,
     permits: Rc<Semaphore>,
@@ -80,7 +82,7 @@ impl Registers {
         self.metrics.largest()
     }
 
-    /// Returns whether it has read the whole index.
+    /// Starts the sweeps that are due, up to the limit. Returns whether it has read the whole index.
     async fn begin_sweeps(self: &Rc<Self>, sweeps: &mut Sweeps) -> Result<bool, ReplicaError> {
         let is_from_start = sweeps.cursor.is_empty();
         while sweeps.names.len() < BEGUN_MAX {
@@ -96,7 +98,8 @@ impl Registers {
         Ok(false)
     }
 
-    /// Tests that make pages tiny also get few marks, so that their sweeps reach a horizon.
+    /// The mark limit of a sweep. Tests that make pages tiny also get a low limit, so that their sweeps run out of
+    /// marks.
     fn marks_max(&self) -> usize {
         let entries_max = self.config.page_limits.entries_max;
         memory::scaled(MARKS_MAX, Share::Backlog).min(entries_max.saturating_pow(3) / 2)
@@ -124,7 +127,7 @@ impl Registers {
                 }
                 pause
             }
-            // A long pull or read makes one sweep after the other due.
+            // A long pull or read keeps making new sweeps due, so pause for as long as this sweep took.
             Ok(Swept::Again) => began.elapsed(),
             Ok(Swept::Lost(lost)) => {
                 if self.repair_pages(&name, lost).await {

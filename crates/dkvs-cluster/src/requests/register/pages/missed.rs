@@ -1,9 +1,10 @@
-//! Finds the large collections and bundles whose changes this server has missed, before a proposal shows that.
+//! Finds the large collections and bundles whose changes this server has missed, without waiting for a proposal to
+//! reveal that.
 //!
-//! An owner that lacks a tree gives no vote on it. If the next server stopped meanwhile, the key would have no majority
-//! until the pull has ended. So when a server starts or has stood still, and when a peer returns, it asks for the
-//! peer's largest collections. It has those that it owns proposed again, until it holds each. Till then its health is
-//! `filling`. Anti-entropy finds the smaller ones.
+//! An owner that lacks a tree cannot vote on it. If another server stopped at that point, the key would have no
+//! majority until the pull has ended. So when a server starts or resumes after a stall, and when a peer returns, it
+//! requests the peer's largest collections. It reproposes the ones that it owns, until it holds each. Until then its
+//! health is `filling`. Anti-entropy finds the smaller collections.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -21,18 +22,18 @@ use crate::requests::register::Registers;
 
 const TICK: Duration = Duration::from_millis(500);
 
-/// A pause that lasts this long shows that the process has stood still.
+/// A sleep that lasts this long shows that the process was stalled.
 const STALL_MIN: Duration = Duration::from_secs(2);
 
 const PEERS_AT_ONCE: usize = 8;
 
-/// The pull of a shorter collection holds up no client.
+/// Smaller collections are ignored, because pulling them delays no client.
 const LEN_MIN: u64 = VALUE_LEN_MAX as u64;
 
 /// What this server knows about its large collections.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Finding {
-    /// It has just started, or come back.
+    /// The server has just started or come back, and has not asked its peers yet.
     Unknown,
     Behind,
     UpToDate,
@@ -40,7 +41,7 @@ enum Finding {
 
 pub(in crate::requests::register) struct Missed {
     finding: Cell<Finding>,
-    /// Set between two rounds.
+    /// The current pause between two rounds, or `None` during a round.
     pause: Cell<Option<Pause>>,
 }
 
@@ -52,7 +53,7 @@ struct Pause {
 }
 
 impl Missed {
-    /// A server that votes already has only changed its ring.
+    /// A server that already votes has not restarted but only changed its ring, so it starts as up to date.
     pub(in crate::requests::register) fn new(voting: Voting) -> Self {
         let finding = if voting == Voting::Checking { Finding::Unknown } else { Finding::UpToDate };
         Self { finding: Cell::new(finding), pause: Cell::new(None) }
@@ -70,7 +71,7 @@ impl Registers {
         (self.missed.finding.get() == Finding::Unknown || self.has_come_back()) && self.may_miss_pages()
     }
 
-    /// Whether this server votes, as operators are told. Its check lasts until it knows what it has missed.
+    /// The voting state that is reported to operators. It stays `Checking` until this server knows what it has missed.
     pub(in crate::requests::register) fn reported_voting(&self) -> Voting {
         let voting = self.owners.replica.voting();
         if voting == Voting::Yes && self.is_unsure() { Voting::Checking } else { voting }
@@ -104,7 +105,7 @@ impl Registers {
         }
     }
 
-    /// Whether it has stood still since its last round, or was cut off then and is no more.
+    /// Whether this server was stalled since its last round, or was cut off in that round and no longer is.
     fn has_come_back(&self) -> bool {
         let Some(Pause { since, was_alone }) = self.missed.pause.get() else { return false };
         since.elapsed() >= STALL_MIN || was_alone && !self.is_alone()
@@ -119,7 +120,8 @@ impl Registers {
         self.has_pages() && self.owners.peers.others().next().is_some()
     }
 
-    /// The large collections that this server owns, as the peers that are not in `asked` list them.
+    /// Requests the largest collections from the live peers that are not yet in `asked`. Returns the large ones that
+    /// this server owns.
     async fn ask_for_large(&self, asked: &mut BTreeSet<ServerIndex>) -> Vec<Bytes> {
         let peers = &self.owners.peers;
         let due: Vec<_> =

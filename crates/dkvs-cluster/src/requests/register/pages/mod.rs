@@ -1,4 +1,4 @@
-//! Large collections: Paxos decides the root of a tree, and these modules see to it that owners have its pages.
+//! Large collections: Paxos decides the root of a tree, and these modules make sure that the owners have its pages.
 //!
 //! ```text
 //!   proposer ──accept: descriptor, base, new pages──> an owner with the base: stores the pages, and votes
@@ -6,7 +6,7 @@
 //! ```
 //! - [`serve`] runs reads, and answers requests for pages.
 //! - [`pull`] copies a tree from the other owners. It moves pages, never states.
-//! - [`catch_up`] brings an acceptor or a proposer to the newest tree, while changes go on.
+//! - [`catch_up`] brings an acceptor or a proposer up to the newest tree, while changes continue.
 //! - [`missed`] finds the trees that a server lacks when it returns.
 //! - [`maintenance`] runs the sweeps, and watches the [`largest`] collection.
 //!

@@ -3,7 +3,7 @@
 //! A page is stored only after its children. So a pull skips the whole subtree of each page that it finds
 //! here. It also repairs: a corrupt page counts as lacking.
 //!
-//! It asks for several runs of pages at a time, each in their order on the disk. They arrive while those before them
+//! A pull requests several batches of pages at a time, each in its order on disk. They arrive while the previous pages
 //! are being committed.
 
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::requests::register::{CALL_MAX, Registers};
 
-/// The pages of one request, and the requests that are under way.
+/// The number of pages in one request, and of requests in flight.
 const RUN_IDS: usize = 256;
 const RUNS_AT_ONCE: usize = 4;
 
@@ -29,7 +29,7 @@ const RUNS_AT_ONCE: usize = 4;
 const DOWN_POLL: Duration = Duration::from_millis(500);
 
 impl Registers {
-    /// Completes the pinned tree. Fails as `Damaged` if no owner gives one of its pages.
+    /// Fetches the missing pages of the pinned tree. Fails with `Damaged` if no owner supplies one of them.
     pub(super) async fn pull(&self, pin: &Pin, is_urgent: impl Fn() -> bool) -> Result<(), ReplicaError> {
         let peers = &self.owners.peers;
         let replica = &self.owners.replica;
@@ -67,7 +67,7 @@ impl Registers {
         Ok(())
     }
 
-    /// Some of the pages. An owner that has given any comes first next time.
+    /// Fetches some of the pages `ids`. An owner that supplies any is moved to the front of `sources`.
     async fn fetch_runs(
         &self,
         pin: &Pin,
@@ -84,7 +84,7 @@ impl Registers {
         Ok(pages)
     }
 
-    /// Replaces pages of the held tree that are absent or corrupt. Returns whether it has got them all.
+    /// Replaces absent or corrupt pages of the current tree. Returns whether all of them were repaired.
     pub(in crate::requests::register) async fn repair_pages(
         &self,
         name: &Bytes,
@@ -112,7 +112,7 @@ impl Registers {
         failed == 0
     }
 
-    /// At least one of the pages, which are sorted, from the first owner that gives any.
+    /// Fetches at least one of the pages `ids`, which must be sorted, from the first owner that supplies any.
     async fn fetch(
         &self,
         pin: &Pin,
@@ -129,7 +129,8 @@ impl Registers {
         for &source in sources {
             let ask = Ask::Register(RegisterAsk::Pages(Box::new(request.clone())));
             let deadline = Instant::now() + peers.fetch_max(source, CALL_MAX);
-            // An owner that has died must not hold up the key for the time that a narrow link would get.
+            // The deadline is long enough for a slow link. Stop earlier if the owner has died, so that it does not
+            // block the key.
             let answer = tokio::select! {
                 biased;
                 answer = peers.ask(source, ask, deadline) => answer.ok(),

@@ -1,4 +1,4 @@
-//! Reads of large collections, and requests for their pages.
+//! Runs read commands on large collections, and serves requests to read or upload their pages.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -21,17 +21,18 @@ use super::INLINE_LEN_MAX;
 use crate::requests::register::apply::purpose_of;
 use crate::requests::register::{Registers, check_name};
 
-/// Each retransmission repeats a direct read. One that is more work than so many bytes of pages is left to the
-/// proposer.
+/// The most work for a direct read, in bytes of pages. Each retransmission repeats a direct read, so a larger one is
+/// left to the proposer.
 const DIRECT_LEN_MAX: usize = 16 << 20;
 
-/// So is one that has waited this long for a permit, so that repetitions do not pile up.
+/// A direct read that has waited this long for a permit is also left to the proposer, so that retransmissions do not
+/// pile up.
 const DIRECT_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A prefetch only saves round trips, so it ends after this much work beside collecting pages.
+/// A prefetch only saves round trips, so it stops after this much work, not counting the pages that it collects.
 const PREFETCH_WORK_MAX: usize = 4 << 20;
 
-/// A request for so many pages is a part of a pass over a tree, whose pages nobody needs again soon.
+/// A request for at least this many pages is part of a scan of a whole tree, whose pages will not be needed again soon.
 const RUN_IDS_MIN: usize = 128;
 
 /// Collects the pages of an answer as they are read.
@@ -43,17 +44,17 @@ struct Collector<'a> {
 }
 
 impl Registers {
-    /// Whether all servers know pages.
+    /// Whether all servers support pages.
     pub(in crate::requests::register) fn has_pages(&self) -> bool {
         self.owners.peers.ring.features().speaks(PAGES_PROTOCOL)
     }
 
-    /// Whether all servers know strings with pages.
+    /// Whether all servers support strings with pages.
     pub(in crate::requests::register) fn has_paged_strings(&self) -> bool {
         self.owners.peers.ring.features().speaks(PAGED_STRINGS_PROTOCOL)
     }
 
-    /// Whether all servers know strings above 8 MiB.
+    /// Whether all servers support strings above 8 MiB.
     pub(in crate::requests::register) fn has_long_values(&self) -> bool {
         self.owners.peers.ring.features().speaks(LONG_VALUES_PROTOCOL)
     }
@@ -73,7 +74,8 @@ impl Registers {
         self.owners.replica.with_pages_now(name, INLINE_LEN_MAX, |source| read(source, command, slot))
     }
 
-    /// The same on a thread of the store. `None` if it lacks a page, needs too many or has waited too long.
+    /// Like [`Self::read_now`], but on a thread of the store. Returns `None` if the read lacks a page, needs too many,
+    /// or has waited too long.
     pub(in crate::requests::register) async fn read_slowly(
         &self,
         name: &[u8],
@@ -99,13 +101,14 @@ impl Registers {
         if read.is_complete { read.result } else { None }
     }
 
-    /// Answers a transaction or a pull.
+    /// Returns the pages that a transaction or a pull requests.
     pub(crate) async fn read_pages(&self, request: ReadPages) -> Result<Vec<Page>, Refusal> {
         let replica = &self.owners.replica;
         let name = request.name.clone();
         self.check().and_then(|()| check_name(&name))?;
         if let Some(root) = request.pin {
-            // Without the pin the reader may have to begin again, which is better than not to begin.
+            // Ignore a failure to pin: the reader may then have to start over, which is better than not starting at
+            // all.
             let _ = replica.pin(&name, root);
         }
         if request.prefetch.is_empty() && request.ids.len() >= RUN_IDS_MIN {
@@ -126,7 +129,7 @@ impl Registers {
         Ok(read.result)
     }
 
-    /// Stores a part of an upload. Like background work, an upload slows down while other clients are late.
+    /// Stores a part of an upload. Like background work, an upload is throttled while other clients' latency is high.
     pub(crate) async fn write_pages(
         &self,
         WritePages { name, root, pages }: WritePages,
@@ -141,7 +144,8 @@ impl Registers {
         let replica = &self.owners.replica;
         let store = async {
             let pin = replica.pin(&name, root)?;
-            // After a restart or a repeated request, the pin does not know them.
+            // Look up the children in the store, because after a restart or a repeated request the pin has no record of
+            // them.
             replica
                 .lacking_pages(&pin, pages.iter().flat_map(Page::children).map(|child| child.id).collect())
                 .await?;
