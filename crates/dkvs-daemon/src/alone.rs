@@ -2,7 +2,7 @@
 
 use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName};
 
-/// A single server owns every key, with any number of virtual nodes.
+/// The virtual nodes of a lone server. One is enough, because it owns every key.
 const NODES: u32 = 1;
 
 pub(crate) fn alone(name: &ServerName) -> anyhow::Result<ServerList> {

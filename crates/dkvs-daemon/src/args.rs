@@ -17,7 +17,7 @@ use crate::plan::PlanOptions;
 
 /// Size of a local cluster: the smallest that tolerates a failure with majority quorums.
 const SERVERS_DEFAULT: u16 = 3;
-/// Each server has its own threads and open files.
+/// The largest local cluster. It is limited because each server has its own threads and open files.
 const SERVERS_MAX: i64 = 64;
 pub(crate) const BASE_PORT_DEFAULT: u16 = 1234;
 
@@ -397,7 +397,7 @@ pub(crate) enum Plan {
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct LocalPlan {
-    /// In all datacenters together.
+    /// The number of servers in all datacenters together.
     pub(crate) servers: u16,
     pub(crate) has_datacenters: bool,
     /// The first port; 0 for any free ones.

@@ -32,7 +32,7 @@ pub(crate) struct Banner {
 pub(crate) struct Row {
     pub(crate) name: ServerName,
     pub(crate) listen: SocketAddr,
-    /// `None` in memory.
+    /// The data directory; `None` if the data is in memory.
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) start: Start,
     /// Its datacenter, in a local cluster that has some.

@@ -15,14 +15,14 @@ use std::path::{Path, PathBuf};
 /// Version 1 writes a number near 2^63 for no limit.
 const UNLIMITED_MIN: u64 = 1 << 62;
 
-/// What the cgroups of a process show.
+/// The memory limit that the cgroups of a process show.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CgroupLimit {
-    /// The least of their limits.
+    /// The lowest of their limits.
     Bytes(u64),
-    /// They show none, but the process cannot see all of them.
+    /// No limit is visible, but the process cannot see all of its cgroups.
     Unknown,
-    /// There is none.
+    /// There is no limit.
     None,
 }
 
@@ -39,7 +39,7 @@ struct Location {
     directory: PathBuf,
 }
 
-/// `read` returns the text of a file.
+/// Finds the memory limit of this process. `read` returns the text of a file.
 pub(crate) fn limit(read: impl Fn(&Path) -> Option<String>) -> CgroupLimit {
     let cgroups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
     let Some((version, cgroup)) = memory_cgroup(&cgroups) else { return CgroupLimit::None };
@@ -49,7 +49,7 @@ pub(crate) fn limit(read: impl Fn(&Path) -> Option<String>) -> CgroupLimit {
     if let Some(bytes) = limits.filter(|bytes| *bytes < UNLIMITED_MIN).min() {
         return CgroupLimit::Bytes(bytes);
     }
-    // The root of a hierarchy has other files than the rest.
+    // The root of a hierarchy is recognized by its files, which differ from those of other cgroups.
     let has = |name: &str| read(&mount_point.join(name)).is_some();
     let sees_root = match version {
         Version::One if has("memory.limit_in_bytes") => has("release_agent"),
@@ -60,7 +60,8 @@ pub(crate) fn limit(read: impl Fn(&Path) -> Option<String>) -> CgroupLimit {
     if sees_root { CgroupLimit::None } else { CgroupLimit::Unknown }
 }
 
-/// A machine may have both versions. The memory controller then belongs to version 1 if that lists it.
+/// Finds the version and path of the process's memory cgroup. On a machine with both versions, the memory controller
+/// belongs to version 1 if that lists it.
 fn memory_cgroup(cgroups: &str) -> Option<(Version, &Path)> {
     let mut unified = None;
     for line in cgroups.lines() {
@@ -82,7 +83,7 @@ fn lists_memory(list: &str) -> bool {
     list.split(',').any(|name| name == "memory")
 }
 
-/// Prefers the mount that shows the most ancestors. Without any, it tries the usual place.
+/// Finds a cgroup's files. Prefers the mount that shows the most ancestors, and falls back to the usual mount point.
 fn locate(mounts: &str, version: Version, cgroup: &Path) -> Location {
     let locations = mounts.lines().filter_map(|line| location_in(line, version, cgroup));
     locations.max_by_key(|location| location.directory.components().count()).unwrap_or_else(|| {
@@ -94,7 +95,8 @@ fn locate(mounts: &str, version: Version, cgroup: &Path) -> Location {
     })
 }
 
-/// A line of `mountinfo` reads `ID PARENT DEVICE ROOT MOUNT_POINT … - TYPE SOURCE OPTIONS`.
+/// Locates the cgroup under one mount. A line of `mountinfo` reads `ID PARENT DEVICE ROOT MOUNT_POINT … - TYPE SOURCE
+/// OPTIONS`.
 fn location_in(line: &str, version: Version, cgroup: &Path) -> Option<Location> {
     let (mount, file_system) = line.split_once(" - ")?;
     let [kind, _, options] = file_system.split(' ').collect::<Vec<_>>()[..] else { return None };
@@ -110,7 +112,7 @@ fn location_in(line: &str, version: Version, cgroup: &Path) -> Option<Location> 
     Some(Location { mount_point: paths.next()?.into(), directory })
 }
 
-/// The kernel writes these characters in octal. The names of systemd's units often have a backslash.
+/// Decodes the kernel's octal escapes in a path. The names of systemd's units often have a backslash.
 fn unescaped(path: &str) -> String {
     path.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }

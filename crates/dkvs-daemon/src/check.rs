@@ -11,7 +11,7 @@ use dkvs_storage::{DataDir, DiskConfig, DiskStore, Start, Store};
 use crate::advice::{with_advice, with_store_advice};
 use crate::{migrate, stderr};
 
-/// Further findings are counted but not listed.
+/// The most findings that are listed. Further ones are only counted.
 const LISTED_MAX: u64 = 1_000;
 
 /// Checks the data and prints the findings.

@@ -20,7 +20,7 @@ const PROCESS_RESERVE: usize = 64;
 /// Limit on the outgoing connections of a server or a front end, unless `streams_max` is larger.
 const OUTGOING_MIN: usize = 1_024;
 
-/// HTTP connections beyond these are for watchers, and get only the descriptors that nothing else wants.
+/// HTTP connections beyond this many are meant for watchers, and get only the descriptors that nothing else needs.
 const HTTP_BASIC: usize = 1_024;
 
 /// Each kind of connection gets this many before the rest is divided in proportion.
@@ -31,9 +31,9 @@ const FLOOR: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionLimits {
-    /// To each server, in the native protocol.
+    /// Connections to each server, in the native protocol.
     pub(crate) incoming: usize,
-    /// From each server and each front end to servers.
+    /// Connections from each server and each front end to servers.
     pub(crate) outgoing: usize,
     pub(crate) redis: usize,
     pub(crate) http: usize,

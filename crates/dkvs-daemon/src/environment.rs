@@ -29,7 +29,7 @@ pub(crate) fn load_config(file: Option<&Path>) -> anyhow::Result<Config> {
     Ok(config)
 }
 
-/// Like [`load_config`], for a process that may still start itself again. It skips a pipe, which can be read only once,
+/// Like [`load_config`], for a process that may still re-execute itself. It skips a pipe, which can be read only once,
 /// and leaves errors to [`load_config`].
 #[cfg(target_os = "linux")]
 pub(crate) fn peek_config(file: Option<&Path>) -> Config {
@@ -39,7 +39,7 @@ pub(crate) fn peek_config(file: Option<&Path>) -> Config {
 /// Warns of misspelt variables.
 ///
 /// # Errors
-/// If the server would start on its default directory because of one.
+/// Fails if a misspelt variable would make the server start on its default directory.
 pub(crate) fn check_names(config: &Config) -> anyhow::Result<()> {
     let keys = [keys(), &["config"]].concat();
     let names = std::env::vars_os().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name);
@@ -116,7 +116,8 @@ fn typed(key: &str, text: &str) -> Result<Value, String> {
     })
 }
 
-/// The keys of [`Config`]. Serde hands them to any deserializer, so no second list can fall behind.
+/// The keys of [`Config`]. They come from serde, which hands them to any deserializer, so there is no second list to
+/// keep in sync.
 fn keys() -> &'static [&'static str] {
     struct Keys<'a>(&'a mut &'static [&'static str]);
 

@@ -28,9 +28,9 @@ const CHUNKS_MAX: usize = 256;
 /// The pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Dropping it ends all proxies.
+/// The running link. Dropping it ends all proxies.
 pub(crate) struct FarLink {
-    /// In the order of the servers.
+    /// The address of each server's proxy, in the order of the servers.
     pub(crate) proxies: Vec<SocketAddr>,
     _thread: FrontEndThread,
 }
@@ -82,7 +82,8 @@ fn open(servers: Vec<SocketAddr>) -> io::Result<Vec<SocketAddr>> {
 }
 
 impl Proxy {
-    /// Gives each caller a port of its own, as NAT does. Only this process calls, so there are few.
+    /// Forwards datagrams, and gives each caller a port of its own, as NAT does. Only this process calls, so few ports
+    /// are needed.
     async fn carry_datagrams(self) {
         let mut callers = BTreeMap::<SocketAddr, Arc<Port>>::new();
         receive(&self.port, |caller, datagram| {
@@ -157,7 +158,7 @@ impl Proxy {
 
 async fn receive(port: &Port, mut each: impl FnMut(SocketAddr, &[u8])) {
     loop {
-        // An error concerns one datagram at most.
+        // Errors are ignored, because each loses at most one datagram.
         let _ =
             port.readable().await.and_then(|()| port.try_recv(&mut |from, datagram| each(from, datagram)));
         tokio::task::yield_now().await;

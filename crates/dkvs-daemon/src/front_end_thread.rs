@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// Dropping it ends the thread, and all its tasks.
+/// The handle of a thread. Dropping it ends the thread and all its tasks.
 pub(crate) struct FrontEndThread {
     pub(crate) runtime: Handle,
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
@@ -38,7 +38,8 @@ impl Drop for FrontEndThread {
     }
 }
 
-/// The threads of each front end, unless they are set. Two keep a server busy, and the servers need cores too.
+/// The default number of threads for each front end. Two are enough to keep a server busy, and the servers need cores
+/// too.
 pub(crate) fn default_count(servers: usize) -> usize {
     thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).clamp(1, 2 * servers))
 }

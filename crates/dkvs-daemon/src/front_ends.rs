@@ -69,7 +69,7 @@ pub(crate) struct OwnServer {
     pub(crate) metrics: Arc<dyn Source>,
     /// The cluster's time, as this server knows it.
     pub(crate) clock: WallClock,
-    /// Where it finds the other servers.
+    /// The addresses of the other servers, as this server knows them.
     pub(crate) addresses: Addresses,
 }
 
@@ -84,14 +84,15 @@ struct Setup {
     credentials: Keys,
     tls: Option<Tls>,
     local: Vec<(ServerName, LocalServer)>,
-    /// Dates the changes of registers. The others would refuse those from a machine whose clock is far ahead.
+    /// The cluster's clock, for the timestamps of changes to registers. Servers would refuse changes dated by a machine
+    /// whose own clock is far ahead.
     clock: Option<WallClock>,
     metrics: Vec<(ServerName, Arc<dyn Source>)>,
     /// Metrics of the Redis front end and of the log queue.
     other_metrics: Vec<Arc<dyn Source>>,
     redis: dkvs_redis::Config,
     page_cache_bytes: usize,
-    /// That of each thread.
+    /// The configuration of each thread's read cache.
     read_cache: ReadCacheConfig,
     http_hosts: Vec<String>,
     http_connections_max: usize,
@@ -141,13 +142,15 @@ impl Setup {
         Ok(client)
     }
 
-    /// Connects to the servers of this process. On a busy machine, their first answer can outlast a request.
+    /// Connects to the servers of this process. It retries, because on a busy machine their first answer can take
+    /// longer than a request's timeout.
     async fn connect(&self) -> anyhow::Result<Client> {
         let start = Instant::now();
         let seeds: Vec<_> = self.servers.iter().map(|(_, address)| address.to_string()).collect();
         loop {
             match Client::connect_with(&seeds.join(","), self.client.clone()).await {
-                // Such a server tells no ring. Its front ends must still report its health, and refuse with its reason.
+                // A server with the wrong disk reports no ring. Its front ends must still start, to report its health
+                // and refuse requests with its reason.
                 Err(dkvs::Error::Unavailable(_)) if self.has_only_wrong_disks() => {
                     let (name, _) = self.local.first().context("a process has a server")?;
                     return Ok(Client::with_servers(alone(name)?, self.client.clone()).await?);
@@ -176,7 +179,8 @@ impl Setup {
                 let (scheme, tls) =
                     if is_encrypted { ("rediss", " --tls --cacert ca.crt") } else { ("redis", "") };
                 let password = if self.credentials.is_open() { "" } else { " -a CREDENTIAL" };
-                // Most applications count, lock or run scripts, which a bundle does as Redis does.
+                // The banner recommends a bundle, because most applications count, lock or run scripts, which a bundle
+                // handles as Redis does.
                 let (path, flag, advice) = match self.redis.db0 {
                     Some(Db0::Atomic | Db0::Bundle) => ("", "", ""),
                     Some(Db0::Quorum) | None => ("/16", " -n 16", DATABASE_ADVICE),
@@ -292,7 +296,7 @@ impl FrontEnds {
 }
 
 impl Drop for FrontEnds {
-    /// All stop side by side, and each then waits for its own end.
+    /// Cancels all front ends first, so that they stop concurrently. Each one's own `drop` then waits for its end.
     fn drop(&mut self) {
         self.0.iter().for_each(|front_end| front_end.stop.cancel());
     }
@@ -333,7 +337,8 @@ impl Drop for FrontEnd {
     }
 }
 
-/// `FLUSHALL` is allowed by default only in a local cluster, which is meant for experiments.
+/// The configuration of the Redis front end. `FLUSHALL` is allowed by default only in a local cluster, which is meant
+/// for experiments.
 fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
     let config = &settings.config;
     dkvs_redis::Config {

@@ -1,4 +1,4 @@
-//! `dkvs-server health`: asks the server on this machine whether it takes requests, as a container's check.
+//! `dkvs-server health`: asks the server on this machine whether it accepts requests, as a container's health check.
 //!
 //! It reads the server's own settings, and calls the port that the server listens on. So it needs no front end, no
 //! credential, and no name that resolves. Like `/ready`, it ignores the other servers.
@@ -26,7 +26,8 @@ use crate::{environment, listen};
 /// The file with which the packages start the service.
 const PACKAGED_CONFIG: &str = "/etc/dkvs/dkvs.toml";
 
-/// Shorter than the timeout of the image's check, so that the reason gets into its log.
+/// The timeout of the check. It is shorter than that of the container image's health check, so that the reason for a
+/// failure gets into its log.
 const TIME_MAX: Duration = Duration::from_secs(3);
 
 pub(crate) fn run(plan: &HealthCheck) -> anyhow::Result<()> {
@@ -34,7 +35,8 @@ pub(crate) fn run(plan: &HealthCheck) -> anyhow::Result<()> {
     match plan.config.clone().or_else(environment::config_file) {
         None if packaged.exists() => match settings(plan, Some(packaged)) {
             Ok((config, keys)) => ask(plan, config, &keys),
-            // The user may mean a server of their own.
+            // If the packaged settings cannot be read, the user may mean a server of their own, so the check tries
+            // without that file.
             Err(unread) => {
                 settings(plan, None).and_then(|(config, keys)| ask(plan, config, &keys)).map_err(|_| unread)
             }
@@ -64,7 +66,7 @@ fn ask(plan: &HealthCheck, config: Config, keys: &Keys) -> anyhow::Result<()> {
     Ok(writeln!(io::stdout(), "{}", state.name())?)
 }
 
-/// Returns the state of a server that takes requests.
+/// Returns the server's state. Fails unless the server accepts requests.
 async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
     let config = EndpointConfig { keys, ..EndpointConfig::default() }.validated()?;
     let endpoint = Endpoint::start(Port::for_calls(&[address])?, config, rand::random());
@@ -84,7 +86,8 @@ async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
         bail!("{address} does not tell its health: it may run an older release");
     };
     ensure!(health.state.is_ready(), "{}", health.describe(address));
-    // A server that waits for its cluster already counts as filling, but has no ring to tell.
+    // A server that still waits for its cluster is already in the state "filling", so the check also requires that it
+    // reports a ring.
     let answer = ask(AdminRequest::Ring).await?;
     let has_ring = matches!(answer, Answer::Admin(AdminAnswer::Ring(_)))
         || matches!(answer, Answer::Admin(AdminAnswer::Refused(refusal)) if refusal.needs_datacenters());

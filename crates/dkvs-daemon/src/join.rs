@@ -10,7 +10,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::settings::Settings;
 
-/// Concurrent joins race for the same epoch. One membership change wins, and the others retry.
+/// How often a join is tried. Concurrent joins race for the same epoch: one membership change wins, and the others
+/// retry.
 const TRIES: u32 = 16;
 
 /// The pause before a server asks again for a cluster that is not ready.
@@ -22,8 +23,8 @@ pub(crate) fn seeds(known: &str) -> anyhow::Result<Vec<ServerName>> {
     seeds.with_context(|| format!("cannot join the cluster of {known}"))
 }
 
-/// Adds a machine's servers, and tries again for `join_wait_ms`. Where all servers start at once, the cluster may not
-/// have formed yet, and names may not resolve.
+/// Adds a machine's servers, and retries for `join_wait_ms`. When all servers start at once, the cluster may not have
+/// formed yet, and names may not resolve.
 pub(crate) async fn join_when_ready(
     known: &str,
     names: &[ServerName],

@@ -41,7 +41,7 @@ pub(crate) fn run(plan: &Keygen) -> anyhow::Result<()> {
             return print(&secrets.text());
         }
         create(file, &secrets)?;
-        // On stderr, so that `keygen FILE > OTHER` leaves nothing in OTHER that looks like a key.
+        // The message goes to stderr, so that `keygen FILE > OTHER` leaves nothing in OTHER that looks like a key.
         let next = format!("Next: copy it to every server, and start each with --cluster-key {shown}");
         return Ok(writeln!(io::stderr(), "{shown} has a new key. {next}")?);
     }
@@ -77,14 +77,15 @@ pub(crate) fn run(plan: &Keygen) -> anyhow::Result<()> {
 fn write_credential(path: &Path, line: &str, key: &Path) -> anyhow::Result<()> {
     let shown = path.display();
     check_path("--output", path, Path::new(""))?;
-    // Reading a pipe or a terminal would wait.
+    // Only a regular file is read, because reading a pipe or a terminal would block.
     let present = if path.is_file() { fs::read_to_string(path).ok() } else { None };
     ensure!(
         present.is_none_or(|text| Secrets::parse(text.trim_start_matches('\u{feff}'), "").is_err())
             && fs::canonicalize(path).ok() != fs::canonicalize(key).ok(),
         "{shown} has a cluster's key, and was left as it is: choose another name for --output"
     );
-    // A service may read the old credential by its group, and must be able to read the new one.
+    // A file that is closed to others keeps its mode: a service may read it through its group, and must be able to read
+    // the new credential too.
     let opened = if is_closed_to_others(path) { File::create(path) } else { create_private(path) };
     let written = opened.and_then(|mut file| file.write_all(line.as_bytes()));
     written.with_context(|| format!("cannot write {shown}"))

@@ -1,8 +1,8 @@
 //! Finds the secrets that systemd passes with `LoadCredential=`.
 //!
 //! systemd copies such a file into `$CREDENTIALS_DIRECTORY` when the unit starts, so the original can belong to root
-//! alone. The copy never changes, which leaves SIGHUP nothing to reload. So the server prefers the original, and takes
-//! the copy of the same name only if it cannot open that.
+//! alone. The copy never changes, which leaves SIGHUP nothing to reload. So the server prefers the original, and uses
+//! the copy of the same name only if it cannot open the original.
 
 use std::fs::{self, File};
 use std::path::PathBuf;

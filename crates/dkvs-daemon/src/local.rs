@@ -47,7 +47,7 @@ const PORT_TRIES: usize = 1_000;
 
 const REMEDY: &str = "choose other ports with --base-port";
 
-/// `sites` has the settings of each datacenter, or of the whole cluster.
+/// Starts a local cluster. `sites` has the settings of each datacenter, or of the whole cluster.
 pub(crate) async fn start(
     plan: &LocalPlan,
     sites: &[Settings],

@@ -45,13 +45,14 @@ pub(crate) async fn start(
     if let Some(cluster) = seeds {
         let view = tokio::select! {
             view = join::join_when_ready(&cluster, &names, settings) => view?,
-            // Other servers of this machine are members already, and their stop must not wait for the cluster.
+            // A stop signal ends the wait, because other servers of this machine may already be members, and must stop
+            // without waiting for the cluster.
             () = signals.stop().cancelled() => return Ok((servers, banner)),
         };
         signals.begin_serving()?;
         banner.quorum = settings.quorum_in(&view)?;
         for server in &servers {
-            // If the server already holds records, a member has given it the view.
+            // A failure is harmless: if the server already holds records, a member has given it the view.
             if let Err(error) = server.join(view.clone()).await {
                 tracing::debug!(%error, "the server hears of its cluster from a member");
             }
@@ -65,7 +66,7 @@ pub(crate) async fn start(
     Ok((servers, banner))
 }
 
-/// The settings of the machine's server with this number, from 0.
+/// The settings of one of the machine's servers. `number` counts from 0.
 async fn settings_of(machine: &Settings, name: &ServerName, number: u16) -> anyhow::Result<Settings> {
     let mut settings = machine.clone();
     let config = &mut settings.config;
@@ -79,7 +80,7 @@ async fn settings_of(machine: &Settings, name: &ServerName, number: u16) -> anyh
              all that is in the directory into {}",
             own.display()
         );
-        // A machine that is down to one server keeps its directory.
+        // A machine that was reduced to one server keeps that server's subdirectory.
         if count > 1 || own.join(OWNER_FILE).exists() && !root.join(OWNER_FILE).exists() {
             *root = own;
         }

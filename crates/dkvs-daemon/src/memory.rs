@@ -1,6 +1,7 @@
-//! Finds the memory that the process may use, and gives its shares to the settings that the operator has left out.
+//! Finds the memory that the process may use, and derives from it the defaults of the memory settings that the operator
+//! has left out.
 //!
-//! [`dkvs_metrics::memory`] has the shares.
+//! [`dkvs_metrics::memory`] defines each setting's share.
 
 use std::fmt::{self, Display};
 use std::fs;
@@ -15,13 +16,13 @@ use crate::config::Config;
 
 const MIB: u64 = 1 << 20;
 
-/// The memory of each server on a system that does not tell its own.
+/// The memory assumed for each server on a system that does not report its memory.
 const USUAL_BYTES: u64 = 4 << 30;
 
-/// The memory of each server in a container that shows no limit, and so may have a hidden one.
+/// The memory assumed for each server in a container that shows no limit, and so may have a hidden one.
 const MODEST_BYTES: u64 = 1 << 30;
 
-/// The memory of this process, and how that is known.
+/// The memory limit of this process, and its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemoryLimit {
     pub(crate) memory: Memory,
@@ -42,12 +43,12 @@ pub(crate) struct MemoryShares {
     pub(crate) background_bytes_max: usize,
     pub(crate) redis_reply_bytes_max: usize,
     pub(crate) front_end_page_bytes: usize,
-    /// For all threads of both front ends together.
+    /// The read caches of all threads of both front ends together.
     pub(crate) read_cache_bytes: usize,
 }
 
 impl MemoryLimit {
-    /// For a process with so many servers, and so many sets of front ends.
+    /// Finds the limit for a process with this many `servers`, and this many `sites`, which are sets of front ends.
     pub(crate) fn find(config: &Config, servers: usize, sites: usize) -> Self {
         let read = |path: &Path| fs::read_to_string(path).ok();
         let machine = read(Path::new("/proc/meminfo")).and_then(|info| kibibytes(&info, "MemTotal:"));
@@ -56,8 +57,8 @@ impl MemoryLimit {
         Self { memory: Memory { bytes, servers, sites: sites as u64 }, source }
     }
 
-    /// If the memory is small, starts this program again with an allocator that keeps no spare pages. The allocator
-    /// reads its options before `main`. Nothing may have read from a pipe so far.
+    /// If memory is scarce, re-executes this program with options that make the allocator keep no spare pages. That is
+    /// necessary because the allocator reads its options before `main`. Call this before anything reads from a pipe.
     #[cfg(target_os = "linux")]
     pub(crate) fn restart_if_small(self) {
         use std::ffi::OsStr;
@@ -65,7 +66,8 @@ impl MemoryLimit {
         use std::os::unix::process::CommandExt;
         use std::process::Command;
 
-        /// Huge pages, and freed pages that are kept for a second, take up to 200 MiB for each server.
+        /// The least memory per server with which the allocator may keep spare pages. Huge pages, and freed pages that
+        /// are kept for a second, take up to 200 MiB for each server.
         const SPARE_PAGES_BYTES_MIN: u64 = 900 * MIB;
         const ALLOCATOR_OPTIONS: [&str; 2] = ["MIMALLOC_ALLOW_THP", "MIMALLOC_PURGE_DELAY"];
 
@@ -74,14 +76,15 @@ impl MemoryLimit {
         if self.memory.bytes / self.memory.servers >= SPARE_PAGES_BYTES_MIN || unset.is_empty() {
             return;
         }
-        // Unlike `env::args`, these also name a dynamic loader or a symbolic link by which the program was started.
+        // Unlike `env::args`, these sources also name the dynamic loader or symbolic link through which the program was
+        // started.
         let program = OsStr::from_bytes(rustix::param::linux_execfn().to_bytes());
         let Ok(line) = fs::read("/proc/self/cmdline") else { return };
         let line = line.strip_suffix(&[0]).unwrap_or(&line);
         let mut arguments = line.split(|byte| *byte == 0).map(OsStr::from_bytes);
         let Some(name) = arguments.next() else { return };
         let options = unset.into_iter().map(|name| (name, "0"));
-        // After an error the server still works, with less margin.
+        // If `exec` fails, the server still works, with less spare memory.
         let _ = Command::new(Path::new(".").join(program)).arg0(name).args(arguments).envs(options).exec();
     }
 }
@@ -108,7 +111,7 @@ impl MemoryShares {
     pub(crate) fn new(config: &Config, memory: Memory) -> Self {
         let share = |share| memory.share(share);
         let table_bytes_max = config.table_bytes_max.unwrap_or(share(Share::Records));
-        // Whoever gives the servers small caches does not want a large one in the front end.
+        // An operator who gives the servers small caches does not want a large page cache in the front end either.
         let servers = usize::try_from(memory.servers).unwrap_or(1);
         let page_bytes = (table_bytes_max / 8).saturating_mul(servers).max(32 << 20);
         let connections = memory.connections().min(dkvs_redis::Config::default().connections_max);
@@ -133,8 +136,8 @@ fn choose(machine: Option<u64>, cgroup: CgroupLimit, config: &Config, servers: u
     let of_process = match cgroup {
         CgroupLimit::Bytes(bytes) => Some((bytes, MemorySource::Cgroup)),
         CgroupLimit::Unknown => {
-            // The record cache is a quarter of the memory, so an operator who sets a large one tells that there is
-            // more.
+            // The record cache is a quarter of the memory, so a large configured cache implies that there is more
+            // memory.
             let implied = (config.table_bytes_max.unwrap_or(0) as u64).saturating_mul(4);
             Some((implied.max(MODEST_BYTES).saturating_mul(servers), MemorySource::Assumed))
         }

@@ -26,7 +26,7 @@ pub(crate) fn run(dir: &mut DataDir, start: Start) -> anyhow::Result<Start> {
     Ok(start)
 }
 
-/// Raises format 4 or 5 to the present one, unless a key would be lost by that.
+/// Upgrades format 4 or 5 to the current one. Fails if that would lose a key.
 pub(crate) async fn raise_format(dir: &DataDir, store: &DiskStore) -> anyhow::Result<()> {
     if dir.has_present_format().map_err(with_advice)? {
         return Ok(());

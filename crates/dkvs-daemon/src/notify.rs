@@ -1,4 +1,4 @@
-//! Tells systemd how far the server is, for a unit with `Type=notify`. See sd_notify(3).
+//! Reports the server's state to systemd, for a unit with `Type=notify`. See sd_notify(3).
 //!
 //! Without `NOTIFY_SOCKET` nothing is sent. A failed notification is logged, and never stops the server.
 
@@ -14,10 +14,10 @@ const SOCKET: &str = "NOTIFY_SOCKET";
 const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 /// Each extension outlasts several intervals, because a migration may starve the machine.
 const EXTENSION: Duration = Duration::from_secs(60);
-/// A full socket must not hold up a stop.
+/// The timeout of a notification, so that a full socket cannot hold up a stop.
 const SEND_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Extends the start timeout until it is dropped. A migration takes as long as the data is large.
+/// A guard that extends the start timeout until it is dropped. A migration takes longer the more data there is.
 pub(crate) struct Starting {
     _ends: Sender<()>,
 }
@@ -42,7 +42,7 @@ pub(crate) fn ready() {
     send("READY=1");
 }
 
-/// Must be followed by [`ready`].
+/// Reports that a reload has begun. It must be followed by [`ready`].
 pub(crate) fn reloading() {
     send("RELOADING=1");
 }

@@ -5,9 +5,10 @@
 
 use std::path::Path;
 
-/// If root runs this, and another user owns `directory`, then new files belong to that user. Root keeps its rights.
+/// Makes new files belong to the owner of `directory`, if root runs this and another user owns it. Root keeps its
+/// privileges.
 ///
-/// It holds for this thread and those that it starts, so call it before a runtime is built.
+/// The change applies to this thread and those that it starts, so call this before a runtime is built.
 #[cfg(target_os = "linux")]
 pub(crate) fn create_files_as_owner_of(directory: &Path) {
     use rustix::process::{Gid, Uid, geteuid};
@@ -19,8 +20,8 @@ pub(crate) fn create_files_as_owner_of(directory: &Path) {
     if !geteuid().is_root() || user.is_root() {
         return;
     }
-    // The real user stays root, so the kernel only suspends the capabilities. A container may forbid all this, and
-    // then root goes on as it is.
+    // The real user stays root, so the kernel only suspends the capabilities, and they can be restored. A container may
+    // forbid these calls, and then the process continues as root.
     let _ = capabilities(None).and_then(|rights| {
         set_thread_res_gid(None, group, None)?;
         set_thread_res_uid(None, user, None)?;

@@ -56,7 +56,7 @@ impl Reload {
         }
     }
 
-    /// Returns `false` if no cluster key is configured.
+    /// Reloads the cluster key and the revoked clients. Returns `false` if no cluster key is configured.
     fn replace_keys(&self) -> anyhow::Result<bool> {
         let mut config = self.settings.config.clone();
         if let Some(path) = &self.config {

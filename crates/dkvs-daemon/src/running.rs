@@ -1,7 +1,7 @@
 //! The life cycle of one server, from opening its data to a clean stop.
 //!
-//! A stop drains the front ends and then the servers, closes the store, and marks the data directory clean. If any step
-//! fails, the mark is missing and the next start counts as unclean.
+//! A stop drains the front ends and then the servers, closes the store, and marks the data directory clean. If any of
+//! that fails, the mark is missing and the next start counts as unclean.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ pub(crate) enum Data {
 impl Data {
     /// Opens the directory at `path` for the server called `owner`, and the store in it.
     pub(crate) async fn open(path: PathBuf, owner: String, config: DiskConfig) -> anyhow::Result<Self> {
-        // Replaying the WAL may take a second.
+        // Opening runs on a blocking thread, because replaying the WAL may take a second.
         let data = spawn_blocking(move || Self::open_blocking(&path, &owner, &config)).await??;
         if let Self::Disk { dir, store, .. } = &data {
             migrate::raise_format(dir, store).await?;
@@ -106,7 +106,7 @@ pub(crate) fn directory_name(name: &ServerName) -> String {
     format!("{}-{}", name.host(), name.port()).replace(':', "_")
 }
 
-/// A server that takes requests.
+/// A running server, with its data directory.
 pub(crate) struct Running {
     server: Hosted<Port, AnyStore>,
     /// Holds the directory's lock. `None` in memory.
@@ -134,7 +134,7 @@ impl Running {
             Data::Disk { dir, store, start } => (Some(dir), AnyStore::Disk(store), start),
             Data::Memory => (None, AnyStore::Memory(MemoryStore::new()), Start::New),
         };
-        // A copy becomes the original only once the server has stored that it is a copy.
+        // A copied directory is marked as the original only after the server has recorded that it started from a copy.
         let is_copy = start == Start::Unclean && !config.is_original;
         let mark_running = || {
             if let Some(Err(error)) = dir.as_ref().map(DataDir::mark_running) {
@@ -200,7 +200,7 @@ pub(crate) async fn until_signal(
     reload: &Reload,
     signals: &Signals,
 ) -> anyhow::Result<()> {
-    // After a stop signal during the start, no clients are invited.
+    // After a stop signal during the start, neither the banner nor systemd announces that the server is ready.
     if !signals.stop().is_cancelled() {
         banner.print();
         notify::ready();

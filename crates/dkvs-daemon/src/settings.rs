@@ -53,13 +53,13 @@ pub(crate) struct Settings {
     pub(crate) tls: Option<Tls>,
     /// Lower than configured if the process has too few file descriptors.
     pub(crate) connections: ConnectionLimits,
-    /// What the Redis front end counts. The servers report its refusals to `status`.
+    /// The counters of the Redis front end. The servers report its refusals to `status`.
     pub(crate) redis_metrics: Arc<dkvs_redis::Metrics>,
-    /// The way from the servers to the Redis front end.
+    /// The channel from the servers to the Redis front end.
     pub(crate) redis_inbox: dkvs_redis::Inbox,
     pub(crate) redis_announce: Option<dkvs_redis::Address>,
     pub(crate) eviction: Eviction,
-    /// What the servers have evicted, for the Redis front end.
+    /// The number of keys that the servers have evicted, for the Redis front end.
     pub(crate) evicted_keys: Arc<AtomicU64>,
     /// The zone in which the servers join.
     pub(crate) zone: Option<Zone>,
@@ -143,7 +143,7 @@ impl Settings {
         })
     }
 
-    /// The same for other servers of this process, which have front ends of their own.
+    /// A copy of these settings for another group of servers in this process, which has front ends of its own.
     pub(crate) fn beside(&self) -> Self {
         Self {
             redis_metrics: Arc::default(),
@@ -310,7 +310,8 @@ fn within<T: PartialOrd + Display>(name: &str, value: T, allowed: RangeInclusive
     Ok(())
 }
 
-/// A system clock before 1970 reads as 1970. That is harmless, because a server's hybrid clock never goes back.
+/// The system clock. A time before 1970 reads as 1970, which is harmless, because a server's hybrid clock never goes
+/// back.
 fn wall_clock() -> WallClock {
     Arc::new(|| SystemTime::now().duration_since(UNIX_EPOCH).map(millis).unwrap_or(0))
 }

@@ -20,7 +20,7 @@ pub(crate) enum Asked {
     Reload,
 }
 
-/// Keeps what signals have asked for, until the process can do it.
+/// Records the requests that signals have made, until the process can act on them.
 pub(crate) struct Signals {
     has_handlers: bool,
     state: Arc<SignalState>,
@@ -36,7 +36,7 @@ struct SignalState {
 impl Signals {
     pub(crate) fn new() -> anyhow::Result<Self> {
         let mut signals = Self { has_handlers: false, state: Arc::default() };
-        // The first process of a container gets no signal that it has no handler for.
+        // Process 1 of a container ignores signals for which it has no handler, so it needs the handlers at once.
         if std::process::id() == 1 {
             signals.install_handlers()?;
         }
@@ -49,7 +49,7 @@ impl Signals {
         if self.has_handlers { Ok(()) } else { self.install_handlers() }
     }
 
-    /// Is cancelled once a clean stop has been asked for.
+    /// A token that is cancelled once a clean stop has been requested.
     pub(crate) fn stop(&self) -> &CancellationToken {
         &self.state.stop
     }

@@ -161,7 +161,7 @@ impl std::fmt::Display for Source {
     }
 }
 
-/// `None` if the server keeps its data in memory.
+/// The server's data directory; `None` if it keeps its data in memory.
 fn data_dir(name: &ServerName, settings: &Settings) -> Option<PathBuf> {
     match (&settings.store, &settings.config.data_dir) {
         (None, _) => None,
@@ -184,7 +184,8 @@ fn configured_ring<'a>(
         (Some(known), file) => match read_ring(name, file)? {
             (ring, _) if ring.position(name).is_none() => (alone(name)?, Source::Joining),
             listed => {
-                // A seed that the file lists founds the cluster. So all servers can share their settings.
+                // If the file lists this machine and it is also a seed, it founds the cluster instead of joining. So
+                // all servers can share their settings.
                 if join::seeds(known)?.iter().any(|seed| machine.contains(seed)) {
                     seeds = None;
                 }
@@ -193,7 +194,7 @@ fn configured_ring<'a>(
         },
         (None, file) => read_ring(name, file)?,
     };
-    // No amount of waiting cures a typo.
+    // The seeds are parsed now, so that a typo fails at once instead of being retried.
     seeds.map(join::seeds).transpose()?;
     if let Err(unlisted) = find(name, &ring, &source) {
         // A server that was added later has the membership in its data.

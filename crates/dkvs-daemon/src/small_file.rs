@@ -1,11 +1,11 @@
-//! Reads a file that a user names, and that must be small. A slip such as `/dev/zero` or a backup must not fill the
-//! memory.
+//! Reads a file that a user names, and that must be small. A wrong path, such as `/dev/zero` or a backup, must not fill
+//! the memory.
 
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The largest list of servers fits several times.
+/// The largest file that is read. The longest list of servers fits several times.
 const LEN_MAX: u64 = 16 << 20;
 
 pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {

@@ -15,7 +15,7 @@ use dkvs_metrics::{Metric, Source, Value};
 /// New lines are dropped while the queue holds this many bytes.
 const QUEUE_LEN_MAX: usize = 1 << 20;
 
-/// A reader that takes no line for this time has stalled.
+/// A reader that accepts no line for this long counts as stalled.
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(2);
 
 /// The longest wait for a slow reader.
@@ -84,7 +84,7 @@ fn write_lines() {
         if io::stderr().write_all(&line).is_err() {
             DROPPED.fetch_add(1, Ordering::Relaxed);
         }
-        // The warning is queued while this line still counts, so that a flush waits for it.
+        // The warning is queued before this line is subtracted from `len`, so that a flush waits for the warning too.
         let lines = queue().take_unreported();
         if lines > 0 {
             tracing::warn!(lines, "log lines were dropped, because stderr was not read in time");

@@ -1,4 +1,5 @@
-//! Finds slips in environment variables: a misspelt name, or a value with what its file should have stripped.
+//! Finds mistakes in environment variables: a misspelt name, or a value with quotes or white space left over from the
+//! file that sets it.
 //!
 //! A server that misses `DKVS_DATA_DIR` starts on an empty directory, and looks healthy.
 
@@ -7,10 +8,10 @@ use std::path::Path;
 /// The variables of `dkvs-client`, without the prefix.
 const OF_CLIENT: [&str; 4] = ["connect", "servers", "credential", "credential_file"];
 
-/// A name with so many wrong letters is a typo, unless it is short.
+/// A name with up to this many wrong letters counts as a typo. Short names allow fewer.
 const TYPOS_MAX: usize = 2;
 
-/// A variable that resembles a setting, and is none.
+/// A variable whose name resembles that of a setting, but does not match it.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Misspelt {
     pub(crate) name: String,
@@ -37,7 +38,8 @@ pub(crate) fn misspelt(name: &str, keys: &[&'static str]) -> Option<Misspelt> {
     Some(Misspelt { name: name.into(), key })
 }
 
-/// What is wrong with a value, and the cure. A path that exists is meant as it is.
+/// Describes stray characters in a value, and how to fix them. A value that names an existing path is accepted as it
+/// is.
 pub(crate) fn stray_characters(value: &str) -> Option<&'static str> {
     let is_quoted = |quote| value.len() > 1 && value.starts_with(quote) && value.ends_with(quote);
     let slip = if value.ends_with('\r') {

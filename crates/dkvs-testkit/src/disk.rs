@@ -34,7 +34,7 @@ impl TestDisk {
         self.disk.lock().script.failing = Some(reason.into());
     }
 
-    /// Lets this number of commits end. The one after them never ends.
+    /// Lets this many more commits complete. The next commit hangs forever.
     pub fn hang_after(&self, commits: usize) {
         self.disk.lock().script.commits_left = Some(commits);
     }
@@ -44,12 +44,12 @@ impl TestDisk {
         self.disk.lock().script.unreadable = Some(keyspace);
     }
 
-    /// Reads of this keyspace do not end until it is released with `None`.
+    /// Blocks reads of this keyspace until they are released by a call with `None`.
     pub fn hold(&self, keyspace: Option<Keyspace>) {
         self.disk.lock().script.held_reads = keyspace;
     }
 
-    /// Commits do not end while they are held.
+    /// Blocks all commits, or releases them.
     pub fn hold_commits(&self, are_held: bool) {
         self.disk.lock().script.are_commits_held = are_held;
     }
@@ -75,7 +75,7 @@ impl TestDisk {
         Entries(&self.disk.lock().visible).scan(keyspace, None, all).expect("a store in memory")
     }
 
-    /// Sets the number of free bytes that the store reports. It takes writes all the same.
+    /// Sets the number of free bytes that the store reports. The store still accepts writes.
     pub fn set_free_bytes(&self, free_bytes: u64) {
         *self.free_bytes.lock().unwrap_or_else(PoisonError::into_inner) =
             Some(free_bytes).filter(|free| *free < u64::MAX);

@@ -12,9 +12,9 @@
 //! # Ok(())
 //! # }
 //! ```
-//! The servers end when the [`Cluster`] is dropped. It can also restart them, fail their disks and skew their clocks,
-//! and a [`Plan`] adds packet loss. Its functions panic where a test cannot go on. `RUST_LOG=debug` shows the servers'
-//! log.
+//! The servers stop when the [`Cluster`] is dropped. The cluster can also restart them, fail their disks and skew their
+//! clocks, and a [`Plan`] adds packet loss. This crate's functions panic where a test cannot continue. `RUST_LOG=debug`
+//! shows the servers' log.
 
 #[doc(hidden)]
 pub mod background;
@@ -40,17 +40,17 @@ pub use self::cluster::{Cluster, TestClient, TestSocket, WALL_MS};
 pub use self::disk::TestDisk;
 pub use self::plan::{Plan, name};
 
-/// Enough time for every operation on a busy machine. If it passes, something is stuck.
+/// A timeout that is long enough for every operation on a busy machine. If it expires, something is stuck.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The silence after which a test's client asks another server: longer than any pause of a busy machine, and
 /// short enough to skip killed servers.
 pub const SILENCE_MAX: Duration = Duration::from_secs(1);
 
-/// The shortest time between two looks at a condition.
+/// The shortest interval at which a condition is polled.
 const POLL: Duration = Duration::from_millis(2);
 
-/// The longest such time.
+/// The longest interval at which a condition is polled.
 const POLL_MAX: Duration = Duration::from_millis(50);
 
 /// Repeats `attempt` until it returns something. Fails after four times [`PATIENCE`]: beside the other tests on two
@@ -71,13 +71,13 @@ pub async fn eventually_within<A, F: Future<Output = Option<A>>>(
             return result;
         }
         assert!(start.elapsed() < wait_max, "waited {wait_max:?} in vain for {what}");
-        // A look may read whole stores, so a long wait looks less often.
+        // A poll may read whole stores, so a long wait polls less often.
         tokio::time::sleep((start.elapsed() / 50).clamp(POLL, POLL_MAX)).await;
     }
 }
 
-/// Ports that are free in UDP and TCP, below the kernel's ephemeral range. No other test gets the same, so
-/// nobody takes one while its server is down.
+/// Returns ports that are free in UDP and TCP, below the kernel's ephemeral range. No other test of this process gets
+/// the same ports, so none takes a port while its server is down.
 #[must_use]
 pub fn free_ports(count: usize) -> Vec<u16> {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());

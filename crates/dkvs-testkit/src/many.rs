@@ -11,7 +11,7 @@ use futures::{StreamExt, stream};
 use crate::cluster::host::Host;
 use crate::{Cluster, SILENCE_MAX, eventually};
 
-/// Requests at one time.
+/// How many requests are in flight at once.
 const SIDE_BY_SIDE: usize = 64;
 
 /// A key's name.
@@ -20,8 +20,8 @@ pub fn key(number: usize) -> String {
     format!("key {number}")
 }
 
-/// A client with a timeout that a busy machine rarely exceeds. After it, servers write hints for those that are
-/// down.
+/// A client with a timeout that a busy machine rarely exceeds. After that timeout, coordinators write hints for owners
+/// that are down.
 pub async fn client<H: Host>(cluster: &Cluster<H>) -> Client<FaultySocket<H::Socket>> {
     let timeout = Duration::from_secs(5);
     let config = ClientConfig { timeout, silence_max: SILENCE_MAX, ..ClientConfig::default() };
@@ -31,7 +31,7 @@ pub async fn client<H: Host>(cluster: &Cluster<H>) -> Client<FaultySocket<H::Soc
 /// Puts a value under each of these keys.
 ///
 /// # Panics
-/// When two owners of one do not acknowledge it.
+/// If a write is not acknowledged by two owners.
 pub async fn put_all(client: &Client<impl Socket>, numbers: Range<usize>, value: &str) {
     write_all(numbers, |number| client.put(key(number), format!("{value} {number}")).w(2)).await;
 }
@@ -39,12 +39,12 @@ pub async fn put_all(client: &Client<impl Socket>, numbers: Range<usize>, value:
 /// Deletes these keys.
 ///
 /// # Panics
-/// When two owners of one do not acknowledge it.
+/// If a delete is not acknowledged by two owners.
 pub async fn delete_all(client: &Client<impl Socket>, numbers: Range<usize>) {
     write_all(numbers, |number| client.delete(key(number)).w(2)).await;
 }
 
-/// Sends a write for each number. On a slow machine this load can be shed or time out, and such a write goes again.
+/// Sends a write for each number. On a slow machine a write may be shed or time out, and is then retried.
 async fn write_all<T, W>(numbers: Range<usize>, write: impl Fn(usize) -> W)
 where
     W: IntoFuture<Output = Result<T, Error>>,

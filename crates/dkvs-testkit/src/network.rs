@@ -20,7 +20,7 @@ const LATENCY: Duration = Duration::from_millis(1);
 /// The buffer of a connection, in bytes.
 const STREAM_LEN: usize = 1 << 16;
 
-/// The writes that a far connection has under way at most.
+/// The most writes that a far connection has in flight.
 const CHUNKS_MAX: usize = 1 << 10;
 
 /// A connection passes a bottleneck in pieces of this length.
@@ -32,10 +32,10 @@ pub enum Link {
     Cut,
     /// A firewall drops new connections.
     NoTcp,
-    /// Datagrams that leave now take this long.
+    /// Datagrams that are sent from now on have this latency.
     Slow(Duration),
-    /// Like `Slow`, also for connections that open now. They stall while the link is cut. All bytes count as
-    /// [far](Network::far_bytes).
+    /// Like `Slow`, but also for connections that open from now on, which stall while the link is cut. All bytes count
+    /// as [far](Network::far_bytes).
     Far(Duration),
 }
 
@@ -49,7 +49,7 @@ pub struct Network {
     far_bytes: AtomicUsize,
     link_changes: Notify,
     bottleneck: Mutex<Option<Bottleneck>>,
-    /// Lets connections into the bottleneck one after the other, for each direction.
+    /// Admits connections to the bottleneck one at a time, in each direction.
     entry_locks: [tokio::sync::Mutex<()>; 2],
 }
 
@@ -58,7 +58,7 @@ pub struct Network {
 struct Bottleneck {
     bytes_per_s: u32,
     queue: Duration,
-    /// When the queue is empty: towards lower addresses, and towards higher ones.
+    /// When the queue will be empty, for each direction: towards lower addresses, and towards higher ones.
     idle_at: [Instant; 2],
 }
 
@@ -106,8 +106,8 @@ impl Network {
         self.link_changes.notify_waiters();
     }
 
-    /// Leads all far links through one wire with this bandwidth in each direction. A datagram is lost if it would wait
-    /// for longer than `queue`. Connections queue for it, and lose nothing.
+    /// Routes all far links through one bottleneck with this bandwidth in each direction. A datagram is lost if it
+    /// would wait for longer than `queue`. Connections queue for the bottleneck, and lose nothing.
     pub fn narrow(&self, bytes_per_s: u32, queue: Duration) {
         *lock(&self.bottleneck) = Some(Bottleneck { bytes_per_s, queue, idle_at: [Instant::now(); 2] });
     }
@@ -173,13 +173,13 @@ impl Network {
         to.shutdown().await
     }
 
-    /// Takes the next bytes of a connection to the bottleneck. Returns them, and when they will have passed it.
+    /// Feeds a connection's next segment into the bottleneck. Returns the segment, and when it will have passed.
     async fn pass_segment(&self, from: SocketAddr, to: SocketAddr, bytes: &mut Bytes) -> (Bytes, Instant) {
         let _guard = self.entry_locks[usize::from(from < to)].lock().await;
         let len = bytes.len().min(SEGMENT_LEN);
         let queued = lock(&self.bottleneck).as_mut().map(|wire| (wire.enqueue(from, to, len), wire.queue));
         let Some((passed_at, queue)) = queued else { return (std::mem::take(bytes), Instant::now()) };
-        // As with TCP's congestion control, the senders keep the queue from running empty or over.
+        // As with TCP's congestion control, the senders keep the queue from running empty or overflowing.
         sleep(passed_at.saturating_duration_since(Instant::now() + queue / 2)).await;
         (bytes.split_to(len), passed_at)
     }
@@ -211,7 +211,7 @@ impl Network {
 }
 
 impl Bottleneck {
-    /// Returns when the bytes will have passed.
+    /// Queues `len` bytes, and returns when they will have passed.
     fn enqueue(&mut self, from: SocketAddr, to: SocketAddr, len: usize) -> Instant {
         let idle_at = &mut self.idle_at[usize::from(from < to)];
         let time = Duration::from_secs_f64(len as f64 / f64::from(self.bytes_per_s));

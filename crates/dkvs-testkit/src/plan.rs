@@ -1,4 +1,4 @@
-//! What a test's cluster looks like.
+//! The configuration of a test cluster.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use dkvs_net::faults::Faults;
 pub struct Plan {
     /// The ring's servers.
     pub servers: Vec<ServerEntry>,
-    /// Pairs that all servers are given at start.
+    /// Keys and values that all servers are given at start.
     pub initial: Vec<(Bytes, Bytes)>,
     /// The faults of the network, for servers and clients.
     pub faults: Faults,
@@ -22,11 +22,11 @@ pub struct Plan {
     pub seed: u64,
     /// Pause between two scrubs of a server; `None` turns scrubbing off.
     pub scrub_pause: Option<Duration>,
-    /// Memory of a server for records, in bytes. It reads the others from its store.
+    /// The size of a server's record cache, in bytes. The server reads other records from its store.
     pub table_bytes_max: usize,
     /// Bytes of hints that a server keeps for another one.
     pub hint_bytes_max: u64,
-    /// Bytes that requests hold after they were answered, for owners that have not answered.
+    /// The most bytes that answered requests may keep in memory for owners that have not answered yet.
     pub background_bytes_max: usize,
     /// Time between rounds of anti-entropy; `None` turns it off.
     pub repair_interval: Option<Duration>,
@@ -41,13 +41,13 @@ pub struct Plan {
     /// Whether servers are named by their real addresses and have the real time, as programs outside the kit need.
     /// Otherwise they keep the names in `servers`, and their clocks stand still.
     pub is_real: bool,
-    /// The last servers, which never answer.
+    /// How many servers, at the end of the list, never answer.
     pub silent: usize,
     /// Changes any setting of each server.
     pub configure: fn(&mut ServerConfig),
 }
 
-/// So many servers with real names and clocks, and with the background work of real ones.
+/// A plan for this many servers with real names and clocks, and with the background work of real servers.
 impl From<u16> for Plan {
     fn from(count: u16) -> Self {
         let interval = Some(Duration::from_secs(10));
@@ -62,15 +62,15 @@ impl From<u16> for Plan {
 }
 
 impl Plan {
-    /// `count` equal servers. Their names are addresses reserved for documentation, and the cluster knows the
-    /// real ones.
+    /// A plan for `count` equal servers. Their names are IP addresses reserved for documentation, which the cluster
+    /// maps to the real addresses.
     #[must_use]
     pub fn of(count: u16) -> Self {
         let entry = |number| ServerEntry::new(name(&format!("192.0.2.{number}"), 1234), 16);
         Self::with((1..=count).map(entry).collect())
     }
 
-    /// These servers.
+    /// A plan for these servers.
     #[must_use]
     pub fn with(servers: Vec<ServerEntry>) -> Self {
         Self {

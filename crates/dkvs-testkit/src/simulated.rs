@@ -30,7 +30,7 @@ pub async fn simulate(plan: Plan) -> SimCluster {
 #[derive(Default)]
 pub struct Tasks {
     network: Arc<Network>,
-    /// Each port and each seed needs a number of its own.
+    /// The last number given to a port or a seed. Each needs a unique one.
     last_number: Cell<u16>,
 }
 

@@ -112,7 +112,7 @@ extendedKeyUsage = serverAuth
     )
 }
 
-/// The rules have no host names: a machine loads them at boot, before it can resolve any.
+/// The nftables rules. They have no host names, because a machine loads them at boot, before it can resolve any.
 fn firewall(sources: &[Network], native: &str) -> String {
     let accept = |source: &Network| {
         format!("        {} saddr {source} accept\n", if source.address.is_ipv4() { "ip" } else { "ip6" })

@@ -11,7 +11,8 @@ use dkvs_core::text;
 
 use crate::config::check_path;
 
-/// The default of `dkvs-client`, which therefore needs no address on a server's machine.
+/// The port of each machine's first server. It is the default of `dkvs-client`, which therefore needs no address on a
+/// server's machine.
 pub(super) const NATIVE_PORT: u16 = 1234;
 
 /// An IP address, with or without the length of a prefix.

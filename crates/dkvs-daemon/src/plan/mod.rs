@@ -132,7 +132,8 @@ fn write(
     Ok(report + &next_steps(directory, count, !allow.is_empty()))
 }
 
-/// The servers on a machine and their COUNT, if an earlier run has chosen them. Its cluster may be running.
+/// The number of servers per machine and their COUNT of virtual nodes, if an earlier run has chosen them. They are kept
+/// because that cluster may be running.
 fn earlier_sizes(directory: &Path) -> Option<(u16, u32)> {
     let bytes = crate::small_file::read(&directory.join("servers.txt")).ok()?;
     let list = servers::parse(text::decode(&bytes).ok()?, "servers.txt").ok()?;
@@ -141,7 +142,8 @@ fn earlier_sizes(directory: &Path) -> Option<(u16, u32)> {
     Some((count.try_into().ok()?, first.nodes))
 }
 
-/// Whether `directory` differs from `host` only in its digits, or has a zone or the same domain.
+/// Whether `directory` is probably a host given by mistake: it differs from `host` only in its digits, or has a zone or
+/// the same domain.
 fn is_host_like(directory: &Path, host: &str) -> bool {
     let given = directory.to_string_lossy();
     let host = host.split('=').next().unwrap_or(host);
@@ -177,7 +179,7 @@ fn create(path: &Path, text: &str) -> anyhow::Result<()> {
             .map_or(Ok(()), |parent| DirBuilder::new().recursive(true).mode(0o700).create(parent))?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-        // The next run would keep a partial file.
+        // A partial file is removed, because the next run would keep it.
         written.inspect_err(|_| drop(fs::remove_file(path)))
     };
     write().with_context(|| format!("cannot write {}", path.display()))

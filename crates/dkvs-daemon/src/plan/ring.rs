@@ -1,4 +1,4 @@
-//! The ring of a plan: the servers of each machine, their zones, and a COUNT that loads them evenly.
+//! The ring of a plan: the servers of each machine, their zones, and a COUNT of virtual nodes that loads them evenly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,13 +9,13 @@ use dkvs_core::quorum::N_DEFAULT;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{OwnCopies, SERVERS_MAX, ServerEntry, ServerList, Zone};
 
-/// The busiest server should have less than this times the mean share of the keys.
+/// The highest acceptable ratio of the busiest server's share of the keys to the mean share.
 pub(super) const IMBALANCE_MAX: f64 = 1.1;
 
 /// The COUNTs that are tried. A larger one costs memory, and time at each membership change.
 const COUNTS: [u32; 12] = [64, 96, 128, 160, 192, 256, 320, 384, 512, 640, 768, 1_024];
 
-/// Gives each machine `count` servers. Without `nodes`, they get the lowest COUNT that is even enough.
+/// Gives each machine `count` servers. Without `nodes`, they get the lowest COUNT that spreads the keys evenly enough.
 pub(super) fn servers(
     hosts: &ServerList,
     count: u16,
@@ -43,7 +43,7 @@ pub(super) fn servers(
         .into_iter()
         .filter(|it| it.copies < N_DEFAULT);
     let copies: OwnCopies = small.map(|it| (it.name, it.copies)).chain(copies.clone()).collect();
-    // No two copies may share a machine.
+    // Checking the copies against the hosts ensures that no two copies of a key must share a machine.
     hosts.clone().with_own_copies(copies.clone())?;
     let with = |nodes| {
         let list =

@@ -1,11 +1,11 @@
-//! The end of a hinted handoff.
+//! Waits for hinted handoff to complete.
 
 use dkvs_storage::Keyspace;
 
 use crate::cluster::host::Host;
 use crate::{Cluster, eventually};
 
-/// Waits until all servers hold the same records of this number of keys, and no hints are left.
+/// Waits until all servers hold identical records for exactly `keys` keys, and no hints are left.
 pub async fn converged(cluster: &Cluster<impl Host>, keys: usize) {
     let servers = cluster.servers();
     eventually("all owners to hold the same and no hint to be left", async || {

@@ -1,4 +1,4 @@
-//! Plans with frequent background work, and waits for its results.
+//! Helpers for tests of background work: plans that run it often, and functions that wait for its results.
 
 pub mod anti_entropy;
 pub mod hints;

@@ -10,10 +10,10 @@ use dkvs_storage::Keyspace;
 use crate::cluster::host::Host;
 use crate::{Cluster, Plan, eventually};
 
-/// Longer than the lifetime of messages in these tests.
+/// A duration that exceeds the lifetime of messages in these tests.
 pub const ROUND: Duration = Duration::from_secs(6);
 
-/// Servers that remove deleted keys as soon as they may, and compare all the time.
+/// A plan whose servers run tombstone GC and anti-entropy every 50 ms.
 pub fn reaping(servers: u16) -> Plan {
     Plan {
         repair_interval: Some(Duration::from_millis(50)),

@@ -39,7 +39,7 @@ pub type TestClient = Client<TestSocket>;
 /// The time at which the clocks of servers stand still, in milliseconds since 1970.
 pub const WALL_MS: i64 = 1_700_000_000_000;
 
-/// The addresses that servers' host names have.
+/// The fake DNS: the address of each server's host name.
 type Names = Arc<Mutex<BTreeMap<ServerName, SocketAddr>>>;
 
 struct Member<R> {
@@ -49,7 +49,7 @@ struct Member<R> {
     starts: u64,
     /// The protocol that it speaks.
     protocol: u16,
-    /// Whether its store was put back from a backup since its last start.
+    /// Whether its store was restored from a backup since its last start.
     is_copy: bool,
     front_end: Arc<OnceLock<AskFrontEnd>>,
 }
@@ -67,7 +67,7 @@ pub struct Cluster<H: Host = Threads> {
     members: Vec<Member<H::Running>>,
     /// The ports of silent servers stay bound, so that no other process answers on them.
     silent: Vec<H::Bound>,
-    /// The time that the test has let pass.
+    /// How far the test has advanced the clocks.
     advanced_ms: Arc<AtomicI64>,
 }
 
@@ -77,7 +77,8 @@ impl Cluster {
         Self::start_on_host(plan.into()).await
     }
 
-    /// Makes a running server hand pub/sub to a Redis front end. Returns its name, and the way to it in this process.
+    /// Attaches a Redis front end to a running server, which then hands it pub/sub requests. Returns the server's name
+    /// and its local link.
     #[doc(hidden)]
     pub fn attach(&self, server: ServerIndex, front_end: AskFrontEnd) -> (ServerName, LocalServer) {
         let member = &self.members[server.as_usize()];
@@ -88,7 +89,7 @@ impl Cluster {
         )
     }
 
-    /// An ordinary client, with a timeout that a busy machine does not exceed. It needs a plan with real names.
+    /// An ordinary client, with a timeout that a busy machine does not exceed. The plan must have real names.
     pub async fn connect(&self) -> Client {
         let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
         let servers: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
@@ -151,7 +152,7 @@ impl<H: Host> Cluster<H> {
         self.ring = Arc::new(Ring::of(&view.await).expect("a ring"));
     }
 
-    /// The view of a running server, and whether it serves in it.
+    /// The view of a running server, and whether the server serves requests in that view.
     pub async fn standing(&self, server: ServerIndex) -> (View, bool) {
         let running = self.members[server.as_usize()].running.as_ref().expect("the server runs");
         H::with(running, |server| async move { server.standing() }).await
@@ -175,8 +176,7 @@ impl<H: Host> Cluster<H> {
         self.ring.owners_of_key(key.as_bytes(), n).to_vec()
     }
 
-    /// The real addresses of all servers. A host name has the address that the cluster gives it at this
-    /// moment.
+    /// The real addresses of all servers. A host name resolves to whichever address the cluster currently gives it.
     async fn looked_up(&self) -> Addresses {
         if self.plan.servers.iter().all(|entry| entry.name.ip().is_some()) {
             return self.addresses.clone().into();
@@ -253,15 +253,15 @@ impl<H: Host> Cluster<H> {
     /// Stops a server cleanly, without waiting for requests that wait for others.
     ///
     /// # Panics
-    /// When it does not run, or its store fails.
+    /// If the server is not running, or its store fails.
     pub async fn stop(&mut self, server: ServerIndex) {
         self.stop_within(server, Duration::ZERO).await;
     }
 
-    /// Stops a server as the program does, with so much time for its clients.
+    /// Stops a server as `dkvs-server` does, giving its clients' requests up to `grace` to finish.
     ///
     /// # Panics
-    /// When it does not run, or its store fails.
+    /// If the server is not running, or its store fails.
     pub async fn stop_within(&mut self, server: ServerIndex, grace: Duration) {
         let member = &mut self.members[server.as_usize()];
         let running = member.running.take().expect("the server runs");
@@ -283,7 +283,7 @@ impl<H: Host> Cluster<H> {
     /// Stops a server if it runs, and starts it as a release that speaks this protocol.
     ///
     /// # Errors
-    /// When it does not start.
+    /// Fails if the server does not start.
     pub async fn upgrade(&mut self, server: ServerIndex, protocol: u16) -> Result<(), HostError> {
         if self.members[server.as_usize()].running.is_some() {
             self.stop(server).await;
@@ -308,7 +308,7 @@ impl<H: Host> Cluster<H> {
         self.names.lock().expect("no panic while it is held").remove(&self.ring.servers()[server].name);
     }
 
-    /// Starts a removed server with its stored data, on another port. Its name leads there from now on.
+    /// Starts a removed server with its stored data, on another port. Its name resolves to that port from now on.
     pub async fn restart_elsewhere(&mut self, server: ServerIndex) {
         let port = self.host.bind_free();
         self.addresses[server.as_usize()] = H::address(&port);
@@ -318,7 +318,7 @@ impl<H: Host> Cluster<H> {
         self.run(server, port, Start::Unclean).await;
     }
 
-    /// Starts a killed server on another port. Its name leads to `stale` from now on, as in a DNS cache.
+    /// Starts a killed server on another port. Its name resolves to `stale` from now on, as in an outdated DNS cache.
     pub async fn restart_behind_stale_name(&mut self, server: ServerIndex, stale: SocketAddr) {
         let port = self.host.bind_free();
         self.addresses[server.as_usize()] = H::address(&port);
@@ -327,7 +327,7 @@ impl<H: Host> Cluster<H> {
         self.run(server, port, Start::Unclean).await;
     }
 
-    /// Makes a server's host name lead to this address.
+    /// Makes a server's host name resolve to this address.
     pub fn mislead(&self, server: ServerIndex, address: SocketAddr) {
         let name = self.ring.servers()[server].name.clone();
         self.names.lock().expect("no panic while it is held").insert(name, address);
@@ -349,16 +349,16 @@ impl<H: Host> Cluster<H> {
         self.start_again(server, Start::Unclean).await;
     }
 
-    /// Starts a killed server with an empty store, as at its first start. The others give it its place again; see
+    /// Starts a killed server with an empty store, as at its first start. The other servers readmit it; see
     /// [`Cluster::settle`].
     pub async fn restart_wiped(&mut self, server: ServerIndex) {
         self.members[server.as_usize()].store = Arc::default();
         self.start_again(server, Start::New).await;
     }
 
-    /// Sets a server's wall clock wrong by this much.
+    /// Offsets a server's wall clock by `ms`.
     pub fn skew_clock(&self, server: ServerIndex, ms: i64) {
-        // That also takes back the time that has passed on it.
+        // The skew also cancels `advance_clocks` so far for this server.
         let skew_ms = ms - self.advanced_ms.load(Ordering::Relaxed);
         self.members[server.as_usize()].skew_ms.store(skew_ms, Ordering::Relaxed);
     }

@@ -13,8 +13,8 @@ use super::Cluster;
 use super::host::Host;
 
 impl<H: Host> Cluster<H> {
-    /// Corrupts the stored record of a key while the server is stopped. A running server would go on with the
-    /// record in its memory.
+    /// Corrupts the stored record of a key while the server is stopped. A running server would keep using the record in
+    /// its cache.
     pub async fn damage_stopped(&mut self, server: ServerIndex, key: &str) {
         self.stop(server).await;
         self.damage(server, key).await;
@@ -47,7 +47,7 @@ impl<H: Host> Cluster<H> {
         self.members[server.as_usize()].store.fail(reason);
     }
 
-    /// Lets this number of commits of a server's store end. The one after them never ends.
+    /// Lets this many more commits of a server's store complete. The next commit hangs forever.
     pub fn hang_disk_after(&self, server: ServerIndex, commits: usize) {
         self.members[server.as_usize()].store.hang_after(commits);
     }
@@ -83,7 +83,7 @@ impl<H: Host> Cluster<H> {
         entries.map(|entry| (entry.key, entry.record)).collect()
     }
 
-    /// Whether all servers have the same records of this number of keys, and no others.
+    /// Whether all servers hold identical records for exactly `keys` keys.
     #[must_use]
     pub fn is_converged(&self, keys: usize) -> bool {
         let mut held = self.servers().into_iter().map(|server| self.records(server));
