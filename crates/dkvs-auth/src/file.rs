@@ -79,13 +79,13 @@ pub enum KeyFileError {
 /// Why a line of a key file is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LineProblem {
-    /// It is not a number followed by a secret.
+    /// The line is not a number followed by a secret.
     #[error("a line must have a number from 1 to 65535, a space and a secret")]
     Shape,
-    /// It is the credential of a client.
+    /// The line is the credential of a client.
     #[error("this is the credential of a client: a server needs the file that `dkvs-server keygen` made")]
     Credential,
-    /// It starts a PEM section, as in a TLS certificate or key.
+    /// The line starts a PEM section, as in a TLS certificate or key.
     #[error("this is a PEM file, as for tls_key: a cluster key is the file that `dkvs-server keygen` made")]
     Pem,
     /// The checksum over number and secret does not match.
@@ -124,7 +124,7 @@ impl Secrets {
         if let Some(mode) = exposed(&file).map_err(unreadable)? {
             return Err(KeyFileError::Exposed { path: shown, mode });
         }
-        // Preallocated, because reallocation would leave copies of the secrets in freed memory.
+        // The buffer is preallocated, because reallocation would leave copies of the secrets in freed memory.
         let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_LEN_MAX));
         file.take(FILE_LEN_MAX as u64).read_to_end(&mut bytes).map_err(unreadable)?;
         let text = text::decode(&bytes)

@@ -45,7 +45,8 @@ struct Shared {
 /// Every credential derived from these secrets is accepted, unless its name is revoked.
 struct Accepted {
     secrets: Secrets,
-    /// In lower case. Servers keep no list of clients, so revoking `Shop` would otherwise miss `shop` silently.
+    /// The revoked names, in lower case. Servers keep no list of clients, so revoking `Shop` would otherwise silently
+    /// miss `shop`.
     revoked: BTreeSet<String>,
     contexts: Arc<ContextKeys>,
 }
@@ -84,19 +85,19 @@ impl std::fmt::Debug for Keys {
 }
 
 impl Keys {
-    /// For a cluster without secrets. Datagrams are sealed, but anyone who can reach the port has full access.
+    /// The keys of a cluster without secrets. Datagrams are sealed, but anyone who can reach the port has full access.
     #[must_use]
     pub fn open() -> Self {
         Self(KeyHolder::Open)
     }
 
-    /// For a client with this credential.
+    /// The keys of a client with this credential.
     #[must_use]
     pub fn client(own: Credential) -> Self {
         Self(KeyHolder::Client(own))
     }
 
-    /// For a server. It refuses clients whose names are in `revoked`, ignoring case.
+    /// The keys of a server. It refuses clients whose names are in `revoked`, ignoring case.
     #[must_use]
     pub fn server(secrets: Secrets, revoked: BTreeSet<String>) -> Self {
         let accepted = watch::Sender::new(Accepted::new(secrets, revoked));
@@ -187,7 +188,8 @@ impl Keys {
         }
     }
 
-    /// Authenticates a client, and records its secret as in use. For front ends, whose protocols have no handshake.
+    /// Authenticates a client, and records its secret as in use. Front ends call this, because their protocols have no
+    /// handshake.
     #[must_use]
     pub fn accepts(&self, credential: &Credential) -> bool {
         let Credential { role, name, secret, .. } = credential;

@@ -109,7 +109,7 @@ impl FromStr for Role {
 /// Why a credential cannot be parsed. Messages never quote the input, which may contain a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CredentialError {
-    /// It does not look like a credential at all.
+    /// The text does not look like a credential at all.
     #[error(
         "this is no credential: it must be the whole line that `dkvs-server keygen --client NAME --role \
          ROLE` printed, such as dkvs1.write.shop.1.Hk3..."

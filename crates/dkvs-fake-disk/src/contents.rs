@@ -9,10 +9,10 @@ use dkvs_storage::{Contents, Head, KeyRange, Keyspace, ScanLimit, StoreError};
 /// The entries of all keyspaces.
 pub type Tree = BTreeMap<(Keyspace, Bytes), Bytes>;
 
-/// Stands in the place of an entry that the engine cannot read.
+/// The marker that replaces an entry that the engine cannot read.
 pub const UNREADABLE: &[u8] = b"an unreadable block";
 
-/// Stands in the place of a value in a corrupt block. The engine still knows its key.
+/// The marker that replaces a value in a corrupt block. The engine still knows the value's key.
 pub const LOST: &[u8] = b"a lost value";
 
 /// One state of a disk.

@@ -18,11 +18,11 @@ pub struct DiskConditions {
     pub flush_max: Duration,
     /// Probability that a read fails. It succeeds when repeated.
     pub read_fault: f64,
-    /// Probability that a commit fails. Then the store takes no more writes.
+    /// Probability that a commit fails. After that the store accepts no more writes.
     pub write_fault: f64,
-    /// Free bytes. With none, every commit fails.
+    /// Free bytes. At 0, every commit fails.
     pub free: u64,
-    /// Whether the disk stands still, because the machine is paused.
+    /// Whether all operations are stalled, because the machine is paused.
     pub frozen: bool,
 }
 
@@ -41,7 +41,7 @@ impl DiskConditions {
         }
     }
 
-    /// A disk whose reads and commits end at their first poll.
+    /// A disk whose reads and commits complete at their first poll.
     #[must_use]
     pub fn instant() -> Self {
         Self {
@@ -58,13 +58,13 @@ impl DiskConditions {
 pub struct Script {
     /// The next commit fails for this reason, and writes nothing.
     pub failing: Option<Arc<str>>,
-    /// This many commits still end. The one after them never does.
+    /// This many more commits complete. The next commit hangs forever.
     pub commits_left: Option<usize>,
     /// The next read by key in this keyspace fails.
     pub unreadable: Option<Keyspace>,
-    /// Reads of this keyspace do not end while it is set.
+    /// Reads of this keyspace block while this is set.
     pub held_reads: Option<Keyspace>,
-    /// Commits do not begin while it is set.
+    /// Commits block before they begin while this is set.
     pub are_commits_held: bool,
     /// Counts the reads of records by their keys.
     pub records_read: usize,

@@ -7,8 +7,9 @@
 //!   killed process   all answered commits stay; the commit under way is there whole, or not at all
 //!   power cut        the platter stays, and some of the next commits, each whole
 //! ```
-//! A [`Disk`] outlives its server. [`FakeStore::open`] gives a store to one life of the server. Like the real data
-//! directory, it also reports how the last life ended. After that the old store does nothing any more.
+//! A [`Disk`] outlives its server. [`FakeStore::open`] creates a store for one *life* of the server, which lasts from a
+//! start to the next stop or crash. Like the real data directory, it also reports how the last life ended. From then
+//! on, the store of the previous life is closed.
 //!
 //! Faults come at random ([`DiskConditions`]), at a moment that a test chooses ([`Script`]), or between two lives.
 //!

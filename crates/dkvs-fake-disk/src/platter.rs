@@ -1,4 +1,5 @@
-//! What a disk holds, and what is left of it after a crash.
+//! What a disk holds, and what is left of it after a crash. The *platter* has the synced entries, and the *journal* the
+//! commits that are not synced yet.
 
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,17 +13,17 @@ use rand::{RngExt, SeedableRng};
 use crate::contents::Tree;
 use crate::faults::{DiskConditions, Script, flip};
 
-/// Gives a disk its time, and sees its commits.
+/// Supplies a disk's clock, and observes its commits.
 pub trait Observer: Debug + Send + Sync {
-    /// Microseconds since any origin. While they stand still, only syncs reach the platter.
+    /// Microseconds since any origin. If this clock does not advance, only syncs move commits to the platter.
     fn now_us(&self) -> u64 {
         0
     }
 
-    /// A commit begins on a disk that shows these entries.
+    /// Called when a commit begins, with the entries that are visible before it.
     fn begins(&self, _visible: &Tree, _batch: &Batch) {}
 
-    /// A commit is answered.
+    /// Called when a commit is answered.
     fn ends(&self, _batch: &Batch, _durability: Durability) {}
 }
 
@@ -38,30 +39,30 @@ pub struct Disk {
 /// The state of a [`Disk`].
 #[derive(Debug)]
 pub struct Platter {
-    /// What a power cut leaves for certain.
+    /// The entries that are certain to survive a power cut.
     pub synced: Tree,
     /// What reads see.
     pub visible: Tree,
-    /// Its random faults.
+    /// The disk's random faults.
     pub conditions: DiskConditions,
     /// The share of gets that need no wait.
     pub page_cache_hits: f64,
-    /// Its chosen faults.
+    /// The faults that a test has scheduled.
     pub script: Script,
-    /// Draws the faults.
+    /// The random number generator for faults and delays.
     pub random: StdRng,
-    /// Why it takes no more writes in this life, and since when.
+    /// Why the disk accepts no more writes in this life, and since when.
     pub poison: Option<(Arc<str>, u64)>,
     /// Whether the next start is a clean one.
     pub is_clean: bool,
     /// Whether the store of this life was closed.
     pub is_closed: bool,
-    /// Whether it was put back from a copy.
+    /// Whether the disk was restored from a copy.
     pub is_copy: bool,
     pub(crate) is_used: bool,
     /// The number of the life that may use the disk. Stores of other lives are closed.
     pub(crate) life: u64,
-    /// Only the last entry can be unanswered.
+    /// The commits that are not on the platter yet, oldest first. Only the last can be unanswered.
     journal: Vec<Pending>,
     flush_interval_us: u64,
 }
@@ -103,7 +104,7 @@ impl Disk {
         Self { platter: Arc::new(Mutex::new(platter)), observer }
     }
 
-    /// Its state.
+    /// Locks and returns the disk's state.
     pub fn lock(&self) -> MutexGuard<'_, Platter> {
         self.platter.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -121,8 +122,8 @@ impl Disk {
         platter.begin_next_life();
     }
 
-    /// Ends the life of a program that has ended by itself, perhaps after a write that failed. Whether that
-    /// write is there has to be decided before the next start.
+    /// Ends a life in which the program exited after a failed write. Whether that write survives must be decided before
+    /// the next start, so this acts like a kill. Without such a write it does nothing.
     pub fn resolve_failed_commit(&self) {
         let has_failed_write = self.lock().journal.iter().any(|pending| pending.answered.is_none());
         if has_failed_write {
@@ -174,8 +175,8 @@ impl Platter {
         self.spoil(entry, value.into());
     }
 
-    /// Changes the medium itself. Finished commits of this entry in the journal are hit as well, but not the commit
-    /// under way.
+    /// Corrupts an entry on the medium itself. That overrides finished commits of this entry in the journal too, but
+    /// not the commit under way.
     pub fn spoil(&mut self, entry: &(Keyspace, Bytes), value: Bytes) {
         if self.journal.is_empty() {
             self.synced.insert(entry.clone(), value.clone());

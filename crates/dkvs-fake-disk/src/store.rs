@@ -14,17 +14,17 @@ use tokio::time::sleep;
 use crate::contents::Entries;
 use crate::platter::{Disk, Platter};
 
-/// Pause between two looks at a disk that is frozen or held.
+/// The interval at which a frozen or held disk is polled.
 const HELD_PAUSE: Duration = Duration::from_millis(5);
 
-/// A disk, for one life of its server.
+/// The store on a fake disk, for one life of its server.
 #[derive(Debug)]
 pub struct FakeStore {
     disk: Disk,
     life: u64,
     /// Held by the current commit. Commits run one after the other, in the order of their calls.
     commit_lock: tokio::sync::Mutex<()>,
-    /// Whether the present read has looked at the keyspace that the script holds.
+    /// Whether the current read has touched the keyspace whose reads the script blocks.
     is_read_held: AtomicBool,
 }
 
@@ -74,7 +74,7 @@ impl FakeStore {
         Ok(platter)
     }
 
-    /// Whether the commit that comes now never ends.
+    /// Counts a commit against the script's limit, and returns whether this commit must hang forever.
     fn is_hanging(&self) -> bool {
         let left = &mut self.disk.lock().script.commits_left;
         let is_hanging = *left == Some(0);

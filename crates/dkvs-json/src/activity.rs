@@ -1,4 +1,4 @@
-//! The slowest commands and the busiest keys.
+//! The JSON for the slowest commands and the busiest keys.
 
 use std::time::UNIX_EPOCH;
 

@@ -1,4 +1,4 @@
-//! Keys and their contents, for people to look at. Long values are cut.
+//! The JSON of the data browser: keys and their contents. Long values are truncated.
 
 use dkvs::Bytes;
 use dkvs::browse::{ConsumerGroup, Contents, ContentsPage, Sibling, StreamEntry, Summary};
@@ -6,13 +6,13 @@ use dkvs_commands::{Contender, ReadableBytes};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The bytes that are shown of a string, over all its siblings.
+/// The most bytes that are shown of a string, summed over its siblings.
 const STRING_LEN_MAX: usize = 64 << 10;
 
-/// The same for an item, an element, or a field of a stream's entry.
+/// The most bytes that are shown of an item, an element, or a field of a stream's entry.
 const ELEMENT_LEN_MAX: usize = 4 << 10;
 
-/// The fields that are shown of an entry.
+/// The most fields that are shown of a stream's entry.
 const FIELDS_MAX: usize = 64;
 
 /// A key with its kind, size and expiry.
@@ -29,7 +29,7 @@ pub struct SummaryJson<'a> {
 }
 
 impl<'a> SummaryJson<'a> {
-    /// Borrows the key.
+    /// Converts a summary, and borrows its key.
     #[must_use]
     pub fn of(summary: &'a Summary) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! The datacenters in `status`.
+//! The JSON for the datacenters in `status`.
 
 use dkvs::datacenters::Datacenter;
 use dkvs::types::Placed;
@@ -19,8 +19,8 @@ pub struct DatacenterJson {
     pub up: usize,
     /// Its copies of each key.
     pub copies: usize,
-    /// The age of the oldest write that it may lack. `None` unless all servers elsewhere have told it: each knows only
-    /// of the writes that it has coordinated.
+    /// The age of the oldest write that the datacenter may lack. `None` unless all servers of the other datacenters
+    /// have reported a lag: each knows only of the writes that it has coordinated.
     pub lag_ms: Option<u64>,
 }
 
@@ -40,7 +40,7 @@ impl DatacenterJson {
                 lag_ms: lag_ms(name, ring, reports),
             }
         };
-        // One that is being renamed has no server left.
+        // A datacenter that is being renamed has no server left under its old name, and is omitted.
         ring.datacenters().iter().map(of).filter(|datacenter| datacenter.servers > 0).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! `explain`: the copies of a quorum key.
+//! The JSON of `explain` for a quorum key: its copies on all servers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub type KeyCopy = (ServerName, Result<KeyReport, dkvs::Error>);
 pub struct Copies {
     /// The ring to which the hints refer.
     pub ring: Arc<Ring>,
-    /// In the order of the preference list.
+    /// The owners' copies, in the order of the preference list.
     pub owners: Vec<KeyCopy>,
     /// The other servers that keep hints of the key, or did not answer.
     pub others: Vec<KeyCopy>,
@@ -104,7 +104,7 @@ impl Copies {
         hashes.map(|hashes| hashes.len() <= 1)
     }
 
-    /// Sizes stand for the values.
+    /// The copies as JSON. It shows the sizes of the values instead of their bytes.
     #[must_use]
     pub fn json(&self) -> CopiesJson {
         let hints = |report: &KeyReport| {

@@ -1,6 +1,7 @@
-//! What `dkvs-client --json` and the HTTP front end both tell about servers and keys. It knows no terminal and no HTTP.
+//! The JSON about servers and keys that `dkvs-client --json` and the HTTP front end share. This crate knows no terminal
+//! and no HTTP.
 //!
-//! The names of the fields are a promise to scripts.
+//! The names of the fields are stable, because scripts depend on them.
 
 mod activity;
 mod browse;
@@ -46,7 +47,7 @@ impl<T> Answered<T> {
     }
 }
 
-/// A server that gave no answer.
+/// The JSON for a server that gave no answer.
 #[must_use]
 pub fn down(server: &dkvs::ServerName, error: String) -> impl Serialize + use<> {
     Answered { server: server.to_string(), reach: Reach::<()>::Down { error } }

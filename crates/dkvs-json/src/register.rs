@@ -1,4 +1,4 @@
-//! `explain` for a register: one acceptor's promise and state.
+//! The JSON of `explain` for a register: one acceptor's promise and state.
 
 use dkvs::ServerName;
 use dkvs::register::{Kind, RegisterReport, StateReport};
@@ -31,7 +31,7 @@ struct AcceptedJson<V> {
 }
 
 impl<V> AcceptorJson<V> {
-    /// `version` chooses the type of versions.
+    /// Converts a server's report. `version` converts each version to the type in which it is serialized.
     pub fn of(
         name: &ServerName,
         report: &Result<RegisterReport, dkvs::Error>,

@@ -1,4 +1,4 @@
-//! One server in `status`.
+//! The JSON for one server in `status`.
 
 use dkvs::register::{Db0, RedisRefusal, RegisterStatus};
 use dkvs::{HealthState, Liveness, Peer, RequestsReport, Ring, ServerHealth, ServerName, Status};
@@ -104,7 +104,7 @@ struct RefusedJson {
 }
 
 impl ServerJson {
-    /// The indices in the status refer to `ring`.
+    /// Converts a server's reports. The server indices in its status must refer to `ring`.
     #[must_use]
     pub fn of(
         ring: &Ring,
@@ -188,7 +188,7 @@ fn requests_json(report: RequestsReport) -> RequestsJson {
     }
 }
 
-/// `None` if the peer is not on the ring.
+/// Converts a peer's status. `None` if the peer is not on the ring.
 fn peer_json(ring: &Ring, peer: Peer) -> Option<PeerJson> {
     Some(PeerJson {
         server: ring.servers().get(peer.server)?.name.to_string(),

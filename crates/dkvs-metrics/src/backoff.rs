@@ -23,12 +23,12 @@ impl Backoff {
         self.pause
     }
 
-    /// Call it after a failure.
+    /// Doubles the pause, up to the limit. Call this after a failure.
     pub fn grow(&mut self) {
         self.pause = self.pause.saturating_mul(2).min(self.max);
     }
 
-    /// Call it after a success.
+    /// Returns to the shortest pause. Call this after a success.
     pub fn reset(&mut self) {
         self.pause = self.min;
     }

@@ -131,8 +131,8 @@ impl Budget {
         if self.is_overdrawn() { Some(since) } else { None }
     }
 
-    /// Waits until [`Budget::is_overdrawn`] returns this. For budgets that are only charged: meanwhile
-    /// [`Budget::try_take`] fails.
+    /// Waits until [`Budget::is_overdrawn`] equals `is_overdrawn`. Use this only on budgets that are only charged,
+    /// because [`Budget::try_take`] fails meanwhile.
     pub async fn until_overdrawn(&self, is_overdrawn: bool) {
         let _waiting = WaiterGuard::begin(&self.0);
         self.until(|| self.is_overdrawn() == is_overdrawn).await;

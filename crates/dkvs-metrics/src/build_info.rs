@@ -15,7 +15,7 @@ struct Build {
     description: String,
 }
 
-/// Records the program's commit. An empty one stands for an unknown one, and only the first known one counts.
+/// Records the program's commit. An empty string means that it is unknown. Only the first known commit is kept.
 pub fn set_commit(commit: &'static str) {
     if !commit.is_empty() {
         BUILD.get_or_init(|| Build { commit, description: format!("{VERSION} ({commit})") });

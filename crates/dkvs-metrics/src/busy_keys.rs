@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 const PERIOD: Duration = Duration::from_secs(5);
 const COUNTERS_MAX: usize = 128;
-/// A longer key is cut.
+/// A longer key is truncated to this length.
 const KEY_LEN_MAX: usize = 128;
 /// The stride doubles after this many samples, up to its limit.
 const SAMPLES_PER_STRIDE: u64 = 512;
@@ -26,12 +26,13 @@ const STRIDE_MAX: u64 = 256;
 /// The summary, which all threads share.
 #[derive(Debug)]
 pub struct BusyKeys {
-    /// One in this many uses is a sample. It is a power of two.
+    /// One in this many uses is sampled. The stride is a power of two.
     stride: AtomicU64,
     periods: Mutex<Periods>,
 }
 
-/// One caller's random numbers, which choose its samples. Every n-th request would miss keys that come in a cycle.
+/// One caller's random number generator, which chooses its samples. Sampling every n-th request would miss keys that
+/// come in a cycle.
 #[derive(Clone, Copy, Debug)]
 pub struct Sampler(u64);
 
@@ -65,14 +66,15 @@ struct Counter {
     space: KeySpace,
     key: Vec<u8>,
     is_cut: bool,
-    /// The uses of this key, and of those that had the counter before. The lowest rank is replaced.
+    /// The uses of this key, plus those of the keys that had this counter before. A new key replaces the counter with
+    /// the lowest rank.
     rank: u64,
     /// The uses of this key alone, by [`KeyUse`].
     uses: [u64; 3],
 }
 
 impl Sampler {
-    /// Callers need different seeds, so that short-lived ones do not all sample alike.
+    /// Creates a sampler. Callers need different seeds, so that short-lived ones do not all sample alike.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(seed)
@@ -158,7 +160,8 @@ impl Period {
         let is_cut = key.len() > KEY_LEN_MAX;
         let key = key[..key.len().min(KEY_LEN_MAX)].to_vec();
         let mut counter = Counter { hash, space, key, is_cut, rank: weight, uses: [0; 3] };
-        // The first sample proves only one use. With its weight, a key that was drawn by chance would seem busy.
+        // The first sample counts as only one use. With its full weight, a key that was drawn by chance would seem
+        // busy.
         counter.uses[key_use as usize] = 1;
         if self.counters.len() < COUNTERS_MAX {
             self.counters.push(counter);

@@ -173,17 +173,17 @@ pub trait Source: Debug + Send + Sync {
         None
     }
 
-    /// What a server contributes to the `INFO` of that front end.
+    /// The server's figures for the `INFO` command of the Redis front end.
     #[doc(hidden)]
     fn key_figures(&self) -> KeyFigures {
         KeyFigures::default()
     }
 
-    /// Adds the keys that this front end has evicted from a bundle to a server's count.
+    /// Adds keys that the Redis front end has evicted from a bundle to the server's count.
     #[doc(hidden)]
     fn count_evicted(&self, _keys: u64) {}
 
-    /// Whether a server that has returned has yet to learn what it has missed.
+    /// Whether the server is back after an absence, and has yet to learn what it has missed.
     #[doc(hidden)]
     fn is_unsure(&self) -> bool {
         false
@@ -194,26 +194,26 @@ pub trait Source: Debug + Send + Sync {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyFigures {
-    /// The expired keys that it has removed. Each key counts at only one of its owners.
+    /// The number of expired keys that the server has removed. Each key is counted by only one of its owners.
     pub expired_keys: u64,
-    /// The live bytes of its caches, which their budget limits.
+    /// The live bytes of the keys that may be evicted (`evict_from`). The eviction budget limits this number.
     pub cache_bytes: u64,
-    /// The highest of those since its start.
+    /// The peak of `cache_bytes` since the server's start.
     pub cache_bytes_peak: u64,
 }
 
 /// The outcome of a request, as the client sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It succeeded.
+    /// The request succeeded.
     Ok,
-    /// It succeeded, and there is no value.
+    /// The request succeeded, and there is no value.
     NotFound,
     /// A write that may or may not take effect.
     Unknown,
     /// Too few servers answered. Nothing was written.
     Unavailable,
-    /// It was refused. Nothing was written.
+    /// The request was refused. Nothing was written.
     Refused,
 }
 
@@ -240,13 +240,13 @@ pub struct Requests {
     front_end: &'static str,
     /// The operations that this protocol supports.
     operations: &'static [Operation],
-    /// In the order of [`Operation::ALL`].
+    /// One tally for each operation, in the order of [`Operation::ALL`].
     tallies: [Tally; Operation::ALL.len()],
 }
 
 #[derive(Debug)]
 struct Tally {
-    /// In the order of [`Outcome::ALL`].
+    /// One count for each outcome, in the order of [`Outcome::ALL`].
     outcomes: [AtomicU64; Outcome::ALL.len()],
     times_us: Histogram,
 }
@@ -266,7 +266,7 @@ impl Requests {
         tally.times_us.record_time(time);
     }
 
-    /// Counts requests that have succeeded, and have taken no time to speak of.
+    /// Counts successful requests with negligible latency. They go into the lowest bucket.
     #[doc(hidden)]
     pub fn answered_at_once(&self, operation: Operation, count: u64) {
         let tally = &self.tallies[operation as usize];
@@ -274,13 +274,13 @@ impl Requests {
         tally.times_us.counts[0].fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Counts requests whose time would distort the latencies of the others.
+    /// Counts requests without recording their latency, which would distort that of the others.
     #[doc(hidden)]
     pub fn count_untimed(&self, operation: Operation, outcome: Outcome, count: u64) {
         self.tallies[operation as usize].outcomes[outcome as usize].fetch_add(count, Ordering::Relaxed);
     }
 
-    /// The same numbers for an admin answer. Omits operations that were never requested.
+    /// The counts and latencies as a report for an admin answer. Omits operations that were never requested.
     #[must_use]
     pub fn report(&self) -> Vec<RequestsReport> {
         let report = |(operation, tally): (Operation, &Tally)| {

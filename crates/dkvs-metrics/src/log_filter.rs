@@ -1,12 +1,12 @@
 //! Prepares a log filter for `Targets` of `tracing-subscriber`, for both programs.
 //!
 //! People write `RUST_LOG` for `EnvFilter`, which has a richer syntax, but needs a regex engine. `Targets` would
-//! misread some of that syntax in silence.
+//! silently misread some of that syntax.
 
-/// The same filter in the syntax of `Targets`. It leaves out directives for spans, which only other programs have.
+/// Converts a filter to the syntax of `Targets`. It drops directives for spans, which only other programs have.
 ///
 /// # Errors
-/// If a directive begins with neither a target nor a level.
+/// Fails if a directive begins with neither a target nor a level.
 pub fn for_targets(text: &str) -> Result<String, String> {
     let mut directives = Vec::new();
     let mut is_in_brackets = false;
@@ -27,7 +27,7 @@ pub fn for_targets(text: &str) -> Result<String, String> {
     Ok(directives.join(","))
 }
 
-/// Of all that may stand in brackets, only `[{FIELD}]` selects events.
+/// Whether a directive selects spans. Every bracketed form does, except `[{FIELD}]`, which selects events.
 fn is_for_spans(directive: &str) -> bool {
     let in_brackets = directive.split(['[', ']']).nth(1);
     in_brackets.is_some_and(|text| !text.starts_with('{') || text.contains(['=', ',']))

@@ -13,7 +13,7 @@ const VERSION: u8 = 0xa0;
 pub(crate) fn not_after(mut certificate: &[u8]) -> Option<WallMs> {
     let mut signed = expect(&mut certificate, SEQUENCE)?;
     let mut fields = expect(&mut signed, SEQUENCE)?;
-    // The version, the serial number, the signature's algorithm and the issuer.
+    // The version, the serial number, the signature's algorithm and the issuer precede the validity, and are skipped.
     for tag in [VERSION, INTEGER, SEQUENCE, SEQUENCE] {
         expect(&mut fields, tag)?;
     }

@@ -33,7 +33,7 @@ const NO_CERTIFICATE: &[(&str, &str)] = &[
     ("PUBLIC KEY-", "it has a public key and no certificate: use the certificate that was issued for it"),
 ];
 
-/// The same for a file without a usable private key.
+/// Markers to look for in a PEM file that has no usable private key, each with its diagnosis.
 const NO_PRIVATE_KEY: &[(&str, &str)] = &[
     ("ENCRYPTED", "the key is encrypted with a passphrase: decrypt it with openssl pkey -in FILE"),
     ("OPENSSH PRIVATE KEY-", "it is an SSH key: use the key with which the certificate was requested"),
@@ -123,7 +123,8 @@ fn found(text: &str, marks: &[(&str, &'static str)]) -> Option<&'static str> {
     marks.iter().find(|(mark, _)| text.contains(mark)).map(|&(_, reason)| reason)
 }
 
-/// Reads a file up to a length that no chain of certificates has, so that a wrong one cannot fill the memory.
+/// Reads at most 4 MiB of a file, which is more than any certificate chain needs. So a wrong file cannot fill the
+/// memory.
 fn read_pem(path: &Path) -> std::io::Result<Vec<u8>> {
     const LEN_MAX: u64 = 4 << 20;
     let mut bytes = Vec::new();

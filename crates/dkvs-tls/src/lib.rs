@@ -94,7 +94,7 @@ impl ResolvesServerCert for Present {
     }
 }
 
-/// `ring`, which the rest of DKVS uses too.
+/// The crypto provider: `ring`, which the rest of DKVS uses too.
 #[expect(
     deprecated,
     reason = "it has no key exchange against quantum computers, and neither has the rest of DKVS"

@@ -14,7 +14,7 @@ pub use self::shares::{Memory, Share};
 
 static OF_PROCESS: OnceLock<(Memory, MemorySource)> = OnceLock::new();
 
-/// Sets the memory of this process. Only the first call counts.
+/// Sets the memory of this process. Only the first call has an effect.
 pub fn set(memory: Memory, source: MemorySource) {
     OF_PROCESS.get_or_init(|| (memory, source));
 }
@@ -31,7 +31,8 @@ pub fn share(share: Share) -> usize {
     of_process().share(share)
 }
 
-/// Scales a limit that follows a share, given its value with [ample](Memory::AMPLE) memory. The result is at least 1.
+/// Scales a limit in proportion to the share `by`. `full` is the limit's value with [ample](Memory::AMPLE) memory. The
+/// result is at least 1.
 #[must_use]
 pub fn scaled(full: usize, by: Share) -> usize {
     let scaled = full as u128 * share(by) as u128 / Memory::AMPLE.share(by) as u128;
@@ -46,7 +47,7 @@ pub fn report() -> Option<MemoryReport> {
     Some(MemoryReport::new(memory.bytes, source, used))
 }
 
-/// The bytes in a line of a file in `/proc`, such as `VmRSS:  5 kB`.
+/// Parses the amount in a line of a file in `/proc`, such as `VmRSS:  5 kB`, and returns it in bytes.
 #[must_use]
 pub fn kibibytes(text: &str, name: &str) -> Option<u64> {
     let amount = text.lines().find_map(|line| line.strip_prefix(name))?;

@@ -1,7 +1,7 @@
 //! Divides the memory of a process among its caches and budgets, so that all of them fit together.
 //!
-//! [`Share::mib`] gives each share at a few sizes of memory, and a share grows evenly between two of those. Fixed
-//! fractions would not do: a small server needs most of its memory for single requests, and a large one for its caches.
+//! [`Share::mib`] gives each share at a few sizes of memory, and is interpolated linearly between them. Fixed fractions
+//! would not do: a small server needs most of its memory for single requests, and a large one for its caches.
 //! docs/reference/sizing.md has the same table.
 
 const MIB: u64 = 1 << 20;
@@ -9,19 +9,21 @@ const MIB: u64 = 1 << 20;
 /// The sizes for which [`Share::mib`] has a column. The last is what the kernel leaves of 24 GiB.
 const SIZES_MIB: [u64; 5] = [512, 1 << 10, 4 << 10, 16 << 10, 23 << 10];
 
-/// How many long steps run at a time, at each of those sizes.
+/// How many long steps run at a time, at each size in `SIZES_MIB`.
 const LONG_STEPS: [u64; 5] = [1, 1, 2, 2, 4];
 
-/// Two long steps fit from here on. So a machine of 4 GiB runs two, although the kernel leaves a little less of it.
+/// The least memory for two concurrent long steps. It is below 4 GiB, so that a machine of 4 GiB runs two, although its
+/// kernel takes some.
 const TWO_STEPS_BYTES_MIN: u64 = 3_584 * MIB;
 
 /// A server or front end with less memory gets the shares of one with this much.
 const BYTES_MIN: u64 = 64 * MIB;
 
-/// A busy connection may hold 100 kB of short requests, which no share covers. Few are that busy at the same time.
+/// The memory that is planned for each Redis connection. A busy one may hold 100 kB of short requests, which no share
+/// covers, but few are that busy at the same time.
 const BYTES_PER_CONNECTION: u64 = 256 << 10;
 
-/// Something that takes memory.
+/// A cache or budget that gets a share of the memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
     /// The record cache.
@@ -32,13 +34,13 @@ pub enum Share {
     Unflushed,
     /// Writes that wait for a commit.
     Uncommitted,
-    /// Copies that are under way after the answer.
+    /// Copies of writes that are still being replicated after the client got its answer.
     Copies,
     /// Long requests and answers of servers and native clients.
     Streams,
     /// The values of coordinated gets.
     Gets,
-    /// The pages of proposals that wait for a pull.
+    /// The pages of proposals that wait while their owner pulls missing pages.
     Backlog,
     /// Watched keys.
     Watches,
@@ -46,7 +48,7 @@ pub enum Share {
     TombstoneGc,
     /// The pages of short commands on large collections.
     ShortCommands,
-    /// The pages of long ones.
+    /// The pages of long commands on large collections.
     LongCommands,
     /// The Redis front end's cache of pages.
     PageCache,
@@ -60,9 +62,9 @@ pub enum Share {
     HttpValues,
     /// The pages of the one transaction or long reply that may keep many.
     LargeReader,
-    /// The pages of all others.
+    /// The pages of all other transactions and long replies.
     Readers,
-    /// The heaps of all scripts that are no long steps.
+    /// The heaps of all scripts that are not long steps.
     Scripts,
     /// Subscriptions, and the queues of blocked clients.
     Waiters,
@@ -72,13 +74,13 @@ pub enum Share {
     Messages,
     /// The pages and keys of a long step.
     StepPages,
-    /// The heap of its script.
+    /// The heap of a long step's script.
     StepScript,
-    /// Its longest reply, source or result. No other reply is longer either.
+    /// A long step's longest reply, source or result. No other reply is longer either.
     StepValue,
 }
 
-/// What has a share of its own.
+/// The unit to which a share applies: each one gets the whole share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Holder {
     Server,
@@ -86,14 +88,14 @@ enum Holder {
     LongStep,
 }
 
-/// The memory of a process, and how many divide it.
+/// The memory of a process, and the number of servers and sets of front ends that divide it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
-    /// What the process may use.
+    /// The bytes that the process may use.
     pub bytes: u64,
-    /// Its servers.
+    /// The number of its servers.
     pub servers: u64,
-    /// Its sets of front ends: one, or one for each datacenter of a local cluster.
+    /// The number of its sets of front ends: one, or one for each datacenter of a local cluster.
     pub sites: u64,
 }
 
@@ -131,7 +133,7 @@ impl Share {
         }
     }
 
-    /// A cache goes on growing beyond the last size.
+    /// Whether the share is a cache. Only caches keep growing beyond the last size.
     fn is_cache(self) -> bool {
         matches!(self, Self::Records | Self::Indexes | Self::PageCache | Self::ReadCaches)
     }
@@ -141,7 +143,7 @@ impl Memory {
     /// The least memory with which each budget has its full size.
     pub const AMPLE: Self = Self { bytes: SIZES_MIB[4] * MIB, servers: 1, sites: 1 };
 
-    /// The bytes of each server, set of front ends or long step that has this share.
+    /// The size of a share in bytes, for each server, set of front ends or long step that holds it.
     #[must_use]
     pub fn share(self, share: Share) -> usize {
         let (holder, row) = share.mib();

@@ -339,7 +339,7 @@ impl ClientCore {
         (time / SILENCE_SHARE).min(self.inner.config.silence_max)
     }
 
-    /// Calls a server of the ring. `has_failover` says that the operation can turn to another server if this one fails.
+    /// Calls a server of the ring. `has_failover` says that the operation can use another server if this one fails.
     pub(crate) fn call(
         &self,
         snapshot: &Snapshot,
