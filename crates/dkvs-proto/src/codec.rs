@@ -49,9 +49,9 @@ pub fn encode_within<T: Serialize>(message: &T, into: &mut Vec<u8>, len_max: usi
     fits
 }
 
-/// Appends those of the message's bytes that lie in `part`. It goes through all fields before them, but copies none.
+/// Appends the range `part` of the message's encoding. The fields before that range are visited, but not copied.
 pub(crate) fn encode_part<T: Serialize>(message: &T, part: Range<usize>, into: &mut Vec<u8>) {
-    // The only error is that with which the writer stops behind the part.
+    // The only possible error is the one with which the writer stops at the end of the part.
     let _ = bincode::serde::encode_into_writer(message, PartWriter { into, part }, config());
 }
 
@@ -86,7 +86,7 @@ impl Writer for Appending<'_> {
 
 struct PartWriter<'a> {
     into: &'a mut Vec<u8>,
-    /// Counted from the next byte.
+    /// The range that is left to write, relative to the next byte.
     part: Range<usize>,
 }
 

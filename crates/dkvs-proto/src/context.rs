@@ -3,8 +3,8 @@
 //! ```text
 //!   u8 version, 2 | u16 entries | per entry: u64 incarnation, u32 epoch, u64 counter | u64 checksum
 //! ```
-//! Versions 3 and 4 have the dot of a put before the checksum. A later put ignores it, but a get can wait for it. They
-//! need protocol 6.
+//! Versions 3 and 4 also have the dot of the put that returned the token, before the checksum. A later put ignores that
+//! dot, but a get can wait for it. These versions need protocol 6.
 //!
 //! The checksum is a MAC: a SipHash, under the servers' secret, of the key's length, the key and the rest of the token.
 //! So clients cannot forge a context, such as one with a huge counter that would hide all later writes. The checksum
@@ -25,9 +25,9 @@ use crate::read::Reader;
 use crate::record::{DOT_LEN, read_vector};
 
 const PLAIN: u8 = 2;
-/// The vector could not cover the put.
+/// The version of a token whose vector could not cover its put, so that the put's dot follows.
 const WITH_PUT: u8 = 3;
-/// Only stand-ins have acknowledged the put.
+/// Like `WITH_PUT`, for a put that only stand-ins have acknowledged.
 const WITH_HINTED_PUT: u8 = 4;
 const HEAD_LEN: usize = 3;
 const CHECKSUM_LEN: usize = 8;
@@ -44,18 +44,18 @@ pub struct ContextError;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Known {
-    /// Those that the context covers, and its own put.
+    /// The events that the context covers, and the put that returned it.
     pub events: VersionVector,
     /// Whether that put may still be in hints only.
     pub is_hinted: bool,
 }
 
-/// Makes and checks the contexts of a cluster.
+/// The MAC keys with which a cluster signs and verifies contexts.
 #[derive(Clone)]
 pub struct ContextKeys {
     /// Signs new tokens.
     first: SipHasher24,
-    /// Tokens of these keys are accepted, too.
+    /// Further keys whose tokens are accepted.
     others: Vec<SipHasher24>,
 }
 
@@ -76,7 +76,7 @@ impl ContextKeys {
         Self { first: SipHasher24::new_with_key(first), others }
     }
 
-    /// For a cluster without a secret, where anyone can make tokens.
+    /// The keys of a cluster without a secret, where anyone can make tokens.
     #[must_use]
     pub fn open() -> Self {
         Self::new(&[0; CONTEXT_KEY_LEN], [])
@@ -91,7 +91,7 @@ impl ContextKeys {
         self.sign(key, PLAIN, vv, None)
     }
 
-    /// The context of the put that has made `dot`. It covers `seen`, and its holder [knows](known) of the put.
+    /// The context to return for the put with this `dot`. It covers `seen`, and [`known`] also finds the put in it.
     #[must_use]
     pub fn encode_put(&self, key: &[u8], seen: &VersionVector, dot: Dot, is_hinted: bool) -> Bytes {
         match is_hinted {
@@ -136,7 +136,7 @@ pub fn read(token: &[u8]) -> Option<VersionVector> {
     parse(token).map(|(vv, _)| vv)
 }
 
-/// Like [`read`], but with the put that has returned the token.
+/// Like [`read`], but includes the put that returned the token.
 #[must_use]
 pub fn known(token: &[u8]) -> Option<Known> {
     let (mut events, put) = parse(token)?;

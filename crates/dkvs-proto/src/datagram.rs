@@ -37,9 +37,9 @@ const MAGIC: [u8; 2] = *b"DK";
 pub enum DatagramKind {
     /// A caller begins a handshake.
     Hello = 1,
-    /// The server ends it.
+    /// The server answers a hello, which completes the handshake.
     Answer = 2,
-    /// Messages.
+    /// Encrypted and authenticated frames.
     Sealed = 3,
 }
 
@@ -48,19 +48,19 @@ pub enum DatagramKind {
 pub struct Header {
     /// The kind of the datagram.
     pub kind: DatagramKind,
-    /// The receiver's number for the keys.
+    /// The receiver's index for the session keys.
     pub receiver: u32,
     /// How many datagrams were sealed with this key before.
     pub counter: u64,
 }
 
-/// Why bytes are not a datagram of ours. It is dropped and counted.
+/// Why bytes are not a valid DKVS datagram. They are dropped and counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DatagramError {
-    /// Shorter than its own structure says.
+    /// The datagram ends within its header.
     #[error("too short")]
     Truncated,
-    /// It does not start with "DK".
+    /// The datagram does not start with "DK".
     #[error("not a DKVS datagram")]
     Magic,
     /// Another version of the protocol.

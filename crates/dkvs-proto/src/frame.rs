@@ -19,7 +19,7 @@ use crate::read::Reader;
 /// Bytes of a frame's kind, id and length.
 pub const FRAME_HEADER_LEN: usize = 13;
 
-/// Bytes of expiry that follow them in a request.
+/// Bytes of the expiry, which follows the header in a request.
 pub const EXPIRY_LEN: usize = 8;
 
 /// Bytes of the field `oldest`. Over TCP it follows the expiry; in a datagram it precedes all frames.
@@ -28,10 +28,11 @@ pub const OLDEST_LEN: usize = 8;
 /// The body of [`Kind::UseStream`] from a server that accepts *links*: connections that many calls share.
 pub const ACCEPTS_LINKS: &[u8] = &[1];
 
-/// The same in answer to a probe for a request that the server is executing.
+/// The body of [`Kind::UseStream`] in answer to a probe for a request that the server is executing. It begins with
+/// [`ACCEPTS_LINKS`].
 pub const IS_EXECUTING: &[u8] = &[1, 1];
 
-/// The kind of a message. Answers have the top bit set, notices of the transport the top two.
+/// The kind of a message. Answers have the top bit set. *Notices*, which the transport itself sends, have the top two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -89,7 +90,7 @@ impl Kind {
         .find(|&kind| kind as u8 == byte)
     }
 
-    /// Whether it is a request. Answers and notices are not.
+    /// Whether this is a request, rather than an answer or a notice.
     #[must_use]
     pub fn is_request(self) -> bool {
         match self {
@@ -133,7 +134,7 @@ impl<'a> Frame<'a> {
         FRAME_HEADER_LEN + expiry + self.body.len()
     }
 
-    /// Always false, because a frame has a header. Clippy wants it beside `len`.
+    /// Always false, because a frame has a header. Clippy requires this method beside `len`.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         false

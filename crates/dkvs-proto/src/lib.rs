@@ -16,8 +16,8 @@
 //! docs/internals/protocol.md specifies the bytes, with test vectors. This crate does not know how messages are
 //! handled.
 
-/// The newest protocol that this release speaks. Each message that older servers do not know raises it. Such a message
-/// is not sent until [the view](message::view::ViewReport::protocol) has reached that number.
+/// The newest protocol that this release speaks. Adding a message that older servers do not know raises this number.
+/// Such a message is not sent until [the view](message::view::ViewReport::protocol) has reached it.
 pub const PROTOCOL: u16 = dkvs_core::membership::features::SCRIPT_KILL_PROTOCOL;
 
 pub mod limits;

@@ -1,4 +1,4 @@
-//! Limits of the wire.
+//! Size limits of datagrams and messages.
 
 use dkvs_core::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX};
 use dkvs_core::ring::servers::SERVERS_MAX;
@@ -33,5 +33,5 @@ const _: () = assert!(BODY_LEN_MAX <= u32::MAX as usize, "a body's length travel
 /// Budget for the copies in the answer to a batch read, in bytes. The whole answer then fits a default datagram.
 pub const COPIES_LEN_MAX: usize = DATAGRAM_LEN_DEFAULT - 100;
 
-/// The longest copy in the answer to a batch read, in bytes. With it alone, the answer fits a link.
+/// The longest copy in the answer to a batch read, in bytes. An answer with only that copy fits a link.
 pub const LONG_COPY_LEN_MAX: usize = LINK_BODY_LEN_MAX - 100;

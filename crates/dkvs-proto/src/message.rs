@@ -50,16 +50,16 @@ pub enum Request {
 /// A server's answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// To a [`Request::Client`].
+    /// The answer to a [`Request::Client`].
     Client(ClientAnswer),
-    /// To a [`Request::Replica`].
+    /// The answer to a [`Request::Replica`].
     Replica(ReplicaAnswer),
-    /// To a [`Request::Admin`].
+    /// The answer to a [`Request::Admin`].
     Admin(AdminAnswer),
 }
 
 impl Refusal {
-    /// Whether it is [`NEEDS_DATACENTERS`](admin::NEEDS_DATACENTERS).
+    /// Whether this is the refusal [`NEEDS_DATACENTERS`](admin::NEEDS_DATACENTERS).
     #[must_use]
     pub fn needs_datacenters(&self) -> bool {
         matches!(self, Self::Invalid(reason) if reason == admin::NEEDS_DATACENTERS)
@@ -67,7 +67,7 @@ impl Refusal {
 }
 
 impl Request {
-    /// Its kind and its body.
+    /// Encodes the request as a frame's kind and body.
     #[must_use]
     pub fn encode(&self) -> (Kind, Vec<u8>) {
         let mut body = Vec::with_capacity(codec::USUAL_LEN);
@@ -75,7 +75,7 @@ impl Request {
         (self.kind(), body)
     }
 
-    /// Appends its body if that has at most `len_max` bytes. Returns whether it did.
+    /// Appends the encoded body if it has at most `len_max` bytes. Returns whether it did.
     pub fn encode_within(&self, into: &mut Vec<u8>, len_max: usize) -> bool {
         match self {
             Self::Client(request) => codec::encode_within(request, into, len_max),
@@ -84,7 +84,7 @@ impl Request {
         }
     }
 
-    /// Appends a part of its body.
+    /// Appends the byte range `part` of the encoded body.
     #[doc(hidden)]
     pub fn encode_part(&self, part: std::ops::Range<usize>, into: &mut Vec<u8>) {
         match self {
@@ -94,7 +94,7 @@ impl Request {
         }
     }
 
-    /// Bytes of its body.
+    /// The length of the encoded body, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         match self {
@@ -117,7 +117,7 @@ impl Request {
     /// Reads a body of the given kind; `None` when the kind is not a request's.
     ///
     /// # Errors
-    /// [`CodecError`] when the body is not one.
+    /// [`CodecError`] when the body is malformed.
     pub fn decode(kind: Kind, body: &[u8]) -> Option<Result<Self, CodecError>> {
         match kind {
             Kind::ClientRequest | Kind::LinkedRequest => Some(codec::decode(body).map(Self::Client)),
@@ -146,7 +146,7 @@ impl Request {
                 | ClientRequest::OutcomesSoFar(_)
                 | ClientRequest::CheckContext { .. },
             ) => false,
-            // Its session handles retransmissions.
+            // A watch does wait, but its session handles retransmissions.
             Self::Client(ClientRequest::Watch(_)) => false,
             Self::Client(
                 ClientRequest::Put(_)
@@ -213,7 +213,7 @@ impl Request {
         }
     }
 
-    /// Whether it may be executed twice without harm. Other requests are executed at most once.
+    /// Whether the request may be executed twice without harm. Other requests are executed at most once.
     #[must_use]
     pub fn is_idempotent(&self) -> bool {
         match self {
@@ -254,10 +254,10 @@ impl Request {
 }
 
 impl Answer {
-    /// Its kind and its body.
+    /// Encodes the answer as a frame's kind and body.
     #[must_use]
     pub fn encode(&self) -> (Kind, Vec<u8>) {
-        // Small, because a server caches many answers to puts, but large enough for one.
+        // The capacity just fits the answer to a put, because a server caches many of those.
         let mut body = Vec::with_capacity(64);
         self.encode_into(&mut body);
         (self.kind(), body)
@@ -273,12 +273,12 @@ impl Answer {
         }
     }
 
-    /// Appends its body.
+    /// Appends the encoded body.
     pub fn encode_into(&self, into: &mut Vec<u8>) {
         self.encode_within(into, usize::MAX);
     }
 
-    /// Appends its body if that has at most `len_max` bytes. Returns whether it did.
+    /// Appends the encoded body if it has at most `len_max` bytes. Returns whether it did.
     pub fn encode_within(&self, into: &mut Vec<u8>, len_max: usize) -> bool {
         match self {
             Self::Client(answer) => codec::encode_within(answer, into, len_max),
@@ -287,7 +287,7 @@ impl Answer {
         }
     }
 
-    /// Bytes of its body.
+    /// The length of the encoded body, in bytes.
     #[must_use]
     pub fn encoded_len(&self) -> usize {
         match self {
@@ -300,7 +300,7 @@ impl Answer {
     /// Reads a body of the given kind; `None` when the kind is not an answer's.
     ///
     /// # Errors
-    /// [`CodecError`] when the body is not one.
+    /// [`CodecError`] when the body is malformed.
     pub fn decode(kind: Kind, body: &[u8]) -> Option<Result<Self, CodecError>> {
         match kind {
             Kind::ClientAnswer => Some(codec::decode(body).map(Self::Client)),
@@ -338,7 +338,7 @@ pub enum Refusal {
         /// `key`, `value` or `record`.
         #[serde(with = "wire::text")]
         what: String,
-        /// Its length in bytes.
+        /// The length, in bytes.
         len: u64,
         /// The longest accepted, in bytes.
         len_max: u64,
@@ -363,17 +363,17 @@ pub enum Refusal {
     Damaged,
     /// The put would leave the key with too many siblings.
     TooManySiblings {
-        /// How many it has now.
+        /// The key's current number of siblings.
         siblings: u32,
-        /// Most that a put may leave.
+        /// The most siblings that a put may leave.
         siblings_max: u32,
-        /// With this context a put replaces all of them.
+        /// A context that covers all the siblings, so that a put with it replaces them.
         context: client::Token,
     },
     /// The request was meant for another server, and this one has taken over its address.
     AnotherServer,
-    /// The server does not vote on registers: it has just started, or its disk has lost votes. Ask the other owners.
-    /// A proposer also answers so while it lacks the pages of a command, or the cluster's time.
+    /// The server does not vote on registers: it has just started, or its disk has lost votes. Ask the other owners. A
+    /// proposer also gives this answer while it lacks the pages of a command, or the cluster's time.
     NoVote,
 }
 

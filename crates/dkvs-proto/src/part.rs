@@ -1,4 +1,5 @@
-//! The encoding of a record's parts. Each begins with its dot and a tag.
+//! The encoding of a record's [parts](dkvs_core::causal::part), which hold a CRDT. Each part begins with its dot and a
+//! tag.
 //!
 //! ```text
 //!   tag 0, 1, 2   head      u8 kind  u64 created  u64 written  u64 expiry set
@@ -17,7 +18,7 @@ use dkvs_core::register::Kind;
 use crate::dot::{read_dot, write_dot};
 use crate::read::Reader;
 
-/// The most bytes of a part beside its name and value, with the count before the first one.
+/// The most bytes that a part takes beside its name and value, including the count that precedes the first part.
 pub(crate) const OVERHEAD_MAX: usize = 59;
 
 const LASTING_HEAD: u8 = 0;
@@ -61,7 +62,7 @@ pub(crate) fn write(part: &Part, into: &mut Vec<u8>) {
     }
 }
 
-/// Reads a count, and adds so many parts to the record. They share the bytes of `owner`.
+/// Reads a count, and adds that many parts to the record. Their names and values are slices of `owner`.
 pub(crate) fn read_all(reader: &mut Reader<'_>, owner: &Bytes, record: &mut Record) -> Option<()> {
     let count = reader.u16().filter(|count| *count > 0)?;
     for _ in 0..count {

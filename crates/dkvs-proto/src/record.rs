@@ -93,7 +93,8 @@ pub fn encoded_len(record: &Record) -> usize {
         + record.value_len()
 }
 
-/// Whether any sibling has an expiry, without a full decode. Parts may have one. `bytes` must be a valid record.
+/// Whether any sibling has an expiry, without a full decode. Always true for a record with parts, which may have one.
+/// `bytes` must be a valid record.
 #[must_use]
 pub fn has_expiry(bytes: &[u8]) -> bool {
     let mut reader = Reader(bytes);

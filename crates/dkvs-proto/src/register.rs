@@ -35,10 +35,10 @@ const CHANGE_LEN_MIN: usize = 5 * 8 + 1;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Accepted(Bytes);
 
-/// The start of an encoded state.
+/// The header of an encoded state, which can be read without the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head {
-    /// The proposal.
+    /// The ballot under which the state was accepted.
     pub ballot: Ballot,
     /// As in [`State`].
     pub version: u64,
@@ -48,7 +48,7 @@ pub struct Head {
     pub kind: Option<Kind>,
     /// When the value expires.
     pub expires: Option<WallMs>,
-    /// Whether this only marks the place of a state that was lost to corruption. Such a mark is never sent.
+    /// Whether this is only a placeholder for a state that was lost to corruption. A placeholder is never sent.
     pub is_damaged: bool,
 }
 
@@ -99,7 +99,7 @@ impl Accepted {
         Self::encode(ballot, state, state.value.as_ref().map_or(0, flags))
     }
 
-    /// The mark for a state that was lost to corruption. The caller chooses the meaning of `ballot`.
+    /// The placeholder for a state that was lost to corruption. The caller chooses the meaning of `ballot`.
     #[must_use]
     pub fn damaged(ballot: Ballot) -> Self {
         Self::encode(ballot, &State::default(), IS_CORRUPT)
@@ -165,13 +165,14 @@ impl Accepted {
         Some(Value { kind: kind?, bytes: self.0.slice_ref(value_in(self.body())?), expires })
     }
 
-    /// The value, if it is a collection with pages.
+    /// The descriptor, if the value is a tree of pages.
     #[must_use]
     pub fn descriptor(&self) -> Option<Descriptor> {
         Self::descriptor_in(&self.0)
     }
 
-    /// The same for bytes that came from an [`Accepted`], or are empty. Strings cost one comparison.
+    /// Like [`Self::descriptor`], for bytes that came from an [`Accepted`] or are empty. A flat string costs only one
+    /// comparison.
     #[must_use]
     #[inline]
     pub fn descriptor_in(bytes: &Bytes) -> Option<Descriptor> {
@@ -207,13 +208,13 @@ fn seal(bytes: &mut Vec<u8>, start: usize) {
     bytes.extend_from_slice(&crc.to_be_bytes());
 }
 
-/// The bytes before their checksum.
+/// Verifies the checksum at the end of `bytes`, and returns the bytes before it.
 fn checked(bytes: &[u8]) -> Result<&[u8], RecordError> {
     let (bytes, crc) = bytes.split_last_chunk().ok_or(RecordError::Malformed)?;
     if *crc == crc32fast::hash(bytes).to_be_bytes() { Ok(bytes) } else { Err(RecordError::Checksum) }
 }
 
-/// Skips the changes of a body.
+/// The value in a state's body, which follows the list of changes.
 fn value_in(body: &[u8]) -> Option<&[u8]> {
     let mut reader = Reader(body);
     reader.bytes(2 * size_of::<u64>())?;

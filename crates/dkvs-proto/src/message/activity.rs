@@ -1,4 +1,4 @@
-//! A server's slowest commands and busiest keys. They need protocol 16.
+//! Reports of a server's slowest commands and busiest keys. They need protocol 16.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -6,20 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire;
 
-/// What has kept a server busy of late.
+/// A server's recent activity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivityReport {
     /// The keys with the most requests at this server and at its HTTP front end.
     #[serde(with = "wire::list")]
     pub busiest: Vec<KeyTraffic>,
-    /// `None` without a Redis front end.
+    /// The activity of the server's Redis front end; `None` if it has none.
     pub front_end: Option<FrontEndActivity>,
 }
 
-/// What has kept a Redis front end busy of late.
+/// A Redis front end's recent activity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FrontEndActivity {
-    /// The name of the first server in its process, or empty. The servers of a process share one front end.
+    /// The name of the first server in the front end's process, or empty. The servers of a process share one front end.
     #[serde(with = "wire::text")]
     pub server: String,
     /// The slowest of the recent entries in its slow log.
@@ -35,11 +35,11 @@ pub struct FrontEndActivity {
 pub struct SlowCommand {
     /// When the command ended.
     pub time_ms: WallMs,
-    /// How long it took, in microseconds.
+    /// How long the command took, in microseconds.
     pub duration_us: u64,
     /// The database that its client had selected.
     pub db: u8,
-    /// Its name and arguments, shortened and without secrets.
+    /// The command's name and arguments, shortened and without secrets.
     #[serde(with = "wire::keys")]
     pub words: Vec<Bytes>,
     /// The first line of text in the script that it ran, or empty.
@@ -56,12 +56,12 @@ pub struct SlowCommand {
 /// The estimated rates of one key, each per minute.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyTraffic {
-    /// Where the key is.
+    /// The key's namespace.
     pub space: KeySpace,
     /// The key, or the start of a long one.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
-    /// The hash of the whole key if it was cut. It tells keys with the same start apart.
+    /// The hash of the whole key, if `key` was truncated. It distinguishes keys with the same start.
     pub cut_hash: Option<u64>,
     /// Redis commands and HTTP requests that named it.
     pub commands: u64,

@@ -31,7 +31,7 @@ pub enum AdminRequest {
         /// Bytes of keys and values that the page may have. One entry is always sent.
         len_max: u32,
     },
-    /// The server's own copy of one key, without the values. The empty key asks for its
+    /// The server's own copy of one key, without the values. The empty key requests the server's
     /// [health](AdminRequest::health).
     Explain {
         /// The ring the client knows.
@@ -54,7 +54,7 @@ pub enum AdminRequest {
     },
     /// The state of the server's registers.
     Registers,
-    /// The server's own part of one register.
+    /// The server's acceptor state for one register.
     ExplainRegister {
         /// The ring the client knows.
         ring: RingId,
@@ -79,13 +79,14 @@ pub enum AdminRequest {
     DiskCapacity,
     /// The memory of the server's process. Needs protocol 18.
     Memory,
-    /// How far the bundle of this database has to shrink for the server's budget of eviction. Needs protocol 18.
+    /// How far the bundle of this database has to shrink to fit the server's eviction budget. Needs protocol 18.
     #[doc(hidden)]
     EvictionGoal(u8),
 }
 
-/// The requests that a cluster with datacenters refuses with [`NEEDS_DATACENTERS`] in their plain form. An older client
-/// would drop the zones that it cannot read, and submit a layout without datacenters.
+/// The requests about the view, as a client that knows datacenters sends them. A cluster with datacenters refuses their
+/// plain forms with [`NEEDS_DATACENTERS`], because an older client would drop the zones that it cannot read, and submit
+/// a layout without datacenters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AboutView {
     /// [`AdminRequest::Ring`], answered with [`AdminAnswer::ScopedRing`].
@@ -104,7 +105,8 @@ pub enum AboutView {
     },
 }
 
-/// The text of the [`Refusal::Invalid`] for a client that may not know datacenters. One that does asks again.
+/// The text of the [`Refusal::Invalid`] for a client that may not know datacenters. A client that does know them
+/// repeats its request as [`AdminRequest::Aware`].
 pub const NEEDS_DATACENTERS: &str =
     "the cluster has datacenters, which this client does not know: install a client of the servers' release";
 
@@ -120,7 +122,7 @@ impl From<AboutView> for AdminRequest {
 }
 
 impl AdminRequest {
-    /// The same request from a client that knows datacenters.
+    /// Converts the request to the form that a client which knows datacenters sends.
     #[must_use]
     pub fn aware(self) -> Self {
         match self {
@@ -146,8 +148,8 @@ impl AdminRequest {
 
     /// The request for a server's health, which it answers on any ring.
     ///
-    /// It reuses `Explain` because older releases silently drop an unknown variant, and the caller would time out. They
-    /// refuse the empty key at once.
+    /// The request reuses `Explain` because older releases silently drop an unknown variant, and the caller would time
+    /// out. They refuse the empty key at once.
     #[must_use]
     pub fn health(ring: RingId) -> Self {
         Self::Explain { ring, key: Bytes::new() }
@@ -161,11 +163,11 @@ pub enum AdminAnswer {
     Ring(RingReport),
     /// The server's state.
     Status(Box<StatusReport>),
-    /// A page of its entries.
+    /// A page of the server's entries.
     Page(ScanPage),
     /// Nothing was done.
     Refused(Refusal),
-    /// Its copy of one key.
+    /// The server's copy of one key.
     Key(KeyReport),
     /// The progress of a membership change.
     Cluster(ClusterReport),
@@ -181,25 +183,26 @@ pub enum AdminAnswer {
         /// Servers whose votes count.
         voters: u16,
     },
-    /// Its health.
+    /// The server's health.
     Health(Health),
-    /// The state of its registers.
+    /// The state of the server's registers.
     Registers(RegistersReport),
-    /// Its part of one register.
+    /// The server's acceptor state for one register.
     Register(RegisterReport),
-    /// Its registers by database.
+    /// The number of the server's registers in each database.
     RegisterCounts(RegisterCounts),
     /// The ring, and the defaults for datacenters.
     ScopedRing(RingReport, ScopedDefaults),
     /// For each other datacenter, how far it may be behind.
     Lag(#[serde(with = "wire::list")] Vec<LagReport>),
-    /// Its slowest commands and busiest keys.
+    /// The server's slowest commands and busiest keys.
     Activity(Box<ActivityReport>),
-    /// The size of its file system in bytes; `None` when the data is in memory or the kernel does not report it.
+    /// The size of the server's file system in bytes; `None` when the data is in memory or the kernel does not report
+    /// it.
     DiskCapacity(Option<u64>),
-    /// The memory of its process; `None` if another program than `dkvs-server` runs it.
+    /// The memory of the server's process; `None` if the program is not `dkvs-server`.
     Memory(Option<MemoryReport>),
-    /// Its goal for a bundle; `None` if no key of that has to go.
+    /// The server's eviction goal for a bundle; `None` if no key of the bundle has to be evicted.
     #[doc(hidden)]
     EvictionGoal(Option<EvictionGoal>),
 }
@@ -208,11 +211,11 @@ pub enum AdminAnswer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MemoryReport {
-    /// The bytes by which it sizes its caches and budgets.
+    /// The memory limit in bytes, from which the process sizes its caches and budgets.
     pub limit: u64,
-    /// Where that number comes from.
+    /// Where the limit comes from.
     pub source: MemorySource,
-    /// Its resident bytes; `None` if the system does not tell.
+    /// The resident set size in bytes; `None` if the kernel does not report it.
     pub used: Option<u64>,
 }
 
@@ -225,20 +228,20 @@ impl MemoryReport {
     }
 }
 
-/// How a process knows its memory.
+/// Where a process's memory limit comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MemorySource {
-    /// It may use all memory of its machine.
+    /// The process may use all memory of its machine.
     Machine,
-    /// Its cgroup, or one above that, has this limit.
+    /// The process's cgroup, or an ancestor of it, has this limit.
     Cgroup,
-    /// It sees no limit, but one may be hidden, as in a container.
+    /// The process sees no limit, but one may be hidden, as in a container.
     Assumed,
 }
 
 impl MemorySource {
-    /// Its name in JSON and in metrics.
+    /// The source's name in JSON and in metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -249,10 +252,10 @@ impl MemorySource {
     }
 }
 
-/// What a server's settings say about requests that choose nothing.
+/// A server's defaults for requests that choose no scope or quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScopedDefaults {
-    /// Their scope.
+    /// The default scope.
     pub scope: Scope,
     /// N, R and W. R and W apply in the datacenters that keep this N.
     pub quorum: [u16; 3],
@@ -261,10 +264,10 @@ pub struct ScopedDefaults {
 /// How far another datacenter may be behind a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LagReport {
-    /// Its name.
+    /// The other datacenter's name.
     #[serde(with = "wire::text")]
     pub datacenter: String,
-    /// The age of the server's oldest write that it may lack, in milliseconds.
+    /// The age of the server's oldest write that the datacenter may lack, in milliseconds.
     pub lag_ms: u64,
 }
 
@@ -306,23 +309,23 @@ pub struct ClusterReport {
 /// One server's state in a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberState {
-    /// It is in the view.
+    /// The server is in the current view.
     Follows {
-        /// Whether it has copied all that the new owners need.
+        /// Whether the server has copied all that the new owners need.
         is_done: bool,
         /// Partitions that anti-entropy has yet to sync with their new owners.
         left: u32,
     },
-    /// It has not heard of the view yet.
+    /// The server has not learned of the view yet.
     Behind {
         /// The epoch of its own view.
         epoch: u64,
     },
-    /// Its disk is not the one that the cluster knows.
+    /// The server's disk is not the one that the view lists.
     OtherDisk,
-    /// It does not answer.
+    /// The server does not answer.
     Silent {
-        /// For how long, in milliseconds.
+        /// How long it has been silent, in milliseconds.
         since_ms: u64,
     },
 }
@@ -337,7 +340,7 @@ pub struct StatusReport {
     pub ring: RingId,
     /// Milliseconds since it started.
     pub uptime_ms: u64,
-    /// Keys with a value. One that has expired counts until its bytes are dropped.
+    /// Keys with a value. An expired value is included until its bytes are dropped.
     pub keys: u64,
     /// Keys that hold only tombstones, including those of expired values.
     pub tombstones: u64,
@@ -350,8 +353,8 @@ pub struct StatusReport {
     pub clock_skew_ms: u64,
     /// Datagrams dropped as foreign, corrupt or malformed.
     pub junk_datagrams: u64,
-    /// Why it takes no writes, unless its disk is merely full; empty when it does. Older clients know no other sign of
-    /// bad [health](Health).
+    /// Why the server refuses writes, unless its disk is merely full; empty when it accepts them. Older clients know no
+    /// other sign of bad [health](Health).
     #[serde(with = "wire::text")]
     pub poisoned: String,
     /// Free bytes on the disk; `None` when the data is in memory or the kernel does not report it.
@@ -391,7 +394,7 @@ pub struct StatusReport {
 /// The requests of one kind that a server has answered since its start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestsReport {
-    /// Their kind.
+    /// The kind of request.
     pub operation: Operation,
     /// Requests that succeeded.
     pub ok: u64,
@@ -421,17 +424,17 @@ pub enum Operation {
     Check,
     /// A put that the server coordinated or forwarded.
     Put,
-    /// The same for a deletion.
+    /// A delete that the server coordinated or forwarded.
     Delete,
     /// A page of a key listing.
     List,
 }
 
 impl Operation {
-    /// All of them, in their order.
+    /// All operations, in the order of their declaration.
     pub const ALL: [Self; 6] = [Self::Get, Self::Read, Self::Check, Self::Put, Self::Delete, Self::List];
 
-    /// Its name in lower case.
+    /// The operation's name in lower case.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -450,14 +453,14 @@ impl Operation {
 pub struct PeerReport {
     /// The server.
     pub server: ServerIndex,
-    /// Whether it answers.
+    /// Whether the peer is up, suspect or down.
     pub liveness: Liveness,
     /// Time since its liveness last changed, in milliseconds.
     pub since_ms: u64,
     /// The failure detector's reason.
     #[serde(with = "wire::text")]
     pub reason: String,
-    /// Hints that wait for it.
+    /// Hints that wait for delivery to the peer.
     pub hints: u64,
     /// Bytes of keys and records in those hints.
     pub hint_bytes: u64,

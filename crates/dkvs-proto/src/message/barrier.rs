@@ -21,24 +21,24 @@ pub struct Barrier {
     pub owner: ServerIndex,
     /// The cursor of an earlier answer, if the front end has one.
     pub since: Option<ChangeCursor>,
-    /// For the owner's metrics.
+    /// The cached reads that wait for this barrier, which the owner adds to its request metrics.
     pub stands_for: CachedGets,
 }
 
-/// The requests that an owner would get without the cache, for the reads that wait for a barrier. Those in
-/// bundles are not among them.
+/// The requests that an owner would have received without the cache, for the reads that wait for a barrier. Reads in
+/// bundles are not included.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CachedGets {
-    /// Those with values.
+    /// The number of reads of values.
     pub reads: u32,
-    /// Those of digests.
+    /// The number of reads of digests only.
     pub checks: u32,
 }
 
 /// A position in an owner's change log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeCursor {
-    /// Names the log. An owner begins a new one whenever any answer may have changed, as with each start and view.
+    /// The log's id. An owner begins a new log whenever any answer may have changed, as with each start and view.
     pub log: u64,
     /// The number of changes in that log so far.
     pub count: u64,
@@ -54,11 +54,13 @@ pub struct ChangesSince {
     pub changed: Option<Vec<KeyHash>>,
     /// The time by which the owner judges the expiry of quorum keys.
     pub quorum_time: WallMs,
-    /// The same for registers. `None` if the owner refuses reads of registers, or does not know the time.
+    /// The time by which the owner judges the expiry of registers. `None` if it refuses reads of registers, or does not
+    /// know the time.
     pub register_time: Option<WallMs>,
 }
 
-/// Stands for a quorum key or a register. It needs no secret, because a collision only costs a cache miss.
+/// The hash that identifies a quorum key or a register in a change log. It needs no secret, because a collision only
+/// costs a cache miss.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyHash(pub u64);
 

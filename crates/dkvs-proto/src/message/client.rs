@@ -38,7 +38,8 @@ pub enum ClientRequest {
     ReadMany(ReadMany),
     /// Read one owner's states of registers.
     ReadRegisters(ReadRegisters),
-    /// Have an owner propose. Executed at most once if it has the first copy of a change.
+    /// Have an owner propose commands on registers. Executed at most once if the request has the first copy of a
+    /// change.
     Propose(Propose),
     /// List the registers that one owner holds. The cursors are names.
     ListRegisters {
@@ -47,11 +48,11 @@ pub enum ClientRequest {
         /// The database.
         db: u8,
     },
-    /// For the server's Redis front end.
+    /// A request for the server's Redis front end.
     FrontEnd(FrontEndAsk),
     /// A put on a ring with datacenters. Its N and W are 0 unless the caller has chosen them.
     ScopedPut(Put, Scoped),
-    /// The same for a get.
+    /// A get on a ring with datacenters. Its N and R are 0 unless the caller has chosen them.
     ScopedGet(Get, Scoped),
     /// Wait until one owner's copies of some keys change.
     Watch(Watch),
@@ -75,18 +76,18 @@ pub enum ClientRequest {
     LargestCollections,
     /// Change a counter or a collection that merges. Executed at most once. Needs protocol 10.
     Edit(Edit),
-    /// The outcomes so far of the unanswered `Propose` with this change as its earliest first copy. Needs
-    /// protocol 12.
+    /// Ask for the outcomes so far of a `Propose` that is not answered yet. The id is that of its earliest change that
+    /// is a first copy. Needs protocol 12.
     OutcomesSoFar(OpId),
     /// Ask one owner which keys have changed. Needs protocol 13.
     Barrier(Barrier),
-    /// Like `WritePages`, for a long step whose effect decides whether a nearly full disk takes them. Needs
+    /// Like `WritePages`, for a long step. Its effect decides whether a nearly full disk accepts the pages. Needs
     /// protocol 17.
     WritePagesFor(WritePages, Effect),
-    /// Read one owner's copies of a range of partitions, or their sum. Needs protocol 18.
+    /// Read one owner's copies of a range of partitions, or the XOR of their digests. Needs protocol 18.
     #[doc(hidden)]
     ReadRun(ReadRun),
-    /// Writes many keys. Protocol 18.
+    /// Write many keys. Needs protocol 18.
     #[doc(hidden)]
     WriteRun(WriteRun),
 }
@@ -132,7 +133,7 @@ pub struct ReadMany {
     pub ring: RingId,
     /// The owner that is asked.
     pub owner: ServerIndex,
-    /// Each has 1..=32,768 bytes.
+    /// The keys, each of 1..=32,768 bytes.
     #[serde(with = "wire::keys")]
     pub keys: Vec<Bytes>,
     /// Whether to return the values as well as the digests.
@@ -154,7 +155,7 @@ pub struct Put {
     pub context: Option<Token>,
     /// The number of copies.
     pub n: u16,
-    /// Owners that must hold it before the answer.
+    /// Owners that must hold the put before the answer.
     pub w: u16,
     /// The operation, the same in every retry.
     pub op: OpId,
@@ -216,13 +217,14 @@ pub enum ClientAnswer {
     /// One owner's copies of a prefix of the requested keys, as many as fit a datagram, or one long copy on a link.
     /// `None` marks a key that the owner cannot serve at once: read that key alone.
     Copies(#[serde(with = "wire::list")] Vec<Option<OwnCopy>>),
-    /// One owner's states of a prefix of the requested registers. `None` marks one that only the proposer can read.
+    /// One owner's states of a prefix of the requested registers. `None` marks a register that only the proposer can
+    /// read.
     Held(#[serde(with = "wire::list")] Vec<Option<Held>>),
     /// The outcome of each order.
     Proposed(#[serde(with = "wire::list")] Vec<Outcome>),
-    /// From the server's Redis front end.
+    /// The answer of the server's Redis front end.
     FrontEnd(FrontEndAnswer),
-    /// One owner's changed copies. `None` if it has lost the session.
+    /// One owner's changed copies of watched keys. `None` if the owner has lost the session.
     Watched(Option<Notices>),
     /// Whether the context is valid.
     Checked(bool),
@@ -234,14 +236,14 @@ pub enum ClientAnswer {
     PagesWritten,
     /// The server's largest collections, the largest first.
     LargestCollections(#[serde(with = "wire::list")] Vec<CollectionSize>),
-    /// The end of an edit. The error is a missed read quorum, so nothing was written.
+    /// The result of an edit. The error is a missed read quorum, so nothing was written.
     Edited(Result<EditDone, QuorumMissed>),
     /// The keys that one owner has changed.
     Changes(ChangesSince),
     /// One owner's keys with their values.
     #[doc(hidden)]
     Run(OwnRun),
-    /// The XOR of one owner's digests. `None` if it cannot tell them all.
+    /// The XOR of one owner's digests. `None` if the owner cannot determine all of them.
     #[doc(hidden)]
     RunSum(Option<EntryHash>),
     /// The outcome of each write of a run.
@@ -255,7 +257,8 @@ pub struct PutDone {
     /// The owners that had acknowledged it when the answer was sent.
     #[serde(with = "wire::list")]
     pub acked: Vec<ServerIndex>,
-    /// The context for the client's next put: it also covers this one, if it can.
+    /// The context for the client's next put. It also covers this put, unless it would then cover a sibling that the
+    /// client has not seen.
     pub context: Token,
     /// The servers that counted in the place of an owner; empty unless the put was sloppy.
     #[serde(with = "wire::list")]
@@ -314,17 +317,17 @@ pub struct QuorumMissed {
 /// One owner's outcome in a request that missed its quorum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OwnerAnswer {
-    /// It succeeded.
+    /// The owner succeeded.
     Ok,
-    /// It did not answer in time.
+    /// The owner did not answer in time.
     TimedOut,
-    /// It refused.
+    /// The owner refused.
     Refused(Refusal),
-    /// It answers by UDP, but no TCP connection to it can be opened.
+    /// The owner answers by UDP, but no TCP connection to it can be opened.
     NoStream {
         /// The TCP port that does not answer.
         port: u16,
     },
-    /// It closed the connection instead of answering.
+    /// The owner closed the connection instead of answering.
     Closed,
 }

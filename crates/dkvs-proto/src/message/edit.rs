@@ -1,4 +1,4 @@
-//! Edits of counters and collections that merge. They need protocol 10.
+//! Messages for edits: commands on a counter or a collection that merges. They need protocol 10.
 
 use bytes::Bytes;
 use dkvs_core::quorum::scope::Scoped;
@@ -11,7 +11,7 @@ use crate::wire;
 /// Most commands in an edit.
 pub const COMMANDS_MAX: usize = 256;
 
-/// Commands for one quorum key, which an owner runs in one step. It is never forwarded, and never sloppy.
+/// Commands for one quorum key, which an owner runs atomically. An edit is never forwarded, and never sloppy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Edit {
     /// The ring the client knows.
@@ -19,18 +19,18 @@ pub struct Edit {
     /// 1..=32,768 bytes.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
-    /// Encoded as those of registers.
+    /// The commands, in the same encoding as commands on registers.
     #[serde(with = "wire::keys")]
     pub commands: Vec<Bytes>,
-    /// Whether the commands after one that fails are skipped. They then reply with its error.
+    /// Whether the commands after a failed one are skipped. Their replies are then that command's error.
     pub stops_at_error: bool,
     /// The number of copies.
     pub n: u16,
-    /// Owners that are read first.
+    /// Owners that must be read before the commands run.
     pub r: u16,
     /// Owners that must hold the result before the answer.
     pub w: u16,
-    /// Where these count, on a ring with datacenters.
+    /// The scope of R and W, on a ring with datacenters.
     pub scoped: Option<Scoped>,
     /// As in a put.
     pub durability: Durability,
@@ -44,6 +44,6 @@ pub struct EditDone {
     /// The encoded reply to each command.
     #[serde(with = "wire::keys")]
     pub replies: Vec<Bytes>,
-    /// How many owners had acknowledged it when the answer was sent.
+    /// How many owners had acknowledged the edit when the answer was sent.
     pub acked: u16,
 }

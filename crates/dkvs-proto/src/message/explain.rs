@@ -26,7 +26,7 @@ pub struct KeyReport {
     /// The siblings, in the order of their dots.
     #[serde(with = "wire::list")]
     pub siblings: Vec<SiblingReport>,
-    /// The hints that it keeps for servers that have missed writes of the key.
+    /// The hints that the server keeps for others that have missed writes of the key.
     #[serde(with = "wire::list")]
     pub hints: Vec<HintReport>,
 }
@@ -34,15 +34,15 @@ pub struct KeyReport {
 /// A value, without its bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiblingReport {
-    /// The event that wrote it.
+    /// The event that wrote the value.
     pub dot: Dot,
     /// The operation.
     pub op: OpId,
-    /// When it was written, by its coordinator's clock.
+    /// When the value was written, by its coordinator's clock.
     pub hlc: Hlc,
     /// Its expiry time.
     pub expires: Option<WallMs>,
-    /// Whether its bytes are still there.
+    /// Whether the sibling is a value, a deletion, or an expired value without its bytes.
     pub state: SiblingState,
     /// Bytes of the value.
     pub len: u64,
@@ -66,20 +66,20 @@ impl From<&Sibling> for SiblingReport {
 pub enum SiblingState {
     /// The value is present.
     Value,
-    /// It is a deletion.
+    /// The sibling is a deletion.
     Tombstone,
-    /// It expired long ago, and its bytes were dropped.
+    /// The value expired long ago, and its bytes were dropped.
     Dropped,
 }
 
 /// A hint, without its values.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HintReport {
-    /// The server that gets it.
+    /// The server to which the hint will be delivered.
     pub target: ServerIndex,
     /// The digest of its record; `None` when that is corrupt.
     pub hash: Option<EntryHash>,
-    /// Bytes it takes.
+    /// The hint's size in bytes.
     pub bytes: u64,
     /// The record's version vector; empty when the record is corrupt.
     #[serde(with = "wire::list")]

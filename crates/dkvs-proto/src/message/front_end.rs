@@ -1,7 +1,8 @@
 //! What the Redis front ends of different servers ask each other: pub/sub, their addresses for Sentinel clients,
 //! their long steps, and the writes that clients have abandoned.
 //!
-//! A server only hands these to the front end of its process. They need protocol 2, and do not depend on the ring.
+//! A server only passes these requests to the front end of its process. They need protocol 2, and do not depend on the
+//! ring.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,7 @@ use crate::wire;
 /// A request to the front end of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FrontEndAsk {
-    /// Where do clients reach it?
+    /// Asks for the address at which clients reach the front end.
     Address,
     /// Delivers messages in this order, and counts the receivers of each. Executed at most once.
     Publish(#[serde(with = "wire::list")] Vec<Published>),
@@ -21,24 +22,25 @@ pub enum FrontEndAsk {
     /// Lists the topics of one kind that have a subscriber, and whose name matches the given one as a glob pattern.
     Topics(Topic),
     /// Asks for all topics that have a subscriber, and for [`FrontEndAsk::Subscribed`] if one is added within a minute.
-    /// It names the caller's server, and needs protocol 4. An empty list of counts declines.
+    /// The field is the name of the caller's server. The receiver declines with an empty list of counts. Needs protocol
+    /// 4.
     Interest(#[serde(with = "wire::text")] String),
     /// The front end of the named server has a new topic, so its answer to [`FrontEndAsk::Interest`] no longer holds.
     Subscribed(#[serde(with = "wire::text")] String),
     /// [`FrontEndAsk::Publish`] for all front ends of the receiver's datacenter.
     Spread(#[serde(with = "wire::list")] Vec<Published>),
-    /// Asks for its slowest commands and busiest keys. Its own server asks this. Needs protocol 16.
+    /// Asks for the front end's slowest commands and busiest keys. Only its own server sends this. Needs protocol 16.
     Activity,
-    /// Asks for its long steps. Needs protocol 18.
+    /// Asks for the long steps that the front end is running. Needs protocol 18.
     LongSteps,
     /// Ends the script with this [id](LongStepReport::id), unless its commit has begun. Needs protocol 18.
     KillScript(u64),
-    /// Tells of writes whose clients have timed out, so that it recognizes their resends. Needs protocol 18.
+    /// Reports writes whose clients have timed out, so that the receiver recognizes their resends. Needs protocol 18.
     Abandoned(#[serde(with = "wire::list")] Vec<AbandonedWrite>),
 }
 
 impl FrontEndAsk {
-    /// Whether it carries messages.
+    /// Whether the request publishes messages.
     #[must_use]
     pub fn is_publish(&self) -> bool {
         matches!(self, Self::Publish(_) | Self::Spread(_))
@@ -48,9 +50,9 @@ impl FrontEndAsk {
 /// A front end's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FrontEndAnswer {
-    /// The server has no Redis front end. To [`FrontEndAsk::Address`] also: the server is unfit for clients.
+    /// The server has no Redis front end. In answer to [`FrontEndAsk::Address`], it may also be unfit for clients.
     Absent,
-    /// To [`FrontEndAsk::Address`].
+    /// The answer to [`FrontEndAsk::Address`].
     Address {
         /// A name or an IP address. Empty for the host in the server's name.
         #[serde(with = "wire::text")]
@@ -60,25 +62,25 @@ pub enum FrontEndAnswer {
     },
     /// A number for each message or topic of the request.
     Counts(#[serde(with = "wire::list")] Vec<u32>),
-    /// To [`FrontEndAsk::Topics`] and [`FrontEndAsk::Interest`].
+    /// The answer to [`FrontEndAsk::Topics`] and [`FrontEndAsk::Interest`].
     Topics(#[serde(with = "wire::list")] Vec<Topic>),
-    /// To [`FrontEndAsk::Activity`].
+    /// The answer to [`FrontEndAsk::Activity`].
     Activity(Box<FrontEndActivity>),
-    /// To [`FrontEndAsk::LongSteps`].
+    /// The answer to [`FrontEndAsk::LongSteps`].
     LongSteps(#[serde(with = "wire::list")] Vec<LongStepReport>),
-    /// To [`FrontEndAsk::KillScript`]: whether the script is now sure to have no effect.
+    /// The answer to [`FrontEndAsk::KillScript`]: whether the script is now sure to have no effect.
     Killed(bool),
 }
 
-/// A script or transaction that holds up its key or bundle.
+/// A long step: a script or transaction that blocks other commands on its key or bundle.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LongStepReport {
-    /// Its number at its front end.
+    /// The step's id at its front end.
     pub id: u64,
     /// The database of its key or bundle.
     pub db: u8,
-    /// The time since it became long.
+    /// The time since the step became long, in milliseconds.
     pub age_ms: u64,
     /// The SHA-1 of its script, or empty if it has none.
     #[serde(with = "wire::text")]
@@ -88,16 +90,16 @@ pub struct LongStepReport {
 }
 
 impl LongStepReport {
-    /// From this age on a step is worth an operator's attention. Redis calls a script busy after the same time.
+    /// The age at which a step deserves an operator's attention. Redis calls a script busy after the same time.
     const OVERDUE_MS: u64 = 5_000;
 
-    /// Whether `SCRIPT KILL` can end it.
+    /// Whether the step is a script, which `SCRIPT KILL` can end.
     #[must_use]
     pub fn is_script(&self) -> bool {
         !self.script.is_empty()
     }
 
-    /// Whether its server's health names it.
+    /// Whether the step is old enough to show in its server's health.
     #[must_use]
     pub fn is_overdue(&self) -> bool {
         self.age_ms >= Self::OVERDUE_MS
@@ -108,7 +110,7 @@ impl LongStepReport {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbandonedWrite {
-    /// A hash of its database and words, and of those of the writes that came with it.
+    /// A hash of the write's database and arguments, and of those of the writes that were sent with it.
     pub fingerprint: u64,
     /// What has happened.
     pub event: AbandonedEvent,
@@ -118,17 +120,17 @@ pub struct AbandonedWrite {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AbandonedEvent {
-    /// Its client has timed out, on the first copy or on a resend.
+    /// The client has timed out, on the first copy or on a resend.
     TimedOut,
-    /// The first copy still waits.
+    /// The first copy is still waiting to run.
     Waits,
     /// The first copy has run.
     Done,
-    /// The first copy has met an outage.
+    /// The first copy has failed because of an outage.
     Failed,
 }
 
-/// A message.
+/// A pub/sub message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
     /// Its channel.

@@ -53,45 +53,45 @@ pub enum HealthState {
     /// All is well.
     #[default]
     Ok,
-    /// It has joined and is receiving its keys, or it pulls a large collection. It serves meanwhile.
+    /// The server has joined and is receiving its keys, or it is pulling a large collection. It serves meanwhile.
     Filling,
-    /// The certificate of its process expires soon.
+    /// The certificate of the server's process expires soon.
     CertExpiring,
-    /// It reaches another server by UDP, but not by TCP.
+    /// The server reaches another one by UDP, but not by TCP.
     TcpBlocked,
-    /// The certificate of its process has expired.
+    /// The certificate of the server's process has expired.
     CertExpired,
-    /// Its disk has too little space for puts.
+    /// The disk has too little space for puts.
     DiskFull,
-    /// Rollback detection found that its disk is an older copy, such as a restored backup.
+    /// Rollback detection found that the disk is an older copy, such as a restored backup.
     OlderCopy,
-    /// Its disk has data, but the view lists another disk for this server.
+    /// The disk has data, but the view lists another disk for this server.
     OtherDisk,
-    /// Its disk is empty, and has not replaced the old one yet.
+    /// The disk is empty, and has not replaced the server's old one yet.
     EmptyDisk,
     /// A commit has been stalled for a long time.
     DiskHangs,
-    /// A write to its disk has failed.
+    /// A write to the disk has failed.
     StoreFailed,
-    /// It has left the cluster.
+    /// The server has left the cluster.
     Left,
-    /// It is on another ring than the client. This is the client's finding: no server reports it.
+    /// The server is on another ring than the client. This is the client's finding: no server reports it.
     OtherRing,
     /// A state of a later release.
     Unknown,
-    /// Its setting `redis_db0` differs from the cluster's mode, so its front end refuses that database.
+    /// The server's `redis_db0` differs from the cluster's mode, so its front end refuses that database.
     Db0Differs,
-    /// Its disk has lost votes on registers. It serves only quorum keys.
+    /// The disk has lost votes on registers, so the server serves only quorum keys.
     NoVote,
-    /// Its wall clock differs from those of most other servers. Registers use their time meanwhile.
+    /// The server's wall clock differs from those of most others. Registers use the others' time meanwhile.
     ClockOff,
-    /// It does not vote on registers, because too few servers have confirmed its disk for a long time.
+    /// The server does not vote on registers, because for a long time too few servers have confirmed its disk.
     VoteWithheld,
-    /// Its data is not of the cluster that runs under the same server names.
+    /// The server's data belongs to another cluster than the one that runs under the same server names.
     OtherCluster,
-    /// It holds a collection that nears the limit of its size.
+    /// The server holds a collection that is close to the size limit.
     KeyNearlyFull,
-    /// Its Redis front end has been running a script or transaction for seconds, and other commands wait for that.
+    /// The Redis front end has been running a script or transaction for seconds, and other commands wait for it.
     LongStep,
 }
 
@@ -119,7 +119,7 @@ impl HealthState {
         Self::Left,
     ];
 
-    /// Its name in JSON, metrics and logs.
+    /// The state's name in JSON, metrics and logs.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -218,7 +218,7 @@ impl HealthState {
         })
     }
 
-    /// Whether something does not work now. A warning is no fault.
+    /// Whether something is broken now, as opposed to a mere warning.
     #[must_use]
     pub fn is_fault(self) -> bool {
         !matches!(
@@ -251,7 +251,7 @@ impl HealthState {
         )
     }
 
-    /// Whether a load balancer should send it clients. They would reject an expired certificate.
+    /// Whether a load balancer should send clients to the server. Clients would reject an expired certificate.
     #[must_use]
     pub fn is_ready(self) -> bool {
         self.takes_writes() && self != Self::CertExpired

@@ -34,7 +34,7 @@ pub struct Listed {
     /// Keys with an unexpired value. A key whose record is corrupt is listed with [`EntryHash::ZERO`].
     #[serde(with = "wire::list")]
     pub keys: Vec<ListedKey>,
-    /// The cursor: the list is whole up to this key, which need not exist. `None` at the end of the range.
+    /// The cursor: the list is complete up to this key, which need not exist. `None` at the end of the range.
     pub reached: Option<Token>,
 }
 
@@ -44,6 +44,6 @@ pub struct ListedKey {
     /// The key.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
-    /// As in [`OwnCopy`](super::value::OwnCopy).
+    /// The record's digest, as in [`OwnCopy`](super::value::OwnCopy).
     pub fingerprint: EntryHash,
 }

@@ -1,6 +1,7 @@
 //! Messages about the [pages](crate::page) of large collections. They need protocol 9.
 //!
-//! None of them names a ring: a page is the same wherever it comes from, and only a vote makes it count.
+//! These messages name no ring: a page is the same wherever it comes from, and has no effect until Paxos accepts a tree
+//! that contains it.
 
 use bytes::Bytes;
 use dkvs_core::register::Kind;
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::page::{Page, PageId};
 use crate::wire;
 
-/// An answer takes no more pages beyond this many bytes, so that it fits a link.
+/// An answer gets no more pages once it has this many bytes, so that it fits a link.
 pub const PAGES_LEN_MAX: usize = 256 << 10;
 
 /// Most ids in a request.
@@ -24,12 +25,14 @@ pub struct ReadPages {
     /// The register.
     #[serde(with = "wire::bytes")]
     pub name: Bytes,
-    /// A root that the caller will go on reading. The server keeps its tree for some more seconds.
+    /// The root of a tree that the caller will keep reading. The server *pins* that tree: it keeps its pages for some
+    /// more seconds.
     pub pin: Option<PageId>,
     /// The pages, the most urgent first.
     #[serde(with = "wire::list")]
     pub ids: Vec<PageId>,
-    /// Empty, or a descriptor with commands, as `dkvs-commands` encodes them. The server adds the pages that they read.
+    /// Empty, or a descriptor with commands, as `dkvs-commands` encodes them. The server adds the pages that those
+    /// commands would read to its answer.
     #[serde(with = "wire::bytes")]
     pub prefetch: Bytes,
 }
@@ -40,7 +43,8 @@ pub struct WritePages {
     /// The register.
     #[serde(with = "wire::bytes")]
     pub name: Bytes,
-    /// The root of the whole tree, which names the pin. Until the root itself is sent, any unused id may stand in.
+    /// The root of the whole tree, which identifies the upload's pin. Until the root itself is sent, any unused id may
+    /// stand in.
     pub root: PageId,
     /// Pages whose children came in earlier requests.
     #[serde(with = "wire::list")]
@@ -63,8 +67,8 @@ pub struct CollectionSize {
     /// The register.
     #[serde(with = "wire::bytes")]
     pub name: Bytes,
-    /// Its type.
+    /// The collection's type.
     pub kind: Kind,
-    /// Its bytes, as the limit counts them.
+    /// The collection's size in bytes, as the size limit measures it.
     pub len: u64,
 }

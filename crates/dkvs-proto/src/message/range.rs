@@ -22,11 +22,11 @@ pub struct ReadRange {
     /// The lowest sort key in the range.
     #[serde(with = "wire::bytes")]
     pub start: Bytes,
-    /// The lowest sort key above it, if there is one.
+    /// The lowest sort key above the range; `None` if there is no upper bound.
     pub end: Option<Token>,
-    /// At which end the owner begins.
+    /// The order in which the owner reads the range.
     pub direction: Direction,
-    /// The owner stops after so many items with a value, or earlier at its own limits.
+    /// The owner stops after this many items with a value, or earlier at its own limits.
     pub items_max: u32,
     /// Whether to return the values as well as the digests.
     pub with_values: bool,
@@ -35,7 +35,7 @@ pub struct ReadRange {
 /// All records that an owner has at the beginning of a range, tombstones included.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnRange {
-    /// In the direction of the request.
+    /// The items, in the direction of the request.
     #[serde(with = "wire::list")]
     pub items: Vec<OwnItem>,
     /// Whether the owner has more records in the range, beyond the last of these.
@@ -48,6 +48,6 @@ pub struct OwnItem {
     /// The sort key.
     #[serde(with = "wire::bytes")]
     pub sort_key: Bytes,
-    /// Without values and context if no value is left. A corrupt copy has the digest zero.
+    /// The copy. It has no values and no context if no value is left. A corrupt copy has the digest zero.
     pub copy: OwnCopy,
 }

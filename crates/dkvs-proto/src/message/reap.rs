@@ -1,10 +1,10 @@
 //! Tombstone GC, called `Reap` on the wire ([`dkvs_core::tombstone_gc`]). A key's first owner has all servers of the
-//! ring prove, step by step, that no older value of the key is left.
+//! ring prove, in several phases, that no older value of the key is left.
 //!
 //! ```text
 //!   Watch ──> Fence ──> (a pause longer than any message lives) ──> Confirm ──> Confirm ──> Forget
 //! ```
-//! A step begins once all servers have answered the previous one. Only keys that passed on every server continue.
+//! A phase begins once all servers have answered the previous one. Only keys that passed on every server continue.
 
 use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;

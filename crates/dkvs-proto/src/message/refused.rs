@@ -1,4 +1,4 @@
-//! Why a Redis front end has refused a command that Redis would have done.
+//! Why a Redis front end has refused a command that Redis would have executed.
 //!
 //! A [`RefusedCommand`] carries the reason in its name, as `EVAL/several_keys`, so older clients can read the report.
 
@@ -8,13 +8,13 @@ use super::register::RefusedCommand;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum RefusalReason {
-    /// It needs a register, and database 0 has quorum keys.
+    /// The command needs a register, and database 0 has quorum keys.
     QuorumKeys,
-    /// It needs several keys in one step.
+    /// The command needs several keys in one step.
     SeveralKeys,
-    /// It passes a limit, such as the length of a value.
+    /// The command exceeds a limit, such as the length of a value.
     Limit,
-    /// It deletes all keys, and the setting `redis_flush` is off.
+    /// The command deletes all keys, and the setting `redis_flush` is off.
     FlushOff,
     /// DKVS lacks the command or an option.
     Unsupported,
@@ -24,7 +24,7 @@ impl RefusalReason {
     const ALL: [Self; 5] =
         [Self::QuorumKeys, Self::SeveralKeys, Self::Limit, Self::FlushOff, Self::Unsupported];
 
-    /// Its name in JSON, metrics and logs.
+    /// The reason's name in JSON, metrics and logs.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -64,7 +64,7 @@ impl RefusalReason {
 }
 
 impl RefusedCommand {
-    /// The command and the reason. That of a later release counts as [`RefusalReason::Unsupported`].
+    /// The command and the reason. A reason that only a later release knows is read as [`RefusalReason::Unsupported`].
     #[must_use]
     pub fn command_and_reason(&self) -> (&str, RefusalReason) {
         let Some((command, name)) = self.name.split_once('/') else {

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire;
 
-/// A step of an anti-entropy exchange.
+/// A request in an anti-entropy exchange.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Compare {
     /// Nodes of the Merkle tree over the partitions that the two servers share.
@@ -56,7 +56,7 @@ pub enum Compare {
     },
 }
 
-/// The answer to a step of anti-entropy.
+/// The answer to a request of anti-entropy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RepairAnswer {
     /// The nodes whose hashes differ.
@@ -77,8 +77,8 @@ pub enum RepairAnswer {
     NotBuilt,
     /// The receiver is in an exchange with another server.
     Busy,
-    /// To [`Compare::Done`].
+    /// The answer to [`Compare::Done`].
     Done,
-    /// To [`Compare::Sum`]: whether the receiver has the same entries.
+    /// The answer to [`Compare::Sum`]: whether the receiver has the same entries.
     Same(bool),
 }

@@ -78,13 +78,13 @@ pub enum Ask {
         #[serde(with = "wire::bytes")]
         key: Bytes,
     },
-    /// A step of anti-entropy.
+    /// A request in an anti-entropy exchange.
     Repair(Compare),
-    /// A step of tombstone GC.
+    /// A phase of tombstone GC.
     Reap {
         /// The number of the sender's round. It starts at a random number and counts up.
         round: u64,
-        /// The step.
+        /// The phase.
         step: ForgetStep,
         /// The keys, each with the digest of the sender's record, which holds only tombstones.
         #[serde(with = "wire::list")]
@@ -119,7 +119,7 @@ pub enum Ask {
         /// The view to accept; `None` asks for a promise.
         view: Option<Box<ViewReport>>,
     },
-    /// Rollback detection: increment the counter of how often the receiver's disk has taken part in tombstone GC.
+    /// Rollback detection: increment the receiver's counter of how often its disk has taken part in tombstone GC.
     Count,
     /// Rollback detection: persist the tombstone GC counters of these disks.
     Counts(#[serde(with = "wire::list")] Vec<(DiskId, u64)>),
@@ -139,10 +139,10 @@ pub enum Ask {
     },
     /// A request about registers.
     Register(RegisterAsk),
-    /// The servers that the sender does not see as up. The receiver pings those of which it thinks otherwise. It needs
+    /// The servers that the sender does not see as up. The receiver pings those about which it disagrees. Needs
     /// protocol 4.
     Suspects(#[serde(with = "wire::list")] Vec<ServerIndex>),
-    /// Merge these records, and spread them to the other owners in the receiver's datacenter.
+    /// Merge these records, and forward them to the other owners in the receiver's datacenter.
     Relay {
         /// The records.
         #[serde(with = "wire::list")]
@@ -168,12 +168,15 @@ pub enum Ask {
         /// As in [`Ask::MergeExtra`]; 0 without extra copies.
         copies: u16,
     },
-    /// The read before edits: tell the digests of these keys' newest records, committed or not. Needs protocol 10.
+    /// The quorum read before edits: return the digests of these keys' newest records, committed or not. Needs protocol
+    /// 10.
     Digests(#[serde(with = "wire::keys")] Vec<Bytes>),
-    /// Anti-entropy: merge these records, which are in their order on the disk and mostly new here. Needs protocol 18.
+    /// Anti-entropy: merge this sorted run. Its records are in storage order, and mostly new to the receiver. Needs
+    /// protocol 18.
     #[doc(hidden)]
     MergeRun(#[serde(with = "wire::list")] Vec<DigestedEntry>),
-    /// Like `Digests`, for the keys of a client's run. It waits for the disk. This and the next need protocol 18.
+    /// Like `Digests`, for the keys of a client's run, but reads from the disk if necessary. This request and the next
+    /// need protocol 18.
     #[doc(hidden)]
     DigestRun {
         /// The keys.
@@ -196,7 +199,7 @@ pub enum Ask {
 }
 
 impl Ask {
-    /// Whether a server on another ring answers it too. That is how a server with a stale view catches up.
+    /// Whether a server on another ring answers this request too. That is how a server with a stale view catches up.
     #[must_use]
     pub fn is_for_any_ring(&self) -> bool {
         matches!(
@@ -217,7 +220,8 @@ pub struct Entry {
     pub record: Bytes,
 }
 
-/// An [`Entry`] with the digest that its sender has stored. A receiver that takes the record as it is need not hash it.
+/// An [`Entry`] with the digest that its sender has stored. A receiver that stores the record unchanged need not hash
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DigestedEntry {
     /// The key.
@@ -226,7 +230,7 @@ pub struct DigestedEntry {
     /// The whole record.
     #[serde(with = "wire::bytes")]
     pub record: Bytes,
-    /// [`EntryHash::of`] both, if the sender has it at hand.
+    /// [`EntryHash::of`] the key and the record, if the sender has that at hand.
     #[serde(with = "wire::digest")]
     pub digest: Option<EntryHash>,
 }
@@ -250,7 +254,7 @@ pub enum Cause {
     Put,
     /// A delete, or replica synchronisation. These may use the disk's reserved space.
     Background,
-    /// `Background`, for hints and anti-entropy on a ring with datacenters.
+    /// Like `Background`, for hints and anti-entropy on a ring with datacenters.
     CatchUp,
 }
 
@@ -277,11 +281,11 @@ pub enum ReplicaAnswer {
     Record(#[serde(with = "wire::bytes")] Bytes),
     /// Nothing was done.
     Refused(Refusal),
-    /// To a ping.
+    /// The answer to a ping.
     Alive,
-    /// The answer to a step of anti-entropy.
+    /// The answer to a request of anti-entropy.
     Repair(RepairAnswer),
-    /// Indices of the keys that passed the step of tombstone GC.
+    /// Indices of the keys that passed the phase of tombstone GC.
     Reap(#[serde(with = "wire::list")] Vec<u32>),
     /// The server lost its record to corruption. This holds only the writes since then.
     Incomplete(#[serde(with = "wire::bytes")] Bytes),
@@ -295,7 +299,7 @@ pub enum ReplicaAnswer {
     },
     /// The server's view, and its progress in it.
     View(Box<Standing>),
-    /// Its vote.
+    /// The server's vote on the next view.
     Vote(VoteAnswer),
     /// A disk's tombstone GC counter or vote counter, for rollback detection.
     Count {
@@ -306,28 +310,28 @@ pub enum ReplicaAnswer {
     },
     /// An acceptor's votes on registers.
     Voted {
-        /// Its vote counter, which includes these votes.
+        /// The acceptor's vote counter, which includes these votes.
         count: VoteCount,
         /// The answer to each question.
         #[serde(with = "wire::list")]
         votes: Vec<Voted>,
     },
-    /// The relay has the records, and sees to it that the other owners in its datacenter get them.
+    /// The relay has the records, and is responsible for delivering them to the other owners in its datacenter.
     Relayed {
         /// The servers that have acknowledged all their records so far, the relay included.
         #[serde(with = "wire::list")]
         holders: Vec<ServerIndex>,
-        /// As in [`ReplicaAnswer::Merged`], of all holders.
+        /// As in [`ReplicaAnswer::Merged`], combined over all holders.
         #[serde(with = "wire::list")]
         missed: Vec<Dot>,
     },
-    /// To [`Ask::Quiet`], in milliseconds.
+    /// The answer to [`Ask::Quiet`]: the time since the server was last catching up, in milliseconds.
     Quiet(u32),
     /// Pages of a large collection.
     Pages(#[serde(with = "wire::list")] Vec<Page>),
     /// A digest for each key; `None` if its record is corrupt, or would have to come from the disk.
     Digests(#[serde(with = "wire::list")] Vec<Option<EntryHash>>),
-    /// To [`RegisterAsk::Holds`]: the indices of the digests that the server has not found.
+    /// The answer to [`RegisterAsk::Holds`]: the indices of the digests that the server has not found.
     #[doc(hidden)]
     Lacks(#[serde(with = "wire::list")] Vec<u32>),
 }

@@ -1,4 +1,4 @@
-//! Sorted runs for clients: many keys in one message. Protocol 18.
+//! Bulk reads and writes for clients. A *run* is many keys in storage order, sent in one message. Needs protocol 18.
 //!
 //! A backup reads the keys of a range of partitions with their values:
 //!
@@ -26,21 +26,21 @@ use crate::wire;
 /// Most writes in a [`WriteRun`].
 pub const WRITES_MAX: usize = 2_048;
 
-/// Reads one owner's copies of a range, in their order on its disk.
+/// Reads one owner's copies of a range, in storage order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadRun {
     /// The range.
     pub list: List,
-    /// Which of its keys count.
+    /// Which kind of keys to read.
     pub names: RunNames,
-    /// What to tell of them.
+    /// What to return about them.
     pub wanted: RunPart,
 }
 
-/// The keys of a run.
+/// The kind of keys in a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunNames {
-    /// Quorum keys that are no items.
+    /// Quorum keys other than items.
     Keys,
     /// The names of items.
     Items,
@@ -48,12 +48,12 @@ pub enum RunNames {
     Registers(u8),
 }
 
-/// What an owner tells of a run.
+/// What an owner returns about a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RunPart {
-    /// Its keys, digests and values, as an [`OwnRun`].
+    /// The keys, digests and values, as an [`OwnRun`].
     Values,
-    /// The XOR of its digests, as far as another owner's page has [reached](Listed::reached).
+    /// The XOR of the digests, up to the key that another owner's page has [reached](Listed::reached).
     Sum(Option<Token>),
 }
 
@@ -65,7 +65,7 @@ pub struct OwnRun {
     /// The content of each listed key. `None` if the client has to read that key alone.
     #[serde(with = "wire::list")]
     pub contents: Vec<Option<RunContent>>,
-    /// The `records_max` with which a listing covers this page.
+    /// The `records_max` that a listing needs to cover this page.
     pub records: u32,
 }
 
@@ -76,14 +76,14 @@ pub enum RunContent {
     Siblings(#[serde(with = "wire::list")] Vec<Found>),
     /// The value of a register that has no pages.
     Register {
-        /// Its type.
+        /// The value's type.
         kind: Kind,
-        /// Its encoding.
+        /// The encoded value.
         #[serde(with = "wire::bytes")]
         value: Bytes,
-        /// Its version.
+        /// The register's version.
         version: u64,
-        /// When it expires.
+        /// The expiry time, if any.
         expires: Option<WallMs>,
     },
 }
@@ -99,7 +99,7 @@ pub struct WriteRun {
     pub are_registers: bool,
     /// As in a put.
     pub durability: Durability,
-    /// The writes, best in their order on the disk.
+    /// The writes, preferably in storage order.
     #[serde(with = "wire::list")]
     pub writes: Vec<RunWrite>,
 }
@@ -110,13 +110,13 @@ pub struct RunWrite {
     /// The quorum key, or the register's name.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
-    /// As in a put. Registers need none.
+    /// The operation id, as in a put. Registers ignore it.
     pub op: OpId,
-    /// `None` deletes the key.
+    /// The new value; `None` deletes the key.
     pub value: Option<NewValue>,
 }
 
-/// Whether a run writes no value.
+/// Whether all writes of a run are deletions.
 #[must_use]
 pub fn only_deletes(writes: &[RunWrite]) -> bool {
     writes.iter().all(|write| write.value.is_none())
@@ -125,16 +125,16 @@ pub fn only_deletes(writes: &[RunWrite]) -> bool {
 /// The value for a key that has none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewValue {
-    /// Its type. A quorum key takes only strings.
+    /// The value's type. A quorum key accepts only strings.
     pub kind: Kind,
-    /// Its encoding.
+    /// The encoded value.
     #[serde(with = "wire::bytes")]
     pub bytes: Bytes,
-    /// When it expires.
+    /// The expiry time, if any.
     pub expires: Option<WallMs>,
-    /// For a quorum key: the timestamp that it keeps.
+    /// The original timestamp, which a quorum key keeps.
     pub written: Option<Hlc>,
-    /// For a register: its version will be higher than this.
+    /// A number that a register's new version will exceed.
     pub above: u64,
 }
 
@@ -143,7 +143,7 @@ pub struct NewValue {
 pub enum RunOutcome {
     /// All owners of a quorum key have the write, or a majority of a register's.
     Written,
-    /// Nothing was written. The key may have a value, or is no case for a run.
+    /// Nothing was written. The key may already have a value, or cannot be written as part of a run.
     Untouched,
     /// The write may have taken effect, or may do so later.
     Unknown,

@@ -19,14 +19,14 @@ pub enum PutBody {
     Value(#[serde(with = "wire::bytes")] Bytes),
     /// A deletion.
     Tombstone,
-    /// Only in answers: a counter or a collection that merges, encoded as in a register. Protocol 10.
+    /// A counter or a collection that merges, encoded as in a register. It occurs only in answers. Needs protocol 10.
     Merged(Kind, #[serde(with = "wire::bytes")] Bytes),
 }
 
 /// A value of a key, as a get finds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Found {
-    /// The value. An expired one has lost its bytes: it is a tombstone that expires.
+    /// The value. An expired value is sent without its bytes, as a tombstone with an expiry.
     pub body: PutBody,
     /// When it was written, by its coordinator's clock.
     pub written: Hlc,

@@ -46,7 +46,8 @@ pub struct RingServer {
     pub port: u16,
     /// Its number of virtual nodes.
     pub nodes: u32,
-    /// Its zone; empty if it has none. A datacenter with its own number of copies has that in the name: `us=2/rack-1`.
+    /// The server's zone; empty if it has none. If its datacenter has its own number of copies, the zone carries that
+    /// too: `us=2/rack-1`.
     #[serde(with = "wire::text")]
     pub zone: String,
 }
@@ -78,11 +79,12 @@ pub struct Standing {
     pub is_done: bool,
     /// Partitions that anti-entropy has yet to sync with their new owners.
     pub left: u32,
-    /// The newest protocol that it speaks, and its setting: see [`dkvs_core::membership::view::Wish`].
+    /// The newest protocol that the server speaks, and its mode of database 0: see
+    /// [`dkvs_core::membership::view::Wish`].
     pub protocol: u16,
-    /// Bytes of its records.
+    /// Bytes of the server's records.
     pub bytes: u64,
-    /// Bytes that it can store before it refuses puts, if the kernel reports free space.
+    /// Bytes that the server can store before it refuses puts, if the kernel reports free space.
     pub free: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Messages of watches. They need protocol 6.
+//! Messages of watches, by which a client long-polls an owner for changes of keys. They need protocol 6.
 //!
 //! ```text
 //!   client ── revision 1: add key 7 ─────────> owner
@@ -6,8 +6,8 @@
 //!          ── revision 1, heard 40 ──────────> parked until a key changes, or for PARKED_MAX
 //!          <─ notices 41: key 7 is "green" ───
 //! ```
-//! A client has one *session* at an owner for all its keys, and one request under way. A notice tells a key's present
-//! copy, not an event. So notices that the client has not heard are simply made again.
+//! A client has one *session* at an owner for all its keys, and one request under way. A notice carries a key's current
+//! copy, not an event. So notices that the client has not received are simply generated again.
 
 use std::time::Duration;
 
@@ -30,13 +30,13 @@ pub struct Watch {
     pub ring: RingId,
     /// The owner that is asked.
     pub owner: ServerIndex,
-    /// The session, as its client numbers it.
+    /// The session's id, chosen by its client.
     pub session: u64,
-    /// Counts the session's requests. A later one replaces the parked one.
+    /// The request's number within the session. A later request replaces the parked one.
     pub sequence: u64,
-    /// Counts those that have added or removed keys, including this one.
+    /// The number of the session's requests that have added or removed keys, including this one.
     pub revision: u64,
-    /// The number of the last [`Notices`] that the client has.
+    /// The number of the last [`Notices`] that the client has received.
     pub heard: u64,
     /// Keys to watch from now on, each with its number in notices.
     #[serde(with = "wire::list")]
@@ -51,15 +51,15 @@ pub struct Watch {
 pub enum Interest {
     /// A quorum key.
     Key(#[serde(with = "wire::bytes")] Bytes),
-    /// A register, as a command shows it.
+    /// A register, as seen through the reply of a command.
     Register {
-        /// Its name.
+        /// The register's name.
         #[serde(with = "wire::bytes")]
         name: Bytes,
         /// A command that changes nothing.
         #[serde(with = "wire::bytes")]
         command: Bytes,
-        /// Whether only another reply is worth a notice, and not another version.
+        /// Whether to send a notice only when the reply changes, rather than with every new version.
         is_reply_only: bool,
     },
 }
@@ -67,9 +67,9 @@ pub enum Interest {
 /// The copies that have changed, as many as fit a datagram.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notices {
-    /// Rises with each answer of the owner.
+    /// A sequence number, which increases with each answer of the owner.
     pub number: u64,
-    /// Each with the number of its key.
+    /// The notices, each with the number of its key.
     #[serde(with = "wire::list")]
     pub notices: Vec<(u64, Notice)>,
 }
@@ -77,9 +77,9 @@ pub struct Notices {
 /// One owner's committed copy of a watched key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
-    /// That of a quorum key.
+    /// The copy of a quorum key.
     Key {
-        /// Empty without a record.
+        /// The record's context; empty without a record.
         context: Token,
         /// The number of values that have not expired.
         live: u32,
@@ -87,9 +87,9 @@ pub enum Notice {
         #[serde(with = "wire::list")]
         values: Vec<Found>,
     },
-    /// That of a register. A long reply is left out.
+    /// The state of a register. A long reply is left out.
     Register(Held),
-    /// Only a read can tell: a register is due to expire, or a context is too long.
+    /// The client has to read the key itself: a register is due to expire, or a context is too long.
     Unread,
     /// The copy is corrupt, or the owner does not vote.
     Unusable,

@@ -4,8 +4,8 @@
 //!   u32 0 | u8 layout version, 1 | the root, as a child | u32 flat length
 //!         | u64 insertions | u32 garbage | u32 generation
 //! ```
-//! A flat collection begins with the number of its elements, which is never 0. With a wide root, the version is 2, and
-//! the flat length and the garbage are u64.
+//! The leading 0 distinguishes a descriptor from a *flat* collection, one without pages, which begins with its nonzero
+//! number of elements. With a wide root, the version is 2, and the flat length and the garbage are u64.
 
 use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
@@ -19,15 +19,16 @@ const WIDE_PREFIX: [u8; 5] = [0, 0, 0, 0, 2];
 /// The length of each descriptor in a bundle's directory. No collection is wide.
 pub(super) const DESCRIPTOR_LEN: usize = PREFIX.len() + CHILD_LEN + 4 + 8 + 4 + 4;
 
-/// A bundle's number of keys takes the lowest bits of its `insertions`, and its flags for events the others.
+/// In a bundle's descriptor, this many low bits of `insertions` hold the number of keys. The other bits hold the flags
+/// of keyspace notifications.
 const KEY_COUNT_BITS: u32 = 48;
 
-/// What Paxos decides about a large collection.
+/// The value that Paxos decides for a large collection: the root of its tree, and some totals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Descriptor {
-    /// The whole tree.
+    /// The root, which summarizes the whole tree.
     pub root: Child,
-    /// The bytes that the collection would have as one value. Limits and totals count these.
+    /// The bytes that the collection would have as one flat value. Limits and totals use this size.
     pub flat_len: usize,
     /// How many fields a hash has ever gained. Each field keeps its number, which orders the replies. A bundle
     /// stores its number of keys and its flags for events in these bytes, and a string the length of its chunks.
@@ -39,28 +40,28 @@ pub struct Descriptor {
 }
 
 impl Descriptor {
-    /// The descriptor of a bundle, whose directory has this root and so many keys.
+    /// The descriptor of a bundle whose directory has this root and `key_count` keys.
     #[doc(hidden)]
     #[must_use]
     pub fn for_bundle(root: Child, key_count: u64) -> Self {
         Self { root, flat_len: root.len, insertions: key_count, garbage: 0, generation: 0 }
     }
 
-    /// The number of keys, if it describes a bundle. Some may have expired.
+    /// The number of keys, if this describes a bundle. Some may have expired.
     #[doc(hidden)]
     #[must_use]
     pub fn key_count(&self) -> u64 {
         self.insertions % (1 << KEY_COUNT_BITS)
     }
 
-    /// The flags of `notify-keyspace-events`, if it describes a bundle.
+    /// The flags of `notify-keyspace-events`, if this describes a bundle.
     #[doc(hidden)]
     #[must_use]
     pub fn event_bits(&self) -> u16 {
         u16::try_from(self.insertions >> KEY_COUNT_BITS).unwrap_or(0)
     }
 
-    /// Gives a bundle other flags. Any but 0 need protocol 18.
+    /// Sets a bundle's flags of `notify-keyspace-events`. Any value but 0 needs protocol 18.
     #[doc(hidden)]
     #[must_use]
     pub fn with_event_bits(self, bits: u16) -> Self {
@@ -74,14 +75,14 @@ impl Descriptor {
         Self { root, flat_len: root.len, insertions: chunk_len as u64, garbage: 0, generation: 0 }
     }
 
-    /// The length of all chunks but the last, if it describes a string.
+    /// The length of all chunks but the last, if this describes a string.
     #[doc(hidden)]
     #[must_use]
     pub fn chunk_len(&self) -> usize {
         usize::try_from(self.insertions).unwrap_or(0)
     }
 
-    /// `None` for a flat string or collection.
+    /// Decodes a register's value as a descriptor. `None` for a flat string or collection.
     #[must_use]
     #[inline]
     pub fn of(value: &Value) -> Option<Self> {

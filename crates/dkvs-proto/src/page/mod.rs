@@ -11,8 +11,8 @@
 //! A child with 4 GiB or more is *wide*: it has a u64 for its bytes. Only bundles grow so large, from protocol 18 on.
 //!
 //! The leaves of a bundle's directory have level 64, above any collection. An entry there whose ninth byte has
-//! [`LINK_FLAG`] ends in a descriptor, and that tree is a child of the leaf. So pulls, pins and sweeps see one tree.
-//! Otherwise this module does not know what the entries of leaves mean.
+//! [`LINK_FLAG`] ends in a descriptor, and that descriptor's tree is a child of the leaf. So the code that copies, pins
+//! or sweeps pages sees a bundle as one tree. Otherwise this module does not know what the entries of leaves mean.
 
 mod descriptor;
 mod walk;
@@ -41,13 +41,13 @@ pub const ENTRY_OVERHEAD: usize = 4;
 /// The level of the leaves in a bundle's directory.
 pub const DIRECTORY_LEVEL: u8 = 64;
 
-/// Marks an entry of such a leaf that names a collection's tree.
+/// Marks an entry of a directory's leaf that links to a collection's tree.
 pub const LINK_FLAG: u8 = 0x80;
 
 const LEVEL_SHIFT: u32 = 120;
 const TIME_SHIFT: u32 = 54 + 24;
 
-/// Names a page. Its first byte is 255 less its level, so parents sort before their children.
+/// Identifies a page. The first byte is 255 minus the page's level, so parents sort before their children.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PageId(u128);
 
@@ -62,25 +62,25 @@ pub struct Page(Bytes);
 /// What a parent knows of a subtree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Child {
-    /// The key of its first entry.
+    /// The key of the subtree's first entry.
     pub key: u64,
-    /// Its top page.
+    /// The subtree's top page.
     pub id: PageId,
-    /// The entries in its leaves.
+    /// The number of entries in the subtree's leaves.
     pub count: usize,
-    /// Their bytes, with those of the trees that they name.
+    /// The bytes of those entries, including the trees that they link to.
     pub len: usize,
 }
 
 impl PageId {
-    /// 0 for a collection's leaf.
+    /// The page's level in its tree: 0 for a collection's leaf.
     #[must_use]
     #[inline]
     pub fn level(self) -> u8 {
         !self.to_bytes()[0]
     }
 
-    /// Whether it is a leaf of a collection or of a directory.
+    /// Whether the page is a leaf of a collection or of a directory.
     #[must_use]
     #[inline]
     pub fn is_leaf(self) -> bool {
@@ -93,7 +93,7 @@ impl PageId {
         ((self.0 % (1 << LEVEL_SHIFT)) >> TIME_SHIFT) as WallMs
     }
 
-    /// Bytes in the order of the ids.
+    /// The id's big-endian bytes, which sort like the ids.
     #[must_use]
     #[inline]
     pub fn to_bytes(self) -> [u8; ID_LEN] {
@@ -115,7 +115,7 @@ impl fmt::Debug for PageId {
 }
 
 impl PageIds {
-    /// Ids that nobody else makes. The time also keeps pages of the same age together on disk.
+    /// A generator of ids that no other proposal uses. The time also keeps pages of the same age together on disk.
     #[must_use]
     pub fn new(now: WallMs, random: u64) -> Self {
         Self((u128::from(now) << 54 | u128::from(random % (1 << 54))) << 24)
@@ -190,21 +190,21 @@ impl Page {
         &self.0
     }
 
-    /// Its id.
+    /// The page's id.
     #[must_use]
     #[inline]
     pub fn id(&self) -> PageId {
         PageId::from_bytes(*self.0.first_chunk().expect("verified bytes"))
     }
 
-    /// The number of its entries.
+    /// The number of entries in the page.
     #[must_use]
     #[inline]
     pub fn count(&self) -> usize {
         u16::from_be_bytes([self.0[ID_LEN], self.0[ID_LEN + 1]]).into()
     }
 
-    /// Its entries, in order.
+    /// The page's entries, in order.
     #[inline]
     pub fn entries(&self) -> impl Iterator<Item = &[u8]> {
         let bytes = &self.0[..];
@@ -226,21 +226,21 @@ impl Page {
         Some(&self.0[start..end(index)?])
     }
 
-    /// The pages that it names, in order. A collection's leaf names none.
+    /// The pages that this page points to, in order, including the roots of linked trees. A collection's leaf has none.
     #[inline]
     pub fn children(&self) -> impl Iterator<Item = Child> {
         let linking = if self.id().level() == DIRECTORY_LEVEL { self.count() } else { 0 };
         self.subtrees().chain(self.entries().take(linking).filter(|entry| has_link(entry)).filter_map(link))
     }
 
-    /// Those of its children that belong to its own tree. A leaf has none.
+    /// The children that belong to this page's own tree, without linked trees. A leaf has none.
     #[inline]
     pub fn subtrees(&self) -> impl Iterator<Item = Child> {
         let count = if self.id().is_leaf() { 0 } else { self.count() };
         self.entries().take(count).filter_map(Child::decode)
     }
 
-    /// Its entry in a parent.
+    /// The entry that a parent would have for this page.
     #[must_use]
     #[inline]
     pub fn as_child(&self) -> Child {
@@ -277,7 +277,7 @@ impl<'de> Deserialize<'de> for Page {
 }
 
 impl Child {
-    /// As an entry of an inner page.
+    /// Encodes the child as an entry of an inner page.
     #[must_use]
     #[inline]
     pub fn encode(self) -> Vec<u8> {
@@ -338,7 +338,7 @@ fn is_wide(len: usize) -> bool {
     u32::try_from(len).is_err()
 }
 
-/// `None` for a length that no tree has, so that sums of lengths cannot overflow.
+/// Checks a wide length. `None` if no tree can be that large, so that sums of lengths cannot overflow.
 #[inline]
 fn wide_len(len: u64) -> Option<usize> {
     usize::try_from(len).ok().filter(|_| len < 1 << 44)

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use super::{Page, PageId};
 
-/// Most pages in one step.
+/// Most child pages in one fetch.
 const STEP_LEN: usize = 256;
 
-/// Copies a tree from the top down, and stores it from the bottom up. It holds one step's pages for each level.
+/// Fetches a tree from the top down, and stores it from the bottom up. It holds one batch of pages for each level.
 #[derive(Debug)]
 pub struct Walk(Vec<WalkStep>);
 
 /// What the caller of a [`Walk`] does next.
 #[derive(Debug)]
 pub enum WalkStep {
-    /// Get those of these pages that the destination lacks, and report them with [`Walk::fetched`].
+    /// Fetch the listed pages that the destination lacks, and report them with [`Walk::fetched`].
     Fetch(Vec<PageId>),
     /// Store these pages. The destination has all their children.
     Store(Vec<Page>),
@@ -27,12 +27,13 @@ impl Walk {
         Self(vec![WalkStep::Fetch(vec![root])])
     }
 
-    /// `None` when the root is stored.
+    /// The next action; `None` once the root is stored.
     pub fn step(&mut self) -> Option<WalkStep> {
         self.0.pop()
     }
 
-    /// Adds the ids of the next steps to those of a fetch, for as long as they are fetches too, up to about `count`.
+    /// Moves the ids of the following fetches into `ids`, until it has about `count`, or the next action is not a
+    /// fetch.
     #[doc(hidden)]
     pub fn fetch_more(&mut self, ids: &mut Vec<PageId>, count: usize) {
         while ids.len() < count
@@ -42,7 +43,7 @@ impl Walk {
         }
     }
 
-    /// Takes some of the `wanted` pages. The others come up in a later step.
+    /// Reports the `pages` that were fetched of the `wanted` ones. The rest are requested again in a later action.
     pub fn fetched(&mut self, mut wanted: Vec<PageId>, pages: Vec<Page>) {
         let mut fetched: Vec<_> = pages.iter().map(Page::id).collect();
         fetched.sort_unstable();
@@ -56,7 +57,7 @@ impl Walk {
     }
 }
 
-/// Takes out the pages that `root` reaches without leaving `pages`, children first.
+/// Removes from `pages` and returns those that are reachable from `root` through `pages` alone, children first.
 pub fn reachable(root: PageId, pages: &mut BTreeMap<PageId, Page>) -> Vec<Page> {
     let mut found = Vec::new();
     let mut open = Vec::from_iter(pages.remove(&root));

@@ -46,17 +46,17 @@ pub struct ReadRegisters {
 /// One acceptor's answer to a direct read of one register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// The ballot of its state; `None` without one.
+    /// The ballot of the acceptor's state; `None` if it has no state.
     pub ballot: Option<Ballot>,
     /// The state's version.
     pub version: u64,
-    /// The reply to the command; empty without one.
+    /// The reply to the command; empty if there was no command.
     #[serde(with = "wire::bytes")]
     pub reply: Bytes,
 }
 
 impl Held {
-    /// An upper bound on its encoded length, while rounds and steps are below 2^32.
+    /// An upper bound on the encoded length, as long as the ballot's round number and sequence number are below 2^32.
     #[must_use]
     pub fn len_max(&self) -> usize {
         const FIXED: usize = 33;
@@ -64,14 +64,14 @@ impl Held {
     }
 }
 
-/// Orders for a proposer. Each has an outcome of its own.
+/// A batch of *orders* for a proposer, each an action on one register. Each order has an outcome of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Propose {
     /// The ring the client knows.
     pub ring: RingId,
     /// The owner that is asked.
     pub owner: ServerIndex,
-    /// Owners that have failed the client. The receiver does not redirect to them.
+    /// Owners that the client has tried without success. The receiver does not redirect to them.
     #[serde(with = "wire::list")]
     pub passed_over: Vec<ServerIndex>,
     /// How long the proposer may take, in milliseconds.
@@ -81,7 +81,7 @@ pub struct Propose {
     pub orders: Vec<Order>,
 }
 
-/// Something to do with one register.
+/// An action on one register.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// The register.
@@ -91,7 +91,8 @@ pub struct Order {
     pub action: Action,
 }
 
-/// Names a message with several orders, by the earliest of them that is a first copy.
+/// Identifies a message with several orders by the id of its earliest change that is a first copy. `None` for a single
+/// order, or without such a change.
 #[doc(hidden)]
 #[must_use]
 pub fn batch_id(orders: &[Order]) -> Option<OpId> {
@@ -112,9 +113,9 @@ pub enum Action {
         /// The command.
         #[serde(with = "wire::bytes")]
         command: Bytes,
-        /// What must hold.
+        /// The condition under which the command runs.
         condition: Condition,
-        /// Makes it count once.
+        /// Identifies the change across retries, so that it takes effect once.
         stamp: Stamp,
     },
     /// Begin a transaction on a contended register: read the value, and hold other orders back until the change or
@@ -137,9 +138,10 @@ pub enum Action {
         command: Bytes,
         /// The version that the transaction has run on.
         version: u64,
-        /// Makes it count once.
+        /// Identifies the commit across retries, so that it takes effect once.
         stamp: Stamp,
-        /// Whether the transaction took its time from the receiver. Otherwise a new expiry gets the grace.
+        /// Whether the transaction took its time from the receiver. If not, every proposer adds a grace period to a new
+        /// expiry.
         has_your_time: bool,
     },
     /// Like `Reserve`, for a client that reads pages: it gets the descriptor of a large collection. Needs protocol 9.
@@ -149,7 +151,7 @@ pub enum Action {
         /// As in `Reserve`.
         hold_ms: u16,
     },
-    /// Like `Commit`, with what the transaction does to the disk. Needs protocol 17.
+    /// Like `Commit`, with the transaction's effect on disk usage. Needs protocol 17.
     CommitFor {
         /// As in `Commit`.
         #[serde(with = "wire::bytes")]
@@ -160,7 +162,7 @@ pub enum Action {
         stamp: Stamp,
         /// As in `Commit`.
         has_your_time: bool,
-        /// Decides whether a nearly full disk takes it.
+        /// Decides whether a nearly full disk accepts the commit.
         effect: Effect,
     },
     /// Like `ReserveStored`, for a long step. Each repetition renews the reservation. Meanwhile the proposer serves
@@ -173,21 +175,21 @@ pub enum Action {
     },
 }
 
-/// What a transaction does to the disk. A filling disk refuses the greatest first.
+/// A transaction's effect on disk usage. As a disk fills, it refuses the last of these variants first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Effect {
-    /// It removes more than it adds.
+    /// The transaction removes more than it adds.
     Removal,
-    /// It takes, moves or ends a job, which may grow by that.
+    /// The transaction takes, moves or ends a job of a queue, which may add some bytes.
     Job,
-    /// It adds a few bytes for a lock or a heartbeat, which expires.
+    /// The transaction adds a few bytes for a lock or a heartbeat, which expires.
     Lock,
     /// Anything else.
     Put,
 }
 
 impl Action {
-    /// The stamp, if it is a change.
+    /// The stamp, if the action is a change or a commit.
     #[must_use]
     pub fn stamp(&self) -> Option<Stamp> {
         match self {
@@ -211,7 +213,7 @@ impl Action {
         }
     }
 
-    /// Whether it is the first copy of a change, which must be begun at most once.
+    /// Whether this is the first copy of a change, which must be begun at most once.
     #[must_use]
     pub fn is_first_copy(&self) -> bool {
         self.stamp().is_some_and(|stamp| !stamp.is_repeated)
@@ -221,9 +223,9 @@ impl Action {
 /// How an order has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It is decided.
+    /// The order is decided.
     Done {
-        /// The version afterwards. After a conflict it is that of the value, or 0 without one.
+        /// The version afterwards. After a conflict it is the current value's version, or 0 if there is no value.
         version: u64,
         /// The reply; empty after a conflict.
         #[serde(with = "wire::bytes")]
@@ -241,8 +243,8 @@ pub enum Outcome {
     },
     /// The state was accepted again.
     Settled(Settled),
-    /// Nothing was done: this owner comes first, and is up. If it is the one that was asked, a long step holds the
-    /// register. Clients of all releases then ask that owner again, and do not pass over it.
+    /// Nothing was done: the named owner comes earlier, and is up, so it should propose. If it is the owner that was
+    /// asked, a long step holds the register. Clients of all releases then ask that owner again, and do not skip it.
     Elsewhere(ServerIndex),
     /// Nothing was done: the order's lease ended while it waited.
     Late,
@@ -261,20 +263,21 @@ pub enum Outcome {
     },
     /// The proposer was interrupted. The change may take effect now, later or never.
     Interrupted,
-    /// Another copy of the change may have taken effect, too long ago to tell. This one has not.
+    /// Another copy of the change may have taken effect, too long ago for the state to list it. This copy had no
+    /// effect.
     Forgotten,
 }
 
 /// A state that was accepted again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settled {
-    /// Its new ballot.
+    /// The state's new ballot.
     pub ballot: Ballot,
     /// The owners that have accepted it: at least a quorum.
     #[serde(with = "wire::list")]
     pub holders: Vec<ServerIndex>,
-    /// Its time, if it is a tombstone.
+    /// The state's time, if it is a tombstone.
     pub deleted: Option<u64>,
-    /// Its bytes.
+    /// The state's length in bytes.
     pub len: u32,
 }

@@ -1,4 +1,4 @@
-//! What a server tells operators about its registers.
+//! The reports that a server gives operators about its registers.
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::view::Db0;
@@ -12,16 +12,16 @@ use crate::wire;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Voting {
-    /// It is.
+    /// The server votes.
     Yes,
-    /// It has started, and asks the other servers whether its disk has all its votes.
+    /// The server has just started, and is asking the others whether its disk has all its votes.
     Checking,
-    /// Its disk has lost votes.
+    /// The server does not vote, because its disk has lost votes.
     No,
 }
 
 impl Voting {
-    /// Its name in JSON.
+    /// The name in JSON.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -32,14 +32,14 @@ impl Voting {
     }
 }
 
-/// The registers of one server. Its counts of commands are those since its start, as a proposer.
+/// The registers of one server. The counts of commands cover those that it has proposed since its start.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegistersReport {
-    /// Whether it is an acceptor.
+    /// Whether the server is an acceptor.
     pub voting: Voting,
     /// States with a value.
     pub registers: u64,
-    /// States without one.
+    /// States without a value.
     pub tombstones: u64,
     /// Bytes of all states.
     pub bytes: u64,
@@ -51,11 +51,11 @@ pub struct RegistersReport {
     pub unknown: u64,
     /// Decided commands whose condition did not hold.
     pub conflicts: u64,
-    /// Rounds that an acceptor has ended.
+    /// Rounds that ended because an acceptor refused them.
     pub refused_rounds: u64,
-    /// Its setting for Redis database 0. Never [`Db0::Bundle`], which older clients cannot decode.
+    /// The server's setting for Redis database 0. Never [`Db0::Bundle`], which older clients cannot decode.
     pub redis_db0: Option<Db0>,
-    /// The commands that its front end has refused in database 0, because they need registers.
+    /// The commands that the server's Redis front end has refused: see [`RefusedCommand::command_and_reason`].
     #[serde(with = "wire::list")]
     pub refused_commands: Vec<RefusedCommand>,
 }
@@ -65,8 +65,8 @@ pub struct RegistersReport {
 pub struct RegisterCounts {
     /// The partitions that are counted: all 65,536, except during the scan after a crash.
     pub partitions: u32,
-    /// States with a value, also an expired one. Indexed by database. For a bundle it is the keys in this server's
-    /// copy, and the list may end before bundles that the server lacks.
+    /// The number of states with a value, expired or not, indexed by database. For a bundle it is the number of keys in
+    /// this server's copy. The list may end before bundles that the server lacks.
     #[serde(with = "wire::list")]
     pub databases: Vec<u64>,
 }
@@ -74,14 +74,14 @@ pub struct RegisterCounts {
 /// A Redis command that was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedCommand {
-    /// Its name.
+    /// The command's name, possibly followed by a slash and the reason.
     #[serde(with = "wire::text")]
     pub name: String,
-    /// How often.
+    /// How often the command was refused.
     pub count: u64,
 }
 
-/// One acceptor's part of a register, without the value.
+/// One acceptor's state for a register, without the value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RegisterReport {
@@ -99,7 +99,7 @@ pub struct RegisterReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StateReport {
-    /// The proposal.
+    /// The ballot under which the state was accepted.
     pub ballot: Ballot,
     /// The version of the value, or of its deletion.
     pub version: u64,
@@ -109,7 +109,7 @@ pub struct StateReport {
     pub len: u64,
     /// When the value expires.
     pub expires: Option<WallMs>,
-    /// The changes that are listed for repeated commands.
+    /// The number of changes that the state lists, to answer repeated commands.
     pub changes: u32,
 }
 

@@ -1,4 +1,4 @@
-//! What servers ask each other about registers: the phases of Paxos, and the background work around them.
+//! Requests between servers about registers: the phases of Paxos, and the background work around them.
 
 use bytes::Bytes;
 use dkvs_core::membership::view::DiskId;
@@ -23,26 +23,27 @@ pub enum RegisterAsk {
         #[serde(with = "wire::list")]
         votes: Vec<Vote>,
     },
-    /// A step of anti-entropy, on the Merkle tree of the registers.
+    /// A request of anti-entropy, on the Merkle tree of the registers.
     Compare(Compare),
     /// Rollback detection: store the sender's vote counter.
     Count(VoteCount),
-    /// Rollback detection: return the highest vote counter heard for this disk. Servers on any ring answer it.
+    /// Rollback detection: return the highest vote counter known for this disk. Servers on any ring answer it.
     CountOf(DiskId),
-    /// Membership change: take over the numbers of a server of the old layout.
+    /// Membership change: adopt the promise and the floor of a server of the old layout.
     Inherit {
-        /// Its highest promise.
+        /// That server's highest promise.
         promise: Round,
-        /// Its floor.
+        /// That server's floor: the latest time of a key that its tombstone GC has removed.
         floor: u64,
     },
     /// Tombstone GC: remove any copies of these registers, which the receiver does not own.
     Erase(#[serde(with = "wire::keys")] Vec<Bytes>),
     /// Tombstone GC: remove these tombstones, if they are unchanged.
     Forget(#[serde(with = "wire::list")] Vec<Tombstone>),
-    /// A step of a pull. Needs protocol 9.
+    /// Fetch pages for a *pull*, in which an owner copies a tree that it lacks. Needs protocol 9.
     Pages(Box<ReadPages>),
-    /// Before a copy: tell which states of the sender's run the receiver lacks. This and the next two need protocol 18.
+    /// Ask which states of the sender's sorted run the receiver lacks, before a `Copy`. This request and the next two
+    /// need protocol 18.
     #[doc(hidden)]
     Holds {
         /// The storage key before the run.
@@ -54,10 +55,10 @@ pub enum RegisterAsk {
         #[serde(with = "wire::list")]
         digests: Vec<EntryHash>,
     },
-    /// Store these decided states, which are in their order on the disk. The answer has a vote on each.
+    /// Store these decided states, which are in storage order. The answer has a vote on each.
     #[doc(hidden)]
     Copy(#[serde(with = "wire::list")] Vec<CopiedState>),
-    /// Like `Votes`, for a run. It is background work, and may have any number of questions.
+    /// Like `Votes`, for a sorted run. It is background work, and may have any number of questions.
     #[doc(hidden)]
     VoteRun {
         /// The sender's vote counter.
@@ -65,7 +66,7 @@ pub enum RegisterAsk {
         /// The questions.
         #[serde(with = "wire::list")]
         votes: Vec<Vote>,
-        /// Whether it removes values or tombstones, which has to keep up with the clients.
+        /// Whether the run removes values or tombstones. Such work has to keep up with the clients.
         removes: bool,
     },
 }
@@ -75,7 +76,7 @@ pub enum RegisterAsk {
 pub struct VoteCount {
     /// The disk.
     pub disk: DiskId,
-    /// Its counter.
+    /// The number of commits.
     pub count: u64,
 }
 
@@ -114,7 +115,7 @@ pub struct Vote {
 /// A phase of Paxos.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
-    /// Refuse older rounds, and tell the state.
+    /// Refuse older rounds from now on, and return the state.
     Prepare {
         /// The round.
         round: Round,
@@ -132,9 +133,9 @@ pub enum Phase {
 /// Why a state is proposed, if not for a client's new value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
-    /// It removes elements, or repairs the register. Owners take it as long as they take repairs.
+    /// The state removes elements, or repairs the register. Owners accept it as long as they accept repairs.
     Background,
-    /// A read has found it undecided or expired. Owners take it as long as they can.
+    /// A read has found the state undecided or expired. Owners accept it as long as they can store anything.
     Read,
     /// See [`Effect::Job`](super::Effect::Job). Protocol 17.
     Job,
@@ -142,25 +143,25 @@ pub enum Purpose {
     Lock,
 }
 
-/// An acceptor's answer. It is on disk.
+/// An acceptor's answer. A vote is on disk before it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Voted {
     /// The round is promised.
     Promised {
-        /// The ballot of its state; `None` without one.
+        /// The ballot of the acceptor's state; `None` if it has no state.
         ballot: Option<Ballot>,
         /// The state, if it is newer than the proposer's; otherwise empty.
         #[serde(with = "wire::bytes")]
         state: Bytes,
-        /// Its floor.
+        /// The acceptor's floor: the latest time of a key that its tombstone GC has removed.
         floor: u64,
     },
     /// The state is stored.
     Accepted,
-    /// It has promised this round. If that is the proposer's own, the key has seen a later proposal.
+    /// The acceptor has promised this round. If that is the proposer's own round, the key has seen a later proposal.
     TooLate(Round),
-    /// It does not vote. After `Overloaded` it may be asked again.
+    /// The acceptor does not vote. After `Overloaded` it may be asked again.
     Refused(Refusal),
-    /// It lacks pages of the proposed tree, and pulls them. It may be asked again. Protocol 9.
+    /// The acceptor lacks pages of the proposed tree, and is pulling them. It may be asked again. Needs protocol 9.
     Behind,
 }
