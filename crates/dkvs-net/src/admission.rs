@@ -17,10 +17,10 @@ use tokio::time::Instant;
 /// Requests started per tick: about a millisecond of work.
 const TICK_LEN: usize = 128;
 
-/// The same for a tick that did not drain the socket. It is not 0, so a flood of reads cannot starve writes.
+/// Requests started in a tick that did not drain the socket. It is not 0, so a flood of reads cannot starve writes.
 const TICK_LEN_BEHIND: usize = 16;
 
-/// Short enough that the server reaches the last request before its client fails over.
+/// The queue's capacity: short enough that the server reaches the last request before its client fails over.
 const LEN_MAX: usize = 2_048;
 
 /// A server is busy if every tick has left a backlog for this long.

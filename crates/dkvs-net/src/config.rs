@@ -5,7 +5,7 @@ use std::time::Duration;
 use dkvs_auth::Keys;
 use dkvs_proto::limits::{DATAGRAM_LEN_DEFAULT, DATAGRAM_LEN_MAX, DATAGRAM_LEN_MIN};
 
-/// Four of the longest values that a server takes by default.
+/// The clients' budget is at least this, if `stream_bytes_max` is: four values of the default maximum length.
 const CLIENT_STREAM_BYTES_MIN: usize = 32 << 20;
 
 /// An endpoint's settings. The defaults suit servers and clients in one data centre.
@@ -29,9 +29,9 @@ pub struct EndpointConfig {
     pub outbox_len_max: usize,
     /// Callers whose puts are remembered for deduplication.
     pub sessions_max: usize,
-    /// Inbound TCP connections. At the limit, a new one evicts the one that has been silent longest. Messages of up
-    /// to 320 KiB share one connection to each server. For longer puts a client uses 1/128 of this number, at least 8,
-    /// and as many for longer gets. A server uses four times that.
+    /// Inbound TCP connections. At the limit, a new one evicts the one that has been silent longest. Messages of up to
+    /// 320 KiB share one connection to each server. For longer puts a client opens up to 1/128 of this number to each
+    /// server, but at least 8, and as many for longer gets. A server opens four times that.
     pub streams_max: usize,
     /// Outbound TCP connections, idle ones included; at least 1. Further calls wait for one.
     pub outgoing_streams_max: usize,
@@ -50,13 +50,13 @@ pub struct EndpointConfig {
     pub stream_key_limits: KeyLimits,
 }
 
-/// How much a pair of keys may be used.
+/// How long, and for how many bytes, a connection may use one pair of keys.
 #[derive(Clone, Copy, Debug)]
 #[doc(hidden)]
 pub struct KeyLimits {
-    /// Calls that are under way then get a third of this to end.
+    /// The longest time. Calls that are in flight at that age get another third of it to finish.
     pub age_max: Duration,
-    /// In both directions. TLS 1.3 allows a key of AES-GCM about 360 GB.
+    /// The most bytes, in both directions together. TLS 1.3 allows a key of AES-GCM about 360 GB.
     pub bytes_max: u64,
 }
 
@@ -118,14 +118,14 @@ impl EndpointConfig {
     }
 }
 
-/// The budget for the long requests and answers of clients. It is an eighth of that for servers, because the
-/// coordinator holds copies of each long request while it calls the replicas. But a small one still takes a few long
-/// values.
+/// The budget for the long requests and answers of clients. It is an eighth of the budget for servers, because the
+/// coordinator holds copies of each long request while it calls the replicas. A lower bound lets even a small budget
+/// fit a few long values.
 pub(crate) fn client_stream_bytes(stream_bytes_max: usize) -> usize {
     (stream_bytes_max / 8).max(stream_bytes_max.min(CLIENT_STREAM_BYTES_MIN))
 }
 
-/// The `stream_bytes_max` with which the budgets for servers, for answers and for clients take `bytes` together.
+/// The `stream_bytes_max` at which the three budgets, for servers, for answers and for clients, add up to `bytes`.
 #[doc(hidden)]
 #[must_use]
 pub fn stream_bytes_within(bytes: usize) -> usize {

@@ -1,6 +1,6 @@
 //! Any [`Socket`] behind one type, so that the transport and all code above it are compiled once.
 //!
-//! It costs a virtual call for each system call, and an allocation for each wait and each TCP connection.
+//! The type erasure costs a virtual call for each system call, and an allocation for each wait and each TCP connection.
 
 use std::any::Any;
 use std::io;
@@ -39,7 +39,7 @@ trait BoxedSocket: Send + Sync {
 }
 
 impl DynSocket {
-    /// Boxes `socket`. One that is a `DynSocket` already gets no second box.
+    /// Boxes `socket`, unless it is a `DynSocket` already.
     pub fn new<S: Socket>(socket: S) -> Self {
         let socket: Box<dyn Any> = Box::new(socket);
         match socket.downcast::<Self>() {

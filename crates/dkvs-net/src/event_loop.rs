@@ -37,13 +37,14 @@ use crate::udp::path_mtu::exceeds_mtu;
 /// Interval between checks of the calls in flight. Timeouts and retransmissions are late by up to this.
 pub const TIMER_INTERVAL: Duration = Duration::from_millis(20);
 
-/// That check waits up to this long for the socket to drain, because the answers may be among its datagrams.
+/// A check of the calls waits up to this long for the socket to drain, because their answers may be waiting there.
 const TIMER_LATE_MAX: Duration = Duration::from_millis(100);
 
 /// A tick stops receiving after this long, so that answers are sent and other tasks' timers and connections are served.
 const TICK_MAX: Duration = Duration::from_millis(1);
 
-/// Receive buffers per tick. `TICK_MAX` is not enough, because simulated time stands still within a tick.
+/// The most receive buffers that one tick reads. `TICK_MAX` is not enough, because simulated time stands still within a
+/// tick.
 ///
 /// A buffer may hold a single message. With a low limit, a port that has fallen behind would keep sending as many small
 /// datagrams as it receives, and never catch up.
@@ -59,7 +60,8 @@ pub(crate) struct Shared {
     pub(crate) idle_streams: IdleStreams<SealedStream<DynStream>>,
     /// Limits the answers that are being read from TCP connections.
     pub(crate) answer_bytes: Budget,
-    /// Not a `watch`, which wakes waiters in random order and would make simulations irreproducible.
+    /// Signals that the port is closed. A `watch` would wake waiters in random order, and make simulations
+    /// irreproducible.
     pub(crate) closed: CancellationToken,
     /// The addresses of the servers in this process.
     pub(crate) local: OnceLock<Vec<SocketAddr>>,
@@ -92,8 +94,8 @@ impl Shared {
 
     /// Runs until the port is closed, and closes the port if dropped earlier.
     ///
-    /// `requested` gets the requests of each datagram. `all_taken` runs after that, once per tick, and is told whether
-    /// the socket was drained. If it returns true, it has work left, and the next tick starts without waiting.
+    /// `requested` gets the requests of each datagram. `all_taken` runs after that, once per tick, with a flag for
+    /// whether the socket was drained. If it returns true, it has work left, and the next tick starts without waiting.
     pub(crate) async fn run_event_loop(
         &self,
         mut requested: impl FnMut(Instant, &Requests<'_>),
@@ -106,8 +108,8 @@ impl Shared {
         let mut has_work = false;
         let mut was_idle = false;
         loop {
-            // A lone exchange, such as a ping, need not wake the thread again. A busy port keeps its timer, since
-            // arming one costs a system call.
+            // An idle port disarms its timer, so that a lone exchange, such as a ping, does not wake the thread again.
+            // A busy port keeps its timer, since arming one costs a system call.
             if was_idle && !lock(&self.datagrams).peers.has_calls() {
                 was_idle = false;
                 let due = timer.deadline();
@@ -128,7 +130,8 @@ impl Shared {
                 }
                 let sooner = self.with(|Datagrams { peers, .. }| peers.check_lateness(began));
                 let next = sooner.map_or(check_at, |sooner| sooner.min(check_at));
-                // A new timer is armed only if calls wait for it. `reset` would wake an idle thread once more.
+                // A new timer is armed only once it is polled, which happens only while calls are in flight. `reset`
+                // would arm it at once, and wake an idle thread.
                 timer.set(sleep_until(next));
                 was_idle = began - due >= next - began;
             }
@@ -251,7 +254,7 @@ impl Shared {
             match next {
                 None => return,
                 Some(Leaving::Hello(to, local, hello)) => {
-                    // The machine may have lost that address.
+                    // The machine may have lost that local address, so a failed hello is retried from any address.
                     if !self.send(local, to, &hello, hello.len()) && local.is_some() {
                         self.send(None, to, &hello, hello.len());
                     }

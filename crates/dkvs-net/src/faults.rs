@@ -1,7 +1,7 @@
 //! Seeded fault injection for any [`Socket`], real or simulated.
 //!
-//! Drops or duplicates datagrams in both directions. TCP recovers from such faults itself, so connections are either
-//! left alone or blocked altogether.
+//! The wrapper drops or duplicates datagrams in both directions. TCP recovers from such faults itself, so connections
+//! are either left alone or blocked altogether.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -16,9 +16,9 @@ use crate::socket::{EachDatagram, Socket};
 /// The faults to inject. Probabilities are from 0 to 1, and apply to each datagram in each direction.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Faults {
-    /// The datagram is lost.
+    /// The probability that a datagram is lost.
     pub loss: f64,
-    /// The datagram arrives twice.
+    /// The probability that a datagram arrives twice.
     pub duplication: f64,
     /// Refuses all outbound TCP connections, like a firewall.
     pub blocks_streams: bool,

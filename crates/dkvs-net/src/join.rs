@@ -41,7 +41,8 @@ pub fn join_all_local<F: Future>(
     }
 }
 
-// These two are compiled for each caller, and a loop is a fraction of the code of `map` and `collect`.
+// `keeping` and `outputs` are compiled for each caller, so they use loops, which generate far less code than `map` and
+// `collect`.
 
 fn keeping<F: Future>(futures: impl IntoIterator<Item = F>) -> Vec<Keeping<F>> {
     let mut all = Vec::new();

@@ -22,9 +22,9 @@
 //!   *overloaded*, waits until its deadline, or is dropped;
 //! - sending a datagram never blocks.
 //!
-//! Start with [`socket`] and [`rpc`]. Beneath them are the private modules `event_loop`, `admission`, `udp`, `link`,
-//! `tcp` and `seal` (encryption). [`port`] has the real sockets, and [`addresses`] resolves names. [`faults`] and
-//! [`scripted`] give tests bad networks and byzantine peers.
+//! Start with [`socket`] and [`rpc`]. Beneath them are the private modules `event_loop`, `admission`, `udp`, `link`
+//! (connections that many calls share), `tcp` and `seal` (encryption). [`port`] has the real sockets, and [`addresses`]
+//! resolves names. [`faults`] and [`scripted`] give tests bad networks and byzantine peers.
 //!
 //! There is no congestion control for UDP. A busy server applies backpressure, but a congested path shows only as loss,
 //! to which callers respond by backing off their retransmissions.
@@ -91,7 +91,7 @@ pub use deprecated::*;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Ignores poisoning. The data must be valid at every point where a holder could panic.
+/// Locks a mutex, and ignores poisoning. The data must be valid at every point where a holder could panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,7 +1,8 @@
-//! Spaces background calls to many servers by the time that answers take.
+//! Paces background calls to many servers, according to how long their answers take.
 //!
-//! In an overloaded cluster, timeouts cause probes, and probes cause timeouts. Pacing breaks that circle: less than one
-//! call to a live server is under way, however slow servers are. Dead ones give no sample, and so delay nothing.
+//! In an overloaded cluster, timeouts cause probes, and probes cause timeouts. Pacing breaks that circle: on average,
+//! less than one call to a live server is in flight, however slow servers are. Dead servers give no sample, and so
+//! delay nothing.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -15,16 +16,16 @@ const ROUND_TRIPS: u32 = 2;
 
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Lets callers go one at a time, in the order of their arrival.
+/// Admits callers one at a time, in the order of their arrival, with a pause before each.
 #[derive(Debug, Default)]
 pub struct Pacer {
-    /// A decaying maximum.
+    /// A decaying maximum of the sampled round trips.
     round_trip: Mutex<Duration>,
     queue: tokio::sync::Mutex<()>,
 }
 
 impl Pacer {
-    /// Learns how long the answer to a cheap call has taken.
+    /// Records the round trip of a cheap call.
     pub fn sample(&self, round_trip: Duration) {
         let mut known = lock(&self.round_trip);
         *known = round_trip.max(*known / 2);

@@ -11,18 +11,19 @@ use smallvec::SmallVec;
 /// The most bytes that a request has beside its list of items.
 const HEAD_LEN_MAX: usize = 48;
 
-/// What fits one message.
+/// The limits of one message.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity {
-    /// The number of items.
+    /// The most items.
     pub items: usize,
-    /// Their encoded bytes.
+    /// The most encoded bytes of all items together.
     pub bytes: usize,
-    /// The same in a message of items that are each longer than `bytes`. With 0, each of them travels alone.
+    /// The byte limit for a message of long items, each of which exceeds `bytes`. If it is 0, each long item travels
+    /// alone.
     pub long_bytes: usize,
 }
 
-/// Messages under construction. Items share one if their keys `K` are equal.
+/// Messages under construction. Items can share a message if their keys `K` are equal.
 #[derive(Debug)]
 pub struct Packer<K, I>(SmallVec<[Packed<K, I>; 2]>);
 
@@ -31,18 +32,18 @@ pub struct Packer<K, I>(SmallVec<[Packed<K, I>; 2]>);
 pub struct Packed<K, I> {
     /// What its items have in common, such as their destination.
     pub key: K,
-    /// In the order in which they were added.
+    /// The items, in the order in which they were added.
     pub items: SmallVec<[I; 4]>,
-    /// Their encoded bytes.
+    /// The encoded bytes of all items.
     pub bytes: usize,
     is_long: bool,
 }
 
 impl Capacity {
-    /// For a server of this process, whose messages are not encoded.
+    /// The capacity for a server of this process, whose messages are not encoded.
     pub const UNLIMITED: Self = Self { items: usize::MAX, bytes: usize::MAX, long_bytes: 0 };
 
-    /// A batch never needs more than a datagram of the default length, because some path may not carry more.
+    /// The capacity of one datagram. It never exceeds the default length, because some path may not carry more.
     pub(crate) fn of_datagram(datagram_len_max: usize) -> Self {
         let headers_len = ENVELOPE_LEN + FRAME_HEADER_LEN + EXPIRY_LEN + HEAD_LEN_MAX;
         Self { bytes: datagram_len_max.min(DATAGRAM_LEN_DEFAULT) - headers_len, ..Self::UNLIMITED }
@@ -71,7 +72,7 @@ impl<K: PartialEq, I> Packer<K, I> {
         }
     }
 
-    /// Whether it has no message.
+    /// Whether no item was added.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()

@@ -152,8 +152,8 @@ impl Port {
             let mut slices: [IoSliceMut<'_>; BUFFERS] =
                 std::array::from_fn(|_| IoSliceMut::new(chunks.next().unwrap_or_default()));
             received = self.state.recv(socket, &mut slices, metas)?;
-            // A short batch means that the socket is drained. `WouldBlock` tells Tokio so without another system call.
-            // Saying it in a second `try_io` could clear the readiness of a datagram that arrived in between.
+            // A short batch means that the socket is drained. `WouldBlock` reports that to Tokio without another system
+            // call. Reporting it in a second `try_io` could clear the readiness of a datagram that arrived in between.
             if received < BUFFERS.min(BATCH_SIZE) { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         });
         *left = 0..received;
@@ -208,7 +208,7 @@ fn bind_tcp(address: SocketAddr) -> io::Result<std::net::TcpListener> {
     Ok(socket.into())
 }
 
-/// Setting options fails only on a connection that was reset, which its first use reports.
+/// Turns on `TCP_NODELAY` and keepalives. That fails only on a connection that was reset, which its first use reports.
 fn tuned(stream: TcpStream) -> TcpStream {
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
@@ -244,7 +244,7 @@ impl Socket for Port {
                 segment_size: (run.len() > segment_len).then_some(segment_len),
                 src_ip: local,
             };
-            // Bypasses Tokio, which would not try before it has seen the socket writable.
+            // The send bypasses Tokio, which would not try before it has seen the socket writable.
             self.state.try_send(self.udp.socket(), &transmit)?;
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! A scripted peer for tests, which control every datagram that it sends.
 //!
-//! It seals and opens datagrams like a real port, but has no socket and follows no protocol rules: it neither
+//! The peer seals and opens datagrams like a real port, but has no socket and follows no protocol rules: it neither
 //! retransmits nor deduplicates. Its keys are derived from its session, so they are not secret.
 
 use std::io;
@@ -58,7 +58,7 @@ impl Scripted {
         Self(Channels::new(keys, session, Some(clock), random, Instant::now()))
     }
 
-    /// The same process for [simulated](crate::EndpointConfig::is_simulated) ports.
+    /// Makes this peer compatible with [simulated](crate::EndpointConfig::is_simulated) ports.
     #[must_use]
     pub fn simulated(self) -> Self {
         Self(self.0.simulated())

@@ -1,8 +1,8 @@
 //! The transport's interface to the network: UDP and TCP on one port number.
 //!
 //! The transport takes any [`Socket`], so the same code runs on real sockets, under fault injection, and in the
-//! simulator. It keeps it as a [`DynSocket`](crate::DynSocket): the parameter of a public type only names the socket
-//! that it was made with.
+//! simulator. Internally the socket is a [`DynSocket`](crate::DynSocket): the type parameter of a public type only
+//! records which socket it was made with.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -44,7 +44,7 @@ pub trait Socket: Send + Sync + 'static {
     /// Waits until a datagram has arrived. Wakeups may be spurious.
     ///
     /// # Errors
-    /// Receiving goes on after an error.
+    /// Errors are not fatal: the caller keeps receiving.
     fn readable(&self) -> impl Future<Output = io::Result<()>> + Send;
 
     /// Passes received datagrams and their senders to `each`, which may decrypt them in place. One call delivers a few
@@ -72,6 +72,6 @@ pub trait Socket: Send + Sync + 'static {
     /// Accepts a TCP connection. Never completes on a client-only port.
     ///
     /// # Errors
-    /// When one connection failed or the process has no descriptors left; accepting goes on.
+    /// When one connection failed or the process has no descriptors left. The caller keeps accepting.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
 }

@@ -10,24 +10,25 @@ use tokio::runtime::Handle;
 #[derive(Debug)]
 pub struct Threads<T>(Vec<Arc<Thread<T>>>);
 
-/// One of the [`Threads`]. A connection counts for it while it holds this.
+/// One of the [`Threads`]. Each connection holds a reference to its thread, so the reference count is the thread's
+/// load.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Thread<T> {
-    /// Runs the connection.
+    /// The runtime that runs the thread's connections.
     pub runtime: Handle,
     /// What the thread's connections share.
     pub state: T,
 }
 
 impl<T> Threads<T> {
-    /// The current thread, and others.
+    /// The current thread with the state `own`, and the `others`.
     pub fn new(own: T, others: impl IntoIterator<Item = (Handle, T)>) -> Self {
         let all = std::iter::once((Handle::current(), own)).chain(others);
         Self(all.map(|(runtime, state)| Arc::new(Thread { runtime, state })).collect())
     }
 
-    /// All of them.
+    /// All threads.
     pub fn iter(&self) -> impl Iterator<Item = &Thread<T>> {
         self.0.iter().map(|thread| &**thread)
     }
@@ -40,10 +41,10 @@ impl<T> Threads<T> {
 }
 
 impl<T> Thread<T> {
-    /// Moves a socket of the current thread to this one, so that its events wake no other.
+    /// Moves a socket from the current thread's runtime to this thread's, so that its events wake no other thread.
     ///
     /// # Errors
-    /// The kernel refuses to watch it.
+    /// When the runtime cannot register the socket.
     pub fn adopt(&self, stream: TcpStream) -> io::Result<TcpStream> {
         if self.runtime.id() == Handle::current().id() {
             return Ok(stream);

@@ -1,7 +1,7 @@
 //! The address of one server that has a host name.
 //!
-//! It is the resolver's latest answer, unless the server has shown that to be stale: DNS caches keep the address of a
-//! container for half a minute after it has moved.
+//! The address is the resolver's latest answer, unless traffic has shown that to be stale: DNS caches keep the address
+//! of a container for half a minute after it has moved.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -34,9 +34,9 @@ struct Lookup {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stale {
-    /// The server was silent, and has called from here.
+    /// The server was silent at its resolved address, and has called from this one.
     Moved(SocketAddr),
-    /// Another server has answered.
+    /// Another server has answered at the resolved address.
     Taken,
 }
 
@@ -89,7 +89,7 @@ impl HostName {
         drop(state);
         let (ending, ended) = oneshot::channel();
         let in_thread = self.clone();
-        // Not Tokio's blocking pool, which would delay the program's exit.
+        // The lookup gets its own thread, because Tokio's blocking pool would delay the program's exit.
         let started = thread::Builder::new().name("dkvs-resolver".into()).spawn(move || {
             in_thread.learn((in_thread.resolver)(&in_thread.name));
             // The caller may have stopped waiting.

@@ -14,8 +14,8 @@
 //! - a failed lookup never removes a known address;
 //! - a name is looked up by one thread at a time, and at most every 3 s.
 //!
-//! A name is looked up again only when its server is silent. Meanwhile a server learns from its peers where they are,
-//! and where they are not ([`Addresses::note_found_at`], [`Addresses::note_address_taken`]).
+//! A name is looked up again only when its server is silent. Meanwhile a server corrects its peers' addresses from its
+//! traffic with them ([`Addresses::note_found_at`], [`Addresses::note_address_taken`]).
 
 mod host_name;
 
@@ -43,9 +43,9 @@ const FIRST_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub struct Addresses {
     slots: Arc<[AddressSlot]>,
-    /// For servers that join later.
+    /// The resolver and the known names, kept for servers that join later.
     names: Arc<Names>,
-    /// Servers of this process, which are not reached where their names say.
+    /// The addresses of this process's servers, which override what their names resolve to.
     own: Arc<[(ServerName, SocketAddr)]>,
 }
 
@@ -55,7 +55,7 @@ enum AddressSlot {
     Named(Arc<HostName>),
 }
 
-/// The host names in use. All lists that stem from one share them.
+/// The host names in use. All lists that are derived from the same list share them.
 struct Names {
     resolver: Resolver,
     known: Mutex<BTreeMap<ServerName, Weak<HostName>>>,
@@ -94,7 +94,7 @@ impl Addresses {
         Self { slots, ..none }
     }
 
-    /// Addresses at which some servers of this process are reached instead of their own.
+    /// The addresses of `servers`, except that each server in `detours` is reached at the address given there.
     #[must_use]
     pub fn with_detours(servers: &ServerList, detours: &[(ServerName, SocketAddr)]) -> Self {
         Self { own: detours.into(), ..Self::none(Arc::new(system_resolver)) }.shared(servers, &[])
@@ -153,15 +153,16 @@ impl Addresses {
         }
     }
 
-    /// Records that another server has answered at this address. A server with a host name then has none, until its
-    /// name resolves differently, or it [is found](Addresses::note_found_at).
+    /// Records that another server has answered at this address. A server with a host name then has no address, until
+    /// its name resolves differently, or it [is found](Addresses::note_found_at).
     pub fn note_address_taken(&self, server: ServerIndex, address: SocketAddr) {
         if let Some(name) = &self.host_name(server) {
             name.note_address_taken(address);
         }
     }
 
-    /// The address of a server's name, if that is not in use. The caller should try it now and then.
+    /// The address that a server's name resolves to, if it is considered stale. The caller should retry it now and
+    /// then.
     #[must_use]
     pub fn stale_address(&self, server: ServerIndex) -> Option<SocketAddr> {
         self.host_name(server)?.stale_address()

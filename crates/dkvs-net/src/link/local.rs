@@ -1,7 +1,7 @@
 //! The link between two threads of one process: a front end and its server.
 //!
-//! Messages cross it as they are, so both sides share the bytes of a value. Each side sends the messages of a tick at
-//! once, which wakes the other thread once. The caller's limit on calls in flight bounds both directions.
+//! Messages cross the link unencoded, so both sides share the bytes of a value. Each side sends the messages of a tick
+//! at once, which wakes the other thread once. The caller's limit on calls in flight bounds both directions.
 
 use std::sync::Arc;
 
@@ -12,8 +12,8 @@ use tokio::time::Instant;
 
 use crate::seal::channels::Sender;
 
-/// The way to a server of this process; see [`Endpoint::link_locally`](crate::Endpoint::link_locally). Clones reach the
-/// same server, from any thread.
+/// A handle for calling a server of this process; see [`Endpoint::link_locally`](crate::Endpoint::link_locally). Clones
+/// reach the same server, from any thread.
 #[derive(Clone, Debug)]
 pub struct LocalServer(pub(crate) mpsc::UnboundedSender<LocalCaller>);
 
@@ -28,11 +28,11 @@ pub(crate) struct LocalCaller {
 #[derive(Debug)]
 pub(crate) struct LocalRequest {
     pub(crate) id: u64,
-    /// When its lease ends. Both sides have the same clock.
+    /// When the request's lease ends. Both sides have the same clock.
     pub(crate) until: Instant,
     pub(crate) is_short_only: bool,
     pub(crate) request: Arc<Request>,
-    /// Bytes that it would have if it were encoded.
+    /// The length that the request would have if it were encoded.
     pub(crate) len: usize,
 }
 

@@ -1,7 +1,8 @@
 //! The messages that wait for a link.
 //!
-//! Each record takes from two queues: of medium messages, and of long ones. So a backlog of long messages delays a
-//! medium one by a record at most, and neither kind starves.
+//! A link sends its messages in batches, called *records*. Each record draws from two queues: one of medium messages,
+//! and one of long ones. So a backlog of long messages delays a medium one by a record at most, and neither kind
+//! starves.
 
 use std::collections::VecDeque;
 
@@ -11,7 +12,7 @@ const MEDIUM_LEN_MAX: usize = 16 << 10;
 /// A record takes messages from each queue until it has this many bytes of them.
 pub(crate) const SHARE_LEN: usize = 96 << 10;
 
-/// Each message counts as this many bytes more: its frame header, and that of a notice before it.
+/// Bytes added to each message's length, for its frame header and that of a notice before it.
 pub(crate) const OVERHEAD_LEN: usize = 64;
 
 #[derive(Debug)]
@@ -43,7 +44,7 @@ impl<T> SendQueue<T> {
         self.len == 0
     }
 
-    /// Takes out the messages of the next record.
+    /// Removes the messages of the next record, and passes them to `each`.
     pub(crate) fn take_record(&mut self, mut each: impl FnMut(T)) {
         for queue in &mut self.queues {
             let mut taken = 0;

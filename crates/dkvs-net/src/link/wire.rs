@@ -1,7 +1,7 @@
 //! A link's bytes on TCP: sealed records, with the same contents as datagrams.
 //!
 //! ```text
-//!   | length u32 | oldest u64 | frames ... | tag |        the length is that of all behind it
+//!   | length u32 | oldest u64 | frames ... | tag |        the length counts all bytes after it
 //!                └──────── sealed ─────────┘
 //! ```
 //! A record's nonce is its sequence number. Frames are encoded straight into the buffer that the kernel gets, and
@@ -24,8 +24,8 @@ use crate::tcp::framing::malformed;
 /// The channel number in the hello of a link. A connection for single calls has 0.
 pub(crate) const LINK_INDEX: u32 = 1;
 
-/// An incomplete record is a sign of life each time it has grown by so much. A record with a corrupt length swallows
-/// pings and their answers, and these must not keep its link open.
+/// An incomplete record is a sign of life each time it has grown by this many bytes. Less is not enough: a record with
+/// a corrupt length swallows pings and their answers, and these must not keep its link open.
 pub(crate) const PROGRESS_LEN_MIN: usize = 512;
 
 const LENGTH_LEN: usize = 4;
@@ -37,15 +37,16 @@ const RECORD_LEN_MAX: usize = 640 << 10;
 const _: () =
     assert!(3 * SHARE_LEN + OVERHEAD_LEN + LINK_BODY_LEN_MAX + LENGTH_LEN + PING_LEN <= RECORD_LEN_MAX);
 
-/// Bytes to read beyond the current record. Those of an incomplete record are moved once.
+/// Bytes to read beyond the current record. If they end in an incomplete record, that is moved to the front of the
+/// buffer once.
 const READ_AHEAD_LEN: usize = 32 << 10;
 
 /// Buffers that a thread keeps for reuse.
 const SPARE_MAX: usize = 4;
 
 thread_local! {
-    /// A link holds a buffer only during a record. So idle links take no memory, and busy ones share a few buffers that
-    /// stay in the CPU's cache.
+    /// The thread's spare buffers. A link holds a buffer only while it reads or writes a record. So idle links take no
+    /// memory, and busy ones share a few buffers that stay in the CPU's cache.
     static SPARE: RefCell<Vec<Vec<u8>>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -58,7 +59,7 @@ pub(crate) struct Wire<T> {
     /// Bytes of the opened records.
     opened_len: u64,
     output: Vec<u8>,
-    /// Bytes of `output` that the kernel has.
+    /// Bytes of `output` that were written to the kernel.
     sent: usize,
     sealed: u64,
     /// Bytes of all records, in both directions.
@@ -85,12 +86,12 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
         !self.input.is_empty() || !self.is_flushed()
     }
 
-    /// All bytes that have come.
+    /// The number of bytes received so far.
     pub(crate) fn received_len(&self) -> u64 {
         self.opened_len + self.input.len() as u64
     }
 
-    /// The bytes that have come of a record that is not whole yet.
+    /// The number of bytes received of a record that is still incomplete.
     pub(crate) fn partial_len(&self) -> usize {
         self.input.len()
     }
@@ -171,8 +172,8 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire<T> {
         Poll::Ready(if ready!(read)? == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) })
     }
 
-    /// The length of the record at `start`, once it is known. The first record must be a ping: until it is opened, the
-    /// peer may be an eavesdropper who replays a hello, and gets no memory.
+    /// The length of the record at `start`, once it is known. The first record must be a ping: until that is decrypted,
+    /// the peer may be an eavesdropper who replays a hello, and must not be able to tie up memory.
     fn record_len(&self, start: usize) -> io::Result<Option<usize>> {
         let Some(length) = self.input[start..].first_chunk() else { return Ok(None) };
         let len = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);

@@ -64,7 +64,7 @@ impl<S: Socket> Endpoint<S> {
         Endpoint::for_calls(DynSocket::new(socket), config, seed).retype()
     }
 
-    /// The same endpoint, as one of another type of socket.
+    /// Changes the endpoint's type parameter, which only names a type of socket.
     pub(crate) fn retype<T: Socket>(self) -> Endpoint<T> {
         Endpoint { shared: self.shared, _open: self._open, socket: PhantomData }
     }
@@ -81,7 +81,7 @@ impl<S: Socket> Endpoint<S> {
         &self.shared.config.keys
     }
 
-    /// What one datagram of this endpoint carries of a batch, or of its answer.
+    /// How much of a batch, or of its answer, fits one datagram of this endpoint.
     #[must_use]
     pub fn batch_capacity(&self) -> Capacity {
         Capacity::of_datagram(self.shared.config.datagram_len_max)
@@ -100,13 +100,13 @@ impl<S: Socket> Endpoint<S> {
         lock(&self.shared.datagrams).peers.overdue(silence)
     }
 
-    /// How long a server's answers take at most, by the round trips of recent calls. `None` if there were none.
+    /// The time within which a server usually answers, from the round trips of recent calls. `None` if there were none.
     #[must_use]
     pub fn usual_wait(&self, to: SocketAddr) -> Option<Duration> {
         lock(&self.shared.datagrams).peers.timeout_of(to)
     }
 
-    /// The shortest recent round trip to a server, which no load or loss has lengthened. Zero until it is measured.
+    /// The shortest recent round trip to a server, which excludes delays from load or loss. Zero until it is measured.
     #[must_use]
     pub fn distance(&self, to: SocketAddr) -> Duration {
         lock(&self.shared.datagrams).peers.distance_of(to)
@@ -160,7 +160,8 @@ impl Endpoint {
         endpoint
     }
 
-    /// Leaves running the event loop to the caller. A [server](crate::rpc::server) passes the `clock` for its leases.
+    /// An endpoint whose event loop the caller has to run. A [server](crate::rpc::server) passes the `clock` for its
+    /// leases.
     pub(crate) fn new(
         socket: DynSocket,
         config: EndpointConfig,

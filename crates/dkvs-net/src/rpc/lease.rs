@@ -1,6 +1,6 @@
 //! Leases: the time until which a server may start a request.
 //!
-//! A caller that hears nothing from one server fails over to another. The first must then never start the request,
+//! A caller that gets no reply from one server fails over to another. The first must then never start the request,
 //! because a late put would replace newer values. No message can stop an unreachable server, but a timeout can. Each
 //! request carries an expiry (Gray and Cheriton 1989), and the caller fails over only after it. A server that was
 //! paused, or whose datagrams were delayed, finds the request expired. This also sheds work that nobody waits for.
@@ -34,7 +34,7 @@ const SENT_AHEAD_MAX: Duration = Duration::from_secs(1_800);
 
 const _: () = assert!(SENT_AHEAD_MAX.as_secs() < AHEAD_MAX.as_secs(), "a server believes what callers send");
 
-/// Stands for "never" in a frame.
+/// The expiry in a frame that means "never".
 pub(crate) const NEVER: u64 = 0;
 
 /// A server's lease clock, in microseconds. Each process starts it at a random offset, so that expiries meant for a
@@ -64,7 +64,7 @@ impl ExpiryClock {
         Lease { clock: Some(*self), until: Until::Fixed(self.until(expires, now)) }
     }
 
-    /// The same, for a request whose retransmissions extend the lease.
+    /// Like [`Self::lease`], for a request whose retransmissions extend the lease.
     pub(crate) fn extensible_lease(&self, expires: u64, now: Instant) -> Lease {
         let until = Arc::new(AtomicU64::new(self.until(expires, now)));
         Lease { clock: Some(*self), until: Until::Extensible(until) }
@@ -91,7 +91,7 @@ pub struct Lease {
     until: Until,
 }
 
-/// The latest expiry heard; 0 for one that has passed, `u64::MAX` for never.
+/// The latest expiry received; 0 for one that has passed, `u64::MAX` for never.
 #[derive(Clone, Debug)]
 enum Until {
     Fixed(u64),
@@ -132,7 +132,7 @@ impl Lease {
         self.clock.is_none_or(|clock| clock.reading(now) <= self.until.get())
     }
 
-    /// When it expires, unless extended; `None` for never.
+    /// When the lease expires, unless it is extended; `None` for never.
     #[must_use]
     pub fn until(&self) -> Option<Instant> {
         let until = self.until.get();

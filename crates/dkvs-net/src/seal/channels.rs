@@ -34,7 +34,7 @@ const RENEWED_AFTER_DATAGRAMS: u64 = 1 << 22;
 /// How long one hello is retransmitted before a new one replaces it.
 const HELLO_LIFE: Duration = Duration::from_secs(5);
 
-/// Answering a hello takes 0.1 ms of the server's only thread.
+/// The rate limits for hellos. Answering one takes 0.1 ms of the server's only thread.
 const HELLOS_PER_TICK_MAX: u32 = 8;
 const HELLOS_PER_SECOND_MAX: u32 = 1_000;
 
@@ -45,7 +45,7 @@ const HELLOS_PER_SECOND_KEPT: u32 = 200;
 /// handshakes would slow it further.
 const NEEDLESS_HELLOS_PER_SECOND_MAX: u32 = 50;
 
-/// Enough for all handshakes that the rate limit allows in a channel's lifetime.
+/// The most channels: enough for all handshakes that the rate limit allows in a channel's lifetime.
 const CHANNELS_MAX: usize = 65_536;
 
 const _: () = assert!(HELLOS_PER_SECOND_MAX as u64 * CHANNEL_LIFE.as_secs() < CHANNELS_MAX as u64);
@@ -61,7 +61,7 @@ pub(crate) enum Arrival<'a> {
     Sealed { sender: Sender, contents: &'a [u8], is_new_way: bool },
     /// A caller begins a handshake. This answer goes back to it.
     Hello(Vec<u8>),
-    /// A server has answered our hello, and can be called. The hello was first sent so long ago.
+    /// A server has answered our hello, and can be called. The field is the time since the hello was first sent.
     Answer(Duration),
 }
 
@@ -136,9 +136,9 @@ struct HandshakeRate {
 enum Need {
     /// The caller's address has no channel.
     First,
-    /// Its channel is old, or belongs to another process or credential.
+    /// The caller's channel is old, or belongs to another process or credential.
     Next,
-    /// Its channel is good. It asks only because answers were late.
+    /// The caller's channel is still good. It sends a hello only because answers were late.
     None,
 }
 
@@ -169,11 +169,11 @@ pub(crate) struct Channels {
     clock: Option<ExpiryClock>,
     random: StdRng,
     is_simulated: bool,
-    /// By the index that this port gave them.
+    /// The incoming channels, by the index that this port gave them.
     incoming: BTreeMap<u32, Box<Incoming>>,
     outgoing: BTreeMap<SocketAddr, Outgoing>,
     asked: BTreeMap<SocketAddr, PendingHello>,
-    /// The oldest first.
+    /// The hellos that were answered, but whose callers have not proved their address yet, oldest first.
     half_open: VecDeque<Answered>,
     budget: HandshakeRate,
     swept: Instant,
@@ -292,7 +292,7 @@ impl Channels {
         let header = Header::parse(datagram)?;
         match header.kind {
             DatagramKind::Hello => self.greeted(now, from, datagram).map(Arrival::Hello),
-            // The only handshake field that is not authenticated.
+            // The counter is the only handshake field that is not authenticated.
             DatagramKind::Answer if header.counter != 0 => Err(Junk::Forged),
             DatagramKind::Answer => self.answered(now, from, header.receiver, datagram),
             DatagramKind::Sealed => self.opened(now, from, header, datagram),
@@ -390,12 +390,13 @@ impl Channels {
         Ok((heard, credential))
     }
 
-    /// This port as its peers know it.
+    /// The session and role under which peers know this port.
     pub(crate) fn me(&self) -> Sender {
         Sender { session: self.session, role: self.keys.own().role() }
     }
 
-    /// The hello for a TCP connection. Its keys belong to the connection, so `index` only tells a link from others.
+    /// The hello for a TCP connection. Its keys belong to the connection, so `index` only distinguishes a link from
+    /// other connections.
     pub(crate) fn hello_by_stream(&mut self, index: u32) -> Hello {
         let me = Introduction { index, session: self.session, clock: 0 };
         Hello::new(&self.keys.own(), me, self.ephemeral())

@@ -30,7 +30,7 @@ pub(crate) struct Sealer {
     key: Arc<SealKey>,
     receiver: u32,
     counter: u64,
-    /// The peer opens the datagrams only if they come from this address.
+    /// The local address to send from. The peer accepts the datagrams only from there.
     pub(crate) local: Option<IpAddr>,
 }
 
@@ -74,18 +74,18 @@ pub(super) struct Outgoing {
     pub(super) receiver: u32,
     pub(super) sent: u64,
     pub(super) session: u64,
-    /// `None` for a client-only peer.
+    /// The estimate of the peer's lease clock; `None` for a client-only peer.
     pub(super) clock: Option<KnownClock>,
-    /// The peer's process was alive at some time after this.
+    /// When this side began or answered the handshake. The peer's process was alive at some time after this.
     pub(super) made: Instant,
-    /// When the peer was first heard on this channel. Its process had started before this.
+    /// When the peer's first message on this channel arrived. Its process had started before this.
     pub(super) opened: Instant,
     /// The address under which the peer knows this port, if the port has several.
     pub(super) local: Option<IpAddr>,
 }
 
 impl Outgoing {
-    /// `counter` is the first nonce to use.
+    /// A sealer for this channel, whose first nonce is `counter`.
     pub(super) fn sealer(&self, counter: u64) -> Sealer {
         Sealer { key: self.key.clone(), receiver: self.receiver, counter, local: self.local }
     }

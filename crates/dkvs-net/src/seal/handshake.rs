@@ -54,11 +54,11 @@ pub(crate) struct Ephemeral {
 /// What each side of a handshake says about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Introduction {
-    /// The index by which it finds the channel's keys.
+    /// The index by which this side finds the channel's keys.
     pub(crate) index: u32,
-    /// The random id that it drew at startup.
+    /// The random id that this side drew at startup.
     pub(crate) session: u64,
-    /// A reading of its lease clock; 0 if it serves no requests.
+    /// A reading of this side's lease clock; 0 if it serves no requests.
     pub(crate) clock: u64,
 }
 
@@ -148,7 +148,7 @@ pub(crate) struct TrustedHello {
 }
 
 impl TrustedHello {
-    /// `None` unless the holder of `credential` made the hello.
+    /// Authenticates a hello. `None` unless the holder of `credential` made it.
     pub(crate) fn read(hello: &[u8], credential: &Credential, ephemeral: Ephemeral) -> Option<Self> {
         let (claim, message) = hello.split_at_checked(hello.len().checked_sub(MESSAGE_LEN)?)?;
         if claim.len() != HEADER_LEN + CLAIM_LEN + credential.name().len() {
@@ -159,7 +159,7 @@ impl TrustedHello {
         Some(Self { noise, peer })
     }
 
-    /// Returns the answer and the keys. This is the costly step.
+    /// Returns the answer and the keys. This runs the costly Diffie-Hellman.
     pub(crate) fn answer(mut self, me: Introduction) -> Option<(Vec<u8>, ChannelKeys)> {
         let mut datagram = Header::handshake(DatagramKind::Answer, self.peer.index).to_bytes().to_vec();
         datagram.extend(write(&mut self.noise, me)?);

@@ -4,8 +4,8 @@
 //!   caller: hello | chunk | chunk ...
 //!   server:       | answer | chunk ...        chunk: length u16 | text | tag
 //! ```
-//! Each connection has its own [handshake](super::handshake), and keeps those keys for life, which its caller limits. A
-//! chunk's nonce is its sequence number, so a dropped, replayed or reordered chunk fails authentication.
+//! Each connection has its own [handshake](super::handshake), and is never rekeyed: its caller limits its lifetime
+//! instead. A chunk's nonce is its sequence number, so a dropped, replayed or reordered chunk fails authentication.
 
 use std::io;
 use std::ops::Range;
@@ -70,7 +70,8 @@ impl<T> SealedStream<T> {
         }
     }
 
-    /// Whether its keys must not be used for another call. Each chunk counts as a full one.
+    /// Whether the keys have reached their limits, and must not be used for another call. Each chunk is counted as a
+    /// full one.
     pub(crate) fn is_worn(&self, limits: KeyLimits) -> bool {
         let bytes = (self.incoming.counter + self.outgoing.counter) * TEXT_LEN_MAX as u64;
         self.made.elapsed() >= limits.age_max || bytes >= limits.bytes_max

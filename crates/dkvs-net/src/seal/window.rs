@@ -12,7 +12,7 @@ const WINDOW_LEN: u64 = 2_048;
 
 #[derive(Debug)]
 pub(crate) struct Window {
-    /// One more than the highest counter taken.
+    /// One more than the highest counter accepted.
     next: u64,
     /// One bit per counter, indexed modulo `WINDOW_LEN`.
     taken: [u64; (WINDOW_LEN / 64) as usize],

@@ -1,9 +1,9 @@
 //! Slots for inbound TCP connections, most of which are idle.
 //!
 //! Callers pool their connections, and an attacker can open any number and send nothing. So when all slots are taken, a
-//! new connection evicts the one that has been silent longest, whose caller reconnects when it needs to. A
-//! connection is safe while its request is being executed, and briefly after it has shown a credential. Otherwise a
-//! crowd of callers would evict each other before any has sent a request.
+//! new connection evicts the one that has been silent longest, whose caller reconnects when it needs to. A connection
+//! is protected from eviction while its request is being executed, and briefly after it has shown a credential.
+//! Otherwise a crowd of callers would evict each other before any has sent a request.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -43,9 +43,9 @@ struct Connection {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Awaited {
-    /// The next request.
+    /// The server waits for the next request.
     Request,
-    /// The rest of a request, or the caller reading an answer.
+    /// The server waits for the rest of a request, or for the caller to read an answer.
     Rest,
 }
 
@@ -62,7 +62,8 @@ impl StreamPermits {
         Rc::new(Self { gauge: Gauge::new(max), idle_max, served: RefCell::default() })
     }
 
-    /// Takes a free slot, or evicts the connection that has been silent longest. `None` if all are safe.
+    /// Takes a free slot, or evicts the connection that has been silent longest. `None` if all connections are
+    /// protected.
     pub(crate) fn take(self: &Rc<Self>) -> Option<StreamPermit> {
         let max = usize::try_from(self.gauge.limit()).unwrap_or(usize::MAX);
         if self.served.borrow().connections.len() >= max {
@@ -94,7 +95,7 @@ impl StreamPermits {
         self.gauge.set(self.served.borrow().connections.len());
     }
 
-    /// Wakes the connection's task only after the borrow has ended.
+    /// Closes a connection. Its task is woken only after the borrow of `served` has ended.
     fn close(&self, number: u64) {
         let connection = self.served.borrow_mut().connections.remove(&number);
         if let Some(connection) = connection {
@@ -120,7 +121,7 @@ impl StreamPermit {
     /// Awaits a read or a write, during which the connection counts as silent.
     ///
     /// # Errors
-    /// Also on the idle timeout, and on eviction.
+    /// When `next` fails, the idle timeout passes, or the connection is evicted.
     pub(crate) async fn wait<T>(
         &self,
         awaited: Awaited,
@@ -134,7 +135,7 @@ impl StreamPermit {
         }
     }
 
-    /// Begins or ends the protection from eviction, which is for a connection's first request.
+    /// Turns the protection from eviction on or off. It covers the wait for a connection's first request.
     pub(crate) fn shield(&self, is_on: bool) {
         if let Some(connection) = self.permits.served.borrow_mut().connections.get_mut(&self.number) {
             connection.shielded_until = is_on.then(|| Instant::now() + SHIELD_MAX);

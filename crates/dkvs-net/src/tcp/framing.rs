@@ -13,7 +13,7 @@ use bytes::Bytes;
 use dkvs_proto::frame::{EXPIRY_LEN, FRAME_HEADER_LEN, Frame, FrameHeader, OLDEST_LEN, write_head_of};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// A long body is read and budgeted in steps of this size. Its claimed length reserves nothing before the first step.
+/// A long body is read and budgeted in chunks of this size. Its claimed length reserves nothing before the first chunk.
 pub(crate) const STEP_LEN: usize = 256 * 1024;
 
 pub(crate) fn malformed(what: &str) -> io::Error {

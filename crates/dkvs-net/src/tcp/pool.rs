@@ -15,7 +15,8 @@ use crate::rpc::client::in_flight::PEERS_MAX;
 /// Idle connections to all servers together. One more is closed instead.
 const IDLE_MAX: usize = 8 * PEERS_MAX;
 
-/// Calls of different purposes do not wait for each other's connections.
+/// What a connection is used for. Each purpose has its own limit, so calls of different purposes do not wait for each
+/// other's connections.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     /// A client's long request, usually a put.
@@ -27,7 +28,7 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
-    /// Connections in use to one server. A server has slots for dozens of such callers.
+    /// The most connections in use to one server. A server has slots for dozens of callers at this limit.
     fn streams_max(self, config: &EndpointConfig) -> usize {
         let of_client = (config.streams_max / 128).max(8);
         let wanted = if self == Self::Other { 4 * of_client } else { of_client };
@@ -39,7 +40,7 @@ impl Purpose {
 /// Limits the connections in use. Further calls wait for one, because a new connection costs as much as several calls.
 pub(crate) struct StreamPermits {
     by_peer: Mutex<BTreeMap<(SocketAddr, Purpose), Weak<Budget>>>,
-    /// Over all servers and purposes. A call takes this permit after its per-server one.
+    /// The limit over all servers and purposes. A call takes this permit after its per-server one.
     pub(crate) total: Budget,
 }
 
@@ -67,7 +68,7 @@ pub(crate) struct IdleStreams<T> {
 }
 
 struct Kept<T> {
-    /// No list is empty.
+    /// The idle connections to each server. No list is empty.
     by_peer: BTreeMap<SocketAddr, Vec<T>>,
     count: usize,
 }
@@ -108,7 +109,7 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
         while self.take_any(to).is_some() {}
     }
 
-    /// Closes the idle connections to a server that `is_worn` names.
+    /// Closes the idle connections to a server for which `is_worn` returns true.
     pub(crate) fn close_worn(&self, to: SocketAddr, is_worn: impl Fn(&T) -> bool) {
         let kept = &mut *lock(&self.kept);
         let Some(of_peer) = kept.by_peer.get_mut(&to) else { return };

@@ -29,7 +29,7 @@ pub(crate) struct Datagrams {
     pub(crate) has_queued: bool,
     /// Wakes the event loop while it waits.
     pub(crate) idle: Option<Waker>,
-    /// Whether it waits for its timer too.
+    /// Whether the waiting event loop has its timer armed.
     pub(crate) is_timed: bool,
 }
 
@@ -45,9 +45,10 @@ pub(crate) struct Requests<'a> {
 
 /// What the event loop sends at the end of a tick.
 pub(crate) enum Leaving {
-    /// Sent from the local address of the channel that it renews, so that the peer can keep calling us there.
+    /// A hello. It is sent from the local address of the channel that it renews, so that the peer can keep calling us
+    /// there.
     Hello(SocketAddr, Option<IpAddr>, Vec<u8>),
-    /// The sealer is `None` if there is no channel. The number is `oldest`.
+    /// A run of datagrams, its sealer (`None` if there is no channel), and the `oldest` id that still awaits an answer.
     Messages(SocketAddr, DatagramRun, Option<Sealer>, u64),
 }
 
@@ -57,7 +58,7 @@ impl Datagrams {
         self.has_queued || !self.outbox.is_empty()
     }
 
-    /// The waker of the event loop, if that has to run a tick, or to start its timer for a call on a link.
+    /// Takes the waker of the event loop, if the loop has to run a tick, or to start its timer for a call on a link.
     pub(crate) fn take_waker(&mut self) -> Option<Waker> {
         let is_needed = self.has_work() || !self.is_timed && self.peers.has_calls();
         self.idle.take_if(|_| is_needed)

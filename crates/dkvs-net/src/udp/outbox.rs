@@ -36,9 +36,9 @@ const SPARE_LEN_MAX: usize = 256 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pushed {
-    /// It will be sent when the tick ends.
+    /// The message will be sent when the tick ends.
     Queued,
-    /// It does not fit a datagram.
+    /// The message does not fit a datagram.
     TooLong,
     /// Dropped: the outbox is full, or the port is closed.
     Lost,
@@ -50,7 +50,7 @@ pub(crate) struct DatagramRun {
     bytes: Vec<u8>,
     /// Where the last datagram begins.
     last: usize,
-    /// The length of all datagrams before the last.
+    /// The length of each datagram but the last.
     datagram_len: usize,
 }
 

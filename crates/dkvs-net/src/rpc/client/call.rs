@@ -16,7 +16,8 @@ use crate::rpc::lease::{Lease, expires};
 use crate::seal::channels::ChannelInfo;
 use crate::udp::outbox::{Outbox, Pushed};
 
-/// The time from a sign of life to the next retransmission of a parked request. That recovers a lost answer.
+/// The time from a sign of life to the next retransmission of a parked request. The retransmission recovers a lost
+/// answer.
 const PARKED_PAUSE: Duration = Duration::from_secs(1);
 
 /// Tasks to wake once the port's lock is released.
@@ -25,11 +26,11 @@ pub(crate) type Woken = SmallVec<[Waker; 4]>;
 /// How a request travels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
-    /// In a datagram, which is retransmitted.
+    /// The request is sent in a datagram, which is retransmitted.
     Datagram,
-    /// Once on the link. Datagrams without a body probe the server meanwhile.
+    /// The request is sent once, on the link. Datagrams without a body probe the server meanwhile.
     Link,
-    /// A datagram without a body announces it. Then it takes a connection of its own.
+    /// A datagram without a body announces the request, which is then sent on a connection of its own.
     Announced,
 }
 
@@ -50,7 +51,7 @@ pub(crate) enum End {
     LinkBroken,
     /// The path MTU has dropped, and the request no longer fits a datagram.
     TooLong,
-    /// No sign of life for this long.
+    /// The server has shown no sign of life for this long.
     Silent(Duration),
     /// No answer by the deadline. Holds the call's duration.
     TimedOut(Duration),
@@ -64,7 +65,7 @@ pub(crate) struct Ended {
     pub(crate) lane: Lane,
     pub(crate) times_sent: u32,
     pub(crate) is_busy: bool,
-    /// With its extensions.
+    /// The deadline, including its extensions.
     pub(crate) deadline: Instant,
 }
 
@@ -72,7 +73,7 @@ pub(crate) struct Ended {
 pub(crate) struct Call {
     pub(super) kind: Kind,
     pub(super) lane: Lane,
-    /// Encoded, in the lane of datagrams.
+    /// The request's body. It is already encoded if the lane is `Datagram`.
     pub(super) body: Body,
     pub(super) is_idempotent: bool,
     pub(super) is_parked: bool,
@@ -81,7 +82,7 @@ pub(crate) struct Call {
     /// When the caller gives up.
     pub(super) deadline: Instant,
     pub(super) extension: Option<Extension>,
-    /// Whether it has a connection of its own. That may be stuck while the server answers probes.
+    /// Whether the call has a connection of its own. That connection may be stuck while the server answers probes.
     pub(super) is_on_stream: bool,
     /// When the caller gives up if the server shows no sign of life.
     pub(super) silent_at: Instant,
@@ -93,17 +94,17 @@ pub(crate) struct Call {
     pub(super) short_lease: Option<Instant>,
     /// Whether the server has answered with `Expired` since the last transmission.
     pub(super) needs_lease: bool,
-    /// When its first datagram was queued.
+    /// When the call's first datagram was queued.
     pub(super) first_sent_at: Option<Instant>,
-    /// When its last datagram was queued.
+    /// When the call's last datagram was queued.
     pub(super) sent_at: Instant,
     pub(super) repeat_at: Instant,
     pub(super) retransmit_interval: Duration,
     /// Transmissions of the request, or of its announcement. Probes for a request on the link do not count.
     pub(super) times_sent: u32,
-    /// Whether its lease expired on the link, so that it has to be sent again.
+    /// Whether the request's lease expired on the link, so that it has to be sent again.
     pub(super) has_expired: bool,
-    /// Whether the link that carried it has ended.
+    /// Whether the link that carried the request has ended.
     pub(super) has_lost_link: bool,
     /// Whether the server has acknowledged the request.
     pub(super) sign_of_life: bool,
@@ -142,9 +143,9 @@ impl Call {
         until
     }
 
-    /// Whether to retransmit now. Without a sign of life, that waits for `delay` longer.
+    /// Whether to retransmit now. Before the first sign of life, retransmissions are postponed by `delay`.
     ///
-    /// An expired request was not lost, so it goes again as soon as it can have a longer lease. Otherwise the backoffs
+    /// An expired request was not lost, so it is resent as soon as it can have a longer lease. Otherwise the backoffs
     /// of a client and of a forwarding server would add up.
     pub(super) fn is_due(&self, now: Instant, delay: Duration) -> bool {
         let can_renew = || self.short_lease.is_some_and(|sent| self.until(true) > sent);
@@ -152,8 +153,8 @@ impl Call {
         now >= due || self.needs_lease && !self.is_busy && can_renew()
     }
 
-    /// Does not count a stall of this process against the server, if the deadline is extensible. Timers that are more
-    /// than `late_max` behind show such a stall.
+    /// Extends the timeouts after a stall of this process, which is not the server's fault, if the deadline is
+    /// extensible. A timer that is more than `late_max` behind indicates such a stall.
     pub(super) fn allow_for_stall(&mut self, now: Instant, late_max: Duration) {
         if self.extension.is_some() && now > self.repeat_at + late_max {
             self.extend(now);
@@ -196,7 +197,7 @@ impl Call {
         Some(outbox.push(to, &Frame { kind, id, expires, body }))
     }
 
-    /// What a reaction that arrives now shows about the round trip.
+    /// The round-trip sample that an answer or notice arriving at `now` gives, if any.
     pub(super) fn sample(&self, now: Instant) -> Option<Sample> {
         match self.times_sent {
             _ if self.sign_of_life || self.is_parked || self.lane == Lane::Link => None,
@@ -240,8 +241,8 @@ impl Call {
         self.end(End::Heard(heard), woken);
     }
 
-    /// The link has ended. A put that was sent on it stays until the server shows a sign of life. Sending it again
-    /// would give it a lease until the deadline, and so rule out a failover from a silent server.
+    /// Handles the end of the link. A put that was sent on it keeps waiting until the server shows a sign of life.
+    /// Sending it again would give it a lease until the deadline, and so rule out a failover from a silent server.
     pub(super) fn link_ended(&mut self, woken: &mut Woken) {
         self.has_lost_link = true;
         if self.is_idempotent || self.times_sent == 0 || self.sign_of_life {

@@ -2,14 +2,14 @@
 //!
 //! A slow answer may be due to a loss, a queue, a disk or a pause, and none of those makes a server far. So any quick
 //! answer lowers the distance, but only two slow handshakes in a row raise it: they need no disk, and are repeated
-//! twice a minute. A near server that dies is then given up as quickly as ever.
+//! twice a minute. Callers therefore still fail over quickly when a near server dies.
 
 use std::time::Duration;
 
-/// No path on earth is longer.
+/// Caps the distance. No round trip on earth is longer.
 const DISTANCE_MAX: Duration = Duration::from_secs(1);
 
-/// The time from the first transmission of a message until a reaction to it. A round trip takes no longer.
+/// An upper bound on the round trip: the time from the first transmission of a message until a reply to it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Bound {
     Handshake(Duration),
@@ -18,7 +18,7 @@ pub(crate) enum Bound {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Distance {
-    /// The shortest bounds since the last handshake began, and in the time before that.
+    /// The shortest bound since the last handshake began. `shortest_before` is that of the period before.
     shortest: Duration,
     shortest_before: Duration,
 }

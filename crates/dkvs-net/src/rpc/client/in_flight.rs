@@ -37,18 +37,18 @@ use crate::rpc::lease::{KnownClock, expires};
 use crate::seal::channels::{ChannelInfo, Channels};
 use crate::udp::outbox::Outbox;
 
-/// Servers remembered: more than any ring has.
+/// The most servers to remember, which is more than any ring has.
 pub(crate) const PEERS_MAX: usize = 1_024;
 
-/// The first retransmission is due within this part of the silence timeout, so that one lost datagram causes no
+/// The first retransmission is due within the silence timeout divided by this, so that one lost datagram causes no
 /// failover.
 const SILENCE_PART: u32 = 4;
 
-/// A server may be silent for so many half round trips. Its first sign of life takes two, and a lease loses another
-/// two on its way.
+/// A server may be silent for this many half round trips. Its first sign of life takes two of them. A lease is
+/// shortened by another two, for the travel of the clock reading and of the request.
 const SILENT_HALF_TRIPS: u32 = 5;
 
-/// A timer that is later than this shows that the process has stood still.
+/// A timer that fires later than this indicates that the process has stalled.
 const LATE_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ pub(crate) struct Peers {
     calls_max: usize,
     retransmit_min: Duration,
     retransmit_max: Duration,
-    /// To all servers. They stand in for those of a server that was not called lately.
+    /// The round trips to all servers together. They are the fallback for a server that was not called lately.
     round_trips: RoundTrips,
     lateness: Lateness,
     jitter: StdRng,
@@ -128,7 +128,8 @@ impl Peers {
         let timeout = peer.timeout(&self.round_trips, now).clamp(self.retransmit_min, self.retransmit_max);
         let timeout = if question.wants_link || question.is_parked { self.retransmit_max } else { timeout };
         let retransmit_interval = timeout.min((silent_at - now) / SILENCE_PART).max(self.retransmit_min);
-        // ±25%, so that callers that started together drift apart. In integers, as each call pays for it.
+        // A jitter of ±25% makes callers that started together drift apart. It uses integers, because every call pays
+        // for it.
         let repeat_at = now + retransmit_interval / 256 * self.jitter.random_range(192..320);
         let is_short = question.body.len() + EXPIRY_LEN <= outbox.answer_len_max(to);
         let lane = match question.wants_stream {
@@ -193,7 +194,7 @@ impl Peers {
         } else {
             call.send(now, to, id, channel, peer.link.is_open(), outbox);
         }
-        // A server owes a parked request no reaction before its first retransmission.
+        // A server need not react to a parked request before its first retransmission, so that silence is not timed.
         if !question.is_parked {
             peer.note_sent(
                 now,
@@ -255,7 +256,7 @@ impl Peers {
         self.peers.get(&to).and_then(|peer| peer.calls.get(&id)).is_some_and(|call| call.is_late)
     }
 
-    /// Removes a call. The caller must drop it outside the lock, for the reason given in [`Peers::poll`].
+    /// Removes a call. The caller must drop it outside the lock, for the reason given in [`store_waker`].
     pub(crate) fn forget(&mut self, to: SocketAddr, id: u64) -> Option<Box<Call>> {
         let forgotten = self.peers.get_mut(&to)?.calls.remove(&id)?;
         self.in_flight -= 1;
@@ -296,7 +297,7 @@ impl Peers {
         has_call
     }
 
-    /// Learns about the distance to a server.
+    /// Updates the distance to a server with a new measurement.
     pub(crate) fn measured(&mut self, to: SocketAddr, bound: Bound) {
         let Some(peer) = self.peers.get_mut(&to) else { return };
         let before = peer.distance();
@@ -365,7 +366,7 @@ impl Peers {
     }
 }
 
-/// How long a server at this distance may be silent, if a near one may be for `silence`.
+/// The silence timeout for a server at this distance, given the timeout `silence` for a near one.
 fn allowed(silence: Duration, distance: Duration) -> Duration {
     silence.max(distance / 2 * SILENT_HALF_TRIPS)
 }
@@ -376,7 +377,7 @@ pub(super) fn store_waker(stored: &mut Option<Waker>, polled: &Waker, woken: &mu
         return;
     }
     // Another task's waker is woken instead of dropped. Dropping its last waker may drop that task, whose calls would
-    // then need the lock that is held here. But `will_wake` may also deny the same task, as it does in builds with
-    // several codegen units. That task must not wake itself, or it would never rest.
+    // then need the lock that is held here. But `will_wake` may also return false for the same task, as it does in
+    // builds with several codegen units. That task must not wake itself, or it would spin.
     woken.extend(stored.replace(polled.clone()).filter(|before| before.data() != polled.data()));
 }

@@ -1,19 +1,20 @@
-//! Tells that an answer is late, so that its caller can hedge, long before the request is retransmitted.
+//! Detects that an answer is late, so that its caller can hedge, long before the request is retransmitted.
 //!
-//! Within a datacenter a round trip takes a fraction of the shortest retransmission timeout. So while there are such
-//! calls, the event loop looks at them more often than at the others.
+//! Within a datacenter a round trip takes a fraction of the shortest retransmission timeout. So while calls that could
+//! be hedged are in flight, the event loop checks them more often than the others.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// No answer is late sooner. A scheduler alone may delay one for so long.
+/// No answer is considered late before this time, because the scheduler alone may delay it that long.
 const LATE_MIN: Duration = Duration::from_millis(3);
 
 pub(super) const LATENESS_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The frequent checks go on for this long after the last such call, because the next one does not move the timer.
+/// The frequent checks continue for this long after the last call was added, because a new call does not reschedule the
+/// timer.
 const CHECKS_STAY: Duration = Duration::from_secs(1);
 
 /// Recent calls whose callers could ask another server.
@@ -41,7 +42,7 @@ impl Lateness {
         self.last_added.is_some_and(|added| now < added + CHECKS_STAY)
     }
 
-    /// Takes out the calls that are late, unless they have ended.
+    /// Removes and returns the calls whose answers are due. Some of them may have ended already.
     pub(super) fn take_due(&mut self, now: Instant) -> impl Iterator<Item = (SocketAddr, u64)> {
         self.calls.extract_if(.., move |call| call.late_at <= now).map(|call| (call.to, call.id))
     }

@@ -1,8 +1,10 @@
 //! The state of the [link](crate::link) to one server, which the calls and the link's task share.
 //!
-//! The queue holds ids. A request gets its lease when it leaves, and one that was abandoned never leaves.
+//! The link's queue holds only ids. So a request gets its lease when it is sent, and an abandoned request is never
+//! sent.
 //!
-//! TCP takes minutes to notice a lost path. So a caller that waits for a link pings it, and closes it if no byte comes.
+//! TCP takes minutes to notice a lost path. So a caller that waits for a link pings it, and closes it if no byte
+//! arrives.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,28 +26,29 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub(super) struct LinkState {
     pub(super) link: Option<Link>,
-    /// When a long call may open a link. The first one does not, because it may be the only one.
+    /// The time from which a long call may open a link. The first long call only sets this, because it may be the only
+    /// one.
     opens_from: Option<Instant>,
 }
 
 #[derive(Debug)]
 pub(super) struct Link {
-    /// Tells it from earlier links to the server, whose tasks may still run.
+    /// Distinguishes this link from earlier links to the server, whose tasks may still run.
     pub(super) number: u64,
     /// The session of the server's process. `None` for a local link.
     session: Option<u64>,
     /// Whether the server has answered the first ping.
     pub(super) is_open: bool,
-    /// Whether its keys are worn. It then takes no new calls.
+    /// Whether the link's keys have reached their limits. The link then accepts no new calls.
     pub(super) is_retired: bool,
     pub(super) queue: SendQueue<u64>,
     pub(super) wants_ping: bool,
-    /// When a ping was asked for, if no byte has come since.
+    /// When a ping was requested, if no byte has arrived since.
     pub(super) unanswered_since: Option<Instant>,
     pub(super) task: Option<Waker>,
 }
 
-/// Names a link for its task.
+/// Identifies a link to its task.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LinkId {
     pub(super) to: SocketAddr,
@@ -61,7 +64,8 @@ impl LinkState {
         self.link.as_ref().is_some_and(|link| link.is_open && !link.is_retired)
     }
 
-    /// Whether a request goes on the link. On TCP it needs the clock of the server's process for its lease.
+    /// Whether a request should be sent on the link. A link on TCP needs a channel to the same server process, whose
+    /// clock the lease is stated on.
     pub(super) fn carries(&self, body: &Body, is_short: bool, channel: Option<ChannelInfo>) -> bool {
         self.link.as_ref().is_some_and(|link| match link.session {
             None => matches!(body, Body::Message { .. }),
@@ -88,7 +92,7 @@ impl LinkState {
         }
     }
 
-    /// Asks a link on TCP for a sign of life, unless it owes one already.
+    /// Pings a link on TCP, unless an earlier ping is still unanswered.
     pub(super) fn ping(&mut self, now: Instant, woken: &mut Woken) {
         if let Some(link @ Link { session: Some(_), is_open: true, unanswered_since: None, .. }) =
             &mut self.link

@@ -4,9 +4,9 @@
 //! a link, or if it is too long for one, it is first announced by a frame without a body, and then takes a connection
 //! of its own. The reply to the announcement shows that the server is up and has capacity.
 //!
-//! After a sign of life, a call waits until its deadline. A call [with failover](Calling::with_failover) also ends if
-//! the server falls silent later, where that is safe. In a call [with an extension](Calling::with_extension), each sign
-//! of life moves the deadline.
+//! Any answer or notice about a request is a *sign of life*. After one, a call waits until its deadline. A call [with
+//! failover](Calling::with_failover) also ends if the server falls silent later, where that is safe. In a call [with an
+//! extension](Calling::with_extension), each sign of life moves the deadline.
 //!
 //! [`Endpoint::call`] does no I/O itself. The event loop drives the calls in flight, and each link and each exchange by
 //! TCP is a task on the same runtime.
@@ -70,11 +70,11 @@ pub struct Answered {
 pub(crate) struct Copies {
     /// Transmissions by UDP, or on a link that has not broken.
     whole: u32,
-    /// One was sent in full on a TCP connection, and got no answer.
+    /// Some transmission was sent in full on a TCP connection, and got no answer.
     pub(crate) unanswered_on_stream: bool,
-    /// An earlier process of the server may have executed one.
+    /// An earlier process of the server may have executed some transmission.
     elsewhere: bool,
-    /// The server has executed one, and its answer did not fit a datagram.
+    /// The server has executed the request, and its answer did not fit a datagram.
     was_executed: bool,
     /// Some transmission was answered with `Busy`, or the call waited long for a connection.
     is_busy: bool,
@@ -132,7 +132,7 @@ impl<S: Socket> Endpoint<S> {
         self.begin(to, self.shared.question(to, Cow::Borrowed(request), options))
     }
 
-    /// As [`Endpoint::ask`]. It saves a clone of a request that is long, or goes to a server of this process.
+    /// As [`Endpoint::ask`], but saves a clone if the request is long, or goes to a server of this process.
     pub fn ask_owned(&self, to: SocketAddr, request: Request, options: CallOptions) -> Calling<S> {
         self.begin(to, self.shared.question(to, Cow::Owned(request), options))
     }
@@ -207,14 +207,14 @@ struct Question {
     kind: Kind,
     body: Body,
     options: CallOptions,
-    /// Whether the request takes a connection of its own, whatever its length.
+    /// Whether the request uses a connection of its own, whatever its length.
     wants_stream: bool,
-    /// Whether even a short request takes the link.
+    /// Whether even a short request uses the link.
     wants_link: bool,
     is_parked: bool,
     /// Whether the request is known to be harmless if executed twice, or late.
     is_idempotent: bool,
-    /// The silence that ends the call even after a sign of life.
+    /// How long a silence ends the call, even after a sign of life.
     failover_after: Option<Duration>,
     extension: Option<Extension>,
 }
@@ -223,7 +223,8 @@ struct Question {
 #[derive(Clone, Debug)]
 enum Body {
     Encoded(Bytes),
-    /// Not encoded yet, so that a long value is copied once, into a link's buffer, or never on a local link.
+    /// A request that is not encoded yet, so that a long value is copied once, into a link's buffer, or never on a
+    /// local link.
     Message {
         request: Arc<Request>,
         len: usize,
@@ -292,15 +293,16 @@ impl<S: Socket> Calling<S> {
         self
     }
 
-    /// Says that the server may [park](crate::Responder::park) the request for long. It is then retransmitted rarely,
-    /// measures no round trip, and does not hold back the acknowledgement of later answers.
+    /// Says that the server may [park](crate::Responder::park) the request for a long time, as in a long poll. The
+    /// request is then retransmitted rarely, measures no round trip, and does not hold back the acknowledgement of
+    /// later answers.
     pub fn parked(mut self, is_parked: bool) -> Self {
         self.question.is_parked = is_parked;
         self
     }
 
-    /// Whether the answer is later than usual for this server, so that a hedged request may pay. The task is woken when
-    /// that happens. Only an idempotent request [with a failover](Self::with_failover) can be late.
+    /// Whether the answer is later than usual for this server, so that a hedged request may pay off. The task is woken
+    /// when that happens. Only an idempotent request [with a failover](Self::with_failover) can be late.
     #[must_use]
     pub fn is_late(&self) -> bool {
         let Stage::Short(InFlight { shared, to, id: Some(id) }) = &self.stage else { return false };
@@ -355,7 +357,7 @@ impl Stage {
 pub(crate) struct InFlight {
     pub(crate) shared: Arc<Shared>,
     pub(crate) to: SocketAddr,
-    /// `None` before the call begins, and after its answer.
+    /// The request's id. `None` before the call begins, and after its answer.
     pub(crate) id: Option<u64>,
 }
 
@@ -406,7 +408,7 @@ impl InFlight {
             match (lane, &end) {
                 (Lane::Announced, _) => {}
                 (Lane::Link, End::LinkBroken) => {
-                    // The link's task may not have noticed yet.
+                    // The idle connections have probably broken too, and the link's task may not have closed them yet.
                     self.shared.idle_streams.close(self.to);
                     copies.unanswered_on_stream |= was_sent;
                 }
@@ -431,7 +433,7 @@ impl InFlight {
                 End::Silent(waited) => return Err(CallError::Silent(waited)),
                 End::TimedOut(waited) if !copies.any() => return Err(CallError::Absent(waited)),
                 End::TimedOut(_) => return Err(CallError::TimedOut),
-                // Retry under a new id.
+                // The arms that yield false retry the request under a new id.
                 End::Restarted | End::LinkBroken if !was_sent => false,
                 End::LinkBroken if question.is_idempotent => false,
                 End::Restarted if question.options.passed_on => return Err(CallError::Restarted),

@@ -1,4 +1,4 @@
-//! What a caller says about the time that a call may take.
+//! The timeouts and other options of a call.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::rpc::lease::Lease;
 pub struct CallOptions {
     /// When the call times out.
     pub deadline: Instant,
-    /// Gives up earlier if the server has not acknowledged the request within this time. A server that is far
-    /// away gets two and a half [round trips](crate::Endpoint::distance), if that is longer.
+    /// The silence timeout: the call gives up early if the server has not acknowledged the request within this time. A
+    /// server that is far away gets two and a half [round trips](crate::Endpoint::distance), if that is longer.
     pub silence: Option<Duration>,
     /// The lease of the request on whose behalf this call is made. The call's own lease does not outlast it.
     pub within: Option<Lease>,
@@ -31,15 +31,15 @@ impl CallOptions {
     }
 }
 
-/// How signs of life move a deadline.
+/// How signs of life from a slow server extend a call's deadline.
 ///
-/// A lease still ends with the deadline of the moment at which it is sent. So no message lives longer than a `step`,
-/// and no request starts after its call has timed out.
+/// A transmission's lease still ends with the deadline that is in force when it is sent. So no message lives longer
+/// than `step`, and no request starts after its call has timed out.
 #[derive(Clone, Copy, Debug)]
 pub struct Extension {
-    /// The time that is left after each sign.
+    /// The time that the call has left after each sign of life.
     pub step: Duration,
-    /// No sign moves the deadline beyond this.
+    /// The latest deadline that an extension can reach.
     pub limit: Instant,
 }
 
@@ -50,9 +50,9 @@ impl Extension {
         deadline.max(self.limit.min(now + self.step))
     }
 
-    /// The deadline of a call that begins at `now`, which gets at least an eighth of a step. This process may have
-    /// stood still since it chose `deadline`, and the server must not pay for that. More would delay the report of an
-    /// outage.
+    /// The deadline of a call that begins at `now`, which gets at least an eighth of `step`. This process may have
+    /// stalled since it chose `deadline`, which must not count against the server. A larger allowance would delay the
+    /// report of an outage.
     #[doc(hidden)]
     #[must_use]
     pub fn at_start(self, deadline: Instant, now: Instant) -> Instant {

@@ -18,7 +18,8 @@ use crate::udp::outbox::Outbox;
 /// and lost the channel.
 const PAUSES_UNHEARD_MAX: u32 = 2;
 
-/// The same for a busy server, in times `retransmit_min`. Its answers are late, and hellos would add to its work.
+/// Replaces `PAUSES_UNHEARD_MAX` for a busy server, in multiples of `retransmit_min`. Such a server answers late, and
+/// hellos would add to its work.
 const BUSY_PAUSES_UNHEARD_MAX: u32 = 20;
 
 /// A server counts as busy for this long after its last `Busy`.
@@ -28,16 +29,16 @@ const BUSY_MEMORY: Duration = Duration::from_secs(1);
 pub(super) struct Peer {
     /// The session of the server process that got the requests; 0 before the first handshake.
     pub(super) session: u64,
-    /// When the first request was sent since the server was last heard. Any frame resets it.
+    /// When the first request was sent since the server's last frame. Any frame resets it.
     pub(super) unheard: Option<Instant>,
     /// The age of `unheard` at the last check of the timers.
     pub(super) silence: Duration,
     pub(super) probed: Option<Instant>,
     pub(super) round_trips: RoundTrips,
     pub(super) distance: Option<Distance>,
-    /// Until then, unanswered requests are probably queued in the server's socket rather than lost.
+    /// Until this time, unanswered requests are probably queued in the server's socket rather than lost.
     busy_until: Option<Instant>,
-    /// Boxed, as a map moves its values often.
+    /// The calls by id. They are boxed, because a map moves its values often.
     pub(super) calls: BTreeMap<u64, Box<Call>>,
     pub(super) link: LinkState,
 }
@@ -60,7 +61,7 @@ impl Peer {
         self.calls.get_mut(&id).map(|call| call.heard(now, said, is_by_link, woken)).is_some()
     }
 
-    /// Closes the link. Its calls go on without it.
+    /// Closes the link. Its calls continue without it.
     pub(super) fn close_link(&mut self, now: Instant, woken: &mut Woken) {
         self.link.close(now, woken);
         let on_link = self.calls.values_mut().filter(|call| call.lane == Lane::Link);
@@ -69,12 +70,12 @@ impl Peer {
         }
     }
 
-    /// The retransmission timeout that recent calls suggest: those to this server, or else `all`.
+    /// The retransmission timeout from recent calls to this server, or from `all` if there were none.
     pub(super) fn timeout(&self, all: &RoundTrips, now: Instant) -> Duration {
         self.round_trips.timeout(now).or_else(|| all.timeout(now)).unwrap_or_default()
     }
 
-    /// Zero until it is measured.
+    /// The server's distance; zero until it is measured.
     pub(super) fn distance(&self) -> Duration {
         self.distance.map_or(Duration::ZERO, Distance::round_trip)
     }
@@ -83,8 +84,8 @@ impl Peer {
         self.busy_until.is_some_and(|until| now < until)
     }
 
-    /// Notes that a request was sent. Starts a new handshake if the server has been silent too long. `call_max`
-    /// is the time that the request has in all.
+    /// Notes that a request was sent. Starts a new handshake if the server has been silent too long. `call_max` is the
+    /// total time that the call may take.
     pub(super) fn note_sent(
         &mut self,
         now: Instant,

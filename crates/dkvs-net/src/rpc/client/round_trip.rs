@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Older measurements say nothing about the present load.
+/// How long a measurement is used. Older ones say nothing about the present load.
 const MEMORY: Duration = Duration::from_secs(5);
 
 /// What is known about the round trips to one server, or to all.
@@ -21,12 +21,13 @@ pub(super) struct RoundTrips {
     timeout: Option<(Duration, Instant)>,
 }
 
-/// What the first reaction to a request shows.
+/// What the first reply to a request shows about the round trip.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Sample {
-    /// The request was sent once.
+    /// The request was sent once, and the reply took this long.
     Took(Duration),
-    /// It may answer any transmission (Karn's algorithm). The timeout had backed off to this.
+    /// The request was retransmitted, so the reply may belong to any transmission (Karn's algorithm). The timeout had
+    /// backed off to this.
     BackedOff(Duration),
 }
 
@@ -48,7 +49,7 @@ impl RoundTrips {
         self.timeout = Some((timeout, now));
     }
 
-    /// `None` without a recent sample.
+    /// The retransmission timeout; `None` without a recent sample.
     pub(super) fn timeout(&self, now: Instant) -> Option<Duration> {
         self.timeout.filter(|(_, set)| now - *set < MEMORY).map(|(timeout, _)| timeout)
     }

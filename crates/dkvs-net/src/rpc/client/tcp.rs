@@ -35,7 +35,8 @@ pub(crate) const WORKING_PAUSE: Duration = Duration::from_millis(50);
 /// A server counts as busy if a request has waited this long for a connection.
 const BUSY_WAIT: Duration = Duration::from_millis(50);
 
-/// How long a call tries to get one of a server's slots for connections. It outlasts the shields of stalled callers.
+/// How long a call retries to get a connection slot at a server. It is longer than the time for which a stalled
+/// caller's connection is protected from eviction.
 const SLOT_WAIT_MAX: Duration = SHIELD_MAX.saturating_mul(2);
 
 /// Probes per silence timeout, so that a few lost ones do not end the call.
@@ -51,7 +52,7 @@ pub(crate) enum OnStream {
     Expired,
 }
 
-/// What is the same in each transmission of a request.
+/// The fields that are the same in each transmission of a request.
 struct RequestFrame<'a> {
     kind: Kind,
     id: u64,
@@ -89,7 +90,7 @@ impl InFlight {
                 } else if is_idempotent {
                     Some(CallError::Silent(silence))
                 } else {
-                    // The server may still start the request, so the caller must not turn to another.
+                    // The server may still start the request, so the caller must not fail over.
                     None
                 }
             };
@@ -110,7 +111,7 @@ impl InFlight {
 }
 
 impl Shared {
-    /// Waits for the end of a call's time, with all its extensions.
+    /// Waits until a call's deadline, including all its extensions.
     async fn until_deadline(&self, to: SocketAddr, id: u64, question: &Question) {
         if question.extension.is_none() {
             return sleep_until(question.options.deadline).await;
@@ -214,7 +215,7 @@ impl Shared {
                     return Err(CallError::Broken(Arc::new(error)));
                 }
                 Err(error) if is_new && has_new_one_broken => {
-                    // If it was never sent in full, the server closed the connection to reclaim its memory.
+                    // If the request was never sent in full, the server closed the connection to reclaim its memory.
                     let is_refused = !copies.any();
                     return Err(if is_refused {
                         copies.refused()

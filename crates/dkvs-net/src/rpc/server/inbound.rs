@@ -1,4 +1,4 @@
-//! The state of a caller's [link](crate::link): the answers that wait for it, and the requests that it has brought.
+//! The server's state for one caller's [link](crate::link): the answers to send on it, and its requests in progress.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,10 +11,10 @@ use crate::link::local::Reply;
 use crate::link::queue::SendQueue;
 use crate::seal::channels::Sender;
 
-/// The unsent answers of one link may take this part of the clients' budget.
+/// The unsent answers of one link may use the clients' budget divided by this.
 const BACKLOG_PART: usize = 4;
 
-/// Long answers that a link remembers. A retransmission that asks for an older one is executed again.
+/// The most ids of long answers that a link remembers. A retransmission of an older request is executed again.
 const ANSWERED_MAX: usize = 16_384;
 
 /// The latest link of each caller, by its session.
@@ -77,12 +77,13 @@ impl Inbound {
         self.is_closed.get()
     }
 
-    /// Whether its caller keeps up with the answers.
+    /// Whether the link's caller keeps up with reading its answers.
     pub(super) fn has_capacity(&self, budget: &Budget) -> bool {
         self.queue.borrow().len() <= budget.limit() / BACKLOG_PART
     }
 
-    /// Whether the answer to a datagram was queued here. The caller has all answers below `oldest`.
+    /// Whether the answer to the datagram request `id` was queued here. Forgets the ids below `oldest`, which the
+    /// caller has acknowledged.
     pub(super) fn has_answer(&self, id: u64, oldest: u64) -> bool {
         let answered = &mut *self.answered.borrow_mut();
         while answered.first().is_some_and(|&first| first < oldest || answered.len() >= ANSWERED_MAX) {

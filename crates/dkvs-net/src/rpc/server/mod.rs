@@ -51,8 +51,9 @@ use crate::socket::Socket;
 use crate::tcp::connections::StreamPermits;
 use crate::udp::datagrams::Requests;
 
-/// A caller may count on a server for this long after it sent an edit or a ping that the server answered. A server that
-/// stops in order refuses requests until then, because silence would leave their outcome unknown.
+/// A caller may assume that a server is up for this long after sending an edit or a ping that the server answered. A
+/// server that shuts down gracefully keeps refusing requests until then, because silence would leave their outcome
+/// unknown.
 pub const STOP_NOTICE: Duration = Duration::from_millis(500);
 
 /// A request as it arrived.
@@ -64,7 +65,7 @@ pub struct Arrived {
     pub role: Role,
     /// The request.
     pub request: Request,
-    /// It held when the request arrived. Check it again before changing data.
+    /// The request's lease, which held when the request arrived. Check it again before changing data.
     pub lease: Lease,
 }
 
@@ -74,8 +75,8 @@ pub trait Service: 'static {
     /// request, so that a retransmission counts as a new one.
     fn handle(self: &Rc<Self>, arrived: Arrived, reply: Responder);
 
-    /// The answer to a request that must run at most once, and arrives after [`Server::finish`] has begun. Without one,
-    /// it is refused as overloaded, which a caller that has retransmitted it takes for an unknown outcome.
+    /// The answer to a request that must run at most once, and arrives after [`Server::finish`] has begun. With `None`,
+    /// the request is refused as overloaded, which a caller that has retransmitted it must treat as an unknown outcome.
     fn refusal_at_stop(&self, _request: &Request) -> Option<Answer> {
         None
     }
@@ -102,7 +103,7 @@ struct Taken {
     id: u64,
     expires: u64,
     request: Request,
-    /// Bytes of its body.
+    /// The length of the encoded body, in bytes.
     len: usize,
 }
 
@@ -123,7 +124,7 @@ struct Serving {
     servers: Budgets,
     streams: Rc<StreamPermits>,
     links: Links,
-    /// Takes the links of this process's other threads, once the server runs.
+    /// The handle by which other threads open local links, and the receiver of those links until the server runs.
     local: (LocalServer, Cell<Option<mpsc::UnboundedReceiver<LocalCaller>>>),
     /// Unanswered requests, and answers that are being written to a TCP connection.
     open: Cell<usize>,
@@ -199,7 +200,7 @@ impl<S: Socket, V: Service> Server<S, V> {
         self.endpoint.local_addr()
     }
 
-    /// The way to this server for other threads of the process.
+    /// A handle by which other threads of the process can call this server.
     #[must_use]
     pub fn local(&self) -> LocalServer {
         self.serving.local.0.clone()
@@ -381,7 +382,7 @@ impl Serving {
         let permit = if is_refused { None } else { budgets.requests.try_take(1) };
         let Some(permit) = permit else {
             if is_tracked {
-                // The caller takes a refused put as not done, so its retransmissions must be refused too.
+                // The caller treats a refused put as not done, so its retransmissions must be refused too.
                 let kept = if is_at_most_once { Some((Kind::Overloaded, Bytes::new())) } else { None };
                 self.ended(session, id, kept);
             }

@@ -1,4 +1,4 @@
-//! The way back: sends an answer on the lane that fits it.
+//! Sends an answer back to its caller, on the lane that fits it: a datagram, a link or a TCP connection.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -22,7 +22,8 @@ use crate::udp::outbox::Pushed;
 /// up behind one slow disk, which a quorum does not need.
 const BUSY_PART: usize = 3;
 
-/// With more TCP requests in progress, a server is busy for long requests: its own calls then queue for connections.
+/// Above this many TCP requests in progress, a server reports `Busy` for long requests, because its own calls then
+/// queue for connections.
 const BUSY_STREAMS: usize = 64;
 
 /// The right to answer one request, once.
@@ -40,17 +41,17 @@ pub struct Responder {
 /// How long an answer can be without another round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// It has to fit a datagram.
+    /// The answer has to fit a datagram.
     Datagram,
-    /// It may have up to [`LINK_BODY_LEN_MAX`] bytes, but then waits behind other long answers.
+    /// The answer may have up to [`LINK_BODY_LEN_MAX`] bytes, but then waits behind other long answers.
     Link,
-    /// It stays in this process, where its length costs nothing.
+    /// The answer stays in this process, where its length costs nothing.
     Process,
 }
 
 /// Where an answer goes.
 pub(super) enum Caller {
-    /// With the link for a long answer, if the caller has offered it.
+    /// The source of a datagram, with the link for a long answer if the caller has offered one.
     Datagram(SocketAddr, Option<Rc<Inbound>>),
     Link(OnLink),
     Stream(oneshot::Sender<(Kind, Bytes)>),
@@ -79,24 +80,26 @@ impl Responder {
         self.send_either(Cow::Borrowed(answer));
     }
 
-    /// As [`Responder::send`]. It saves a clone of an answer that goes on a link.
+    /// As [`Responder::send`], but saves a clone if the answer is sent on a link.
     pub fn send_owned(self, answer: Answer) {
         self.send_either(Cow::Owned(answer));
     }
 
-    /// Takes a request that may wait for long out of the budget of requests. The service must limit these itself.
+    /// Parks a request that may wait for a long time: it no longer counts against the budget of requests. The service
+    /// must limit parked requests itself.
     pub fn park(&mut self) {
         self.permit.release();
     }
 
-    /// Gives the sender of a datagram a sign of life, for a request whose retransmissions reach the service.
+    /// Sends `Working` as a sign of life, if the request came in a datagram. This is for requests whose retransmissions
+    /// reach the service.
     pub fn acknowledge(&self) {
         if let Some(from) = self.datagram_source() {
             self.server.notice(self.id, Kind::Working, Bytes::new(), Caller::Datagram(from, None));
         }
     }
 
-    /// The number of the caller's endpoint, which is the same on all lanes.
+    /// The session id of the caller's endpoint, which is the same on all lanes.
     #[must_use]
     pub fn session(&self) -> u64 {
         self.session
@@ -113,7 +116,7 @@ impl Responder {
         }
     }
 
-    /// The caller's own port, if the request came as a datagram. A TCP connection comes from any port.
+    /// The caller's address, if the request came as a datagram. A TCP connection has an arbitrary source port instead.
     #[must_use]
     pub fn datagram_source(&self) -> Option<SocketAddr> {
         if let Some(Caller::Datagram(from, _)) = &self.caller { Some(*from) } else { None }
@@ -162,9 +165,9 @@ impl Caller {
 }
 
 impl Serving {
-    /// Whether the receiver of such an answer should slow down.
+    /// Whether an answer of this kind should carry backpressure.
     fn is_busy(&self, answer: Kind) -> bool {
-        // Callers stay with a busy server, and this one wants them to leave.
+        // Callers keep using a busy server, but a closing one wants them to fail over.
         if self.is_closing.get() {
             return false;
         }
@@ -210,7 +213,8 @@ impl Serving {
         self.notice(id, Kind::UseStream, Bytes::from_static(ACCEPTS_LINKS), caller);
     }
 
-    /// Sends a long answer to a datagram on the caller's link. If there is no capacity now, the caller retransmits.
+    /// Sends the long answer to a datagram request on the caller's link. If there is no capacity now, the caller
+    /// retransmits.
     fn answer_long(&self, id: u64, answer: Cow<'_, Answer>, to: SocketAddr, link: Option<Rc<Inbound>>) {
         let len = answer.encoded_len();
         let caller = Caller::Datagram(to, None);

@@ -8,7 +8,7 @@
 //! Only requests that are not idempotent need a session entry: puts, publishes, and the first copy of a register's
 //! change. This file calls them all *puts*. Entries are bounded, and a caller can invent sessions for free. So at the
 //! limit, the host with the most sessions loses its least recently used ones. A retransmission of one of their puts
-//! would be executed again, which [`Sessions::may_repeat`] tells.
+//! would be executed again; [`Sessions::may_repeat`] reports that risk.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,17 +32,17 @@ const SHARE_FORGOTTEN: usize = 8;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// Execute it, then call [`Sessions::ended`].
+    /// Execute the request, then call [`Sessions::ended`].
     Execute,
-    /// Its lease has expired.
+    /// The request's lease has expired.
     Expired,
-    /// It is being executed.
+    /// The request is being executed.
     Working,
-    /// It was executed; this was the answer.
+    /// The request was executed, and this was its answer.
     Answered(Kind, Bytes),
     /// A late duplicate: the caller has acknowledged the answer.
     Over,
-    /// There is no capacity to remember it.
+    /// There is no capacity to remember the request.
     Full,
 }
 
@@ -64,18 +64,18 @@ struct Underway {
 
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    /// By session and id. The request budgets bound its size.
+    /// The requests in progress, by session and id. The request budgets bound their number.
     underway: BTreeMap<(u64, u64), Underway>,
     sessions: BTreeMap<u64, Session>,
     sessions_max: usize,
     /// Remembered answers plus puts in progress, over all sessions.
     answers: usize,
     swept: Instant,
-    /// When sessions were evicted. If they are too many to list, `None` stands for all.
+    /// When each session was evicted. If there are too many to list, the key `None` stands for all sessions.
     evicted: BTreeMap<Option<u64>, Instant>,
     pub(crate) sessions_gauge: Gauge,
     pub(crate) answers_gauge: Gauge,
-    /// Its peak is the most answers that any one session has held.
+    /// A gauge whose peak is the most answers that any one session has held.
     pub(crate) answers_of_one_gauge: Gauge,
 }
 
@@ -85,7 +85,7 @@ impl Session {
     }
 }
 
-/// What tells a repeated request from a new one.
+/// Identifies a request, so that a retransmission can be distinguished from a new request.
 #[derive(Clone, Copy)]
 pub(crate) struct RequestName {
     pub(crate) machine: IpAddr,
@@ -108,7 +108,7 @@ impl Sessions {
         }
     }
 
-    /// Whether a duplicate may pass for a new request, because its session was evicted.
+    /// Whether a duplicate may be mistaken for a new request, because its session was evicted.
     pub(crate) fn may_repeat(&self, session: u64) -> bool {
         self.evicted.contains_key(&Some(session)) || self.evicted.contains_key(&None)
     }

@@ -28,8 +28,8 @@ use crate::tcp::connections::{Awaited, StreamPermit};
 use crate::tcp::framing::{FramePrefix, STEP_LEN, malformed, read_head, write_answer};
 use crate::udp::datagrams::Datagrams;
 
-/// Answers up to this length bypass the budget. Those to puts are far shorter, so an executed put is never reported as
-/// refused.
+/// Answers up to this length bypass the budget. Answers to puts are far shorter, so an executed put is never reported
+/// as refused.
 const SHORT_ANSWER_LEN: usize = 1 << 20;
 
 /// Serves connections until the port is closed.
@@ -131,7 +131,7 @@ impl Serving {
         loop {
             let head = stream_permit.wait(Awaited::Request, read_head(&mut stream)).await?;
             let id = head.frame.id;
-            // Held until the answer is written.
+            // The permit is held until the answer is written.
             let mut permit = self.budgets(head.frame.kind).stream_bytes.empty_permit();
             let body = self.read_body(&mut stream, stream_permit, &head, &mut permit).await?;
             stream_permit.shield(false);
@@ -154,7 +154,7 @@ impl Serving {
         }
     }
 
-    /// Grows the permit by `len` bytes. If the budget is exhausted, closes stalled connections to free theirs.
+    /// Grows the permit by `len` bytes. If the budget is exhausted, closes stalled connections to free their permits.
     fn take_capacity(&self, permit: &mut Permit, len: usize) -> bool {
         let has_capacity = permit.try_grow_capped(len);
         if !has_capacity {
@@ -186,7 +186,8 @@ impl Serving {
             }
             let start = body.len();
             if start > 0 {
-                // The allocator would keep the buffers that doubling leaves behind. Untouched capacity takes no memory.
+                // The rest is reserved at once, because the allocator would keep the buffers that doubling leaves
+                // behind. Untouched capacity takes no memory.
                 body.try_reserve_exact(left)?;
             }
             body.resize(start + step, 0);

@@ -36,8 +36,8 @@ impl Peers {
         peer.silence.saturating_sub(peer.distance())
     }
 
-    /// Renews the lease of an extensible call that is on TCP, whenever that is due. The answer extends its deadline.
-    /// Returns when to call this again, or `None` once the deadline has passed.
+    /// Renews the lease of an extensible call that is on TCP, if a renewal is due. The server's reply extends the
+    /// call's deadline. Returns when to call this again, or `None` once the deadline has passed.
     pub(crate) fn renew(
         &mut self,
         to: SocketAddr,
@@ -62,7 +62,7 @@ impl Peers {
         Some(call.repeat_at.min(call.deadline))
     }
 
-    /// Notes that a call takes a connection of its own now. Returns its deadline.
+    /// Notes that a call now has a connection of its own. Returns the call's deadline.
     pub(crate) fn take_stream(&mut self, to: SocketAddr, id: u64) -> Option<Instant> {
         let call = self.peers.get_mut(&to)?.calls.get_mut(&id)?;
         call.is_on_stream = true;

@@ -1,4 +1,4 @@
-//! What time does to the calls in flight: it makes them late, retransmits them, and ends them.
+//! The timers of the calls in flight: lateness for hedging, retransmissions and timeouts.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::rpc::client::lateness::LATENESS_INTERVAL;
 use crate::seal::channels::Channels;
 use crate::udp::outbox::{Outbox, Pushed};
 
-/// A link is closed if a ping has had no answer for this many times `retransmit_max`, or twice as many round trips.
-/// TCP needs a few of those after each lost packet.
+/// A link is closed if a ping is unanswered for this many times `retransmit_max`, or for twice as many round trips if
+/// that is longer. TCP needs a few round trips to recover each lost packet.
 const LINK_PAUSES_UNHEARD_MAX: u32 = 4;
 
 impl Peers {

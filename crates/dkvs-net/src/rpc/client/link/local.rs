@@ -1,4 +1,4 @@
-//! The task of a [local link](crate::link::local): hands requests to the server's thread, and takes its replies.
+//! The task of a [local link](crate::link::local): hands requests to the server's thread, and receives its replies.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -15,8 +15,8 @@ use crate::socket::Socket;
 use crate::udp::datagrams::Datagrams;
 
 impl<S: Socket> Endpoint<S> {
-    /// Reaches servers of this process without the network, each in place of its address. Calls have the same leases,
-    /// limits and errors as others, and the role of this endpoint's credential.
+    /// Routes the calls to each given address to a server of this process, without the network. Such calls have the
+    /// same leases, limits and errors as others, and the role of this endpoint's credential.
     ///
     /// Only the first call of this method has an effect.
     pub fn link_locally(&self, servers: Vec<(SocketAddr, LocalServer)>) {
@@ -46,7 +46,7 @@ impl Shared {
         }
     }
 
-    /// Ready when the link has ended.
+    /// Passes requests and replies along. Ready when the link has ended.
     fn poll_local(
         &self,
         id: LinkId,

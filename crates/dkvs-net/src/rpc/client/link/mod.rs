@@ -1,4 +1,5 @@
-//! The caller's end of a [link](crate::link): a task that takes requests from the calls in flight, and brings answers.
+//! The caller's end of a [link](crate::link): a task that sends the requests of calls in flight, and delivers their
+//! answers.
 
 mod local;
 mod tcp;
@@ -16,7 +17,7 @@ use super::link_state::LinkId;
 use super::peer::Peer;
 use crate::link::local::{Reply, Said};
 
-/// A request that leaves on a link.
+/// A request that is being sent on a link.
 struct Leaving {
     kind: Kind,
     id: u64,
@@ -30,14 +31,14 @@ struct Leaving {
 struct Gone;
 
 impl Peers {
-    /// The server of a link that is not closed.
+    /// The peer at the other end of a link, or `Gone` if the link is closed.
     fn linked(&mut self, LinkId { to, number }: LinkId) -> Result<(&mut Peer, &mut Woken), Gone> {
         let is_it = |peer: &&mut Peer| peer.link.link.as_ref().is_some_and(|link| link.number == number);
         Ok((self.peers.get_mut(&to).filter(is_it).ok_or(Gone)?, &mut self.woken))
     }
 
-    /// The requests of the next record, if the task can send one and there is a reason to. Wakes the task at the next
-    /// change.
+    /// The requests of the next record, which is empty for a ping. `None` if the task cannot send, or has nothing to
+    /// send. Registers the task to be woken at the next change.
     fn next_record(
         &mut self,
         id: LinkId,
@@ -68,7 +69,7 @@ impl Peers {
         Ok(Some(leaving).filter(|leaving| !leaving.is_empty()))
     }
 
-    /// Handles what has come on a link. `is_whole` says whether that included the end of a record.
+    /// Handles the replies that have arrived on a link. `is_whole` says whether a record was completed.
     fn heard_on_link(&mut self, id: LinkId, replies: Vec<Reply>, is_whole: bool) -> Result<(), Gone> {
         let (peer, woken) = self.linked(id)?;
         let now = Instant::now();

@@ -28,7 +28,7 @@ use crate::udp::datagrams::Datagrams;
 /// The time for the connection, its handshake and the first ping.
 const OPENING_MAX: Duration = Duration::from_secs(3);
 
-/// How often a retired link looks whether its calls have ended.
+/// How often a retired link checks whether its calls have ended.
 const RETIRED_POLL: Duration = Duration::from_millis(2);
 
 struct ClientLinkTask<'a> {
@@ -52,7 +52,7 @@ impl From<Gone> for io::Error {
 impl Shared {
     /// Notes a long call to a server that accepts links, and opens one in the background if it is time.
     pub(in crate::rpc::client) fn want_link(self: &Arc<Self>, to: SocketAddr) {
-        // Links stay for long, so they leave half of the descriptors to other connections.
+        // Links are long-lived, so they leave half of the descriptors to other connections.
         let total = &self.stream_permits.total;
         if total.taken() >= total.limit() / 2 {
             return;
@@ -107,17 +107,18 @@ impl Shared {
         let mut task = timeout(OPENING_MAX, opening).await??;
         let KeyLimits { age_max, bytes_max } = self.config.stream_key_limits;
         timeout(age_max, task.carry(bytes_max)).await.unwrap_or(Ok(()))?;
-        // The next long call opens a link with new keys. A call that outlasts this one takes a connection of its own.
+        // The next long call opens a link with new keys. A call that outlasts this link moves to a connection of its
+        // own.
         timeout(age_max / 3, task.retire()).await.unwrap_or(Ok(()))
     }
 }
 
 impl ClientLinkTask<'_> {
-    /// Carries calls until the link has had so many bytes.
+    /// Carries calls until the link has transferred `bytes_max` bytes.
     async fn carry(&mut self, bytes_max: u64) -> io::Result<()> {
         while self.wire.carried < bytes_max {
             poll_fn(|cx| self.poll_step(cx)).await?;
-            // Callers use their answers while these are in the CPU's cache.
+            // Yielding lets callers use their answers while these are still in the CPU's cache.
             others_first().await;
         }
         Ok(())
@@ -134,7 +135,7 @@ impl ClientLinkTask<'_> {
         Ok(())
     }
 
-    /// Writes all that the kernel takes, and reads once. Ready if bytes have come.
+    /// Writes all that the kernel accepts, and reads once. Ready if bytes have arrived.
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let is_flushed = self.wire.poll_flush(cx)?.is_ready();

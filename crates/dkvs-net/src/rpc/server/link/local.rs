@@ -45,7 +45,8 @@ async fn serve<V: Service>(caller: LocalCaller, serving: Rc<Serving>, service: R
             for LocalRequest { id, until, is_short_only, request, len } in arrived {
                 let expires = serving.clock.expiry(until, now);
                 let request = Arc::unwrap_or_clone(request);
-                // Long values of other callers must not crowd out what would be a datagram on a network.
+                // A request that would fit a datagram is not charged to the budget, so that other callers' long values
+                // cannot crowd it out. Nor is an idempotent one.
                 let len = if request.is_idempotent() || len <= DATAGRAM_LEN_DEFAULT { 0 } else { len };
                 let caller = Caller::Link(OnLink::new(&served.link, is_short_only));
                 serving.take(now, Taken { from, sender, id, expires, request, len }, caller, &service);

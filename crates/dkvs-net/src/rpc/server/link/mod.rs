@@ -14,7 +14,7 @@ use super::responder::Answering;
 use crate::link::local::Reply;
 use crate::seal::channels::Sender;
 
-/// A link for as long as its task runs.
+/// A guard that keeps a link open while its task runs, and closes it on drop.
 struct Served<'a> {
     link: Rc<Inbound>,
     links: &'a Links,
@@ -26,7 +26,7 @@ impl<'a> Served<'a> {
         Self { link: Inbound::new(sender, is_local), links, server }
     }
 
-    /// The replies of the next record. If there are none, the task is woken by the next one.
+    /// The replies for the next record. If there are none, the task is woken when a reply is queued.
     fn take_record(&self, cx: &Context<'_>) -> Vec<Reply> {
         let mut replies = Vec::new();
         self.link.queue.borrow_mut().take_record(|(reply, _permit)| replies.push(reply));

@@ -22,8 +22,8 @@ use crate::seal::channels::Sender;
 use crate::tcp::connections::{Awaited, StreamPermit};
 use crate::tcp::framing::malformed;
 
-/// A ping may wait behind requests: while the link is not read, or while they cross a narrow path. An empty record is
-/// then sent this often in place of its answer.
+/// The interval of heartbeats. A ping may be stuck behind requests, while the link is not read or while they cross a
+/// slow path. The server then sends an empty record this often, in place of the ping's answer.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
 struct ServerLinkTask<'a, V> {
@@ -33,12 +33,12 @@ struct ServerLinkTask<'a, V> {
     from: SocketAddr,
     wire: Wire<DynStream>,
     is_registered: bool,
-    /// Selects the budget that holds up the link.
+    /// The kind of request whose budget decides when the link stops being read.
     kind: Kind,
     /// Whether a ping waits for its answer. Any record will do.
     is_pinged: bool,
     heartbeat: Pin<Box<Sleep>>,
-    /// When the last record was sealed, and the bytes that had come by then.
+    /// When the last record was sealed. `received_len_then` is the number of bytes received by then.
     sealed_at: Instant,
     received_len_then: u64,
 }
@@ -105,7 +105,7 @@ impl<V: Service> ServerLinkTask<'_, V> {
         if has_moved { Poll::Ready(Ok(())) } else { Poll::Pending }
     }
 
-    /// Whether bytes keep coming, and the caller has heard nothing of it.
+    /// Whether bytes keep arriving, and the server has sent the caller nothing for a heartbeat's interval.
     fn owes_sign_of_life(&self) -> bool {
         let unconfirmed_len = self.wire.received_len() - self.received_len_then;
         unconfirmed_len >= PROGRESS_LEN_MIN as u64 && self.sealed_at.elapsed() >= HEARTBEAT
@@ -114,8 +114,8 @@ impl<V: Service> ServerLinkTask<'_, V> {
     fn has_capacity(&self) -> bool {
         let link = &self.served.link;
         let budget = &self.serving.budgets(self.kind).stream_bytes;
-        // Clients' requests wait for those of servers. So a link that has brought one of the latter is not held up by
-        // the budget of the former.
+        // Clients' requests wait for servers' requests. So a link that has carried a server's request is not held up by
+        // the clients' budget for requests.
         let is_tight = budget.taken() > budget.limit() / 2 && link.in_progress.get() > 0;
         link.has_capacity(&self.serving.clients.stream_bytes) && !is_tight
     }
