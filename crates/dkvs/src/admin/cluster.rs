@@ -266,15 +266,15 @@ impl ClientCore {
         let start = Instant::now();
         let snapshot = self.snapshot();
         let deadline = start + self.timeout().max(COMMAND_TIME_MIN);
-        let mut in_vain = Vec::new();
+        let mut failures = Vec::new();
         for server in members(&snapshot) {
             let name = snapshot.name(server);
             let report = match self.ask_member(&snapshot, server, command.clone(), deadline).await {
                 Ok(Answer::Admin(AdminAnswer::Changed { epoch })) => return Ok(epoch),
                 Ok(Answer::Admin(AdminAnswer::Undecided { agreed, voters })) => {
                     let reason = format!("{agreed} of {voters} servers agreed, more than half are needed");
-                    in_vain.push((name, OwnerReport::Failed(reason)));
-                    return Err(Error::Unknown(no_server(in_vain, start)));
+                    failures.push((name, OwnerReport::Failed(reason)));
+                    return Err(Error::Unknown(no_server(failures, start)));
                 }
                 Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => {
                     let reason = in_words(&refusal);
@@ -295,13 +295,13 @@ impl ClientCore {
                 }
                 Err(error) if error.nothing_was_done() => silent(&error),
                 Err(error) => {
-                    in_vain.push((name, silent(&error)));
-                    return Err(Error::Unknown(no_server(in_vain, start)));
+                    failures.push((name, silent(&error)));
+                    return Err(Error::Unknown(no_server(failures, start)));
                 }
             };
-            in_vain.push((name, report));
+            failures.push((name, report));
         }
-        Err(Error::Unavailable(no_server(in_vain, start)))
+        Err(Error::Unavailable(no_server(failures, start)))
     }
 
     async fn ask_member(

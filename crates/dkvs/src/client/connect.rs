@@ -92,10 +92,11 @@ async fn ask_for_ring(servers: &[ServerName], config: &ClientConfig) -> Result<R
     let shares = u32::try_from(servers.len()).unwrap_or(u32::MAX).max(SILENCE_SHARE);
     let silence = config.silence_max.min(config.timeout / shares);
     let ask = |server| ask(server, config, deadline);
-    let report = first_answer(servers.iter().collect(), silence, deadline, ask).await.map_err(|in_vain| {
-        let in_vain = in_vain.into_iter().map(|(server, report)| (server.clone(), report));
-        Error::Unavailable(no_server(in_vain.collect(), start))
-    })?;
+    let report =
+        first_answer(servers.iter().collect(), silence, deadline, ask).await.map_err(|failures| {
+            let failures = failures.into_iter().map(|(server, report)| (server.clone(), report));
+            Error::Unavailable(no_server(failures.collect(), start))
+        })?;
     if servers.len() == 1 || report.ring.view.epoch > 0 || report.ring.view.old.servers.len() > 1 {
         return Ok(report);
     }

@@ -130,17 +130,17 @@ impl ClientCore {
 
     async fn send_run(&self, snapshot: &Snapshot, run: WriteRun) -> Vec<RunOutcome> {
         let start = Instant::now();
-        let step = self.timeout();
-        let limit = start + step.saturating_mul(TIMEOUTS);
-        let silence = Some(self.silence(step));
+        let timeout = self.timeout();
+        let limit = start + timeout.saturating_mul(TIMEOUTS);
+        let silence = Some(self.silence(timeout));
         // The run must not be repeated at a restarted server, which would find the keys written and report them as
         // untouched.
-        let options = CallOptions { silence, passed_on: true, ..CallOptions::until(start + step) };
+        let options = CallOptions { silence, passed_on: true, ..CallOptions::until(start + timeout) };
         let owner = run.owner;
         let count = run.writes.len();
         let has_deletions = run.writes.iter().any(|write| write.value.is_none());
         let request = ClientRequest::WriteRun(run);
-        let extension = Some(Extension { step, limit });
+        let extension = Some(Extension { step: timeout, limit });
         let answered = self.call_extended(snapshot, owner, request, options, true, extension).await;
         let error = match answered.map(|answered| answered.answer) {
             Ok(Answer::Client(ClientAnswer::RunWritten(outcomes))) if outcomes.len() == count => {
@@ -157,7 +157,7 @@ impl ClientCore {
         }
         if has_deletions && matches!(error, CallError::Broken(_)) {
             // Until its lease ends, the run may still delete what is written after the caller has finished.
-            sleep_until(limit.min(Instant::now() + step)).await;
+            sleep_until(limit.min(Instant::now() + timeout)).await;
         }
         vec![RunOutcome::Unknown; count]
     }

@@ -80,14 +80,14 @@ impl<S: Socket> Client<S> {
 
 impl ClientCore {
     fn walk_keys(&self, walk: KeyWalk) -> BoxStream<'static, Result<KeyPage, Error>> {
-        let step = |(client, walk, mut after, mut pace): (Self, Option<KeyWalk>, Bytes, Pace)| async move {
+        let fetch = |(client, walk, mut after, mut pace): (Self, Option<KeyWalk>, Bytes, Pace)| async move {
             let Some(walk) = walk else { return Ok(None) };
             let page = client.retry_page(walk, &mut after, &mut pace).await?;
             let rest = page.next.map(|from| KeyWalk { from, awaits_quorum: true, ..walk });
             Ok(Some((page, (client, rest, after, pace))))
         };
         let pace = Pace::new(walk.records, walk.listing.records_max(), self.timeout());
-        stream::try_unfold((self.clone(), Some(walk), Bytes::new(), pace), step).boxed()
+        stream::try_unfold((self.clone(), Some(walk), Bytes::new(), pace), fetch).boxed()
     }
 
     async fn retry_page(&self, walk: KeyWalk, after: &mut Bytes, pace: &mut Pace) -> Result<KeyPage, Error> {

@@ -67,8 +67,8 @@ pub(crate) trait Rules {
         &mut self,
         progress: &mut Self::Progress,
         question: Question,
-        told: Told<'_, Self>,
-    ) -> Step<Self::Outcome>;
+        key_answer: KeyAnswer<'_, Self>,
+    ) -> ReadAction<Self::Outcome>;
 }
 
 pub(crate) type Copies<C> = SmallVec<[Option<C>; 1]>;
@@ -83,7 +83,7 @@ pub(crate) struct Question {
 }
 
 /// An owner's answer about one key.
-pub(crate) enum Told<'a, R: Rules + ?Sized> {
+pub(crate) enum KeyAnswer<'a, R: Rules + ?Sized> {
     Copy(R::Copy),
     /// The owner cannot provide the copy now.
     Nothing,
@@ -93,7 +93,7 @@ pub(crate) enum Told<'a, R: Rules + ?Sized> {
     Failed(&'a R::Failure),
 }
 
-pub(crate) enum Step<O> {
+pub(crate) enum ReadAction<O> {
     Wait,
     Ask(Question),
     /// Ask in a message without other keys.
@@ -181,11 +181,13 @@ impl DirectRead<'_> {
             let asked = indices.len();
             for (position, index) in indices.into_iter().enumerate() {
                 let Some(progress) = &mut reads[index] else { continue };
-                match rules.count(progress, question, told(&mut copies, position, asked)) {
-                    Step::Wait => {}
-                    Step::Ask(next) => self.pack(&mut packer, index, next, datagram),
-                    Step::AskAlone(next) => packer.add(next, index, 1, Capacity { bytes: 0, ..datagram }),
-                    Step::Done(outcome) => {
+                match rules.count(progress, question, key_answer(&mut copies, position, asked)) {
+                    ReadAction::Wait => {}
+                    ReadAction::Ask(next) => self.pack(&mut packer, index, next, datagram),
+                    ReadAction::AskAlone(next) => {
+                        packer.add(next, index, 1, Capacity { bytes: 0, ..datagram });
+                    }
+                    ReadAction::Done(outcome) => {
                         reads[index] = None;
                         left -= 1;
                         done(index, outcome);
@@ -232,18 +234,18 @@ impl DirectRead<'_> {
     }
 }
 
-fn told<R: Rules>(
+fn key_answer<R: Rules>(
     copies: &mut Result<Copies<R::Copy>, R::Failure>,
     position: usize,
     asked: usize,
-) -> Told<'_, R> {
+) -> KeyAnswer<'_, R> {
     match copies {
-        Ok(copies) if copies.is_empty() => Told::Nothing,
+        Ok(copies) if copies.is_empty() => KeyAnswer::Nothing,
         Ok(copies) => match copies.get_mut(position).map(Option::take) {
-            Some(Some(copy)) => Told::Copy(copy),
-            Some(None) if asked == 1 => Told::Nothing,
-            Some(None) | None => Told::CutOff,
+            Some(Some(copy)) => KeyAnswer::Copy(copy),
+            Some(None) if asked == 1 => KeyAnswer::Nothing,
+            Some(None) | None => KeyAnswer::CutOff,
         },
-        Err(failure) => Told::Failed(failure),
+        Err(failure) => KeyAnswer::Failed(failure),
     }
 }

@@ -23,7 +23,7 @@ use dkvs_proto::message::{Answer, Refusal};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::direct::{Copies, DirectRead, Question, Rules, Step, Told};
+use super::direct::{Copies, DirectRead, KeyAnswer, Question, ReadAction, Rules};
 use super::options::{ReadOptions, ReadOutcome};
 use super::order::{OwnerOrder, Owners, Readers};
 use crate::client::core::{ClientCore, NONSENSE, silent};
@@ -213,22 +213,29 @@ impl Rules for QuorumRules<'_> {
         })
     }
 
-    fn count(&mut self, read: &mut KeyRead, question: Question, told: Told<'_, Self>) -> Step<ReadOutcome> {
-        match told {
-            Told::Copy(copy) => {
-                let step = read.add(self.snapshot, &mut self.names, question, copy);
-                if let Step::Done(ReadOutcome::Agreed(got)) = &step {
+    fn count(
+        &mut self,
+        read: &mut KeyRead,
+        question: Question,
+        key_answer: KeyAnswer<'_, Self>,
+    ) -> ReadAction<ReadOutcome> {
+        match key_answer {
+            KeyAnswer::Copy(copy) => {
+                let action = read.add(self.snapshot, &mut self.names, question, copy);
+                if let ReadAction::Done(ReadOutcome::Agreed(got)) = &action {
                     self.end_fill(read, got);
                 }
-                step
+                action
             }
-            Told::Nothing | Told::CutOff => Step::Done(ReadOutcome::Alone),
-            Told::Failed(OwnerFailure::Unable { report, is_overloaded }) => {
+            KeyAnswer::Nothing | KeyAnswer::CutOff => ReadAction::Done(ReadOutcome::Alone),
+            KeyAnswer::Failed(OwnerFailure::Unable { report, is_overloaded }) => {
                 read.failed.push((question.owner, report.clone()));
                 read.has_overloaded |= *is_overloaded;
                 read.fail_over(self.snapshot, question, self.options)
             }
-            Told::Failed(OwnerFailure::Refused(error)) => Step::Done(ReadOutcome::Failed(error.clone())),
+            KeyAnswer::Failed(OwnerFailure::Refused(error)) => {
+                ReadAction::Done(ReadOutcome::Failed(error.clone()))
+            }
         }
     }
 }
@@ -272,7 +279,7 @@ impl KeyRead {
         names: &mut Names,
         question: Question,
         copy: OwnCopy,
-    ) -> Step<ReadOutcome> {
+    ) -> ReadAction<ReadOutcome> {
         self.differ |= *self.digest.get_or_insert(copy.fingerprint) != copy.fingerprint;
         self.has_dropped |= copy.has_dropped;
         self.answered.push(question.owner);
@@ -280,16 +287,16 @@ impl KeyRead {
             self.whole = Some(copy);
         }
         if self.answered.len() < self.r || self.whole.is_none() {
-            return Step::Wait;
+            return ReadAction::Wait;
         }
         let Some(OwnCopy { values, context, .. }) =
             self.whole.take().filter(|whole| !self.differ && !hides_value(self.has_dropped, whole))
         else {
             // Only a coordinator merges copies and repairs owners.
-            return Step::Done(ReadOutcome::Coordinate);
+            return ReadAction::Done(ReadOutcome::Coordinate);
         };
         let answered = names.of(snapshot, &self.answered);
-        Step::Done(ReadOutcome::Agreed(Got::of(values, context, answered, Vec::new())))
+        ReadAction::Done(ReadOutcome::Agreed(Got::of(values, context, answered, Vec::new())))
     }
 
     /// Sends a failed owner's question to the next owner, if there is one.
@@ -298,25 +305,25 @@ impl KeyRead {
         snapshot: &Snapshot,
         question: Question,
         options: ReadOptions,
-    ) -> Step<ReadOutcome> {
+    ) -> ReadAction<ReadOutcome> {
         if self.twins.take_if(|twins| twins.contains(&question.owner)).is_some() {
             // The other owner of the hedged pair is already working on the same question.
-            return Step::Wait;
+            return ReadAction::Wait;
         }
         let is_over = Instant::now() >= options.deadline;
         if let Some(owner) = self.spare.pop()
             && !is_over
         {
-            return Step::Ask(Question { owner, has_failover: !self.spare.is_empty(), ..question });
+            return ReadAction::Ask(Question { owner, has_failover: !self.spare.is_empty(), ..question });
         }
         // A coordinator would only add to the load of the same owners, except during a membership change, when it may
         // find others.
         if is_over || self.has_overloaded && !snapshot.ring.is_changing() {
             let owners =
                 self.failed.drain(..).map(|(owner, report)| (snapshot.name(owner), report)).collect();
-            return Step::Done(ReadOutcome::Failed(no_read_quorum(self.r, owners, options.start)));
+            return ReadAction::Done(ReadOutcome::Failed(no_read_quorum(self.r, owners, options.start)));
         }
-        Step::Done(ReadOutcome::Coordinate)
+        ReadAction::Done(ReadOutcome::Coordinate)
     }
 }
 

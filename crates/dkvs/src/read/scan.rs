@@ -71,7 +71,7 @@ impl QuorumScan<'_> {
                     self.deadline,
                     question.has_failover,
                 )
-                .map(move |told| (question, told))
+                .map(move |answer| (question, answer))
         };
         let mut progress =
             ScanProgress { pending: Owners::new(), replies: Vec::new(), lacks_values: self.with_values };
@@ -81,8 +81,8 @@ impl QuorumScan<'_> {
             if let Some(questions) = self.choose_questions(&mut progress) {
                 under_way.extend(questions.into_iter().map(&ask));
                 let mut has_failure = false;
-                while let Some((question, told)) = under_way.next().await {
-                    let reply = told?.and_then(&decode);
+                while let Some((question, answer)) = under_way.next().await {
+                    let reply = answer?.and_then(&decode);
                     has_failure |= reply.is_err();
                     progress.record(question, reply);
                     if has_failure && self.replacement == OwnerReplacement::AtOnce {
@@ -104,8 +104,8 @@ impl QuorumScan<'_> {
             }
         }
         // The report must not miss an owner that is about to answer.
-        while let Some((question, told)) = under_way.next().await {
-            progress.record(question, told?.and_then(&decode));
+        while let Some((question, answer)) = under_way.next().await {
+            progress.record(question, answer?.and_then(&decode));
         }
         Err(self.no_quorum(progress, start))
     }

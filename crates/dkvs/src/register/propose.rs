@@ -152,8 +152,8 @@ impl Operation for Submission<'_> {
 
     async fn next_server(&mut self, attempts: &mut Attempts) -> Option<ServerIndex> {
         // An attempt with very little time could only turn "nothing done" into "unknown".
-        let is_at_stake = !attempts.maybe_done && !attempts.reports.is_empty();
-        let reserve = if is_at_stake { self.register.timeout / LAST_SHARE } else { Duration::ZERO };
+        let is_clean_retry = !attempts.maybe_done && !attempts.reports.is_empty();
+        let reserve = if is_clean_retry { self.register.timeout / LAST_SHARE } else { Duration::ZERO };
         while Instant::now() + reserve < attempts.deadline {
             if let Some(owner) = self.route.next.take().or_else(|| self.best_owner()) {
                 return Some(owner);

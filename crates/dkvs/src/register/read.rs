@@ -33,7 +33,7 @@ use crate::client::core::ClientCore;
 use crate::error::{Error, QuorumKind};
 use crate::read::cache::entry::{CACHED_LEN_MAX, CacheKey, Cached, Fill};
 use crate::read::coalesce::Batch;
-use crate::read::direct::{Copies, DirectRead, Question, Rules, Step, Told};
+use crate::read::direct::{Copies, DirectRead, KeyAnswer, Question, ReadAction, Rules};
 use crate::read::order::Owners;
 use crate::routing::snapshot::Snapshot;
 
@@ -251,13 +251,13 @@ impl<'a> Rules for RegisterRules<'a> {
         &mut self,
         reading: &mut RegisterRead<'a>,
         question: Question,
-        told: Told<'_, Self>,
-    ) -> Step<Direct> {
-        let held = match told {
-            Told::Copy(held) => held,
-            Told::Nothing => return Step::Done(Err(None)),
-            Told::CutOff => return Step::AskAlone(question),
-            Told::Failed(hint) => return Step::Done(Err(*hint)),
+        key_answer: KeyAnswer<'_, Self>,
+    ) -> ReadAction<Direct> {
+        let held = match key_answer {
+            KeyAnswer::Copy(held) => held,
+            KeyAnswer::Nothing => return ReadAction::Done(Err(None)),
+            KeyAnswer::CutOff => return ReadAction::AskAlone(question),
+            KeyAnswer::Failed(hint) => return ReadAction::Done(Err(*hint)),
         };
         reading.tally.add(question.owner, held.ballot);
         if question.with_values {
@@ -265,7 +265,7 @@ impl<'a> Rules for RegisterRules<'a> {
         }
         reading.unanswered = reading.unanswered.saturating_sub(1);
         if reading.unanswered > 0 || reading.held.is_none() {
-            return Step::Wait;
+            return ReadAction::Wait;
         }
         let is_decided =
             |(held, _): &(Held, ProposerHint)| reading.tally.has_decided(reading.group, held.ballot);
@@ -273,7 +273,7 @@ impl<'a> Rules for RegisterRules<'a> {
         if let (Some((held, _)), Some(fill)) = (&decided, reading.fill.take()) {
             self.end_fill(*fill, &reading.asked, held);
         }
-        Step::Done(decided.ok_or(None))
+        ReadAction::Done(decided.ok_or(None))
     }
 }
 

@@ -68,8 +68,8 @@ impl Distances {
         let distance = |server| measured.get(&server).map_or(0, |it| micros(it.round_trip));
         let mut ranked: SmallVec<[_; 8]> = servers.iter().map(|&server| (distance(server), server)).collect();
         let nearest = ranked.iter().map(|&(distance, _)| distance).min().unwrap_or_default();
-        let step = micros(NEAR) + nearest / 2;
-        ranked.sort_by_key(|(distance, _)| ((distance - nearest) / step).checked_ilog2());
+        let band_width = micros(NEAR) + nearest / 2;
+        ranked.sort_by_key(|(distance, _)| ((distance - nearest) / band_width).checked_ilog2());
         for (slot, (_, server)) in servers.iter_mut().zip(ranked) {
             *slot = server;
         }

@@ -42,7 +42,7 @@ pub(crate) enum Attempt<A> {
 pub(crate) struct Attempts {
     start: Instant,
     /// When the present attempt began, or the search for its server.
-    step_began: Instant,
+    phase_began: Instant,
     pub(crate) deadline: Instant,
     /// Set if the operation [waits for progress](crate::routing::progress).
     pub(crate) extension: Option<Extension>,
@@ -62,13 +62,13 @@ impl ClientCore {
     ) -> Result<O::Output, Error> {
         loop {
             let next = operation.next_server(attempts).await;
-            if attempts.allow_for_slow_step() && next.is_none() {
+            if attempts.allow_for_slow_phase() && next.is_none() {
                 continue;
             }
             let Some(server) = next else { return Err(attempts.error()) };
             let attempt = operation.attempt(server, attempts).await;
             if matches!(attempt, Attempt::InVain | Attempt::Outdated(..)) {
-                attempts.allow_for_slow_step();
+                attempts.allow_for_slow_phase();
             }
             match attempt {
                 Attempt::Done(output) => return Ok(output),
@@ -89,7 +89,7 @@ impl Attempts {
     pub(crate) fn new(start: Instant, deadline: Instant) -> Self {
         Self {
             start,
-            step_began: start,
+            phase_began: start,
             deadline,
             extension: None,
             maybe_done: false,
@@ -102,8 +102,8 @@ impl Attempts {
     /// least most of a timeout from now.
     pub(crate) fn set_extension(&mut self, extension: Option<Extension>) {
         self.extension = extension;
-        self.step_began = Instant::now();
-        self.deadline = with_most_left(self.deadline, extension, self.step_began);
+        self.phase_began = Instant::now();
+        self.deadline = with_most_left(self.deadline, extension, self.phase_began);
     }
 
     /// Restarts the timeout, if the operation waits for progress and no server has missed its quorum. Returns whether
@@ -124,10 +124,10 @@ impl Attempts {
     /// Ends a phase: an attempt, or the search for its server. A phase lasts for most of a timeout only if the server
     /// showed signs of life or this process was paused, and the next phase must not be charged for that. Returns
     /// whether the timeout was restarted.
-    fn allow_for_slow_step(&mut self) -> bool {
+    fn allow_for_slow_phase(&mut self) -> bool {
         let Some(extension) = self.extension else { return false };
         let now = Instant::now();
-        let took = now - std::mem::replace(&mut self.step_began, now);
+        let took = now - std::mem::replace(&mut self.phase_began, now);
         took > most_of(extension.step) && self.extend()
     }
 

@@ -361,7 +361,7 @@ pub(crate) async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerR
     };
     let mut unasked = servers.into_iter();
     let mut asked = FuturesUnordered::new();
-    let mut in_vain = Vec::new();
+    let mut failures = Vec::new();
     loop {
         asked.extend(unasked.next().map(ask_in_time));
         let answered = match timeout(silence, asked.next()).await {
@@ -371,8 +371,8 @@ pub(crate) async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerR
         };
         match answered {
             Some((_, Ok(answer))) => return Ok(answer),
-            Some((server, Err(report))) => in_vain.push((server, report)),
-            None => return Err(in_vain),
+            Some((server, Err(report))) => failures.push((server, report)),
+            None => return Err(failures),
         }
     }
 }
