@@ -15,7 +15,7 @@ use crate::stored_string::StringDraft;
 use crate::tree::Pager;
 use crate::words::{integer, is, number};
 
-/// The results of so many accesses fit a short reply.
+/// The most accesses whose results fit a short reply.
 const SHORT_MAX: usize = 3;
 
 /// The subcommands of a `BITFIELD`.
@@ -24,7 +24,7 @@ pub(crate) struct Accesses(#[serde(with = "wire::list")] pub(crate) Vec<Access>)
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Access {
-    /// In bits, as is the width.
+    /// The offset in bits. The width is in bits too.
     offset: u32,
     width: u8,
     is_signed: bool,
@@ -100,7 +100,7 @@ impl Access {
         }
     }
 
-    /// A result for each access. `None` stands for an overflow that failed.
+    /// Runs the accesses, and returns a result for each. `None` means an overflow with `OVERFLOW FAIL`.
     pub(crate) fn run_all(
         accesses: &[Self],
         slot: &mut Slot,
@@ -136,7 +136,7 @@ impl Access {
     }
 
     fn run(self, string: &mut StringDraft<'_>) -> Result<Option<i128>, CommandError> {
-        // The bytes around the field, as one number. They are at most nine.
+        // The at most nine bytes around the field are read as one number.
         let bytes = self.bytes();
         let around = bytes.clone().fold(0, |around, offset| around << 8 | i128::from(string.byte(offset)));
         let shift = 8 * bytes.end - self.bits().end;
@@ -164,7 +164,7 @@ impl Access {
         self.bits().start / 8..self.bits().end.div_ceil(8)
     }
 
-    /// The width from the network may be any.
+    /// The field's range of bits. The width is clamped, because a decoded command may have any.
     fn bits(self) -> Range<usize> {
         let start = self.offset as usize;
         start..start.saturating_add(self.width.clamp(1, 64).into())
@@ -181,7 +181,7 @@ impl Access {
     }
 }
 
-/// An offset that counts in `unit` bits. Redis allows those within 512 MiB.
+/// Parses an offset in multiples of `unit` bits. Redis allows offsets within 512 MiB.
 fn bit_offset(text: &[u8], unit: u8) -> Result<u32, ParseError> {
     let offset = integer(text).and_then(|count| u32::try_from(count).ok()?.checked_mul(unit.into()));
     offset.ok_or(ParseError::Other("bit offset is not an integer or out of range"))

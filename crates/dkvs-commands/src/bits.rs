@@ -20,7 +20,7 @@ use crate::work::WorkBudget;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BitCommand(Operation);
 
-/// Redis reports a wrong span only if there is a string.
+/// A parsed bit command. A span keeps its error until the run, because Redis reports it only if there is a string.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Operation {
     /// `GETBIT` and `SETBIT`.
@@ -41,7 +41,7 @@ struct Span {
 }
 
 impl BitCommand {
-    /// Merges a HyperLogLog into that of the key. Replies `OK`.
+    /// The command that merges a HyperLogLog into the key's. It replies `OK`.
     #[doc(hidden)]
     #[must_use]
     pub fn merge(union: &HyperLogLog) -> Self {
@@ -122,7 +122,7 @@ impl Span {
         match words {
             [] => Ok(Self::default()),
             [first, last, unit @ ..] if unit.len() <= 1 => match (number(first)?, number(last)?) {
-                // This is empty, although both offsets may lie before the string and so become 0.
+                // This range is empty, although both offsets may lie before the string and so become 0.
                 (first @ ..0, last) if first > last => {
                     Ok(Self { first: 1, last: Some(0), is_in_bits: false })
                 }
@@ -162,7 +162,7 @@ fn is_in_bits(unit: Option<&Bytes>) -> Result<bool, CommandError> {
     }
 }
 
-/// Without an end, the string counts as followed by zeros.
+/// `BITPOS`. If the span has no end, the string is treated as followed by zeros.
 fn find(
     string: &StoredString<'_>,
     bit: bool,
@@ -184,8 +184,8 @@ fn find(
     })
 }
 
-/// Gives `visit` the offset of each byte's first bit, and ones for those of `bits` that equal `bit`. It ends when
-/// `visit` returns `false`.
+/// Calls `visit` for each byte with the offset of its first bit, and a mask of its bits that lie in `bits` and equal
+/// `bit`. Stops when `visit` returns `false`.
 fn pass_masked(
     string: &StoredString<'_>,
     bits: Range<usize>,

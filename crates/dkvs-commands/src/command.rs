@@ -33,8 +33,8 @@ type Parser = fn(&str, &[Bytes]) -> Result<Command, ParseError>;
 /// A command for one register. It does not know the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Replies with the [whole](Reply::Whole) value, and makes one with pages flat for that. A plain get or watch
-    /// of a register sends it, and so do Redis commands that combine the values of several registers.
+    /// Replies with the [whole](Reply::Whole) value, flattened if it has pages. A plain get or watch of a register
+    /// sends it, and so do Redis commands that combine the values of several registers.
     Fetch,
     /// Replaces a value of any kind, or deletes it. Replies 1 if there was a value, and otherwise 0.
     Store {
@@ -48,16 +48,16 @@ pub enum Command {
     Add {
         /// What to add.
         by: i64,
-        /// Applies if the value has no expiry yet.
+        /// The TTL to set if the value has no expiry yet.
         ttl_ms: Option<u64>,
     },
     /// A Redis command for values of any kind.
     Key(KeyCommand),
     /// A Redis command for strings.
     String(StringCommand),
-    /// Like [`Fetch`](Self::Fetch) for a value of at most this many bytes. Of a longer one it replies with the length.
-    /// Clients send it with 0 to learn only the version, or whether there is a value. The Redis front end also sends it
-    /// to learn whether a value is long before it reads that.
+    /// Like [`Fetch`](Self::Fetch) for a value of at most this many bytes. For a longer value it replies with the
+    /// length. Clients send it with 0 to learn only the version, or whether there is a value. The Redis front end also
+    /// sends it to learn whether a value is long before reading it.
     FetchShort(u32),
     /// Stores a value of any kind, unless there is one. Replies 1 if it did, and otherwise 0.
     Create(#[serde(with = "optional_value")] Option<Value>),
@@ -77,7 +77,7 @@ pub enum Command {
     Replay {
         /// The encoded commands.
         changes: Items,
-        /// The time that they have seen.
+        /// The time that the commands saw when the client ran them.
         now: WallMs,
     },
     /// A *page commit*: stores the new pages that a client's transaction has made for a large collection or a bundle.
@@ -98,7 +98,7 @@ impl Command {
     /// Reads a Redis command from its name, in any case, and the arguments after the key.
     ///
     /// # Errors
-    /// Those that Redis gives before it looks at the key.
+    /// The errors that Redis reports before it looks at the key.
     pub fn parse(name: &[u8], arguments: &[Bytes]) -> Result<Self, ParseError> {
         let mut lower = [0; NAME_LEN_MAX];
         let lower = lower.get_mut(..name.len()).ok_or(ParseError::Unknown)?;
@@ -132,7 +132,7 @@ impl Command {
         Ok(command)
     }
 
-    /// Decides what a random command, such as `SPOP`, draws. The seed is 0 until then.
+    /// Sets the seed of a random command, such as `SPOP`. The default seed is 0.
     #[must_use]
     pub fn seeded(mut self, seed: u64) -> Self {
         if let Self::Collection(command) = &mut self {
@@ -211,7 +211,7 @@ impl Command {
         }
     }
 
-    /// Whether no register can hold that value, so that there is no use in sending the command.
+    /// Whether the carried value is too long for any register, so that sending the command is useless.
     #[must_use]
     pub fn is_too_long(&self) -> bool {
         if let Self::Collection(command) = self {
@@ -220,7 +220,7 @@ impl Command {
         self.carried_len() > if self.carries_string() { STRING_LEN_MAX } else { VALUE_LEN_MAX }
     }
 
-    /// Whether it carries a string that no message takes. That needs a long step or an upload.
+    /// Whether the command carries a string that is too long for a message, and so needs a long step or an upload.
     #[doc(hidden)]
     #[must_use]
     pub fn carries_long_string(&self) -> bool {
@@ -237,9 +237,10 @@ impl Command {
         matches!(self, Self::String(_)) || self.stored_value().is_some_and(|value| value.kind == Kind::STRING)
     }
 
-    /// Fails if it carries too much. Pages allow long strings, and long commits of transactions.
+    /// Fails if the command carries too many bytes. With a pager, strings and the commits of transactions may be
+    /// longer.
     fn check_carried(&self, pager: Option<&Pager<'_>>) -> Result<(), CommandError> {
-        // The limit of its proposal applies to a page commit, and a collection checks its elements.
+        // A page commit is limited by its proposal, and a collection checks its own elements.
         if matches!(self, Self::Graft(_) | Self::Collection(_)) {
             return Ok(());
         }
@@ -298,7 +299,7 @@ impl Command {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         if let Self::Graft(_) = self {
-            // Growing by steps would take twice the memory of its pages.
+            // The buffer is sized in advance, because growing it would take twice the memory of the pages.
             let mut bytes = Vec::with_capacity(codec::encoded_len(self));
             codec::encode(self, &mut bytes);
             return bytes.into();
@@ -313,7 +314,7 @@ impl Command {
     }
 }
 
-/// The commands have run without an error in a client, so one that fails here fails them all.
+/// Replays a transaction's commands. They ran without an error in the client, so an error here fails them all.
 fn replay(
     slot: &mut Slot,
     changes: &Items,

@@ -49,13 +49,14 @@ pub fn double_text(number: f64) -> String {
     }
 }
 
-/// Reads a score or a weight. A number that rounds to zero or infinity is none.
+/// Parses a score or a weight. `None` also for a number that rounds to zero or infinity.
 pub(crate) fn exact(text: &[u8]) -> Option<f64> {
     let (number, is_in_range) = parse(text)?;
     if is_in_range { Some(number) } else { None }
 }
 
-/// Reads as C's `strtod`: a NUL ends the text, spaces may lead, and nothing is 0. Also tells if the number is in range.
+/// Parses like C's `strtod`: a NUL ends the text, spaces may lead, and an empty text is 0. Also returns whether the
+/// number is in range.
 pub(crate) fn lenient(text: &[u8]) -> Option<(f64, bool)> {
     match text.split(|byte| *byte == 0).next().unwrap_or_default() {
         [] => Some((0.0, true)),

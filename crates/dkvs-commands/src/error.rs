@@ -7,13 +7,14 @@ use serde::{Deserialize, Serialize};
 /// The limit for a reply that a server makes.
 pub(crate) const SHORT_REPLY_LEN_MAX: usize = 2 * VALUE_LEN_MAX;
 
-/// The limit for a reply that a client makes of the pages of a large collection.
+/// The limit for a reply that a client builds from the pages of a large collection.
 pub(crate) const LONG_REPLY_LEN_MAX: usize = 64 << 20;
 
-/// Most bytes that a command of a long step holds in one piece: its arguments, its sources, its result or its reply.
+/// The most bytes that a command of a long step holds in memory at once: its arguments, its sources, its result or its
+/// reply.
 pub(crate) const LONG_STEP_LEN_MAX: usize = 256 << 20;
 
-/// The end of each refusal for several keys.
+/// The advice that ends each refusal of a step with several keys.
 pub const SEVERAL_KEYS_CURE: &str = "for several keys in one step, use database 16 (any of 16 to 31), or start all \
                                      servers with --redis-db0 bundle";
 
@@ -24,19 +25,19 @@ pub enum CommandError {
     /// The value is of another kind.
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
     WrongType,
-    /// The value or an argument is no 64-bit integer.
+    /// The value or an argument is not a 64-bit integer.
     #[error("ERR value is not an integer or out of range")]
     NotInteger,
-    /// The sum is no 64-bit integer.
+    /// The sum overflows a 64-bit integer.
     #[error("ERR increment or decrement would overflow")]
     Overflow,
     /// The value would be longer than [`STRING_LEN_MAX`](dkvs_core::register::STRING_LEN_MAX).
     #[error("ERR string exceeds maximum allowed size (proto-max-bulk-len)")]
     TooLong,
-    /// The value or an argument is no floating-point number.
+    /// The value or an argument is not a floating-point number.
     #[error("ERR value is not a valid float")]
     NotFloat,
-    /// The sum is no finite number.
+    /// The sum is not finite.
     #[error("ERR increment would produce NaN or Infinity")]
     NotFinite,
     /// The expiry is out of range.
@@ -46,13 +47,13 @@ pub enum CommandError {
     /// [`VALUE_LEN_MAX`](dkvs_core::register::VALUE_LEN_MAX).
     #[error("ERR collection exceeds maximum allowed size (1 MiB)")]
     CollectionTooLong,
-    /// The value's bytes are no collection of its kind.
+    /// The value's bytes are not a valid collection of its kind.
     #[error("ERR the value is not a well-formed collection")]
     Malformed,
     /// The reply would be more than twice as long as a value may be.
     #[error("ERR reply exceeds maximum allowed size (2 MiB)")]
     ReplyTooLong,
-    /// The command would keep its thread from others for too long.
+    /// The command would block its thread for too long.
     #[error(
         "ERR the command takes too much work (about 8 million steps for a pattern, 32 MiB of sets outside a bundle, or \
          about 43,000 operations of BITFIELD): use a simpler pattern, or fewer arguments"
@@ -61,10 +62,10 @@ pub enum CommandError {
     /// [`ParseError::Syntax`], where Redis looks at the key first.
     #[error("ERR syntax error")]
     Syntax,
-    /// The value of a field is no 64-bit integer.
+    /// The value of a field is not a 64-bit integer.
     #[error("ERR hash value is not an integer")]
     FieldNotInteger,
-    /// The value of a field is no floating-point number.
+    /// The value of a field is not a floating-point number.
     #[error("ERR hash value is not a float")]
     FieldNotFloat,
     /// `LSET` has found no list.
@@ -76,13 +77,13 @@ pub enum CommandError {
     /// A score would be the sum of both infinities.
     #[error("ERR resulting score is not a number (NaN)")]
     ScoreNotNumber,
-    /// One of the `WEIGHTS` is no floating-point number.
+    /// One of the `WEIGHTS` is not a floating-point number.
     #[error("ERR weight value is not a float")]
     WeightNotFloat,
-    /// The `LIMIT` of an intersection is negative, or no integer.
+    /// The `LIMIT` of an intersection is negative, or not an integer.
     #[error("ERR LIMIT can't be negative")]
     NegativeLimit,
-    /// `SORT` without `ALPHA` has found an element that is no number.
+    /// `SORT` without `ALPHA` has found an element that is not a number.
     #[error("ERR One or more scores can't be converted into double")]
     NotSortable,
     /// The collection would be longer than [`COLLECTION_LEN_MAX`](dkvs_core::register::COLLECTION_LEN_MAX).
@@ -126,7 +127,7 @@ pub enum CommandError {
          keys, or a register"
     )]
     MergingFull,
-    /// The command was sent to a key that merges.
+    /// The command needs consensus, but was sent to a key that merges.
     #[error("ERR the command needs agreement, which a key that merges does not have: use a register")]
     NeedsAgreement,
     /// A bundle has no space for the change.
@@ -145,7 +146,7 @@ pub enum CommandError {
     /// The string does not begin like a HyperLogLog.
     #[error("WRONGTYPE Key is not a valid HyperLogLog string value.")]
     NotHyperLogLog,
-    /// It does, but its cells make no sense.
+    /// The string begins like a HyperLogLog, but its cells are corrupt.
     #[error("INVALIDOBJ Corrupted HLL object detected")]
     DamagedHyperLogLog,
 }
@@ -154,7 +155,7 @@ pub enum CommandError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// Some server does not know streams.
+    /// Some server does not support streams.
     #[error("ERR streams need all servers to speak protocol 15: upgrade the others")]
     NotUpgraded,
     /// The id of a new entry is not above the last one.
@@ -163,10 +164,10 @@ pub enum StreamError {
     /// No id is above the last one.
     #[error("ERR The stream has exhausted the last possible ID, unable to add more items")]
     IdsExhausted,
-    /// `XSETID` would go back behind a deleted entry.
+    /// `XSETID` would set an id below that of a deleted entry.
     #[error("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id")]
     BelowDeleted,
-    /// `XSETID` would go back behind the last entry.
+    /// `XSETID` would set an id below that of the last entry.
     #[error("ERR The ID specified in XSETID is smaller than the target stream top item")]
     BelowLastEntry,
     /// `XSETID` would count fewer entries than there are.
@@ -194,7 +195,7 @@ pub enum StreamError {
     Full,
 }
 
-/// Why words are no command, whatever the key holds.
+/// Why a request is not a valid command, whatever the key holds.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ParseError {
     /// No command on one key has this name.
@@ -218,7 +219,7 @@ pub enum ParseError {
     /// `SETRANGE` has a negative offset.
     #[error("ERR offset is out of range")]
     Offset,
-    /// The named command would change a key by what another one holds.
+    /// The named command would change one key based on another.
     #[error("ERR {0} takes one key here, in all its places: {SEVERAL_KEYS_CURE}")]
     SeveralKeys(String),
     /// The named command has a `numkeys` below 1.
@@ -230,7 +231,7 @@ pub enum ParseError {
     /// An argument has a fault that a value can have too.
     #[error(transparent)]
     Argument(#[from] CommandError),
-    /// The named command has no such subcommand, or that takes other arguments.
+    /// The named command has no such subcommand, or the subcommand takes other arguments.
     #[error("ERR unknown subcommand or wrong number of arguments for '{1}'. Try {0} HELP.")]
     Subcommand(&'static str, String),
     /// `XCLAIM` has no such option.
@@ -254,8 +255,8 @@ pub enum TimedCommand {
 }
 
 impl CommandError {
-    /// Why DKVS fails where Redis would go on. `None` for an error that is no such refusal. A limit undoes its whole
-    /// script or transaction.
+    /// The reason if this is a refusal, where DKVS fails and Redis would succeed, and otherwise `None`. A limit rolls
+    /// back its whole script or transaction.
     #[doc(hidden)]
     #[must_use]
     pub fn refusal(self) -> Option<RefusalReason> {
@@ -296,7 +297,7 @@ impl CommandError {
         }
     }
 
-    /// The error for a reply that passes this limit.
+    /// The error for a reply that exceeds this limit.
     pub(crate) fn reply_beyond(len_max: usize) -> Self {
         if len_max <= SHORT_REPLY_LEN_MAX { Self::ReplyTooLong } else { Self::LongReplyTooLong }
     }

@@ -1,14 +1,15 @@
-//! The events of keyspace notifications, and the flags that choose among them. Both have the names of Redis.
+//! The events of keyspace notifications, and the flags that select them. Both use Redis's names.
 
 use std::fmt::{self, Write};
 
 use dkvs_core::register::Value;
 use dkvs_proto::page::Descriptor;
 
-/// The letters of `notify-keyspace-events`, in the order of their bits. Disks hold those, so it never changes.
+/// The letters of `notify-keyspace-events`, in the order of their bits. The bits are stored on disk, so this order
+/// never changes.
 const LETTERS: &str = "g$lshzxetdnKE";
 
-/// The letter `A` stands for those before `n`.
+/// The classes that the letter `A` abbreviates: all before `n`.
 const ALL_CLASSES: &str = "g$lshzxetd";
 
 /// Set if the client that has set the flags knows the bundle as database 0.
@@ -80,7 +81,8 @@ impl EventFlags {
         if self.0 & DB0_BIT == 0 { bundle } else { 0 }
     }
 
-    /// The flags that hold for the channels of this name of the bundle. It has two names if it is database 0 too.
+    /// The flags as seen through database `db`. A bundle that is also database 0 has two numbers, and its flags apply
+    /// only under the number through which they were set.
     #[must_use]
     pub fn under_name(self, db: u8) -> Self {
         if (db == 0) == (self.0 & DB0_BIT != 0) { self } else { Self(0) }

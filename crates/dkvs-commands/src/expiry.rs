@@ -11,11 +11,11 @@ use crate::words::{is, number};
 /// What a command does to the expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Lifetime {
-    /// Leaves it.
+    /// Keeps the expiry.
     Keep,
-    /// Removes it.
+    /// Removes the expiry.
     Forever,
-    /// Sets it.
+    /// Sets the expiry.
     Until(Time),
 }
 
@@ -29,7 +29,7 @@ pub struct Time {
     command: TimedCommand,
 }
 
-/// The meaning of a number that tells a time.
+/// The unit and origin of a time argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Unit {
     /// Seconds from now.
@@ -52,22 +52,22 @@ pub struct Conditions {
 }
 
 impl Time {
-    /// Reads the argument of `EXPIRE` and its kin, which may be negative.
+    /// Parses the time argument of `EXPIRE` and its variants, which may be negative.
     pub(crate) fn parse(unit: Unit, text: &[u8], command: TimedCommand) -> Result<Self, CommandError> {
         let time = Self { unit, number: number(text)?, command };
         time.at(0).map(|_| time)
     }
 
-    /// Reads the expiry of `SET` and its kin. The number must be positive, but the time may be in the past.
+    /// Parses the expiry of `SET` and its variants. The number must be positive, but the time may be in the past.
     pub(crate) fn positive(unit: Unit, text: &[u8], command: TimedCommand) -> Result<Self, CommandError> {
         let time = Self::parse(unit, text, command)?;
         if time.number > 0 { Ok(time) } else { Err(CommandError::ExpireTime(command)) }
     }
 
-    /// The time in milliseconds since 1970, if it is `now`.
+    /// The time in milliseconds since 1970, given the current time `now`.
     ///
     /// # Errors
-    /// If that is no 64-bit integer.
+    /// If the result overflows a 64-bit integer.
     pub fn at(self, now: i64) -> Result<i64, CommandError> {
         let time = match self.unit {
             Unit::Seconds => self.number.checked_mul(1_000).and_then(|ms| ms.checked_add(now)),
@@ -91,7 +91,7 @@ impl Unit {
         units.into_iter().find(|(name, _)| is(option, name)).map(|(_, unit)| unit)
     }
 
-    /// The expiry `end` in this unit, if it is `now`. Seconds are rounded to the nearest.
+    /// Converts the expiry `end` to this unit, given the current time `now`. Seconds are rounded to the nearest.
     pub(crate) fn tell(self, end: i64, now: i64) -> i64 {
         let left = end.saturating_sub(now).max(0);
         match self {

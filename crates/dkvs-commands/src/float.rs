@@ -10,7 +10,7 @@ use rustc_apfloat::{Float, Round, Status};
 
 use crate::error::CommandError;
 
-/// Redis reads no longer number.
+/// The longest text that Redis parses as a number.
 pub(crate) const TEXT_LEN_MAX: usize = 5 * 1024 - 1;
 
 /// Beyond this exponent every number of [`TEXT_LEN_MAX`] digits overflows or underflows.
@@ -27,12 +27,12 @@ pub(crate) fn add(left: &[u8], right: &[u8]) -> Result<String, CommandError> {
     if sum.is_finite() { Ok(print(sum)) } else { Err(CommandError::NotFinite) }
 }
 
-/// Whether a number is finite. `None` if the text is no number.
+/// Whether a number is finite. `None` if the text is not a number.
 pub(crate) fn is_finite(text: &[u8]) -> Option<bool> {
     parse(text).map(Float::is_finite)
 }
 
-/// Reads a decimal or hexadecimal number, or an infinity. A number that rounds to zero or infinity is none.
+/// Parses a decimal or hexadecimal number, or an infinity. `None` also for a number that rounds to zero or infinity.
 fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
     let text = std::str::from_utf8(text).ok().filter(|text| text.len() <= TEXT_LEN_MAX)?.to_ascii_lowercase();
     let (is_negative, text) = split_sign(&text);
@@ -64,7 +64,7 @@ pub(crate) fn canonical(text: &str) -> Option<String> {
     Some(format!("{prefix}{digits}{mark}{}", if is_negative { -exponent } else { exponent }))
 }
 
-/// A finite number with 17 decimals, less the zeros at its end.
+/// Prints a finite number with 17 decimals, and strips trailing zeros.
 fn print(number: X87DoubleExtended) -> String {
     // The number is `significand * 2^exponent`.
     let bits = number.to_bits();

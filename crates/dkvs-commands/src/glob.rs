@@ -11,7 +11,8 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
     matches_within(pattern, text, &mut { usize::MAX }) == Some(true)
 }
 
-/// Like [`matches()`], but takes a step for each byte of the pattern that it reads. `None` when none are left.
+/// Like [`matches()`], but spends one unit of `work_left` for each byte of the pattern that it reads. `None` when that
+/// runs out.
 pub fn matches_within(pattern: &[u8], text: &[u8], steps: &mut usize) -> Option<bool> {
     let mut rest = pattern;
     let mut tail = text;

@@ -1,7 +1,7 @@
 //! The digits of a float by Grisu2 (Loitsch, "Printing Floating-Point Numbers Quickly and Accurately with Integers").
 //!
-//! Redis 7.2 prints with it. Its digits always read back as the same number, but are not always the shortest or the
-//! closest. So Rust's own would sometimes differ.
+//! Redis 7.2 prints floats with this algorithm. Its digits always read back as the same number, but are not always the
+//! shortest or the closest. So Rust's own formatting would sometimes differ.
 
 use std::sync::LazyLock;
 
@@ -54,7 +54,8 @@ pub(crate) fn digits(number: f64) -> (String, i32) {
     (digits.to_string(), scale - decimal)
 }
 
-/// A power that leaves 32 to 60 bits after the point. Where two do, the start of the search picks Redis's.
+/// A power of ten that leaves 32 to 60 bits after the point. If two qualify, the starting point of the search selects
+/// the same as Redis.
 fn power_for(exponent: i32) -> (Wide, i32) {
     let estimate = -(exponent + POWERS_LEN) * 30_103 / 100_000;
     let mut index = usize::try_from((estimate - POWER_FIRST) / POWER_STEP).unwrap_or(0);

@@ -1,7 +1,7 @@
 //! HyperLogLogs (Flajolet et al. 2007), which estimate how many different elements they were given.
 //!
-//! An element's hash chooses one of 16,384 *cells*, which keeps the highest *rank* so far: the place of the first one
-//! among the other bits of the hash. The value is a string in the format of Redis, so both can read each other's:
+//! An element's hash chooses one of 16,384 *cells*, which keeps the highest *rank* so far: the position of the first 1
+//! bit among the other bits of the hash. The value is a string in Redis's format, so each system can read the other's:
 //!
 //! ```text
 //!   "HYLL" | u8 encoding | 3 zeros | u64 count, little-endian, invalid if its top bit is set | cells
@@ -9,7 +9,8 @@
 //!   dense, 0    six bits for each cell, the lowest bits first
 //!   sparse, 1   runs:  00LLLLLL  L + 1 zeros     01LLLLLL LLLLLLLL  likewise     1RRRRRLL  L + 1 cells of rank R + 1
 //! ```
-//! Redis stores the count when it is asked for it. Here that stays a read, so only an imported value has a valid count.
+//! Redis stores the count when `PFCOUNT` computes it. Here `PFCOUNT` stays a read, so only an imported value has a
+//! valid count.
 
 use std::collections::BTreeMap;
 use std::f64::consts::LN_2;
@@ -46,7 +47,7 @@ const SPARSE_RANK_MAX: u8 = 32;
 const RANK_RUN_MAX: usize = 4;
 const SHORT_ZEROS_MAX: usize = 64;
 
-/// No sparse value is longer: this one has a run of two bytes for each cell.
+/// The length of the longest sparse value, which has a run of two bytes for each cell.
 const ENCODED_LEN_MAX: usize = HEADER_LEN + 2 * CELLS;
 
 /// A decoded HyperLogLog. The default is an empty one.
@@ -62,7 +63,7 @@ pub(crate) struct Raise {
     /// For each cell, its index as a big-endian u16, and its rank.
     #[serde(with = "wire::bytes")]
     cells: Bytes,
-    /// A merge counts as a write even if it raises nothing.
+    /// Whether this is a `PFMERGE`, which is a write even if it raises no cell.
     is_merge: bool,
     /// Whether the result is dense in any case, because a source is.
     is_dense: bool,
@@ -78,7 +79,7 @@ impl HyperLogLog {
     /// `PFCOUNT` of one value.
     ///
     /// # Errors
-    /// If it is no HyperLogLog, or a damaged one.
+    /// If the value is not a HyperLogLog, or is corrupt.
     pub fn count_of(value: &[u8]) -> Result<i64, CommandError> {
         let (header, _) = split(value)?;
         let stored = header.last_chunk().map_or(-1, |count| i64::from_le_bytes(*count));
@@ -93,7 +94,7 @@ impl HyperLogLog {
     /// Adds all elements of a value.
     ///
     /// # Errors
-    /// If it is no HyperLogLog, or a damaged one.
+    /// If the value is not a HyperLogLog, or is corrupt.
     pub fn merge(&mut self, value: &[u8]) -> Result<(), CommandError> {
         let (header, cells) = split(value)?;
         if header[ENCODING_AT] == SPARSE {
@@ -201,7 +202,7 @@ impl Raise {
         let mut decoded = HyperLogLog::default();
         let stored = StoredString::of(slot.value.as_ref(), pager)?;
         if let Some(stored) = &stored {
-            // Its first bytes are enough to tell what is wrong with a longer string.
+            // The first bytes of a longer string are enough to find out what is wrong with it.
             decoded.merge(&stored.read(0..stored.len().min(ENCODED_LEN_MAX + 1))?)?;
         }
         decoded.is_dense |= self.is_dense;
@@ -283,7 +284,7 @@ fn sigma(share: f64) -> f64 {
     }
 }
 
-/// His correction for this share of cells below the highest rank: (1 - x - Σ (1 - x^(2^-k))² · 2^-k) / 3.
+/// Ertl's correction for this share of cells below the highest rank: (1 - x - Σ (1 - x^(2^-k))² · 2^-k) / 3.
 fn tau(share: f64) -> f64 {
     if share <= 0.0 {
         return 0.0;

@@ -9,7 +9,7 @@
 //! | 3 | a string | a `u32` length, and that many bytes |
 //! | 5, 6 | the start of a list, of a map | the `u32` count of the elements or pairs that follow |
 //!
-//! Disks hold the fields of a stream's entries in this form, so it never changes.
+//! The fields of a stream's entries are stored on disk in this format, so it must never change.
 
 use std::fmt::Display;
 use std::ops::Deref;
@@ -21,11 +21,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{CommandError, LONG_STEP_LEN_MAX, SHORT_REPLY_LEN_MAX};
 
-/// Any flat collection fits as a whole. Only repeated elements can make a reply longer.
+/// The default limit on a buffer. Any flat collection fits it as a whole, so only repeated elements can make a reply
+/// longer.
 pub(crate) const ITEMS_LEN_MAX: usize = SHORT_REPLY_LEN_MAX;
 
-/// A longer buffer grows to its limit at once. The allocator would keep what doubling leaves behind, while untouched
-/// capacity takes no memory.
+/// Beyond this length a buffer grows to its limit at once. The allocator would keep the blocks that doubling leaves
+/// behind, while untouched capacity takes no memory.
 const DOUBLED_LEN_MAX: usize = 6 << 20;
 
 /// The bytes of a string's tag and length.
@@ -54,15 +55,15 @@ pub enum Item<'a> {
     Double(f64),
     /// A string.
     Bulk(&'a [u8]),
-    /// No list. Only streams reply with this item and the next two.
+    /// A nil list. Only streams reply with this item and the next two.
     NilArray,
-    /// A list of the next so many elements.
+    /// The header of a list, whose elements are this many following items.
     Array(usize),
-    /// A map of the next so many pairs.
+    /// The header of a map, with the number of pairs that follow.
     Map(usize),
 }
 
-/// Makes [`Items`], and fails as soon as they pass a limit.
+/// Builds [`Items`], and fails as soon as they exceed a limit.
 pub(crate) struct ItemWriter {
     bytes: Vec<u8>,
     len_max: usize,
@@ -77,7 +78,7 @@ impl Items {
         Self::pack_within(items, ITEMS_LEN_MAX)
     }
 
-    /// Fails as soon as the items pass `len_max`, so there may be any number of them.
+    /// Packs items, and fails as soon as they exceed `len_max`, so the iterator may be of any length.
     pub(crate) fn pack_within<'a>(
         items: impl IntoIterator<Item = Item<'a>>,
         len_max: usize,
@@ -102,7 +103,7 @@ impl Items {
         Self::arguments(words.iter().map(|word| Item::Bulk(word)))
     }
 
-    /// The items, up to the first bytes that are none.
+    /// Iterates over the items, and stops at the first malformed one.
     pub fn iter(&self) -> impl Iterator<Item = Item<'_>> + Clone {
         Item::all_in(&self.0)
     }
@@ -162,7 +163,7 @@ impl ItemWriter {
         items.into_iter().try_for_each(|item| self.push(item))
     }
 
-    /// Its bytes so far.
+    /// The bytes written so far.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }
@@ -178,7 +179,7 @@ impl ItemWriter {
 }
 
 impl<'a> Item<'a> {
-    /// The items in a buffer, up to the first bytes that are none.
+    /// Iterates over the items in a buffer, and stops at the first malformed one.
     pub(crate) fn all_in(mut rest: &'a [u8]) -> impl Iterator<Item = Self> + Clone {
         std::iter::from_fn(move || {
             let item;

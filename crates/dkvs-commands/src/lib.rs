@@ -10,8 +10,8 @@
 //!
 //! - A command that replies with an error has changed nothing.
 //! - [`Command::run`] never panics, whatever was decoded.
-//! - Commands and replies travel between programs of different versions, so new variants go to the end of their enums.
-//!   They need a new protocol, which a command that `dkvs-redis` composes of existing ones does not.
+//! - Commands and replies travel between programs of different versions, so new variants go at the end of their enums.
+//!   A new variant needs a new protocol version. A command that `dkvs-redis` composes of existing ones does not.
 //!
 //! Each kind of value has a file with its own enum of commands, which parses, classifies and runs them. A large
 //! collection takes three layers: `tree/` is a B-tree of pages, `collections/` keeps hashes, lists, sets and streams in

@@ -4,8 +4,8 @@
 //!   dkvs-lock 1
 //!   ID TTL_MS SINCE LABEL
 //! ```
-//! The holder's lease is the register's own expiry, so it has the same guarantees about clocks. Those who wait have no
-//! lease, and renew nothing. If the holder dies, the whole queue expires, and the living join again in their old order.
+//! The holder's lease is the register's own expiry, so it has the same guarantees about clocks. Waiters have no lease,
+//! and renew nothing. If the holder dies, the whole queue expires, and the surviving waiters rejoin in their old order.
 
 use bytes::Bytes;
 use dkvs_core::register::{VALUE_LEN_MAX, Value};
@@ -24,23 +24,24 @@ const HEADER: &str = "dkvs-lock 1\n";
 pub enum LockCommand {
     /// Takes the lock, or a place in its queue. It is idempotent.
     Join {
-        /// Unique among the contenders.
+        /// The contender's unique id.
         id: u64,
         /// The lease, from the moment at which the contender gets the lock.
         ttl_ms: u64,
-        /// The version at which it has joined a queue that has expired since; otherwise 0.
+        /// When rejoining after the queue has expired, the register's version at the first join, which restores the
+        /// order. Otherwise 0.
         since: u64,
-        /// Tells observers who it is.
+        /// A description of the contender, for observers.
         #[serde(with = "wire::text")]
         label: String,
-        /// Whether it takes a place if the lock is held.
+        /// Whether the contender joins the queue if the lock is held.
         waits: bool,
     },
-    /// Begins the holder's lease anew.
+    /// Restarts the holder's lease.
     Renew(u64),
-    /// Gives up the lock or the place. Replies with the standing before.
+    /// Releases the lock, or leaves the queue. Replies with the previous standing.
     Leave(u64),
-    /// Changes nothing.
+    /// Replies with the contender's standing, and changes nothing.
     Standing(u64),
     /// Replies with the holder's label, or nil.
     Holder,
@@ -53,23 +54,23 @@ pub enum LockStanding {
     Outside = 0,
     /// Behind the holder.
     Waiting = 1,
-    /// It has the lock.
+    /// The contender holds the lock.
     Holding = 2,
 }
 
-/// One line of a lock, for those who look at it.
+/// One line of a lock, parsed for observers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contender {
-    /// Unique among the contenders.
+    /// The contender's unique id.
     pub id: u64,
-    /// The lease that it has asked for.
+    /// The lease that the contender has requested.
     pub ttl_ms: u64,
-    /// Tells observers who it is.
+    /// A description of the contender, for observers.
     pub label: String,
 }
 
 impl Contender {
-    /// The holder, and then those who wait. `None` if the string is no lock.
+    /// The holder, and then the waiters. `None` if the string is not a lock.
     #[must_use]
     pub fn all_in(value: &[u8]) -> Option<Vec<Self>> {
         let lines = str::from_utf8(value.strip_prefix(HEADER.as_bytes())?).ok()?.lines();
@@ -90,7 +91,7 @@ impl Contender {
 }
 
 impl LockStanding {
-    /// The standing that a reply tells.
+    /// The standing that a reply encodes.
     #[must_use]
     pub fn of(reply: &Reply) -> Option<Self> {
         [Self::Outside, Self::Waiting, Self::Holding].into_iter().find(|standing| standing.reply() == *reply)
@@ -159,7 +160,7 @@ impl LockCommand {
     }
 }
 
-/// Returns the new place, or `None` if the queue is full.
+/// Inserts a contender into the queue. Returns its position, or `None` if the queue is full.
 fn join<'a>(
     slot: &mut Slot,
     mut queue: Vec<&'a str>,

@@ -1,4 +1,4 @@
-//! What commands answer, and the classes of commands that follow from it.
+//! The replies of commands, and the classes that decide where a command may run.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -15,7 +15,7 @@ use crate::slot::optional_value;
 /// Where a command may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// It changes nothing, so any acceptor may run it.
+    /// A command that changes nothing, so any acceptor may run it.
     Read,
     /// A change whose encoded reply always fits [`ANSWER_LEN_MAX`](dkvs_core::register::ANSWER_LEN_MAX). It runs at the
     /// proposer, and the register remembers the reply.
@@ -41,7 +41,7 @@ pub enum Reply {
     Error(CommandError),
     /// The kind of the value, if there is one.
     Kind(Option<Kind>),
-    /// No list.
+    /// A nil list.
     NilArray,
     /// A score.
     Double(Double),
@@ -53,7 +53,7 @@ pub enum Reply {
     Clocked(Box<ClockedValue>),
 }
 
-/// Boxed in a [`Reply`], so that all others stay small.
+/// A value with a clock reading. It is boxed in a [`Reply`], so that the other variants stay small.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockedValue {
     /// The value or its descriptor.

@@ -8,9 +8,9 @@ use dkvs_core::register::Value;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Slot {
     /// The value, which the proposer has found not to be expired. After a failover `now` may be up to 500 ms past its
-    /// expiry: it still counts as there.
+    /// expiry, and the value still exists.
     pub value: Option<Value>,
-    /// Whether a command has written, if only the same value again.
+    /// Whether a command has written, even if it wrote the same value again.
     pub is_changed: bool,
     /// The proposer's time.
     pub now: WallMs,
@@ -60,13 +60,13 @@ impl Slot {
         had_expiry
     }
 
-    /// The time `ttl_ms` from now, at most the latest that Redis can tell.
+    /// The time `ttl_ms` from now, capped at the latest time that Redis can represent.
     pub(crate) fn after(&self, ttl_ms: u64) -> WallMs {
         signed(self.now.saturating_add(ttl_ms)).unsigned_abs()
     }
 }
 
-/// A time as Redis counts it.
+/// A time as the signed milliseconds that Redis uses.
 pub(crate) fn signed(time: WallMs) -> i64 {
     i64::try_from(time).unwrap_or(i64::MAX)
 }

@@ -2,8 +2,8 @@
 //!
 //! A short string is the bytes of its value. A long one has the kind [`PAGED_STRING`](Kind::PAGED_STRING), and its
 //! value is the descriptor of a [tree](crate::tree) whose entries are *chunks*. All but the last have the same length,
-//! so an offset tells its chunk. A command reads and writes only the chunks that it touches, and one on the key alone
-//! touches none.
+//! so an offset determines its chunk. A command reads and writes only the chunks that it touches, and a command on the
+//! key alone touches none.
 //!
 //! | in | a string gets pages beyond | because |
 //! |---|---|---|
@@ -12,8 +12,8 @@
 //!
 //! No command shortens a string, so it keeps its pages until it is replaced.
 //!
-//! A server neither takes nor gives more than 8 MiB of a string in one command. A client reads the pages of a longer
-//! one, and writes it in a long step or as an upload.
+//! A server neither accepts nor returns more than 8 MiB of a string in one command. A client reads the pages of a
+//! longer string, and writes it in a long step or as an upload.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -28,7 +28,8 @@ use crate::slot::Slot;
 use crate::tree::{PageLimits, Pager, Route, Splice, Tree, build};
 use crate::work::WorkBudget;
 
-/// The length of new chunks. Each descriptor tells its own, so the small limits of tests give short ones.
+/// The length of new chunks. Each descriptor stores its own chunk length, so the small limits of tests give short
+/// chunks.
 const CHUNK_LEN_MAX: usize = 8 << 10;
 const CHUNK_LEN_MIN: usize = 5;
 
@@ -53,7 +54,7 @@ impl Slot {
         StoredString::of(self.value.as_ref(), pager)?.map(|string| string.whole()).transpose()
     }
 
-    /// Like [`string`](Self::string), but it ends as soon as it is too long for a number.
+    /// Like [`string`](Self::string), but reads only one byte more than the longest number.
     pub(crate) fn number_text(&self, pager: Option<&Pager<'_>>) -> Result<Option<Bytes>, CommandError> {
         let string = StoredString::of(self.value.as_ref(), pager)?;
         string.map(|string| string.read(0..string.len().min(TEXT_LEN_MAX + 1))).transpose()
@@ -101,7 +102,8 @@ impl<'a> StoredString<'a> {
         Ok(if is_small { Bytes::copy_from_slice(&bytes[range]) } else { bytes.slice(range) })
     }
 
-    /// Gives `visit` the parts of a range with their offsets, until it returns `false`. It keeps no pages.
+    /// Calls `visit` with the parts of a range and their offsets, until it returns `false`. No pages are kept in
+    /// memory.
     pub(crate) fn pass(
         &self,
         range: Range<usize>,
@@ -137,7 +139,7 @@ impl<'a> StoredString<'a> {
         WorkBudget(Some(pager)).spend_copy(len)?;
         let mut bytes = Vec::new();
         self.pass(range, |_, part| {
-            // Most runs that miss a page never get here.
+            // Memory is reserved only here, because most runs that miss a page never get this far.
             bytes.reserve_exact(len.saturating_sub(bytes.len()));
             bytes.extend_from_slice(part);
             true
@@ -152,7 +154,7 @@ impl<'a> StoredString<'a> {
         }
     }
 
-    /// Empty beyond the end, or if its page is missing.
+    /// The chunk at a position. Empty beyond the end, or if its page is missing.
     fn chunk(&self, position: usize) -> &[u8] {
         match self {
             Self::Flat(bytes) => bytes,
@@ -163,7 +165,7 @@ impl<'a> StoredString<'a> {
 }
 
 impl<'a> StringDraft<'a> {
-    /// A key without a value has the empty string.
+    /// Begins a change of the slot's string. A key without a value has the empty string.
     pub(crate) fn of(slot: &Slot, pager: Option<&'a Pager<'a>>) -> Result<Self, CommandError> {
         let stored = StoredString::of(slot.value.as_ref(), pager)?;
         let stored = stored.unwrap_or(StoredString::Flat(Bytes::new()));
@@ -174,7 +176,8 @@ impl<'a> StringDraft<'a> {
         self.len
     }
 
-    /// Zero beyond the end. After a page miss it goes on with zeros, so that one run finds all missing pages.
+    /// The byte at an offset, or zero beyond the end. A missing page reads as zeros, so that one run finds all missing
+    /// pages.
     pub(crate) fn byte(&self, offset: usize) -> u8 {
         let chunk_len = self.stored.chunk_len();
         let position = offset / chunk_len;
@@ -212,7 +215,7 @@ impl<'a> StringDraft<'a> {
         Ok(())
     }
 
-    /// The new value, which keeps the expiry of the slot's.
+    /// The new value, which keeps the slot's expiry.
     pub(crate) fn finish(mut self, slot: &Slot) -> Result<Value, CommandError> {
         let expires = slot.expires();
         let (descriptor, tree) = match self.stored {
@@ -271,7 +274,7 @@ pub(crate) fn check_string_write(
     }
 }
 
-/// Gives pages to a flat string that is not empty.
+/// Converts a non-empty flat string to pages.
 pub(crate) fn paginate_string(value: &mut Value, pager: &Pager<'_>) -> Result<(), CommandError> {
     if value.bytes.len() > STRING_LEN_MAX {
         return Err(CommandError::TooLong);
@@ -284,7 +287,7 @@ pub(crate) fn paginate_string(value: &mut Value, pager: &Pager<'_>) -> Result<()
     Ok(())
 }
 
-/// A client may store any descriptor.
+/// Whether a descriptor is consistent with a paged string. A client may store any descriptor.
 fn describes_string(descriptor: &Descriptor) -> bool {
     let Descriptor { root, flat_len, .. } = *descriptor;
     let chunk_len = descriptor.chunk_len();

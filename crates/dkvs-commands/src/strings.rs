@@ -1,4 +1,4 @@
-//! Commands for strings. `INCR` and its kin are [`Command::Add`](crate::Command::Add).
+//! Commands for strings. `INCR` and its variants are [`Command::Add`](crate::Command::Add).
 
 use std::ops::Range;
 
@@ -225,7 +225,7 @@ impl<'a> Options<'a> {
         Ok(read)
     }
 
-    /// `None` if no option speaks of the expiry.
+    /// The lifetime that the options set. `None` if no option concerns the expiry.
     fn lifetime(&self, command: TimedCommand) -> Result<Option<Lifetime>, CommandError> {
         let time = self.time.map(|(unit, time)| Time::positive(unit, time, command)).transpose()?;
         Ok(time.map(Lifetime::Until).or(self.lifetime))

@@ -1,20 +1,20 @@
 //! Which commands of Redis work in DKVS, and where.
 //!
-//! A client can judge a Redis by this, without linking the front end. `support.txt` is a record of the front end's
-//! command table, which a test there checks and writes.
+//! A client can check a Redis server's commands against this, without linking the front end. `support.txt` is generated
+//! from the front end's command table, by a test there that also checks it.
 
 /// How far DKVS supports a command of Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
-    /// It works in every database. Some options may still need an atomic one, such as `NX` of `SET`.
+    /// The command works in every database. Some options may still need an atomic one, such as `NX` of `SET`.
     Everywhere,
-    /// It needs a register, or a key that merges if the command [does](crate::Command::merges).
+    /// The command needs a register, or a key that merges if the command [merges](crate::Command::merges).
     Atomic,
-    /// With several keys, it is one step only in a bundle.
+    /// The command is atomic on several keys only in a bundle.
     OneKey,
-    /// It is refused, for this reason.
+    /// The command is refused, for this reason.
     Refused(&'static str),
-    /// DKVS does not know it.
+    /// DKVS does not know the command.
     Unknown,
 }
 
@@ -25,7 +25,7 @@ const RECORD: &str = include_str!("support.txt");
 const LACKING: &str = "no step reaches two databases: move";
 
 impl Support {
-    /// Its words in the record.
+    /// The label of this level in `support.txt`.
     #[doc(hidden)]
     #[must_use]
     pub fn label(self) -> &'static str {

@@ -46,7 +46,7 @@ pub(crate) fn number(text: &[u8]) -> Result<i64, CommandError> {
     integer(text).ok_or(CommandError::NotInteger)
 }
 
-/// Reads a count. Anything else, be it no number at all, gets the text `error`.
+/// Parses a count of at least `min`. Anything else, including a non-number, fails with the text `error`.
 pub(crate) fn at_least(min: i64, text: &[u8], error: &'static str) -> Result<usize, ParseError> {
     let count = integer(text).filter(|count| *count >= min).ok_or(ParseError::Other(error))?;
     Ok(usize::try_from(count).unwrap_or(usize::MAX))
@@ -67,7 +67,7 @@ pub(crate) fn pop_count(arguments: &[Bytes]) -> Result<Option<usize>, ParseError
     }
 }
 
-/// Reads a number whose sign is a direction, so that it must have an opposite.
+/// Parses a number whose sign is a direction. `i64::MIN` is refused, because it cannot be negated.
 pub(crate) fn negatable(text: &[u8]) -> Result<i64, ParseError> {
     const RANGE: &str =
         "value is out of range, value must between -9223372036854775807 and 9223372036854775807";

@@ -1,7 +1,8 @@
 //! Counts the work of a command, so that a long one leaves the event loop before it holds up other keys.
 //!
-//! The unit is a byte of cached pages. The pager counts the pages that are read and made. A command pays here for all
-//! that those do not show: arguments, counts, patterns, sorting and flat values. It pays first, and stops if refused.
+//! The unit of work is one byte of cached pages. The pager counts the pages that are read and made. A command is
+//! charged here for the work that pages do not reflect: arguments, counts, patterns, sorting and flat values. It is
+//! charged before the work, and stops if the budget is exhausted.
 
 use dkvs_core::register::{ELEMENT_LEN_MAX, VALUE_LEN_MAX};
 
@@ -11,7 +12,7 @@ use crate::tree::{Pager, RunLimits};
 /// The work of looking up, drawing or sorting one element.
 const ELEMENT_WORK: usize = 128;
 
-/// Where a command pays. Without a pager, all work is allowed.
+/// The budget to which a command's work is charged. Without a pager, all work is allowed.
 #[derive(Clone, Copy)]
 pub(crate) struct WorkBudget<'a>(pub(crate) Option<&'a Pager<'a>>);
 
@@ -25,23 +26,23 @@ impl<'a> WorkBudget<'a> {
         if self.0.is_some_and(|pager| pager.has_long_values) { ELEMENT_LEN_MAX } else { VALUE_LEN_MAX }
     }
 
-    /// Pays for going through so many bytes.
+    /// Charges the work of scanning `len` bytes.
     pub(crate) fn spend_bytes(self, len: usize) -> Result<(), CommandError> {
         let Some(pager) = self.0 else { return Ok(()) };
         pager.spend(len);
-        // A command that only lacks pages goes on, to find the others that it lacks.
+        // A command that only lacks pages continues, to find the other pages that it lacks.
         if pager.is_stopped() {
             pager.check()?;
         }
         Ok(())
     }
 
-    /// Pays for copying so many bytes in one piece, which is much faster.
+    /// Charges the work of copying `len` bytes in one piece, which is much faster than scanning them.
     pub(crate) fn spend_copy(self, len: usize) -> Result<(), CommandError> {
         self.spend_bytes(len / 16)
     }
 
-    /// Pays for handling so many elements one by one.
+    /// Charges the work of handling `count` elements one by one.
     pub(crate) fn spend_elements(self, count: usize) -> Result<(), CommandError> {
         self.spend_bytes(count.saturating_mul(ELEMENT_WORK))
     }

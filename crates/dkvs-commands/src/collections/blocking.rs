@@ -9,7 +9,8 @@ use crate::double::{self, double_text};
 use crate::error::ParseError;
 use crate::items::{Item, Items};
 
-/// Limits for the elements that one command puts back. They keep it within those for arguments and for new pages.
+/// Limits on the elements that one command puts back. They keep that command within the limits for arguments and for
+/// new pages.
 const UNDO_COUNT_MAX: usize = 1_000;
 const UNDO_LEN_MAX: usize = 512 << 10;
 
@@ -17,9 +18,9 @@ const UNDO_LEN_MAX: usize = 512 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BlockingPop {
-    /// It takes from the first that has elements.
+    /// The keys. The pop uses the first that has elements.
     pub keys: Vec<Bytes>,
-    /// `None` waits for ever.
+    /// The timeout. `None` waits forever.
     pub timeout_ms: Option<u64>,
     /// The most elements that it takes. `None` for the commands that take one, and reply with a flat array.
     pub count: Option<usize>,
@@ -34,7 +35,7 @@ impl BlockingPop {
     /// Reads a Redis command from its name, in any case, and all its arguments.
     ///
     /// # Errors
-    /// Those that Redis gives before it looks at the keys.
+    /// The errors that Redis reports before it looks at the keys.
     pub fn parse(name: &[u8], arguments: &[Bytes]) -> Result<Self, ParseError> {
         let name = &String::from_utf8_lossy(name).to_ascii_lowercase()[..];
         let is_sorted = name.starts_with("bz");
@@ -65,7 +66,7 @@ impl BlockingPop {
         Ok(Self { keys, timeout_ms: timeout_ms(timeout)?, count, is_sorted, end, target })
     }
 
-    /// Takes its elements from one key, if that has any.
+    /// The non-blocking command that pops from one key.
     #[must_use]
     pub fn pop(&self) -> Command {
         let name = self.choose([["lpop", "rpop"], ["zpopmin", "zpopmax"]]);
@@ -78,16 +79,16 @@ impl BlockingPop {
         self.target.is_some()
     }
 
-    /// Counts the elements of one key.
+    /// The command that counts the elements of one key.
     #[must_use]
     pub fn length(&self) -> Command {
         Command::parse(self.choose([["llen"; 2], ["zcard"; 2]]), &[]).expect("it takes no argument")
     }
 
-    /// Puts the elements of a pop back. A member that was added again keeps its new score.
+    /// The command that puts the elements of a pop back. A member that was added again keeps its new score.
     ///
     /// # Errors
-    /// If no such pop has returned them, or they are too long for one command.
+    /// If the elements are not the result of such a pop, or are too long for one command.
     pub fn undo(&self, popped: &Items) -> Result<Command, ParseError> {
         self.add(&last_first(popped))
     }

@@ -18,7 +18,7 @@ use crate::slot::Slot;
 use crate::tree::SOURCES_LEN_MAX;
 use crate::words::{integer, is};
 
-/// `SUNION`, `ZINTERCARD` and their kin, without their keys.
+/// A set operation such as `SUNION` or `ZINTERCARD`, without its keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Combination {
     operator: Operator,
@@ -26,7 +26,7 @@ pub struct Combination {
     has_scores: bool,
     /// Redis reports wrong options only after it has checked the kinds of the values.
     options: Result<Options, CommandError>,
-    /// How many members each source has, if some come cut down.
+    /// The full number of members in each source, if some sources were filtered down to the relevant members.
     #[serde(skip)]
     pub(crate) full_counts: Vec<usize>,
 }
@@ -40,11 +40,11 @@ enum Operator {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Options {
-    /// One for each source, or none.
+    /// One weight for each source, or none.
     weights: Items,
     aggregate: Aggregate,
     with_scores: bool,
-    /// The reply is the number of members, up to this limit. 0 is no limit.
+    /// If set, the reply is the number of members, up to this limit. 0 means no limit.
     counts: Option<usize>,
 }
 
@@ -100,7 +100,8 @@ impl Combination {
         reply.unwrap_or_else(Reply::Error)
     }
 
-    /// Among sources of these lengths, a short one that has all members of the result. A union has none.
+    /// The index of a short source that contains all members of the result, given the lengths of all sources. A union
+    /// has none.
     pub(crate) fn pivot(&self, lens: &[usize]) -> Option<usize> {
         match self.operator {
             Operator::Union => None,
@@ -274,7 +275,8 @@ fn intersection<'a>(first: Source<'a>, others: &[Source<'a>], aggregate: Aggrega
     first.entries().filter_map(common).collect()
 }
 
-/// Walks the others once, because searching each of many small ones for each member would be quadratic.
+/// The members of `first` that no other source has. It scans the others once, because searching many small sources for
+/// each member would be quadratic.
 fn difference<'a>(first: Source<'a>, others: &[Source<'a>]) -> Vec<Element<'a>> {
     let mut is_kept = vec![true; first.table.len()];
     for entry in others.iter().flat_map(|other| other.entries()) {
@@ -286,7 +288,7 @@ fn difference<'a>(first: Source<'a>, others: &[Source<'a>]) -> Vec<Element<'a>> 
     kept.map(|(entry, _)| Element::scored(entry.name, first.score(entry))).collect()
 }
 
-/// Redis takes infinity times 0, and the sum of both infinities, for 0.
+/// Replaces NaN by 0, as Redis does for infinity times 0 and for the sum of both infinities.
 fn or_zero(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }

@@ -27,7 +27,7 @@ use crate::work::WorkBudget;
 pub struct CollectionCommand {
     /// Boxed, so that the commands for strings stay small.
     pub(super) operation: Box<Operation>,
-    /// Decides what a random command draws. For a scan it is the cursor.
+    /// The seed of a random command, or the cursor of a scan.
     seed: u64,
 }
 
@@ -38,7 +38,7 @@ pub(crate) enum Operation {
     Set(SetCommand),
     SortedSet(SortedSetCommand),
     Sort(Sort),
-    /// Replaces the value by a combination of so many copies of it.
+    /// Replaces the value by a combination of this many copies of it.
     Store(Combination, usize),
     Stream(StreamCommand),
 }
@@ -90,7 +90,7 @@ impl CollectionCommand {
         }
     }
 
-    /// If it is a scan, the same without `COUNT`, which servers below protocol 12 cannot decode.
+    /// For a scan, the same scan without `COUNT`, which servers below protocol 12 cannot decode. Otherwise `None`.
     #[doc(hidden)]
     #[must_use]
     pub fn uncounted_scan(&self) -> Option<Command> {
@@ -124,7 +124,7 @@ impl CollectionCommand {
         self.for_stream().is_some_and(StreamCommand::needs_time)
     }
 
-    /// Whether its arguments are so long that no message takes it. Only a long step can run it then.
+    /// Whether the arguments are too long for a message, so that only a long step can run the command.
     pub(crate) fn has_long_arguments(&self) -> bool {
         self.carried_len() > VALUE_LEN_MAX
     }
@@ -242,7 +242,7 @@ impl CollectionCommand {
         }
     }
 
-    /// Whether it may go through all of a flat value, as each change does.
+    /// Whether the command may scan a whole flat value, as every change does.
     fn passes_flat_value(&self) -> bool {
         self.class() != Class::Read
             || self.reads_many()

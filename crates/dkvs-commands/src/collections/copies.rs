@@ -5,7 +5,8 @@ use dkvs_core::register::Kind;
 use super::flat::{Element, Flat, Number, number};
 use super::shown::Shown;
 
-/// What is shown of some elements, in one buffer. A hash's names thus take no memory for its values.
+/// The parts of some elements that a reply shows, in one buffer. So listing a hash's fields takes no memory for its
+/// values.
 pub(super) struct Copies {
     shown: Shown,
     ends: Vec<Number>,

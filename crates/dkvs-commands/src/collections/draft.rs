@@ -49,12 +49,12 @@ impl Draft<'_> {
         Ok(reply)
     }
 
-    /// Pays for a list of arguments.
+    /// Charges the work for a list of arguments.
     pub(super) fn spend_on(&self, arguments: &Items) -> Result<(), CommandError> {
         self.budget.spend_elements(arguments.iter().count())
     }
 
-    /// A command applies at most one edit.
+    /// Applies an edit, unless it is empty. A command applies at most one.
     pub(super) fn apply(&mut self, edit: TableEdit<'_>) -> Result<(), CommandError> {
         if !edit.added.is_empty() || edit.removed.iter().any(|removed| !removed.is_empty()) {
             self.write(edit)?;

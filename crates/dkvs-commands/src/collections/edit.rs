@@ -10,9 +10,9 @@ use crate::error::CommandError;
 /// Changes to a table. All positions are those of the old table.
 #[derive(Default)]
 pub(super) struct TableEdit<'a> {
-    /// In any order. They may overlap.
+    /// The ranges to remove, in any order. They may overlap.
     pub(super) removed: Vec<Range<usize>>,
-    /// Each goes before its position. Those with the same position keep their order.
+    /// The elements to add, each before its position. Elements with the same position keep their order.
     pub(super) added: Vec<(usize, Element<'a>)>,
 }
 
@@ -105,7 +105,7 @@ fn write_ends(old: Flat<'_>, parts: &[TablePiece<'_>], ends: &mut [Number]) {
     }
 }
 
-/// Merges the added names into the old index, without comparing the old ones. `None` if that index is junk.
+/// Merges the added names into the old index, without comparing the old names. `None` if the old index is corrupt.
 fn write_index(old: Flat<'_>, parts: &[TablePiece<'_>], index: &mut [Number]) -> Option<()> {
     const REMOVED: Number = [u8::MAX; 4];
     let mut moved = vec![REMOVED; old.len()];

@@ -1,6 +1,7 @@
 //! A collection as one value, which a lookup reads without decoding it.
 //!
-//! Disks hold these bytes, so they never change. Numbers are little-endian, and have 32 bits unless they are scores.
+//! This format is stored on disk, so it must never change. Numbers are little-endian, and have 32 bits unless they are
+//! scores.
 //!
 //! ```text
 //! count | ends: count numbers | index: count numbers (hashes and sorted sets only) | entries
@@ -17,8 +18,9 @@
 //! An *end* is the offset, from the first entry, at which an entry ends and the next begins. The *index* lists the
 //! positions of the entries in the byte order of their fields or members. The count is never 0.
 //!
-//! Opening a table checks only its outline. An entry that lies outside it reads as empty, so junk gives wrong answers
-//! but no panic. Entries of junk may overlap, so work that has no other bound starts with [`Flat::checked`].
+//! Opening a table checks only its overall size. An entry that lies outside it reads as empty, so corrupt bytes give
+//! wrong answers but no panic. Corrupt entries may overlap, so work that has no other bound starts with
+//! [`Flat::checked`].
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -78,7 +80,7 @@ impl<'a> Flat<'a> {
             }
         }
         if ends.is_empty() {
-            // A collection without elements is no value.
+            // An empty collection is not stored.
             return Ok(None);
         }
         let unindexed = Flat { kind, ends: &ends, index: &[], data: &data };
@@ -88,7 +90,7 @@ impl<'a> Flat<'a> {
         Ok(Some(parts.concat().into()))
     }
 
-    /// Takes constant time.
+    /// Opens a flat collection, in constant time.
     pub(super) fn open(kind: Kind, bytes: &'a [u8]) -> Result<Self, CommandError> {
         let outline = || {
             let (count, rest) = bytes.split_first_chunk()?;
@@ -221,7 +223,7 @@ pub(super) fn number(number: usize) -> Number {
     u32::try_from(number).unwrap_or(u32::MAX).to_le_bytes()
 }
 
-/// The first of these positions that is not before something, by binary search.
+/// The first of these positions for which `is_before` is false, by binary search.
 pub(crate) fn partition_point(mut positions: Range<usize>, is_before: impl Fn(usize) -> bool) -> usize {
     while !positions.is_empty() {
         let middle = positions.start.midpoint(positions.end);

@@ -21,7 +21,7 @@ use crate::words::{at_least, is, negatable, number, pop_count};
 /// With more gaps than this, `LREM` would have to copy more elements between them than a change may have.
 const GAPS_MAX: usize = CHANGE_LEN_MAX / ENTRY_OVERHEAD;
 
-/// So many positions do not fit a reply to `LPOS`.
+/// A number of positions that is too large for a reply to `LPOS`.
 const POSITIONS_TOO_MANY: usize = ITEMS_LEN_MAX / size_of::<i64>();
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub(crate) enum ListCommand {
     Set(Option<i64>, Word),
     Remove(i64, Word),
     Trim(i64, i64),
-    /// With a count, it replies with a list.
+    /// A pop. With a count, it replies with a list.
     Pop(End, Option<usize>),
     /// `LMOVE` and `RPOPLPUSH` within one list.
     Move {
@@ -61,7 +61,7 @@ pub(crate) enum End {
     Last,
 }
 
-/// The options of `LPOS`. A limit of 0 is none.
+/// The options of `LPOS`. A limit of 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Search {
     rank: i64,
@@ -270,13 +270,14 @@ fn push(draft: &mut Draft<'_>, end: End, elements: &Items) -> Result<Reply, Comm
     draft.apply(TableEdit { removed: Vec::new(), added }).map(|()| reply)
 }
 
-/// The position that an index stands for. `None` if it is out of range.
+/// Resolves an index to a position. `None` if it is out of range.
 fn position(list: Table<'_>, index: Option<i64>) -> Result<Option<usize>, CommandError> {
     let index = index.ok_or(CommandError::NotInteger)?;
     Ok(list.span(index, index).next())
 }
 
-/// Gives `visit` the positions of `element` among the first or last `compared_max`, until it returns `false`.
+/// Calls `visit` with the positions of `element` among the first or last `compared_max` elements, until it returns
+/// `false`.
 fn each_match(
     list: Table<'_>,
     element: &[u8],
@@ -286,8 +287,8 @@ fn each_match(
 ) -> Result<(), CommandError> {
     let len = list.checked()?.len();
     let compared = len.min(limit(compared_max));
-    // After a page miss, a pass names all pages of its window. Growing windows fetch few pages for an early match, and
-    // few times for a late one.
+    // After a page miss, a pass requests all pages of its window. Doubling the window fetches few pages for an early
+    // match, and needs few fetches for a late one.
     let mut window = 0..compared.min(1);
     let mut wants_more = true;
     while wants_more && !window.is_empty() {

@@ -16,7 +16,8 @@ use super::sorted_sets::SortedSetCommand;
 use crate::error::CommandError;
 use crate::reply::Class;
 
-/// A restore stores a whole collection, which merges may have grown beyond what edits allow.
+/// Limit on the elements of a collection that is stored whole, as by a restore. Merges may have grown it beyond what
+/// edits allow.
 const STORED_ELEMENTS_MAX: usize = PARTS_LEN_MAX / 4;
 
 /// What a command does, in terms that merge.
@@ -42,7 +43,7 @@ impl CollectionCommand {
         if let Some(Intent::Add(field, by)) = self.intent() { Some((field, by)) } else { None }
     }
 
-    /// Lets a removal by names also cover the elements that the record does not show, because they have expired.
+    /// Extends a removal by names to expired elements, which the record still holds but does not show.
     pub(crate) fn remove_expired(&self, editor: &mut Editor<'_>) {
         let (kind, names) = match &*self.operation {
             Operation::Hash(HashCommand::Delete(names)) => (Kind::HASH, names),
@@ -87,7 +88,7 @@ impl CollectionCommand {
         Ok(())
     }
 
-    /// `None` if it needs agreement.
+    /// The command's intent. `None` if it needs consensus.
     fn intent(&self) -> Option<Intent<'_>> {
         match &*self.operation {
             Operation::Hash(HashCommand::Set { pairs, .. }) => {

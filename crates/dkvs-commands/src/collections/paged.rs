@@ -1,6 +1,6 @@
 //! A collection as a [tree of pages](crate::pages): how its elements become entries, and in which order.
 //!
-//! Disks hold these bytes, so they never change. The first eight bytes of an entry are its key.
+//! This format is stored on disk, so it must never change. The first eight bytes of an entry are its key.
 //!
 //! | kind | an entry | order |
 //! |---|---|---|
@@ -12,7 +12,7 @@
 //! | sorted set, second half | hash of the member, the flat entry | the same |
 //!
 //! Entries with equal keys are searched by name. So colliding names cost no more than equal scores, and the hash needs
-//! no secret. It is also the cursor of a scan.
+//! no secret. The hash is also the cursor of a scan.
 
 use std::ops::Range;
 
@@ -217,7 +217,7 @@ impl<'a> Paged<'a> {
         // A cursor cannot point between equal keys.
         let end = tree.seek(&hashed, last_key.saturating_add(1));
         let next = if end < hashed.end { tree.key(end).ok_or(CommandError::Malformed)? } else { 0 };
-        // With a page missing, the end is wrong, and would name pages that are not needed.
+        // With a page missing, `end` is wrong, and reading up to it would request pages that are not needed.
         self.pager.check()?;
         Ok((self.elements(start..end).collect(), next))
     }
@@ -264,7 +264,7 @@ impl<'a> Paged<'a> {
         for (position, element) in added {
             let replaces_field = self.kind == Kind::HASH && position < self.len();
             let (position, number) = if replaces_field {
-                // It keeps its number, and so its place in the reply to `HGETALL`.
+                // A replaced field keeps its insertion number, and so its place in the reply to `HGETALL`.
                 (position, insertion(self.tree.entry(position)))
             } else {
                 *insertions = insertions.wrapping_add(1);
@@ -273,7 +273,7 @@ impl<'a> Paged<'a> {
             let entry = hashed_entry(self.kind, element, number);
             placed.push(PlacedEntry { key: key_of(&entry), name: element.name, position, entry });
         }
-        // Several may fall between the same two old entries, and a splice adds those in the order given.
+        // Several new entries may fall between the same two old entries, and a splice adds them in the order given.
         placed.sort_unstable();
         placed
     }
@@ -323,7 +323,7 @@ pub(super) fn decode_entry(kind: Kind, entry: &[u8], is_hashed: bool) -> Element
     }
 }
 
-/// The entry of a list or a stream, or that in the first half of a sorted set.
+/// The entry of a list or a stream, or the entry in the first half of a sorted set.
 pub(super) fn ordered_entry(kind: Kind, element: Element<'_>) -> Option<Vec<u8>> {
     match kind {
         Kind::LIST | Kind::STREAM => Some(element.name.to_vec()),
@@ -346,12 +346,12 @@ pub(super) fn insertion(entry: &[u8]) -> u64 {
     key_of(entry.get(KEY_LEN..).unwrap_or_default())
 }
 
-/// It has 52 bits, so that JavaScript and Lua keep a cursor exactly.
+/// The hash of a name. It has 52 bits, so that JavaScript and Lua can hold a cursor exactly.
 pub(super) fn hash(name: &[u8]) -> u64 {
     xxh3_64(name) >> 12
 }
 
-/// Keys are in the order of their scores. -0 becomes 0.
+/// Encodes a score as a key with the same order. -0 becomes 0.
 fn score_key(score: f64) -> u64 {
     let bits = (score + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }
@@ -361,7 +361,7 @@ fn score_of(key: u64) -> f64 {
     f64::from_bits(if key & SIGN == 0 { !key } else { key & !SIGN })
 }
 
-/// The two forms differ by a fixed number of bytes for each entry.
+/// The length of a tree's collection in flat form. The two forms differ by a fixed number of bytes for each entry.
 pub(super) fn flat_len(kind: Kind, Child { count, len, .. }: Child) -> usize {
     let elements_len = match kind {
         Kind::LIST | Kind::STREAM => len + 4 * count,

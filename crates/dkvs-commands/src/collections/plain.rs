@@ -8,7 +8,7 @@ use dkvs_core::register::{COLLECTION_LEN_MAX, ELEMENT_LEN_MAX, Kind, VALUE_LEN_M
 use super::flat::{Element, Flat, set_order};
 use crate::error::CommandError;
 
-/// The elements of a value that is no string.
+/// The elements of a hash, list, set or sorted set.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Collection {
     /// Fields with their values, in the order of insertion.
@@ -113,7 +113,7 @@ impl Collection {
     }
 }
 
-/// The last entry of each name, at the place of the first.
+/// Deduplicates by name: keeps the last entry of each name, at the position of the first.
 pub(super) fn last_of_each_name<'a>(entries: impl Iterator<Item = Element<'a>>) -> Vec<Element<'a>> {
     let mut merged = Vec::new();
     let mut indices = BTreeMap::new();

@@ -18,7 +18,7 @@ use crate::words::{is, negatable};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Sample {
-    /// A negative count allows repetitions. Without a count, the reply is no list.
+    /// A negative count allows repetitions. Without a count, the reply is a single element.
     count: Option<i64>,
     /// `WITHVALUES` or `WITHSCORES`.
     has_pairs: bool,
@@ -91,7 +91,7 @@ impl Generator {
         Ok((0..count).map(draw).collect())
     }
 
-    /// `end` is not 0.
+    /// A random number below `end`, which must not be 0.
     fn below(&mut self, end: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -134,7 +134,7 @@ fn ascending(drawn: impl ExactSizeIterator<Item = usize>, len: usize) -> Vec<usi
         positions.dedup();
         return positions;
     }
-    // For so many, a flag for each position takes less memory and time.
+    // With this many draws, a flag for each position takes less memory and time than sorting.
     let mut is_drawn = vec![false; len];
     for position in drawn {
         is_drawn[position] = true;

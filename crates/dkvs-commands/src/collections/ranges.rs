@@ -13,14 +13,14 @@ use crate::items::Word;
 use crate::reply::Reply;
 use crate::words::{is, number};
 
-/// The arguments of `ZRANGE` and its kin.
+/// The arguments of `ZRANGE` and its variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Selection {
     bounds: Bounds,
     is_reversed: bool,
-    /// With `count`, the `LIMIT`. A negative offset selects nothing.
+    /// The offset of `LIMIT`. A negative offset selects nothing.
     offset: i64,
-    /// A negative count is no limit.
+    /// The count of `LIMIT`. A negative count means no limit.
     count: i64,
     with_scores: bool,
 }
@@ -52,7 +52,7 @@ impl Selection {
         Self::parse([min, max], &[], Some((by, false)), false)
     }
 
-    /// What its bounds are.
+    /// Whether the bounds are ranks, scores or members.
     pub(super) fn by(&self) -> By {
         match self.bounds {
             Bounds::Ranks(..) => By::Rank,
@@ -61,7 +61,8 @@ impl Selection {
         }
     }
 
-    /// `form` is what the command's name says of the unit and of reversal. Without it, options say so.
+    /// `form` is the kind of bounds and the direction, if the command's name implies them. Otherwise the options set
+    /// them.
     pub(super) fn parse(
         [from, to]: [&Bytes; 2],
         mut options: &[Bytes],

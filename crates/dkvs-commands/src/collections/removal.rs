@@ -4,9 +4,10 @@
 //!   by score   xxxxxxxxxxxx........       a range is whole subtrees, which are cut off
 //!   by name    x.xx.x.xx..xx.x.xx.x       the same members are scattered over all leaves
 //! ```
-//! There are two ways to change the half by name, and a removal takes the cheaper one. It *looks up* the members that
-//! go, which copies up to a leaf for each. Or it cuts off that whole half, and *rebuilds* it from the members that
-//! stay, without reading the others. So a removal needs a long step only if many members go and many stay.
+//! There are two ways to change the half that is ordered by name, and a removal chooses the cheaper one. It *looks up*
+//! the removed members, which copies up to a leaf for each. Or it cuts off that whole half, and *rebuilds* it from the
+//! remaining members, without reading the others. So a removal needs a long step only if many members are removed and
+//! many remain.
 
 use std::ops::Range;
 
@@ -23,13 +24,13 @@ use crate::error::CommandError;
 use crate::tree::{CHANGE_LEN_MAX, FILL_MAX, Route, Splice, Tree, append};
 use crate::work::WorkBudget;
 
-/// Most bytes of entries that are rebuilt. With their pages and parents, they fit a proposal that shrinks a set.
+/// Limit on the bytes of rebuilt entries. With their pages and parents, they fit a proposal that shrinks a set.
 const REBUILT_LEN_MAX: usize = 40 << 20;
 
 /// The bytes that a member takes in a leaf by name, beyond those of its entry by score.
 const BY_NAME_OVERHEAD: usize = KEY_LEN + ENTRY_OVERHEAD;
 
-/// Returns the new descriptor. `None` if no member is left.
+/// Removes the members with these ranks, and returns the new descriptor. `None` if no member is left.
 pub(super) fn remove_ranks(
     set: &Paged<'_>,
     mut removed: Vec<Range<usize>>,
@@ -37,7 +38,7 @@ pub(super) fn remove_ranks(
     if removed.contains(&(0..set.len())) {
         return Ok(None);
     }
-    // With a page missing, the ranks are wrong, and would name pages that are not needed.
+    // With a page missing, the ranks are wrong, and would request pages that are not needed.
     set.pager.check()?;
     removed.retain(|ranks| !ranks.is_empty());
     removed.sort_unstable_by_key(|ranks| ranks.start);
@@ -56,7 +57,7 @@ pub(super) fn remove_ranks(
 
 /// The positions of the second entries, by which names are found, for the members with these ascending ranks.
 fn find_by_name(set: &Paged<'_>, ranks: &[Range<usize>]) -> Result<Vec<Range<usize>>, CommandError> {
-    // Each lookup may read a leaf, so more than these would pass the limits for reading or writing pages.
+    // Each lookup may read a leaf, so more lookups would exceed the limits for reading or writing pages.
     if count(ranks) > set.pager.run_limits.pass_len_max / FILL_MAX {
         return Err(CommandError::ChangeTooLarge);
     }
@@ -82,14 +83,14 @@ fn find_by_name(set: &Paged<'_>, ranks: &[Range<usize>]) -> Result<Vec<Range<usi
 
 fn should_rebuild(set: &Paged<'_>, kept: &[Range<usize>]) -> bool {
     let kept_count = count(kept);
-    // Half a leaf for each, because many lookups share leaves.
+    // Each lookup is estimated at half a leaf, because many lookups share leaves.
     let lookups_len = set.len().saturating_sub(kept_count).saturating_mul(FILL_MAX / 2);
     let overhead = kept_count * BY_NAME_OVERHEAD;
     if overhead > lookups_len {
         return false;
     }
     let rebuilt_len = overhead + kept.iter().map(|ranks| set.tree.len_of(ranks)).sum::<usize>();
-    // Such members have a leaf each, so lookups copy none of those that stay.
+    // Long members have a leaf each, so lookups copy none of the remaining members.
     let are_long = rebuilt_len > kept_count * (FILL_MAX / 2);
     rebuilt_len <= lookups_len.min(if are_long { CHANGE_LEN_MAX } else { REBUILT_LEN_MAX })
 }

@@ -20,10 +20,11 @@ use crate::reply::{Reply, Shape};
 use crate::words::{cursor, is, number};
 use crate::work::WorkBudget;
 
-/// Bounds the time that a pattern takes on a server's thread. `*text*` needs about two steps for each byte.
+/// Limit on the units of work of a pattern, which bounds its time on a server's thread. `*text*` needs about two units
+/// for each byte.
 const MATCH_STEPS_MAX: usize = 8 << 20;
 
-/// A pattern first pays for this many steps.
+/// The units of work that a pattern is charged at first.
 const MATCH_STEPS_MIN: usize = 8 << 10;
 
 /// The elements and the bytes of one part, without `COUNT`. With it, a part has up to 1 MiB.
@@ -142,7 +143,7 @@ impl Scan {
     }
 }
 
-/// The part that the same collection would give if it had pages.
+/// One part of the scan of a flat collection. It equals the part that the paged form would return.
 fn flat_part(flat: Flat<'_>, cursor: u64, count: usize) -> (Vec<Element<'_>>, u64) {
     let mut rest: Vec<_> =
         flat.all().map(|element| (hash(element.name), element)).filter(|(key, _)| *key >= cursor).collect();
@@ -153,7 +154,8 @@ fn flat_part(flat: Flat<'_>, cursor: u64, count: usize) -> (Vec<Element<'_>>, u6
     (part.iter().map(|(_, element)| *element).collect(), later.first().map_or(0, |(key, _)| *key))
 }
 
-/// Only matching shows what a pattern costs. So it pays for some steps, and for twice as many whenever they run out.
+/// Keeps the elements that match a pattern. The cost is known only by matching, so some work is charged first, and
+/// twice as much whenever that runs out.
 fn matching<'a>(
     elements: Vec<Element<'a>>,
     pattern: &[u8],

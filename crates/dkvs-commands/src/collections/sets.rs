@@ -24,7 +24,7 @@ pub(crate) enum SetCommand {
     Scan(Scan),
     Add(Items),
     Remove(Items),
-    /// With a count, it replies with a set.
+    /// `SPOP`. With a count, it replies with a set.
     Pop(Option<usize>),
 }
 

@@ -1,7 +1,7 @@
 //! Commands on collections that name several keys.
 //!
-//! A change is one step on one register. So all its keys must be the same, unless they are in a
-//! bundle. A read may take its keys one by one.
+//! A change is one step on one register. So all its keys must be the same, unless they are in a bundle. A read may
+//! fetch its keys one by one.
 
 use bytes::Bytes;
 
@@ -18,7 +18,7 @@ use crate::words::{at_least, is, number};
 pub(super) const SIDES: [&str; 2] = ["LEFT", "RIGHT"];
 const NO_KEYS: &str = "numkeys should be greater than 0";
 
-/// What a command with several keys comes to.
+/// How a command with several keys runs outside a bundle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SeveralKeys<'a> {
     /// All keys are this one.
@@ -27,7 +27,7 @@ pub enum SeveralKeys<'a> {
     Combined(&'a [Bytes], Combination),
 }
 
-/// Such a command, whether or not its keys are the same.
+/// A parsed command with several keys, which may or may not be the same.
 pub(crate) enum KeysCommand<'a> {
     Read(&'a [Bytes], Combination),
     /// `operation` is what it does if all keys are the same.
@@ -44,7 +44,7 @@ impl<'a> SeveralKeys<'a> {
     /// `LMPOP` and `ZMPOP` become pops with a count, whose replies lack the key.
     ///
     /// # Errors
-    /// Those that Redis gives before it looks at the keys, and [`ParseError::SeveralKeys`].
+    /// The errors that Redis reports before it looks at the keys, and [`ParseError::SeveralKeys`].
     pub fn parse(name: &[u8], arguments: &'a [Bytes]) -> Result<Self, ParseError> {
         match KeysCommand::parse(name, arguments)? {
             KeysCommand::Read(keys, combination) => Ok(Self::Combined(keys, combination)),
@@ -114,7 +114,7 @@ impl<'a> KeysCommand<'a> {
         Self::Read(keys, Combination::parse(name, keys.len(), options))
     }
 
-    /// Unlike `ZINTERCARD`, it checks its options before the keys.
+    /// Parses `SINTERCARD`, which unlike `ZINTERCARD` checks its options before the keys.
     fn sintercard(count: &[u8], rest: &'a [Bytes]) -> Result<Self, ParseError> {
         let too_many = ParseError::Other("Number of keys can't be greater than number of args");
         let (keys, options) = rest.split_at_checked(at_least(1, count, NO_KEYS)?).ok_or(too_many)?;
@@ -123,7 +123,7 @@ impl<'a> KeysCommand<'a> {
     }
 }
 
-/// Splits the words after `numkeys` of `ZUNION` and its kin into keys and options.
+/// Splits the words after `numkeys` into keys and options, for `ZUNION` and similar commands.
 fn sources<'a>(
     name: &str,
     count: &[u8],

@@ -1,4 +1,4 @@
-//! Makes replies of the entries of a [table](super::table).
+//! Builds replies from the entries of a [table](super::table).
 
 use super::flat::Element;
 use crate::error::CommandError;
@@ -8,7 +8,7 @@ use crate::reply::{Reply, Shape};
 /// A read that asks for at most this many elements is expected to have a short reply.
 pub(super) const FEW: u64 = 128;
 
-/// What a reply tells of each entry.
+/// Which parts of each entry a reply includes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Shown {
     Names,
@@ -31,7 +31,7 @@ impl Shown {
         BULK_OVERHEAD + element.name.len() + second_len
     }
 
-    /// Fails if so many elements do not fit a reply, however short they are.
+    /// Fails if `count` elements cannot fit a reply, however short they are.
     pub(super) fn check_count(self, count: usize, len_max: usize) -> Result<(), CommandError> {
         if count > len_max / self.len_of(Element::default()) {
             Err(CommandError::reply_beyond(len_max))

@@ -112,7 +112,8 @@ impl Sort {
         Shown::Names.list(first.iter().skip(start).map(Candidate::element), table.reply_len_max())
     }
 
-    /// The `count` elements that sort first, in any order. It holds at most twice as many, and twice a reply's bytes.
+    /// The `count` elements that sort first, in any order. While searching it holds at most twice as many, and twice a
+    /// reply's bytes.
     fn first(self, table: Table<'_>, count: usize) -> Result<Vec<Candidate>, CommandError> {
         let len_max = table.reply_len_max();
         let mut candidates = Vec::new();

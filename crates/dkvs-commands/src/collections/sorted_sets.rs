@@ -40,7 +40,7 @@ pub(crate) enum SortedSetCommand {
     RemoveRange(Selection),
     /// `ZRANGESTORE` into its source.
     KeepRange(Selection),
-    /// With a count, it replies with pairs.
+    /// `ZPOPMIN` and `ZPOPMAX`. With a count, they reply with pairs.
     Pop(End, Option<usize>),
 }
 
@@ -214,7 +214,7 @@ fn parse_add(mut arguments: &[Bytes], incr: bool) -> Result<SortedSetCommand, Pa
 
 fn add(draft: &mut Draft<'_>, pairs: &Items, flags: Flags) -> Result<Reply, CommandError> {
     draft.spend_on(pairs)?;
-    // A member may be named twice, and then its second score meets its first.
+    // A member may be named twice, and then its second score applies on top of its first.
     let set = draft.table;
     let mut scores = BTreeMap::new();
     let mut counted = 0;

@@ -13,15 +13,15 @@ use crate::tree::TreeBuilder;
 /// An order of a tree's entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryOrder {
-    /// That of the first half of a sorted set.
+    /// By score, as in the first half of a sorted set.
     Score,
-    /// That of the hashed entries of this kind.
+    /// By the hash of the name, as in the hashed entries of this kind.
     Name(Kind),
-    /// That in which a hash has gained its fields.
+    /// In the order in which a hash's fields were inserted.
     Insertion,
-    /// That of the keys and expiries of a bundle.
+    /// As the keys and expiries in a bundle's directory.
     Directory,
-    /// That of the records of a stream.
+    /// As the records of a stream.
     Record,
 }
 
@@ -49,31 +49,32 @@ impl EntryOrder {
 }
 
 impl<'a> Element<'a> {
-    /// The elements of a flat collection. `None` if the bytes are none.
+    /// The elements of a flat collection. `None` if the bytes are malformed.
     #[must_use]
     pub fn all_of(kind: Kind, bytes: &'a [u8]) -> Option<impl Iterator<Item = Self>> {
         Flat::open(kind, bytes).and_then(Flat::checked).ok().map(Flat::all)
     }
 
-    /// The element of a tree's entry. That of a sorted set must be from its first half.
+    /// Decodes a tree's entry. An entry of a sorted set must be from its first half.
     #[must_use]
     pub fn of_entry(kind: Kind, entry: &'a [u8]) -> Self {
         decode_entry(kind, entry, matches!(kind, Kind::HASH | Kind::SET))
     }
 
-    /// Its entry in a list, or in the first half of a sorted set.
+    /// The element's entry in a list, or in the first half of a sorted set.
     #[must_use]
     pub fn to_ordered_entry(self, kind: Kind) -> Option<Vec<u8>> {
         ordered_entry(kind, self)
     }
 
-    /// Its entry in a hash, in a set, or in the second half of a sorted set. It has `position` elements before it.
+    /// The element's entry in a hash, in a set, or in the second half of a sorted set. `position` is the number of
+    /// elements before it.
     #[must_use]
     pub fn to_hashed_entry(self, kind: Kind, position: u64) -> Option<Vec<u8>> {
         (!matches!(kind, Kind::LIST | Kind::STREAM)).then(|| hashed_entry(kind, self, position))
     }
 
-    /// The bytes that it adds to a flat collection. Limits count these.
+    /// The bytes that the element adds to a flat collection, which is what size limits count.
     #[must_use]
     pub fn flat_len(self, kind: Kind) -> usize {
         self.stored_len(kind) + size_of::<Number>() * if has_index(kind) { 2 } else { 1 }
@@ -93,7 +94,7 @@ impl TreeBuilder {
 }
 
 impl Collection {
-    /// Copies elements. `None` if the kind is no collection.
+    /// Copies elements. `None` if the kind is not a hash, list, set or sorted set.
     #[doc(hidden)]
     pub fn of_elements<'a>(kind: Kind, elements: impl Iterator<Item = Element<'a>>) -> Option<Self> {
         let copy = Bytes::copy_from_slice;

@@ -26,7 +26,7 @@ pub(crate) enum Table<'a> {
 type Elements<'a> = Box<dyn DoubleEndedIterator<Item = Element<'a>> + 'a>;
 
 impl<'a> Table<'a> {
-    /// Opens a flat value of one of `kinds`. No value is an empty table of the first.
+    /// Opens a flat value of one of `kinds`. An absent value is an empty table of the first kind.
     pub(crate) fn of(value: Option<&'a Value>, kinds: &[Kind]) -> Result<Self, CommandError> {
         match value {
             None => Ok(Self::Flat(Flat::empty(kinds[0]))),
@@ -63,7 +63,7 @@ impl<'a> Table<'a> {
         self.len() == 0
     }
 
-    /// Its bytes as one value.
+    /// The collection's length in flat form, in bytes.
     pub(crate) fn flat_len(self) -> usize {
         match self {
             Self::Flat(flat) => {
@@ -119,7 +119,7 @@ impl<'a> Table<'a> {
         if let Self::Paged(paged) = self { paged.check_reply(positions) } else { Ok(()) }
     }
 
-    /// Lists the names or the values of a hash. The other part may be too long for any reply.
+    /// Lists only the names or only the values of a hash, even if the other part is too long for any reply.
     pub(super) fn column(self, part: fn(Element<'_>) -> &[u8]) -> Result<Reply, CommandError> {
         match self {
             Self::Flat(flat) => {
@@ -129,8 +129,8 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Gives `visit` positions and their entries, until it returns `false`. It keeps no pages, and fails if any is
-    /// missing.
+    /// Calls `visit` with positions and their entries, until it returns `false`. It keeps no pages in memory, and fails
+    /// if any is missing.
     pub(super) fn pass(
         self,
         route: Route<'_>,
@@ -204,7 +204,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// The number of entries that are before something, by binary search.
+    /// The number of leading entries for which `is_before` holds, by binary search.
     pub(super) fn partition_point(self, is_before: impl Fn(Element<'a>) -> bool) -> usize {
         partition_point(0..self.len(), |position| is_before(self.entry(position)))
     }

@@ -33,13 +33,13 @@ const COUNTER_NAME: &[u8] = &[];
 /// Runs commands on one record.
 pub struct MergingRun<'a> {
     editor: Editor<'a>,
-    /// What the record shows.
+    /// The value that the record shows to commands.
     slot: Slot,
 }
 
 impl Command {
-    /// Whether it keeps its meaning without agreement. No command does whose reply is a claim, such as `SETNX` or a
-    /// pop.
+    /// Whether the command keeps its meaning without consensus. A command whose reply grants something exclusive, such
+    /// as `SETNX` or a pop, does not.
     #[must_use]
     pub fn merges(&self) -> bool {
         match self {
@@ -82,7 +82,7 @@ impl<'a> MergingRun<'a> {
         Self { editor, slot }
     }
 
-    /// Lets TTLs count from a later time than that by which values have expired.
+    /// Measures TTLs from `time`, which may be later than the time by which values are judged expired.
     #[must_use]
     pub fn with_ttls_from(mut self, time: WallMs) -> Self {
         self.slot.now = time.max(self.editor.now());
@@ -113,8 +113,8 @@ impl<'a> MergingRun<'a> {
         false
     }
 
-    /// Runs a command. One that does not [merge](Command::merges) is refused, except [`Command::Create`]. Imports use
-    /// that so as to replace nothing. Its reply is no claim: concurrent creators may both succeed.
+    /// Runs a command. A command that does not [merge](Command::merges) is refused, except [`Command::Create`], which
+    /// imports use so as to replace nothing. Its reply is not exclusive: concurrent creators may both succeed.
     pub fn run(&mut self, command: &Command) -> Reply {
         if let Command::Create(value) = command {
             return self.create(value.clone());
@@ -129,7 +129,7 @@ impl<'a> MergingRun<'a> {
     }
 
     fn try_run(&mut self, command: &Command) -> Result<Reply, CommandError> {
-        // On a copy, so that a command that fails leaves nothing for the next one to see.
+        // The command runs on a copy, so that a failure leaves nothing for the next command to see.
         let mut after = Slot::new(self.slot.value.clone(), self.slot.now);
         let reply = reply_to(command, &mut after, self.editor.now())?;
         self.write_intent(command, &after)?;
@@ -137,8 +137,9 @@ impl<'a> MergingRun<'a> {
         Ok(reply)
     }
 
-    /// Concurrent increments can take a sum beyond 64 bits, which a register's commands do not take for a number. An
-    /// increment may bring it back. `None` if the value is really no number.
+    /// Runs an increment on a sum that concurrent increments have pushed beyond 64 bits. A register's commands reject
+    /// such a sum as a non-number, but an increment may bring it back into range. `None` if the value really is not a
+    /// number.
     fn add_beyond_64_bits(&mut self, command: &Command) -> Option<Reply> {
         let now = self.editor.now();
         let (name, by, ttl_ms) = if let Command::Add { by, ttl_ms } = command {
@@ -182,7 +183,7 @@ impl<'a> MergingRun<'a> {
             if let (Command::Collection(_), Some(emptied)) = (command, &self.slot.value) {
                 self.editor.remove(emptied.kind, |_| true);
             } else if replaces || after.is_changed {
-                // Also an absent key gets a tombstone, since its value may be on the way from another datacenter.
+                // Even an absent key gets a tombstone, since its value may be in flight from another datacenter.
                 self.editor.replace(Body::Tombstone, None);
             }
             return Ok(());
@@ -192,7 +193,7 @@ impl<'a> MergingRun<'a> {
         } else if let Command::Collection(command) = command {
             command.write_intent(&mut self.editor, self.slot.value.as_ref(), value)?;
         } else if let Command::Add { by, .. } = command {
-            // The amount, not the sum in `value`, so that concurrent increments add up.
+            // The record gets the amount, not the sum in `value`, so that concurrent increments add up.
             self.editor.add(Kind::STRING, COUNTER_NAME, *by);
             if after.expires() != self.slot.expires() {
                 self.editor.expire(Kind::STRING, expires);
@@ -224,7 +225,7 @@ pub fn merged_value(reading: &MergedValue<'_>) -> Option<Value> {
     Some(Value { kind: reading.kind(), bytes, expires: reading.expires() })
 }
 
-/// The value that a record shows. Of plain siblings, commands see the last write.
+/// The value that a record shows. If it has plain siblings, commands see the last write.
 fn shown(record: &Record, now: WallMs) -> Option<Value> {
     if let Some(reading) = MergedValue::of(record, now) {
         return merged_value(&reading);
@@ -240,7 +241,7 @@ fn reply_to(command: &Command, slot: &mut Slot, now: WallMs) -> Result<Reply, Co
     }
     let before = slot.value.clone();
     let reply = match without_value(command) {
-        // A quorum key takes longer values than a register does.
+        // A quorum key accepts longer values than a register does, so the command runs without its bytes.
         Some((command, bytes)) => {
             let reply = command.run(slot);
             slot.value = slot.value.take().map(|value| Value { bytes, ..value });

@@ -1,5 +1,5 @@
-//! What a run on a bundle tells an owner about the pages that it will need. Without that, each level of each tree
-//! would cost a page miss, and so a run.
+//! The prefetch hints that a run on a bundle sends to an owner, about the pages that it will need. Without them, each
+//! level of each tree would cost a page miss, and so a run.
 
 use std::collections::VecDeque;
 
@@ -19,15 +19,16 @@ use crate::slot::Slot;
 use crate::strings::StringCommand;
 use crate::tree::Pager;
 
-/// Most bytes of the pages that other front ends have written. Their lower levels may be of no use to this one.
+/// Limit on the prefetched bytes of pages that other front ends have written. Their lower levels may be of no use to
+/// this front end.
 const YOUNGER_LEN_MAX: usize = 128 << 10;
 
-/// Owners of other versions read these, so new variants go to the end.
+/// One prefetch hint. Owners of other versions decode these, so new variants go at the end.
 #[derive(Serialize, Deserialize)]
 enum PrefetchItem {
     /// The pages that were made after this time.
     Younger(WallMs),
-    /// Those for a purge at this time.
+    /// The pages for a purge at this time.
     Due(WallMs),
     /// The entries of a key.
     Key(Word),

@@ -18,23 +18,23 @@ use crate::tree::{PageCache, PageLimits, PageSource, Pager};
 /// reads.
 const WORK_MAX: usize = 32 << 10;
 
-/// What a missing page counts as in that budget.
+/// The bytes that a missing page is charged against `WORK_MAX`.
 const USUAL_PAGE_LEN: usize = 1 << 10;
 
-/// So many bytes around a missing leaf are fetched with it.
+/// The bytes around a missing leaf that are fetched with it.
 const NEIGHBORS_LEN: usize = 32 << 10;
 
-/// A longer collection gets no such neighbors, since the cache may drop them before they are read.
+/// A collection longer than this gets no read-ahead, since the cache may evict those pages before they are read.
 const CACHED_WHOLE_LEN_MAX: usize = 4 << 20;
 
-/// How such a read has ended.
+/// How a read on cached pages has ended.
 #[derive(Debug)]
 pub enum CachedRun {
-    /// With the reply that an owner would give.
+    /// The read has the reply that an owner would give.
     Done(Reply),
-    /// It needs the pages that [`pages_to_cache`] names.
+    /// The read needs the pages that [`pages_to_cache`] names.
     PageMiss,
-    /// It is too much work for the event loop, or has failed. More pages would not help, so an owner must answer.
+    /// The read is too much work for the event loop, or has failed. More pages would not help, so an owner must answer.
     OverBudget,
 }
 
@@ -58,7 +58,7 @@ pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageC
     if !missing.is_empty() && pages.is_some() && source.try_spend(missing.len() * USUAL_PAGE_LEN) {
         return CachedRun::PageMiss;
     }
-    // An error may come from these narrow limits, so only an owner gives one.
+    // An error may be caused by these narrow limits, so only an owner may report one.
     if matches!(reply, Reply::Error(_)) { CachedRun::OverBudget } else { CachedRun::Done(reply) }
 }
 

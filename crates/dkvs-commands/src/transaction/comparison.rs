@@ -6,8 +6,8 @@
 //!   after ───> root' ─┬──> leaf a'   │
 //!                     └──────────────┘
 //! ```
-//! Each write gives its key a new revision, so the trees of large collections need no look. Keys are known by their
-//! [order](crate::transaction::key_order), which several may share.
+//! Each write gives its key a new revision, so the trees of large collections need not be read. Keys are identified by
+//! their [order](crate::transaction::key_order), which several may share.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -19,7 +19,7 @@ use super::bundle_prefetch::{BundlePrefetch, younger_pages};
 use super::miss::Miss;
 use crate::tree::{FILL_MAX, PageMap, PageSource};
 
-/// Most bytes of pages that a comparison reads, and that are kept for the next ones.
+/// Limits on the bytes of pages that one comparison reads, and that are kept for later comparisons.
 const COMPARED_LEN_MAX: usize = 2 << 20;
 const KEPT_LEN_MAX: usize = 4 << 20;
 
@@ -44,7 +44,7 @@ impl BundleComparer {
     /// the ranges of orders that `is_wanted` accepts.
     ///
     /// # Errors
-    /// If it has missed a page.
+    /// If a page is missing.
     pub fn changed_keys(
         &mut self,
         before: Option<&Value>,
@@ -87,7 +87,7 @@ impl BundleComparer {
         for page in replaced.iter().filter_map(|page| self.kept.remove(&page.id())) {
             self.kept_len -= page.bytes().len();
         }
-        // A page that is replaced while no key in it is wanted goes only here.
+        // A page that is replaced while none of its keys is wanted is never removed above, so only this reset frees it.
         if self.kept_len > KEPT_LEN_MAX - COMPARED_LEN_MAX {
             *self = Self::default();
         }
@@ -127,7 +127,7 @@ impl Side {
     }
 }
 
-/// With the new root, an owner also sends the other new pages.
+/// The request for missing pages. If the new root is among them, it asks the owner for the other new pages too.
 fn miss(before: Option<&Value>, after: Option<&Value>, ids: Vec<PageId>) -> Miss {
     if let Some(known) = Descriptor::root_of(before)
         && let Some((snapshot, root)) = after.zip(Descriptor::root_of(after))

@@ -1,4 +1,5 @@
-//! What a run asks for after a page miss. The aim is few runs, since each costs a request and all of its commands.
+//! What a run requests after a page miss. The aim is few runs, since each costs a request and repeats all of its
+//! commands.
 
 use bytes::Bytes;
 use dkvs_core::register::Value;
@@ -15,17 +16,17 @@ use crate::tree::{Pager, Tree};
 pub(super) const PREFETCH_COMMANDS_MAX: usize = 128;
 pub(super) const PREFETCH_LEN_MAX: usize = 32 << 10;
 
-/// Each of those commands may read so many bytes, and more for each byte of its arguments. That covers the paths of its
-/// lookups. Of a long range the client may have cached nearly all, and its next runs name the rest.
+/// Each prefetching command may read this many bytes, and more for each byte of its arguments. That covers the paths of
+/// its lookups. The client may have cached nearly all of a long range, and its next runs request the rest.
 const PATHS_LEN: usize = 16 << 10;
 const PATHS_LEN_PER_BYTE: usize = 256;
 
 /// What a run needs after a page miss.
 #[derive(Clone, Debug)]
 pub struct Miss {
-    /// The pages that it has not found. The next run may find that it needs more.
+    /// The pages that the run has not found. The next run may find that it needs more.
     pub ids: Vec<PageId>,
-    /// With this, [`prefetch`](super::prefetch) reads most of those too.
+    /// An encoded hint, with which [`prefetch`](super::prefetch) reads most of those further pages too.
     pub prefetch: Bytes,
 }
 
@@ -62,7 +63,7 @@ impl Prefetch {
     }
 }
 
-/// Reads up to `len_max` bytes around the first leaf that was missed, so that their pages count as missing too.
+/// Reads up to `len_max` bytes around the first leaf that was missed, so that their pages are requested too.
 pub(super) fn read_ahead(pager: &Pager<'_>, root: Child, len_max: usize) {
     let Some(position) = pager.first_missed_leaf.get() else { return };
     let tree = Tree::new(root, pager);

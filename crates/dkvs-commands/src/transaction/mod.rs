@@ -2,7 +2,7 @@
 //!
 //! A transaction is optimistic. A front end runs it on a *snapshot* of the register, and then asks the proposer to
 //! store the result if the register's version is still the same. Pages never change, so a snapshot is only a
-//! *descriptor*, which names the root. Reading needs no locks, and a run that does not count needs no cleanup.
+//! *descriptor*, which names the root. Reading needs no locks, and a discarded run needs no cleanup.
 //!
 //! # One script, from start to commit
 //!
@@ -49,8 +49,8 @@
 //! becomes version 9 once a majority of the owners has synced it. Only then does the worker get `41`.
 //!
 //! The script has run three times, and has taken effect once. So a script may do nothing outside its working copy: its
-//! reply and its messages wait for the commit. A run that changes nothing needs no commit, and counts as of its
-//! snapshot.
+//! reply and its messages wait for the commit. A run that changes nothing needs no commit, and is ordered at the time
+//! of its snapshot.
 //!
 //! # Who does what
 //!
@@ -59,9 +59,10 @@
 //! batch, each from a [savepoint](WorkingCopy::savepoint), so that they share a commit
 //! (`dkvs-redis/src/keyspace/atomic/`).
 //!
-//! Most single commands on a register need none of this. They go to the proposer, which has all pages, and runs them
-//! with a [`Runner`]. The exceptions are changes with long replies, and pipelined changes of one key, which share a
-//! commit. Nor do most reads, also in a bundle: a front end [runs](run_cached) them on the state in its read cache.
+//! Most single commands on a register need none of this. They are sent to the proposer, which has all pages, and runs
+//! them with a [`Runner`]. The exceptions are changes with long replies, and pipelined changes of one key, which share
+//! a commit. Most reads need no transaction either, even in a bundle: a front end [runs](run_cached) them on the state
+//! in its read cache.
 
 mod working_copy;
 

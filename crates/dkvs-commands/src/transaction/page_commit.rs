@@ -8,8 +8,8 @@
 //!                       └──────────────┘
 //! ```
 //! The *snapshot* is the value on which the transaction has run. Owners vote for the commit if they have that tree. So
-//! it may name only its own pages and those of that snapshot, and the proposer checks that. A client's cache proves
-//! nothing about any disk.
+//! the commit may reference only its own pages and those of that snapshot, and the proposer checks that. A page in a
+//! client's cache may be on no disk.
 
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Child, Descriptor, Page, PageId, reachable, total_len};
@@ -33,16 +33,16 @@ pub struct PageCommit {
     /// The pages of the snapshot that have children, and are not in the new tree, parents first.
     #[serde(with = "wire::list")]
     replaced: Vec<PageId>,
-    /// The proposer has no use for these.
+    /// The replaced pages without children. They are not sent, because only the client's cache needs them.
     #[serde(skip)]
     replaced_leaves: Vec<PageId>,
-    /// The proposer checks this itself.
+    /// Whether the pages exceed a proposal. It is not sent, because the proposer checks that itself.
     #[serde(skip)]
     is_too_large: bool,
 }
 
 impl PageCommit {
-    /// The commit of a run that has led from `snapshot` to `value`. `None` if that has no pages.
+    /// The commit of a run that has led from `snapshot` to `value`. `None` if `value` has no pages.
     pub(super) fn of(
         snapshot: Option<&Value>,
         value: Value,
@@ -71,13 +71,13 @@ impl PageCommit {
         Some(Self { value: Some(value), pages, replaced, replaced_leaves, is_too_large })
     }
 
-    /// Whether no proposal can take its pages.
+    /// Whether the commit's pages are too large for any proposal.
     #[must_use]
     pub fn is_too_large(&self) -> bool {
         self.is_too_large
     }
 
-    /// For a commit that is encoded already: frees its pages if they are too many for a cache. Returns whether it has.
+    /// Frees the pages of an already encoded commit if they are too many for a cache. Returns whether it did.
     #[doc(hidden)]
     pub fn free_if_huge(&mut self) -> bool {
         let is_huge = self.carried_len() > CHANGE_LEN_MAX;
@@ -98,7 +98,7 @@ impl PageCommit {
         total_len(&self.pages)
     }
 
-    /// Runs at the proposer, whose pager passes the pages on to the owners.
+    /// Runs the commit at the proposer, whose pager collects the pages for the owners.
     pub(crate) fn run(&self, slot: &mut Slot, pager: Option<&Pager<'_>>) -> Result<Reply, CommandError> {
         let (value, pager) = self.value.as_ref().zip(pager).ok_or(CommandError::Malformed)?;
         let mut descriptor = Descriptor::of(value).ok_or(CommandError::Malformed)?;

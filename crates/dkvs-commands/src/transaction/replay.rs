@@ -1,7 +1,7 @@
 //! The commit of a transaction below protocol 12: its commands, which the proposer runs again.
 //!
-//! The client's new pages are then only scratch. Positions do not depend on how entries are divided into pages, so both
-//! get the same result.
+//! The client's new pages are then only scratch. Positions do not depend on how entries are divided into pages, so
+//! client and proposer get the same result.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;

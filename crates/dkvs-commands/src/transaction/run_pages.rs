@@ -1,4 +1,4 @@
-//! The stored pages that a client has at hand for one run of a transaction.
+//! The stored pages that a client has available for one run of a transaction.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -9,21 +9,22 @@ use super::run_source::{Delivery, RunSource};
 use crate::error::CommandError;
 use crate::tree::{LongRun, PageCache, PageLimits, PageMap, PageSource, Pager, RunLimits};
 
-/// So many runs with a page miss are normal for commands that do not depend on each other.
+/// The number of runs with a page miss that is normal for commands that do not depend on each other.
 const MISSED_RUNS_USUAL: u32 = 2;
 
 /// A run reads ahead by at least and at most this many bytes, if at all.
 const READ_AHEAD_MIN: usize = 16 << 10;
 const READ_AHEAD_MAX: usize = 4 << 20;
 
-/// Most bytes that are read ahead in vain: for each byte that is needed, and in all.
+/// Limits on the bytes that are read ahead and not used: for each byte that is needed, and in total.
 const WASTE_RATIO_MAX: usize = 3;
 const WASTE_MAX: usize = 128 << 20;
 
-/// Fetching all of such a tree costs less than repeating a slow script, so its waste has no limit.
+/// A tree up to this size has no limit on waste, because fetching all of it costs less than repeating a slow script.
 const SMALL_TREE_LEN_MAX: usize = 1 << 20;
 
-/// Each further run with a page miss allows more waste: this many bytes for each page that it has to read again.
+/// After this many runs with a page miss, each further run allows more waste: `REPEATED_PAGE_LEN` bytes for each page
+/// that it has to read again.
 const MISSED_RUNS_MANY: u32 = 64;
 const REPEATED_PAGE_LEN: usize = 4 << 10;
 
@@ -33,7 +34,7 @@ const REPEATED_PAGE_LEN: usize = 4 << 10;
 pub struct FetchedPages {
     /// The pages.
     pub pages: Arc<PageMap>,
-    /// Their bytes.
+    /// The total bytes of the pages.
     pub len: usize,
     /// How many runs on the present snapshot have missed a page.
     pub missed_runs: u32,
@@ -44,7 +45,7 @@ pub struct FetchedPages {
 pub struct RunPages {
     fetched: FetchedPages,
     cache: Option<PageCache>,
-    /// For new pages. `None` in a cluster without page commits.
+    /// The ids for new pages. `None` in a cluster without page commits.
     pub(super) ids: Option<PageIds>,
     pub(super) limits: PageLimits,
     pub(super) has_paged_strings: bool,
@@ -60,7 +61,8 @@ pub struct RunPages {
 }
 
 impl RunPages {
-    /// With `ids`, which no other commit may have, the run ends in a page commit. Without them it commits its commands.
+    /// With `ids`, which must be unique to this commit, the run ends in a page commit. Without them it commits its
+    /// commands for replay.
     #[must_use]
     pub fn new(
         fetched: FetchedPages,
@@ -83,7 +85,7 @@ impl RunPages {
         }
     }
 
-    /// Lets long strings get pages, if all servers know those.
+    /// Lets long strings get pages, if all servers support paged strings.
     #[must_use]
     pub fn with_paged_strings(self, are_known: bool) -> Self {
         Self { has_paged_strings: are_known, ..self }
@@ -96,7 +98,7 @@ impl RunPages {
         Self { bundle_len_max: self.limits.bundle_len_max(len_max), ..self }
     }
 
-    /// Allows strings above 8 MiB and elements above 1 MiB, if all servers know those.
+    /// Allows strings above 8 MiB and elements above 1 MiB, if all servers support them.
     #[doc(hidden)]
     #[must_use]
     pub fn with_long_values(self, are_known: bool) -> Self {
@@ -109,7 +111,8 @@ impl RunPages {
         Self { work_left: Cell::new(Some(len)), ..self }
     }
 
-    /// Ends a transaction as too large once its runs have had about so many commands. Its caller makes it a long step.
+    /// Fails a transaction as too large once all its runs together have had about `count` commands. Its caller then
+    /// makes it a long step.
     #[doc(hidden)]
     #[must_use]
     pub fn with_commands_max(self, count: usize) -> Self {
@@ -117,7 +120,7 @@ impl RunPages {
         Self { run_limits: RunLimits { commands_max, ..self.run_limits }, ..self }
     }
 
-    /// Gives the run the limits and the source of a long one.
+    /// Makes this a long run, with the limits and the page source of `long_run`.
     #[doc(hidden)]
     #[must_use]
     pub fn with_long_run(self, mut long_run: LongRun) -> Self {
@@ -125,7 +128,7 @@ impl RunPages {
         Self { run_limits: long_run.run_limits(), long_run: Some(long_run), ..self }
     }
 
-    /// Whether the run has needed more work than that. Its result then means nothing.
+    /// Whether the run has exceeded its work budget. Its result must then be discarded.
     #[must_use]
     pub fn is_over_budget(&self) -> bool {
         self.work_left.get().is_none()

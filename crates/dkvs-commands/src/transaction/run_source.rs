@@ -26,7 +26,7 @@ pub(super) trait RunSource: PageSource {
         None
     }
 
-    /// The effect that its uploads declare, if it uploads. The run keeps that up to date.
+    /// The effect that the source's uploads declare, if it uploads. The run keeps it up to date.
     fn upload_effect(&self) -> Option<&Cell<Effect>> {
         None
     }
@@ -34,14 +34,14 @@ pub(super) trait RunSource: PageSource {
 
 /// How the new pages of a run reach the owners.
 pub(super) enum Delivery {
-    /// The commit carries them. `read` has at least the stored pages with children that the run has read.
+    /// The commit carries the new pages. `read` has at least the stored pages with children that the run has read.
     InCommit { read: PageMap },
-    /// The owners have them already, so the commit only names their root.
+    /// The owners already have the new pages, so the commit only names their root.
     Uploaded,
 }
 
 impl RunSource for LongRun {
-    /// Uploads them unless they are few. Fails if the run is over before the owners have them all.
+    /// Uploads the new pages unless they are few. Fails if the run ends before the owners have them all.
     fn deliver(&self, root: PageId, pager: &Pager<'_>) -> Result<Delivery, CommandError> {
         pager.keep_only([root].into_iter());
         if pager.made_len.get() <= self.limits.change_len_max()

@@ -1,6 +1,6 @@
 //! Runs commands in a server, and gives each collection the form that fits its size.
 //!
-//! An `HSET` in a large hash takes these steps:
+//! An `HSET` in a large hash takes this path:
 //! 1. [`Runner::change`] runs the command with a `Pager`, which reads stored pages and collects new ones.
 //! 2. `set` in `collections/hashes.rs` looks up the field, and lists what to remove and to add, as for a small hash.
 //! 3. `Paged::apply` in `collections/paged.rs` encodes that as entries of the tree.
@@ -25,7 +25,7 @@ use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, PageSource, Pager};
 /// A sweep is due when the garbage has this many bytes, and half as many as the collection.
 const GARBAGE_MIN: usize = 32 << 10;
 
-/// Runs the commands of one read or proposal. If its source lacks a page, no result counts.
+/// Runs the commands of one read or proposal. If its source lacks a page, all results must be discarded.
 pub struct Runner<'a> {
     pager: Pager<'a>,
     /// The stored tree on which the changes build.
@@ -34,7 +34,7 @@ pub struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    /// `value` is that before the first command.
+    /// `value` is the register's value before the first command.
     pub fn new(source: &'a dyn PageSource, limits: PageLimits, ids: PageIds, value: Option<&Value>) -> Self {
         Self {
             pager: Pager::new(source, limits, ids),
@@ -43,7 +43,7 @@ impl<'a> Runner<'a> {
         }
     }
 
-    /// Lets long strings get pages, if all servers know those.
+    /// Lets long strings get pages, if all servers support paged strings.
     #[doc(hidden)]
     #[must_use]
     pub fn with_paged_strings(mut self, are_known: bool) -> Self {
@@ -59,7 +59,7 @@ impl<'a> Runner<'a> {
         self
     }
 
-    /// Lets strings grow beyond 8 MiB, if all servers know those.
+    /// Lets strings grow beyond 8 MiB, if all servers support that.
     #[doc(hidden)]
     #[must_use]
     pub fn with_long_values(mut self, are_known: bool) -> Self {
@@ -85,7 +85,7 @@ impl<'a> Runner<'a> {
     /// the client.
     pub fn read(&self, command: &Command, slot: &mut Slot) -> Reply {
         let reply = self.pager.guard(slot, ITEMS_LEN_MAX, |slot| command.run_with(slot, Some(&self.pager)));
-        // A front end expects a short reply to `HGET` and its kin, so it has set no memory aside.
+        // A front end expects a short reply to `HGET` and similar commands, so it has set no memory aside.
         let is_long_element = matches!(
             (command, &reply),
             (Command::Collection(_), Reply::Bulk(element)) if element.len() > ITEMS_LEN_MAX
@@ -123,7 +123,8 @@ impl<'a> Runner<'a> {
         reply
     }
 
-    /// Whether the last change may have failed only for the pages of earlier ones. Its reply must then not count.
+    /// Whether the last change may have failed only because of the pages of earlier changes. Its reply must then be
+    /// discarded.
     #[must_use]
     pub fn is_crowded_out(&self) -> bool {
         self.is_crowded_out.get()
@@ -144,7 +145,7 @@ impl<'a> Runner<'a> {
         let is_all_new = pages.iter().flat_map(Page::children).count() + 1 == pages.len();
         let base = if is_all_new { None } else { self.base.get() };
         if let Some(base) = base.filter(|base| base.root != descriptor.root) {
-            // What was stored or is added, less what the new tree still uses.
+            // The new garbage is what was stored or is added, less what the new tree still uses.
             descriptor.garbage += (base.root.len + total_len(&pages)).saturating_sub(descriptor.root.len);
             if descriptor.garbage > GARBAGE_MIN.max(descriptor.root.len / 2)
                 || self.pager.limits.sweeps_always

@@ -1,9 +1,9 @@
 //! The pages of one run in a client: it runs commands on values that may be trees, and makes the commit of the new
 //! pages.
 //!
-//! That is a [page commit](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the commands. A
-//! long run with many new pages uploads them, and commits only their descriptor. The values themselves are the
-//! caller's, usually a [`WorkingCopy`](super::WorkingCopy).
+//! The commit is a [page commit](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the
+//! commands. A long run with many new pages uploads them, and commits only their descriptor. The values themselves
+//! belong to the caller, usually a [`WorkingCopy`](super::WorkingCopy).
 
 use dkvs_core::register::Value;
 use dkvs_proto::message::register::Effect;
@@ -36,12 +36,12 @@ pub struct TreeTransaction<'a> {
     pages: Option<&'a RunPages>,
     /// The bytes of new pages that were left when they were last pruned.
     pruned_len: usize,
-    /// Only without page commits.
+    /// The commands to replay. Used only without page commits.
     replay: ReplayLog,
     /// The value that the first command has found, and the commands that have missed a page.
     prefetch: Option<Prefetch>,
     has_last_missed: bool,
-    /// After a page miss, the commands since the last one that has missed a further page.
+    /// After a page miss, the number of commands since the last one that missed a further page.
     since_miss: usize,
 }
 
@@ -52,13 +52,14 @@ pub struct Changes {
     replay: ReplayLog,
     /// Whether the owners have all pages already.
     is_uploaded: bool,
-    /// The greatest effect of the run's transactions. Without it, a full disk goes by the collection's size.
+    /// The greatest effect of the run's transactions. If it is `None`, a full disk decides by the collection's size.
     #[doc(hidden)]
     pub effect: Option<Effect>,
 }
 
 impl<'a> TreeTransaction<'a> {
-    /// `pages` are those fetched so far. Without them, collections stay within 1 MiB. It commits commands.
+    /// A run that commits by replaying its commands. `pages` are those fetched so far. Without them, collections stay
+    /// within 1 MiB.
     #[must_use]
     pub fn new(pages: Option<&'a PageMap>) -> Self {
         let pager = pages.map(|pages| Pager::new(pages, PageLimits::default(), PageIds::default()));
@@ -113,7 +114,7 @@ impl<'a> TreeTransaction<'a> {
     /// Ends the run.
     ///
     /// # Errors
-    /// If it has missed a page.
+    /// If the run has missed a page.
     pub fn finish(self) -> Result<Changes, Miss> {
         if self.has_missed() {
             return Err(self.into_miss());
@@ -122,7 +123,7 @@ impl<'a> TreeTransaction<'a> {
     }
 }
 
-/// What a working copy needs beyond that.
+/// The further methods that a working copy needs.
 impl<'a> TreeTransaction<'a> {
     /// Like [`new`](Self::new), but with a cache and page commits.
     pub(super) fn on(pages: Option<&'a RunPages>) -> Self {
@@ -157,7 +158,8 @@ impl<'a> TreeTransaction<'a> {
         self.pages.map_or(&RunLimits::SHORT, |pages| &pages.run_limits)
     }
 
-    /// Does other work than a command, within the same limits. `None` if it misses a page of the tree below `root`.
+    /// Runs `work`, which is not a command, within the limits of a command. `None` if it misses a page of the tree
+    /// below `root`.
     pub(super) fn attempt<A>(
         &mut self,
         root: Option<Child>,
@@ -172,7 +174,7 @@ impl<'a> TreeTransaction<'a> {
         match checked {
             Ok(()) => result.map(Some),
             Err(Fault::PageMiss) => Ok(None),
-            // The work has built on the made-up replies that follow an earlier miss.
+            // The work has built on the placeholder replies that follow an earlier miss.
             Err(Fault::Error(_)) if self.has_missed() => Ok(None),
             Err(Fault::Error(error)) => Err(error),
         }
@@ -191,13 +193,13 @@ impl<'a> TreeTransaction<'a> {
         self.since_miss = 0;
     }
 
-    /// A number that no other run makes, with all but certainty.
+    /// A number that, with near certainty, no other run generates.
     pub(super) fn unique_number(&self) -> u64 {
         self.pager.as_ref().map_or(0, |pager| xxh3_64(&pager.next_id(0).to_bytes()))
     }
 
-    /// Whether [`keep_only`](Self::keep_only) is due. It never is for a replay, since the proposer makes all its pages
-    /// again. It has to look at `key_count` keys.
+    /// Whether [`keep_only`](Self::keep_only) is due, given that it has to scan `key_count` keys. It is never due for a
+    /// replay, since the proposer makes all those pages again.
     pub(super) fn has_many_new_pages(&self, key_count: usize) -> bool {
         self.pages_for_commit().is_some() && self.made_len() > self.slack() + key_count * SCRATCH_LEN_PER_KEY
     }
@@ -253,7 +255,7 @@ impl<'a> TreeTransaction<'a> {
             let reply = command.run_with(slot, Some(pager));
             if slot.is_changed && !pager.has_fault() {
                 let prepared = match &mut slot.value {
-                    // Each further command would copy all of a flat collection.
+                    // The value gets pages now, because each further command would copy all of a flat collection.
                     Some(value) if has_page_commits => paginate_if_long(value, pager),
                     Some(_) if was_paged => self.replay.push(command, pager),
                     Some(_) | None => Ok(()),
@@ -266,18 +268,20 @@ impl<'a> TreeTransaction<'a> {
         reply
     }
 
-    /// New pages are pruned beyond so many bytes. The doubling keeps that work in proportion to that of the commands.
+    /// The bytes of new pages beyond which they are pruned. The doubling keeps that work in proportion to the work of
+    /// the commands.
     fn slack(&self) -> usize {
         SCRATCH_LEN_MAX + (2 * self.pruned_len).min(CHANGE_LEN_MAX.max(self.pruned_len))
     }
 
-    /// Follows each step. After the run's first miss, it reads ahead in the tree below `root`.
+    /// Records the misses of a command or other work. After the run's first miss, it reads ahead in the tree below
+    /// `root`.
     fn note_misses(&mut self, missed_before: usize, root: impl FnOnce() -> Option<Child>) {
         if !self.has_missed() {
             return;
         }
         self.since_miss = if self.missed() > missed_before { 0 } else { self.since_miss + 1 };
-        // After a miss, commands work on made-up replies, so their errors mean nothing either.
+        // After a miss, commands work on placeholder replies, so their errors mean nothing either.
         self.has_last_missed = self.pager.as_ref().is_some_and(Pager::has_fault);
         if missed_before == 0
             && let Some((pager, pages)) = self.pager.as_ref().zip(self.pages)
@@ -299,7 +303,7 @@ impl<'a> TreeTransaction<'a> {
 }
 
 impl Changes {
-    /// Those of a run whose caller has uploaded the whole new tree.
+    /// The changes of a run whose caller has uploaded the whole new tree.
     #[doc(hidden)]
     #[must_use]
     pub fn uploaded() -> Self {

@@ -35,7 +35,7 @@ impl TreeBuilder {
         Self { ids, batch_len, leaf_level: 0, levels: Vec::new(), batches: Vec::new() }
     }
 
-    /// The same for the directory of a bundle.
+    /// Like [`new`](Self::new), for the directory of a bundle.
     #[must_use]
     pub fn for_directory(ids: PageIds, batch_len: usize) -> Self {
         Self { leaf_level: DIRECTORY_LEVEL, ..Self::new(ids, batch_len) }
@@ -47,7 +47,7 @@ impl TreeBuilder {
         std::mem::take(&mut self.batches)
     }
 
-    /// The root, and the remaining batches. The last has only the root. `None` without entries.
+    /// The root, and the remaining batches, of which the last has only the root. `None` if no entry was added.
     #[must_use]
     pub fn into_root(mut self) -> Option<(Child, Vec<Vec<Page>>)> {
         let mut level = 0;

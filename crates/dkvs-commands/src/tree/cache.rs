@@ -15,7 +15,7 @@ use super::source::PageSource;
 /// The memory of a cached page beside its bytes.
 const ENTRY_LEN: u64 = 128;
 
-/// Pages of any registers. Its clones share them.
+/// A cache for the pages of any registers. Clones share the same cache.
 #[derive(Clone, Debug)]
 pub struct PageCache(Arc<Mutex<Cache<PageId, Page, ByLen, FxBuildHasher>>>);
 
@@ -23,7 +23,7 @@ pub struct PageCache(Arc<Mutex<Cache<PageId, Page, ByLen, FxBuildHasher>>>);
 struct ByLen;
 
 impl PageCache {
-    /// A cache of at most so many bytes.
+    /// A cache of at most `len_max` bytes.
     #[must_use]
     pub fn new(len_max: usize) -> Self {
         let cache = Cache::with(
@@ -36,13 +36,13 @@ impl PageCache {
         Self(Arc::new(Mutex::new(cache)))
     }
 
-    /// Its bytes.
+    /// The bytes that the cached pages use.
     #[must_use]
     pub fn used_len(&self) -> usize {
         usize::try_from(self.lock().weight()).unwrap_or(usize::MAX)
     }
 
-    /// Finds a page, which does not count as a use.
+    /// Finds a page without marking it as used.
     #[doc(hidden)]
     #[must_use]
     pub fn peek(&self, id: PageId) -> Option<Page> {

@@ -8,20 +8,20 @@ use dkvs_proto::page::Descriptor;
 
 use crate::error::LONG_REPLY_LEN_MAX;
 
-/// Most bytes of new pages in one proposal.
+/// Limit on the bytes of new pages in one proposal.
 pub(crate) const CHANGE_LEN_MAX: usize = 16 << 20;
 
-/// The same if a sorted set or a bundle shrinks, since a range of scores is scattered over all pages of the names. Such
-/// a proposal still leaves a part of the budget for votes that are under way to one owner.
+/// The higher limit on new pages if a sorted set or a bundle shrinks, since a range of scores is scattered over all
+/// pages of the names. Such a proposal still leaves part of the budget for votes in flight to one owner.
 pub(crate) const SHRINKING_LEN_MAX: usize = 48 << 20;
 
-/// Most bytes that a transaction commits, as a flat collection or as commands.
+/// Limit on the bytes that a transaction commits as a flat collection or as commands.
 pub(crate) const UNPAGED_LEN_MAX: usize = 4 << 20;
 
-/// Most bytes of pages that one command reads.
+/// Limit on the bytes of pages that one command reads.
 pub(crate) const READ_LEN_MAX: usize = 256 << 20;
 
-/// Most bytes of all sources of a combination, which bounds its work. A key counts each time that it is named.
+/// Limit on the bytes of all sources of a combination, which bounds its work. A key counts each time that it is named.
 pub(crate) const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
 
 /// The sizes of trees. Tests lower them, so that a few elements make a deep tree.
@@ -29,7 +29,7 @@ pub(crate) const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
 pub struct PageLimits {
     /// A longer collection gets pages. Below a quarter of this it becomes flat again.
     pub flat_len_max: usize,
-    /// Most entries in a page; at least 2.
+    /// The most entries in a page; at least 2.
     pub entries_max: usize,
     /// No collection grows beyond this many bytes.
     pub collection_len_max: usize,
@@ -49,8 +49,8 @@ impl Default for PageLimits {
 }
 
 impl PageLimits {
-    /// No bundle grows beyond this many bytes, in a cluster that allows `cluster_len_max`. A lowered limit of
-    /// collections holds for bundles too.
+    /// The size limit of a bundle, in a cluster that allows `cluster_len_max`. A lowered limit for collections applies
+    /// to bundles too.
     #[doc(hidden)]
     #[must_use]
     pub fn bundle_len_max(self, cluster_len_max: u64) -> usize {
@@ -71,7 +71,7 @@ pub(crate) struct RunLimits {
     pub(crate) arguments_len_max: usize,
     /// The stored pages that one command reads.
     pub(crate) read_len_max: usize,
-    /// A pass over more entries is refused before it reads them.
+    /// The entries of one pass. A longer pass is refused before it reads them.
     pub(crate) pass_len_max: usize,
 
     /// The new pages or records of one change.
@@ -89,12 +89,12 @@ pub(crate) struct RunLimits {
     pub(crate) sources_len_max: usize,
     /// The value that a command on several keys stores.
     pub(crate) result_len_max: usize,
-    /// The keys that one `SORT` looks up. Each counts with its memory in the run.
+    /// The keys that one `SORT` looks up, each with its memory overhead in the run.
     pub(crate) looked_up_len_max: usize,
 
-    /// A bundle writes its touched keys to its directory once they are more than this.
+    /// The number of touched keys beyond which a bundle writes them to its directory.
     pub(crate) touched_keys_max: usize,
-    /// It also does so once their new entries are longer than this.
+    /// The bytes of new entries beyond which a bundle writes its touched keys to its directory.
     pub(crate) touched_len_max: usize,
 }
 

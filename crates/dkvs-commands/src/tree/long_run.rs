@@ -1,11 +1,11 @@
 //! The pages of a *long run*, which is too large to keep its pages in memory, or to begin again after each miss.
 //!
-//! It has a thread of its own, and so may wait for the register's owners:
+//! A long run has a thread of its own, and so may wait for the register's owners:
 //!
 //! | when | a short run | a long run |
 //! |---|---|---|
-//! | it lacks a page | notes a miss, and is repeated | fetches the page, and goes on |
-//! | it has read many pages | fails | forgets some |
+//! | it lacks a page | notes a miss, and is repeated | fetches the page, and continues |
+//! | it has read many pages | fails | evicts some |
 //! | it has made many pages | fails | uploads them. No state names them before the commit, so nobody sees them |
 
 use std::cell::{Cell, RefCell};
@@ -24,37 +24,38 @@ use super::read::FILL_MAX;
 use super::source::{PageLookup, PageMap, PageSource};
 use crate::error::LONG_STEP_LEN_MAX;
 
-/// A second miss below one of so many parents shows a pass over their children.
+/// The number of recent parents that are remembered. A second miss below one of them indicates a pass over its
+/// children.
 const RECENT_PARENTS: usize = 8;
 
 /// The sizes of steps. Tests lower them, so that a few commands make a long step.
 #[derive(Clone, Copy, Debug)]
 pub struct StepLimits {
-    /// A transaction with more commands becomes a long step. All its runs count together.
+    /// A transaction with more commands than this, summed over all its runs, becomes a long step.
     pub short_commands_max: usize,
-    /// A long run uploads its new pages once they have so many bytes.
+    /// A long run uploads its new pages once they have this many bytes.
     pub new_len_max: usize,
-    /// The bytes of stored pages that it keeps.
+    /// The bytes of stored pages that a long run keeps in memory.
     pub kept_len_max: usize,
-    /// It writes the keys that it has touched to the bundle's directory once they are so many.
+    /// A long run writes its touched keys to the bundle's directory once there are this many.
     pub touched_keys_max: usize,
 }
 
 /// What a long run asks of the register's owners.
 #[derive(Debug)]
 pub enum PageRequest {
-    /// At least one of these pages.
+    /// Fetch at least one of these pages.
     Fetch(Vec<PageId>),
-    /// Store pages whose children they have. A nearly full disk goes by the effect.
+    /// Store pages whose children the owners already have. A nearly full disk decides by the effect.
     Upload(Vec<Page>, Effect),
-    /// The same for the root of the result, after which a commit may name it.
+    /// Store the root of the result, after which a commit may name it.
     UploadRoot(Page, Effect),
 }
 
-/// Waits for the owners' answer, which has the pages of a fetch. `None` ends the run.
+/// Sends a request to the owners, and waits for their answer, which has the pages of a fetch. `None` ends the run.
 pub type AskOwners = Box<dyn Fn(PageRequest) -> Option<Vec<Page>> + Send>;
 
-/// The source of a long run's stored pages, and the way out for its new ones.
+/// The source of a long run's stored pages, which also uploads its new pages.
 pub struct LongRun {
     pub(crate) limits: StepLimits,
     /// The most bytes that a command holds in one piece: its sources, its result or its reply.
@@ -63,12 +64,13 @@ pub struct LongRun {
     pub(crate) is_cancelled: Arc<AtomicBool>,
     has_failed: Cell<bool>,
     kept: PageCache,
-    /// The pages of the front end's other runs.
+    /// The page cache that the front end's other runs share.
     pub(crate) shared: Option<PageCache>,
-    /// The bytes that `kept` has been given.
+    /// The total bytes that have been inserted into `kept`.
     given_len: Cell<usize>,
     recent_parents: RefCell<VecDeque<PageId>>,
-    /// The stored pages with children that it has read, which a page commit needs. `None` once it must upload.
+    /// The stored pages with children that the run has read, which a page commit needs. `None` once the run must
+    /// upload.
     parents: RefCell<Option<PageMap>>,
     parents_len: Cell<usize>,
     /// What the run has done to the disk so far.
@@ -87,15 +89,15 @@ impl Default for StepLimits {
 }
 
 impl StepLimits {
-    /// The limits of a long step that has so many bytes for its pages and keys.
+    /// The limits of a long step that has `len` bytes of memory for its pages and keys.
     #[doc(hidden)]
     #[must_use]
     pub fn within(len: usize) -> Self {
-        /// About what a touched key takes until it is in the directory.
+        /// The approximate memory of a touched key until it is in the directory.
         const TOUCHED_KEY_LEN: usize = 1_400;
 
         let full = Self::default();
-        // Keys come first, because each write of the directory replaces most of their leaves.
+        // Keys get their share first, because each write of the directory replaces most of their leaves.
         let touched_keys_max = full.touched_keys_max.min(len / 2 / TOUCHED_KEY_LEN);
         let pages_len = len - touched_keys_max * TOUCHED_KEY_LEN;
         let new_len_max = full.new_len_max.min(pages_len / 4);
@@ -137,7 +139,7 @@ impl LongRun {
         Self { value_len_max: self.value_len_max.min(len_max), ..self }
     }
 
-    /// It forgets and uploads pages, so only what a command holds in one piece has a limit.
+    /// The run's limits. A long run evicts and uploads pages, so only what a command holds in one piece has a limit.
     pub(crate) fn run_limits(&self) -> RunLimits {
         RunLimits {
             commands_max: usize::MAX,
@@ -157,12 +159,12 @@ impl LongRun {
         }
     }
 
-    /// Whether it was cancelled, or the owners have failed it.
+    /// Whether the run was cancelled, or a request to the owners has failed.
     pub(crate) fn is_over(&self) -> bool {
         self.has_failed.get() || self.is_cancelled.load(Ordering::Relaxed)
     }
 
-    /// Gives new pages to the owners, children first.
+    /// Uploads new pages to the owners, children first.
     pub(crate) fn upload(&self, pages: PageMap) {
         self.parents.take();
         let mut pages = pages.into_values().rev().peekable();
@@ -204,8 +206,8 @@ impl LongRun {
         }
     }
 
-    /// A request costs more than a few pages do. But once the memory is full, scattered lookups would lose most
-    /// siblings before they need them.
+    /// Whether to fetch a missing page's siblings too. A request costs more than a few pages do. But once the memory is
+    /// full, scattered lookups would evict most siblings before they need them.
     fn reads_ahead_in(&self, parent: &Page) -> bool {
         let mut recent = self.recent_parents.borrow_mut();
         let is_pass = recent.contains(&parent.id());
@@ -214,7 +216,7 @@ impl LongRun {
         is_pass || self.given_len.get() < self.limits.kept_len_max
     }
 
-    /// The other children of `parent` that are worth fetching. Long entries are not.
+    /// The other children of `parent` that are worth fetching, which excludes leaves with a long entry.
     fn siblings(&self, id: PageId, parent: &Page) -> Vec<PageId> {
         let short = parent.subtrees().filter(|child| child.id.level() > 0 || child.len <= FILL_MAX);
         short.map(|child| child.id).filter(|other| *other != id && self.kept.page(*other).is_none()).collect()
@@ -252,7 +254,7 @@ impl PageSource for LongRun {
         !self.is_over()
     }
 
-    /// Fetches a page that is not at hand, so none is ever missing.
+    /// Fetches a page that is not cached, so no page is ever missing.
     fn look_up(&self, id: PageId, parent: Option<&Page>) -> PageLookup {
         match self.page(id).or_else(|| self.fetch(id, parent)) {
             Some(page) if !self.is_over() => {

@@ -11,9 +11,9 @@
 //! one descent finds an entry by its position, or by its key where keys are in order. What entries mean is up to the
 //! collections above.
 //!
-//! A page that the [`PageSource`] does not have at hand is a *page miss*: the `Pager` notes its id, and it reads as
-//! empty. The work goes on, to find further missing pages, but its result does not count. The caller fetches the pages
-//! and runs it again. Only one source, the `LongRun`, waits for its pages instead.
+//! A page that the [`PageSource`] does not have is a *page miss*: the `Pager` records its id, and it reads as empty.
+//! The work continues, to find further missing pages, but its result is discarded. The caller fetches the pages and
+//! runs it again. Only one source, the `LongRun`, waits for its pages instead.
 
 mod source;
 

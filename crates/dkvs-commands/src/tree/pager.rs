@@ -17,15 +17,15 @@ use crate::events::Event;
 use crate::reply::Reply;
 use crate::slot::Slot;
 
-/// A new page counts as at least this long, so that the pages of a proposal fit a list in a message.
+/// A new page is charged at least this many bytes, so that the pages of a proposal fit a list in a message.
 const PAGE_LEN_MIN: usize = 256;
 
-/// Why the result of a command does not count.
+/// Why the result of a command must be discarded.
 #[derive(Clone, Copy)]
 pub(crate) enum Fault {
-    /// A page was not at hand. The command can run again once that is fetched.
+    /// A page was not available. The command can run again once it is fetched.
     PageMiss,
-    /// It has met a limit, or a page that makes no sense.
+    /// The command has hit a limit, or a malformed page.
     Error(CommandError),
 }
 
@@ -46,9 +46,9 @@ pub(crate) struct Pager<'a> {
     pub(crate) limits: PageLimits,
     pub(crate) run_limits: RunLimits,
     pub(crate) bundle_len_max: usize,
-    /// A longer string gets pages. `None` while some server does not know such strings.
+    /// A string longer than this gets pages. `None` while some server does not support paged strings.
     pub(crate) flat_string_len_max: Option<usize>,
-    /// Whether all servers know strings above 8 MiB, and elements above 1 MiB.
+    /// Whether all servers support strings above 8 MiB, and elements above 1 MiB.
     pub(crate) has_long_values: bool,
     pub(crate) ids: Cell<PageIds>,
     /// The new pages. None of them is stored yet.
@@ -57,11 +57,11 @@ pub(crate) struct Pager<'a> {
     pub(crate) missing: RefCell<BTreeSet<PageId>>,
     /// A position in the first leaf that was missing.
     pub(crate) first_missed_leaf: Cell<Option<usize>>,
-    /// The event that the last command on a stream has caused on the side.
+    /// The event of the last stream command's side effect.
     pub(crate) stream_event: Cell<Option<Event>>,
     /// The first fault of the present command.
     fault: Cell<Option<Fault>>,
-    /// Whether the command has met a limit. Unlike one that only lacks pages, it then has no reason to go on.
+    /// Whether the command has hit a limit. Unlike a command that only lacks pages, it then has no reason to continue.
     is_stopped: Cell<bool>,
     /// The bytes of stored pages that the command may still read.
     pub(crate) read_len_left: Cell<usize>,
@@ -135,7 +135,7 @@ impl<'a> Pager<'a> {
         self.fault.get().map_or(Ok(()), Err)
     }
 
-    /// Fails the present command. The first reason counts.
+    /// Fails the current command. Only its first fault is kept.
     pub(crate) fn fail(&self, error: CommandError) {
         self.note(Fault::Error(error));
     }
@@ -240,7 +240,7 @@ impl<'a> Pager<'a> {
         self.made.replace(kept);
     }
 
-    /// Whether further commands should wait for the next proposal. So each command finds most of the limit unused.
+    /// Whether further commands should wait for the next proposal, so that each command finds most of the limit unused.
     pub(crate) fn is_full(&self) -> bool {
         self.made_len.get() > CHANGE_LEN_MAX / 4
     }

@@ -1,7 +1,7 @@
 //! A *pass* iterates over many entries of a [tree](super::read), without keeping the pages that it has left behind.
 //!
-//! After a page miss or an error, a pass visits no more entries. It still goes on, to name all missing pages that it
-//! can reach.
+//! After a page miss or an error, a pass visits no more entries. It still continues, to record all missing pages that
+//! it can reach.
 
 use std::ops::{ControlFlow, Range};
 
@@ -18,7 +18,7 @@ pub(crate) enum Route<'a> {
     Ranges(&'a [Range<usize>]),
 }
 
-/// Takes a position and its entry, and returns whether the pass goes on.
+/// Receives a position and its entry, and returns whether the pass continues.
 type Visitor<'a> = &'a mut dyn FnMut(usize, &[u8]) -> bool;
 
 impl Route<'_> {
@@ -38,24 +38,25 @@ impl Route<'_> {
         }
     }
 
-    /// The indices below `count`, in its direction.
+    /// The indices below `count`, in the route's direction.
     fn indices(&self, count: usize) -> impl Iterator<Item = usize> {
         (0..count).map(move |step| if matches!(self, Self::Backward(_)) { count - 1 - step } else { step })
     }
 }
 
 impl Tree<'_> {
-    /// Fails after a page miss or an error, also an earlier one of the same command.
+    /// Visits the entries on a route. Fails after a page miss or an error, including an earlier one of the same
+    /// command.
     pub(crate) fn pass(&self, route: &Route<'_>, visit: Visitor<'_>) -> Result<(), CommandError> {
         if let Some(top) = self.top() {
-            // Callers visit all listed positions or fail, so the inner pages tell whether the pass is too long. Without
-            // this check, a front end would fill its memory with leaves before it met the limit.
+            // Callers visit all listed positions or fail, so the inner pages show whether the pass is too long. Without
+            // this check, a front end would fill its memory with leaves before it hit the limit.
             let len_max = self.pager.run_limits.pass_len_max;
             if matches!(route, Route::Listed(_)) && self.root.len > len_max {
                 if self.leaves_len(top, 0, route) > len_max {
                     return Err(CommandError::ReadTooLarge);
                 }
-                // Until all inner pages are at hand, no leaf is worth fetching.
+                // No leaf is worth fetching until all inner pages are available.
                 self.pager.check()?;
             }
             // The visitor knows whether it has ended the pass.

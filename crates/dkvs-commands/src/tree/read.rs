@@ -11,7 +11,8 @@ use dkvs_proto::page::{Child, Page, PageId, key_of};
 use super::pager::Pager;
 use crate::error::CommandError;
 
-/// Most bytes of entries in a page, unless it has only one. The store keeps values below 1 KiB out of blob files.
+/// Limit on the bytes of entries in a page, unless it has only one entry. The store keeps values below 1 KiB out of
+/// blob files.
 pub(crate) const FILL_MAX: usize = 1_000;
 
 /// A tree that has read this many bytes keeps only the pages that lookups need.
@@ -84,7 +85,7 @@ impl<'a> Tree<'a> {
         Self { pager, root, top: LazyNode::new(), read_len: Cell::new(0) }
     }
 
-    /// Empty if its page is missing.
+    /// The entry at a position. Empty if its page is missing.
     pub(crate) fn entry(&self, position: usize) -> &[u8] {
         let entry = self.leaf(position).and_then(|(leaf, start)| leaf.entry(position - start));
         entry.unwrap_or_else(|| {
@@ -93,7 +94,7 @@ impl<'a> Tree<'a> {
         })
     }
 
-    /// Empty if one of their pages is missing.
+    /// The entries at these positions. Empty if one of their pages is missing.
     pub(crate) fn entries(&self, positions: &Range<usize>) -> Vec<&[u8]> {
         let mut entries = Vec::new();
         if !positions.is_empty()
@@ -125,7 +126,7 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// The key of an entry. For the first one of a page, that page is not read.
+    /// The key of an entry. If it is the first entry of a page, that page is not read.
     pub(crate) fn key(&self, position: usize) -> Option<u64> {
         let mut node = self.top()?;
         let mut start = 0;
@@ -168,13 +169,13 @@ impl<'a> Tree<'a> {
         }
     }
 
-    /// Whether it has read so many pages that passes and splices no longer keep theirs.
+    /// Whether the tree has read so many pages that passes and splices no longer keep theirs.
     pub(crate) fn is_full(&self) -> bool {
         self.read_len.get() > KEPT_LEN_MAX
     }
 
-    /// A copy of `parent` through which to read this branch, so that its pages go when the copy does. `None` if the
-    /// tree has the branch already, or may keep it.
+    /// A copy of `parent` through which to read this branch, so that the branch's pages are freed with the copy. `None`
+    /// if the tree has the branch already, or may keep it.
     pub(super) fn detach(&self, parent: &Node, branch: &Branch) -> Option<Node> {
         if self.is_full() && parent.children[branch.index].get().is_none() {
             Some(Node::new(parent.page.clone()))

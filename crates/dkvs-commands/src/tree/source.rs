@@ -6,16 +6,16 @@ use dkvs_proto::page::{Page, PageId};
 
 /// Where a run finds stored pages.
 pub trait PageSource {
-    /// `None` if the page is not at hand.
+    /// Returns a stored page, or `None` if it is not available.
     fn page(&self, id: PageId) -> Option<Page>;
 
-    /// Counts other work than reading stored pages, as so many bytes of them. `false` means that the run is over
+    /// Charges work other than reading stored pages, measured in bytes of pages. `false` means that the run is over
     /// budget: an event loop has spent enough on it, and its caller repeats it on another thread.
     fn try_spend(&self, _len: usize) -> bool {
         true
     }
 
-    /// Finds a page for a descent. Its parent tells a source that fetches what else the run may soon need.
+    /// Finds a page for a descent. A source that fetches can use the parent to read ahead.
     #[doc(hidden)]
     fn look_up(&self, id: PageId, _parent: Option<&Page>) -> PageLookup {
         self.page(id).map_or(PageLookup::Missing, PageLookup::Found)
@@ -34,7 +34,7 @@ pub trait PageSource {
 #[derive(Debug)]
 pub enum PageLookup {
     Found(Page),
-    /// The page is not at hand. The run's caller may fetch it, and repeat the run.
+    /// The page is not available. The run's caller may fetch it, and repeat the run.
     Missing,
     /// The source gives no more pages, so the run must stop.
     Ended,

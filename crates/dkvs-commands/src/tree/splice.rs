@@ -20,9 +20,9 @@ type Entries<'a> = Vec<Cow<'a, [u8]>>;
 
 /// Changes to a tree. All positions are those of the old tree.
 pub(crate) struct Splice {
-    /// In any order. They may overlap.
+    /// The ranges to remove, in any order. They may overlap.
     pub(crate) removed: Vec<Range<usize>>,
-    /// Each goes before its position. Those with the same position keep their order.
+    /// The entries to add, each before its position. Entries with the same position keep their order.
     pub(crate) added: Vec<(usize, Vec<u8>)>,
 }
 
@@ -36,8 +36,8 @@ struct Rewrite<'a> {
 }
 
 impl Splice {
-    /// The new root, which is the old one if no entry differs. `None` if no entry is left. It gives up once it has
-    /// made `len_max` bytes of pages.
+    /// Applies the splice, and returns the new root, which is the old one if no entry differs. `None` if no entry is
+    /// left. Fails once it has made `len_max` bytes of pages.
     pub(crate) fn apply(mut self, tree: &Tree<'_>, len_max: usize) -> Result<Option<Child>, CommandError> {
         tree.pager.check()?;
         self.removed.retain(|removed| !removed.is_empty());
@@ -59,7 +59,7 @@ pub(crate) fn build(entries: impl Iterator<Item = Vec<u8>>, pager: &Pager<'_>) -
     build_from(0, entries, pager)
 }
 
-/// The same with leaves of this level, which tells a bundle's directory from a collection.
+/// Like [`build`], with leaves of this level. The level distinguishes a bundle's directory from a collection.
 pub(crate) fn build_from(
     level: u8,
     mut entries: impl Iterator<Item = Vec<u8>>,
@@ -77,7 +77,7 @@ pub(crate) fn build_from(
     }
 }
 
-/// Copies a collection's tree to new pages, one path at a time. After a miss it still names the other missing pages.
+/// Copies a collection's tree to new pages, one path at a time. After a miss it still records the other missing pages.
 pub(crate) fn copy(id: PageId, parent: Option<&Page>, pager: &Pager<'_>) -> Option<Child> {
     let page = pager.read_below(parent, id).filter(|_| !pager.is_stopped())?;
     if id.is_leaf() {
@@ -152,7 +152,7 @@ impl<'a> Rewrite<'a> {
                 continue;
             }
             if gains && removal.is_none() && branch.is_long_entry() {
-                // No other entry fits its page, so a copy of that would be the same.
+                // No other entry fits a long entry's page, so that page is reused instead of copied.
                 self.add_until(positions.start, &mut loose);
                 pack(level_below, &mut loose, &mut entries, tree.pager);
                 entries.push(entry.into());
@@ -197,7 +197,7 @@ impl<'a> Rewrite<'a> {
         if tree.pager.made_len.get() > self.made_len_max {
             tree.pager.stop(CommandError::ChangeTooLarge);
         }
-        // Leaves go with their parent, so that their entries need no copies.
+        // Leaves are not detached, but freed with their parent, so that their entries need no copies.
         if !branch.child.id.is_leaf()
             && let Some(detached) = tree.detach(parent, branch)
         {
@@ -216,7 +216,7 @@ impl<'a> Rewrite<'a> {
         {
             return self.node(child, branch.positions.start);
         }
-        // The result will not count. The splice goes on only to find the other missing pages.
+        // The result will be discarded. The splice continues only to find the other missing pages.
         self.add_until(branch.positions.end.saturating_sub(1), &mut Entries::new());
         None
     }

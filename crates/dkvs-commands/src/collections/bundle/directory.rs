@@ -15,8 +15,8 @@ use crate::collections::partition_point;
 use crate::error::CommandError;
 use crate::tree::{PageLimits, Pager, Splice, Tree, build_from};
 
-/// Expired keys are removed in *portions*, because that reads them. One has as many keys as a page may have entries, or
-/// this many bytes.
+/// Expired keys are removed in *chunks*, because removing them reads them. A chunk has as many keys as a page may have
+/// entries, or this many bytes.
 pub(super) const PORTION_LEN: usize = 1 << 20;
 
 pub(crate) struct Directory<'a> {
@@ -36,11 +36,11 @@ pub(crate) type TouchedKeys = BTreeMap<Bytes, TouchedKey>;
 
 #[derive(Clone, Default)]
 pub(crate) struct TouchedKey {
-    /// As the run has left it so far.
+    /// The key's record, with the run's changes so far.
     pub(crate) record: Option<KeyRecord>,
     /// The number of the transaction that has written it last, if any has.
     pub(crate) written_in: Option<usize>,
-    /// Its entry in the tree. Without one, it is the empty range where that belongs.
+    /// The position of the key's entry in the tree. For an absent key, the empty range where the entry belongs.
     positions: Range<usize>,
     /// The tree key of its expiry's entry in the tree.
     stored_expiry: Option<u64>,
@@ -85,7 +85,7 @@ impl<'a> Directory<'a> {
         self.seek(timeline.key(0))..self.seek(timeline.key(time))
     }
 
-    /// The first portions of the keys on a timeline that expire before `time`.
+    /// The first chunks of the keys on a timeline that expire before `time`.
     pub(crate) fn first_due(&self, timeline: Timeline, time: WallMs, portions: usize) -> DueKeys {
         let due = self.due(timeline, time);
         if self.tree.pager.has_fault() {
@@ -119,12 +119,12 @@ impl<'a> Directory<'a> {
     }
 }
 
-/// The portions that so many keys of so many bytes make.
+/// The number of chunks that `count` keys with `len` bytes in total fill.
 pub(crate) fn portions_of(count: usize, len: usize, limits: PageLimits) -> usize {
     count.div_ceil(limits.entries_max).max(len.div_ceil(PORTION_LEN))
 }
 
-/// The root of the directory that has the written keys. `None` if no entry is left.
+/// Writes the changed keys to the directory, and returns its new root. `None` if no entry is left.
 pub(crate) fn write(
     root: Option<Child>,
     touched: &TouchedKeys,
@@ -143,7 +143,7 @@ pub(crate) fn write(
             splice.added.extend(new.map(|entry| (place(key_of(&entry), name), entry)));
         }
     }
-    // The names have come in their order, and this sort keeps that among equal tree keys.
+    // The entries were added in the order of their names, which this stable sort keeps among equal tree keys.
     splice.added.sort_by_key(|(_, entry)| key_of(entry));
     match &directory {
         Some(directory) => splice.apply(&directory.tree, pager.run_limits.change_len_max),

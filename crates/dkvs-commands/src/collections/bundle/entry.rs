@@ -1,4 +1,4 @@
-//! The entries in the leaves of a bundle's directory. Disks hold these bytes, so they never change.
+//! The entries in the leaves of a bundle's directory. This format is stored on disk, so it must never change.
 //!
 //! ```text
 //!   key       u64 order | u8 flags and kind | u64 revision | [u64 expiry | u64 timekeeper] | u16 length | name | value
@@ -22,7 +22,7 @@ const PLACEHOLDER: Kind = Kind(0);
 /// The revision of an absent key without a placeholder.
 pub(crate) const ABSENT_REVISION: u64 = 0;
 
-/// The name of the placeholder that keeps a bundle with flags for events from being empty.
+/// The name of the *anchor*: a placeholder that keeps a bundle with event flags from being empty.
 pub(crate) const ANCHOR_NAME: &[u8] = b"\0anchor";
 
 /// A key of a bundle, without its name.
@@ -60,7 +60,7 @@ impl KeyRecord {
         Self::anchor().encode(ANCHOR_NAME)
     }
 
-    /// Whether it only holds a revision, so that commands find no key.
+    /// Whether the record only holds a revision, so that commands see the key as absent.
     #[must_use]
     pub fn is_placeholder(&self) -> bool {
         self.value.kind == PLACEHOLDER
@@ -151,7 +151,7 @@ impl Timeline {
 ///    7   those digits
 ///   17   a hash of the whole name
 /// ```
-/// So consecutive jobs and their locks share leaves, and a commit writes fewer pages.
+/// With this order, consecutive jobs and their locks share leaves, and a commit writes fewer pages.
 #[must_use]
 pub fn order(name: &[u8]) -> u64 {
     let whole = xxh3_64(name);

@@ -1,4 +1,4 @@
-//! Finds the keys that a bundle loses if it is a cache: the first ones on its timeline of expiries.
+//! Finds the keys to evict from a bundle that is a cache: the first on its timeline of expiries.
 //!
 //! An owner only [estimates](expiry_runs) them, to weigh them against the values of its other caches. A front end then
 //! [lists](Directory::first_to_evict) and deletes them.
@@ -14,7 +14,7 @@ use super::directory::{Directory, DueKeys, PORTION_LEN, portions_of};
 use super::entry::{KeyRecord, Timeline, order};
 use crate::tree::{PageLimits, PageSource, Pager};
 
-/// A run has the number of all keys before it, divided by this. So a million keys take about 200 runs.
+/// A run's length is the number of keys before it, divided by this. So a million keys need about 200 runs.
 const RUN_DIVISOR: usize = 16;
 
 /// Consecutive keys on a bundle's timeline.
@@ -23,7 +23,8 @@ const RUN_DIVISOR: usize = 16;
 pub struct ExpiryRun {
     /// The expiry of its last key.
     pub expires: WallMs,
-    /// An estimate of its bytes. One that is too high only slows eviction, but one that is too low costs other caches.
+    /// An estimate of the run's bytes. An overestimate only slows eviction, but an underestimate evicts from other
+    /// caches instead.
     pub len: u64,
 }
 
@@ -53,8 +54,8 @@ pub fn expiry_runs(bundle: Descriptor, len: u64, source: &dyn PageSource) -> Opt
     pager.check().ok().map(|()| runs)
 }
 
-/// The portions of keys that free as much as a commit has added to a bundle. They may all be of average length,
-/// however long its own are.
+/// The number of chunks of keys to evict in order to free what a commit has added to a bundle. The evicted keys may all
+/// be of average length, however long the commit's own keys are.
 #[doc(hidden)]
 #[must_use]
 pub fn portions_added(before: Option<Descriptor>, after: Descriptor, limits: PageLimits) -> usize {
@@ -66,7 +67,7 @@ pub fn portions_added(before: Option<Descriptor>, after: Descriptor, limits: Pag
 }
 
 impl Directory<'_> {
-    /// The first portions of the keys that have to go for any of these goals.
+    /// The first chunks of the keys that must be evicted to meet any of these goals.
     pub(crate) fn first_to_evict(&self, goals: &[EvictionGoal], portions: usize) -> DueKeys {
         let Child { len, count, .. } = self.tree.root;
         let timeline = self.expiries();
@@ -76,7 +77,7 @@ impl Directory<'_> {
         }
         let count_max = portions * self.tree.pager.limits.entries_max;
         let mut freed_len = 0;
-        // One more entry tells whether further keys have to go.
+        // One extra entry shows whether more keys must be evicted.
         for expiry in self.tree.entries(&(timeline.start..timeline.end.min(timeline.start + count_max + 1))) {
             let left_len = (len as u64).saturating_sub(freed_len);
             if !goals.iter().any(|goal| goal.evicts(left_len, expiry_in(expiry))) {
@@ -98,7 +99,7 @@ impl Directory<'_> {
         self.keys_end()..self.seek(Timeline::Placeholders.key(0))
     }
 
-    /// The bytes that the bundle loses with the key of this entry of the timeline. `None` if a page is missing.
+    /// The bytes that are freed by evicting the key of this timeline entry. `None` if a page is missing.
     fn freed_len(&self, expiry: &[u8]) -> Option<u64> {
         let name = KeyRecord::name_in(expiry);
         let entry = self.find(order(name), name).1?;

@@ -24,17 +24,17 @@ use crate::items::{Item, ItemWriter, Word};
 use crate::reply::{Reply, Shape};
 use crate::words::{integer, is};
 
-/// `XAUTOCLAIM` looks at so many pending entries for each that it is asked for.
+/// `XAUTOCLAIM` examines this many pending entries for each one that is requested.
 const ATTEMPTS_PER_CLAIM: usize = 10;
 
-/// The default of its `COUNT`, and the highest that Redis takes.
+/// The default `COUNT` of `XAUTOCLAIM`, and the highest that Redis accepts.
 const DEFAULT_COUNT: usize = 100;
 const COUNT_MAX: i64 = i64::MAX / 16;
 
-/// `XAUTOCLAIM` stops when it has looked at so many bytes of entries. Its cursor then leads to the others.
+/// `XAUTOCLAIM` stops after examining this many bytes of entries. Its cursor then leads to the rest.
 const SCANNED_LEN_MAX: usize = 8 << 20;
 
-/// A delivery that lies further in the future was stamped by a wrong clock.
+/// A delivery time that is more than this far in the future was stamped by a wrong clock.
 const AHEAD_MS_MAX: u64 = 1_000;
 
 /// `XCLAIM`
@@ -60,7 +60,7 @@ pub(crate) struct AutoClaim {
     count: usize,
 }
 
-/// What both commands have.
+/// The arguments that `XCLAIM` and `XAUTOCLAIM` share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Claimant {
     name: Word,
@@ -254,7 +254,8 @@ impl DeliveryTime {
     }
 }
 
-/// Lets a delivery by a clock that was ahead count from now. Otherwise nobody could claim it until that time has come.
+/// Resets a delivery time from a clock that was ahead to now. Otherwise nobody could claim the entry until that time
+/// has come.
 fn correct_time(stream: &mut Stream<'_>, group: Group<'_>, pending: Pending<'_>) -> Result<(), CommandError> {
     if pending.delivered.saturating_sub(stream.now) <= AHEAD_MS_MAX {
         return Ok(());

@@ -21,12 +21,12 @@ use crate::events::Event;
 use crate::items::Word;
 use crate::reply::{Class, Reply};
 
-/// Each [`Word`] here names a group.
+/// A command on one stream. Each [`Word`] here names a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum StreamCommand {
     /// Counts the entries above an id.
     CountAfter(StreamId),
-    /// Counts those that a group has yet to deliver.
+    /// Counts the entries that a group has yet to deliver.
     Backlog(Word),
     LastId,
     Range(EntryRange),
@@ -86,7 +86,8 @@ impl StreamCommand {
             Self::CountAfter(_) | Self::Backlog(_) | Self::LastId => Class::Read,
             Self::Range(_) | Self::Info(_) | Self::Pending(..) => Class::Read,
             Self::Add(_) | Self::Deliver(..) | Self::Claim(..) | Self::AutoClaim(..) => Class::Long,
-            // These have short replies. But at the proposer they would conflict with the batches of the others.
+            // These commands have short replies, but at the proposer they would conflict with the front end's batches
+            // of the other writes.
             Self::Trim(_) | Self::Delete(_) | Self::SetId(_) | Self::Group(..) | Self::Acknowledge(..) => {
                 Class::Long
             }

@@ -28,7 +28,7 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
-    /// Without new entries it replies nil.
+    /// Runs the delivery. A request for new entries replies nil if there are none.
     pub(super) fn run(&self, stream: &mut Stream<'_>, group: Group<'_>) -> Result<Reply, CommandError> {
         let consumer = stream.see_consumer(group, &self.consumer)?;
         match self.again_after {

@@ -39,7 +39,7 @@ pub enum StreamElement {
 #[serde(try_from = "String", into = "String")]
 pub struct EntryId(StreamId);
 
-/// Why elements are no stream.
+/// Why a sequence of elements is not a valid stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum InvalidStream {
@@ -65,7 +65,7 @@ pub enum InvalidStream {
     LowCounters,
 }
 
-/// Turns records into elements. It takes them in their order.
+/// Converts records to elements. The records must arrive in their order.
 #[derive(Default)]
 pub struct StreamDecoder {
     group: Option<Section>,
@@ -82,7 +82,7 @@ pub struct StreamEncoder {
     counters: Option<Counters>,
 }
 
-/// Stands for a name, so that long names take no memory.
+/// The hash of a name, which is kept instead so that long names take no memory.
 type NameHash = u128;
 
 /// The sections that are taken.
@@ -92,7 +92,8 @@ struct Sections(BTreeSet<Section>);
 /// The group whose consumers and pending entries are arriving.
 struct OpenGroup {
     section: Section,
-    /// Redis lists a pending entry before its consumer, so either may be the first to name it.
+    /// The section of each consumer named so far. Redis lists a pending entry before its consumer, so either may name
+    /// it first.
     named: BTreeMap<NameHash, Section>,
     /// The consumers that have had an element of their own.
     described: BTreeSet<Section>,
@@ -130,7 +131,7 @@ impl From<EntryId> for String {
 }
 
 impl StreamDecoder {
-    /// The elements of a flat stream. `None` if the bytes are none.
+    /// The elements of a flat stream. `None` if the bytes are malformed.
     #[must_use]
     pub fn decode_flat(bytes: &[u8]) -> Option<Vec<StreamElement>> {
         let mut decoder = Self::default();
@@ -141,7 +142,7 @@ impl StreamDecoder {
     /// `None` for a record that is only an index.
     ///
     /// # Errors
-    /// If the bytes are no record.
+    /// If the bytes are not a valid record.
     pub fn decode(&mut self, record: &[u8]) -> Result<Option<StreamElement>, CommandError> {
         let section = Section::of_record(record);
         let is_head = key_of(record) == section.keys().start;
@@ -187,7 +188,7 @@ impl StreamEncoder {
     /// The one or two records of the next element.
     ///
     /// # Errors
-    /// If no stream has these elements.
+    /// If the elements so far cannot form a stream.
     pub fn encode(&mut self, element: &StreamElement) -> Result<Vec<Vec<u8>>, InvalidStream> {
         match *element {
             StreamElement::Group { ref name, last_delivered_id, entries_read } => {
@@ -227,10 +228,10 @@ impl StreamEncoder {
         }
     }
 
-    /// Checks what only the end can tell.
+    /// Runs the checks that need all elements.
     ///
     /// # Errors
-    /// If the elements were no whole stream.
+    /// If the elements do not form a complete stream.
     pub fn finish(mut self) -> Result<(), InvalidStream> {
         self.end_group()?;
         let counters = self.counters.ok_or(InvalidStream::CountersNotOnce)?;

@@ -20,7 +20,7 @@ pub(crate) enum GroupChange {
     DeleteConsumer(Word),
 }
 
-/// Where a group goes on.
+/// The position from which a group delivers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct GroupStart {
     /// `None` is the last id of the stream.
@@ -75,7 +75,7 @@ impl GroupChange {
             (Self::Create { start, .. }, None) => {
                 let section = stream.new_section(Section::STREAM, name)?;
                 stream.records.put(Section::STREAM.by_name(name), &section.payload())?;
-                // That makes the stream, if there is none.
+                // Writing the counters creates the stream, if there is none.
                 stream.put_counters(stream.counters()?)?;
                 start.store(stream, section, name)
             }
@@ -108,7 +108,7 @@ fn destroy(stream: &mut Stream<'_>, group: Group<'_>) -> Result<Reply, CommandEr
     Ok(Reply::Integer(1))
 }
 
-/// Replies with the number of its pending entries, which nobody will get again.
+/// Deletes a consumer, and replies with the number of its pending entries, which are never delivered again.
 fn delete_consumer(stream: &mut Stream<'_>, group: Group<'_>, name: &[u8]) -> Result<Reply, CommandError> {
     let Some(consumer) = stream.consumer(group, name)? else { return Ok(Reply::Integer(0)) };
     let held = stream.pending_in(consumer.section)?;

@@ -25,7 +25,7 @@ pub(crate) struct IdRange {
 }
 
 impl StreamId {
-    /// No entry has it.
+    /// The lowest id, which no entry can have.
     pub(super) const ZERO: Self = Self::new(0, 0);
     pub(super) const MAX: Self = Self::new(u64::MAX, u64::MAX);
 

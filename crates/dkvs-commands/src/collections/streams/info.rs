@@ -1,4 +1,4 @@
-//! `XINFO`
+//! `XINFO`: reports on a stream, its groups and its consumers.
 
 use std::ops::Range;
 
@@ -17,10 +17,10 @@ use crate::items::{Item, ItemWriter, Word};
 use crate::reply::{Reply, Shape};
 use crate::words::{is, number};
 
-/// `FULL` lists so many entries of each kind, unless it has a `COUNT`.
+/// `FULL` lists this many entries of each kind, unless it has a `COUNT`.
 const DEFAULT_COUNT: usize = 10;
 
-/// DKVS has no radix tree. Clients expect its size, so they get that of blocks with so many entries.
+/// DKVS has no radix tree, but clients expect its size. It is reported as if each node had this many entries.
 const ENTRIES_PER_NODE: usize = 100;
 
 /// A time that a consumer does not have yet.
@@ -29,7 +29,7 @@ const NEVER: Item<'_> = Item::Integer(-1);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum InfoQuery {
     Summary,
-    /// With at most so many entries in each list.
+    /// `FULL`, with at most this many entries in each list.
     Full(usize),
     Groups,
     Consumers(Word),
@@ -170,7 +170,7 @@ impl Report<'_, '_> {
         try_all(all.into_iter().map(|one| write(self, one))).map(drop)
     }
 
-    /// Begins a map with so many fields, of which the name is the first.
+    /// Begins a map with this many fields, of which the name is the first.
     fn begin_map(&mut self, fields: usize, name: &[u8]) -> Written {
         self.items.push(Item::Map(fields))?;
         self.field("name", Item::Bulk(name))

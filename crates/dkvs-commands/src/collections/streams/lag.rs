@@ -1,7 +1,7 @@
-//! How far a group has read, and how far it lags behind, as `XINFO` tells it.
+//! How far a group has read, and how far it lags behind, as `XINFO` reports it.
 //!
-//! Both count all entries that were ever added. `XDEL` leaves holes of unknown size, so a group that has one ahead of
-//! it may not know either number. These are the cases of Redis, since monitoring tools expect them.
+//! Both numbers count all entries that were ever added. `XDEL` leaves holes of unknown size, so both may be unknown for
+//! a group that has a hole ahead of it. The cases match those of Redis, since monitoring tools expect them.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -11,10 +11,10 @@ use super::layout::{Counters, Group};
 use super::stream::Stream;
 use crate::error::CommandError;
 
-/// What a stream has, and what it has had.
+/// A stream's current entries, and the counters of all that it ever had.
 pub(super) struct Extent {
     pub(super) entries: Range<usize>,
-    /// 0 without entries.
+    /// The id of the first entry, or 0-0 if there is none.
     pub(super) first_id: StreamId,
     pub(super) counters: Counters,
 }

@@ -1,4 +1,4 @@
-//! The records of a stream. Disks hold these bytes, so they never change.
+//! The records of a stream. This format is stored on disk, so it must never change.
 //!
 //! A record is an *address* and a payload. Each group and each consumer has a *section* of addresses. The stream's own
 //! section follows them, and then one record with its counters, which also keeps an empty stream alive.
@@ -34,15 +34,15 @@ const BY_ID: u64 = 1 << 43;
 /// producers choose are that high.
 const EXACT_MS_END: u64 = 1 << 42;
 
-/// A new group or consumer tries so many sections.
+/// The number of sections that a new group or consumer probes.
 const PROBES_MAX: u64 = 256;
 
-/// Stands for a number that is unknown or was never set.
+/// The stored form of a number that is unknown or was never set.
 const UNSET: u64 = u64::MAX;
 
 pub(super) const COUNTERS_ADDRESS: [u8; 8] = u64::MAX.to_be_bytes();
 
-/// No address begins with another one.
+/// The start of a record, by which it is found. No address is a prefix of another.
 pub(super) type Address = Vec<u8>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,7 +62,7 @@ pub(super) struct Group<'a> {
     pub(super) section: Section,
     pub(super) name: &'a [u8],
     pub(super) last_delivered: StreamId,
-    /// How many of the entries that were ever added it has passed, if that is known.
+    /// How many of the entries that were ever added the group has passed, if that is known.
     pub(super) entries_read: Option<u64>,
 }
 
@@ -70,9 +70,9 @@ pub(super) struct Group<'a> {
 pub(super) struct Consumer<'a> {
     pub(super) section: Section,
     pub(super) name: &'a [u8],
-    /// When it has last asked for entries.
+    /// When the consumer last requested entries.
     pub(super) seen: WallMs,
-    /// When it has last got any.
+    /// When the consumer last received entries.
     pub(super) active: Option<WallMs>,
 }
 
@@ -88,7 +88,7 @@ pub(super) struct Pending<'a> {
 impl Section {
     pub(super) const STREAM: Self = Self((1 << 20) - 2);
 
-    /// The sections for a new name in this one. It gets the first that has no head yet.
+    /// The candidate sections for a new name in this section. The name gets the first that has no head yet.
     pub(super) fn candidates(self, name: &[u8]) -> impl Iterator<Item = Self> + use<> {
         let hash = xxh3_64_with_seed(name, self.0).to_be_bytes();
         (0..PROBES_MAX).map(move |probe| Self(xxh3_64_with_seed(&hash, probe) % Self::STREAM.0))
@@ -193,7 +193,7 @@ impl<'a> Pending<'a> {
         join(&[self.delivered, self.deliveries], self.consumer)
     }
 
-    /// It is 0 until a clock that is behind has reached the time of the delivery.
+    /// The time since the delivery. It is 0 while a clock that is behind has not reached the delivery time.
     pub(super) fn idle_ms(self, now: WallMs) -> u64 {
         now.saturating_sub(self.delivered)
     }

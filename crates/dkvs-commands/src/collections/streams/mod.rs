@@ -11,7 +11,7 @@
 //!
 //! # Invariants
 //! - The last id is stored, so ids grow whatever a clock says.
-//! - The edit that moves a group past an entry also makes it pending, unless the reader has said `NOACK`.
+//! - The edit that moves a group past an entry also makes it pending, unless the reader passed `NOACK`.
 //! - Each pending entry has one consumer, and is listed under both that consumer and its group.
 
 mod id;

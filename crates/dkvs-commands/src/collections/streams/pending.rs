@@ -16,10 +16,10 @@ use crate::items::{Item, Word};
 use crate::reply::{Reply, Shape};
 use crate::words::{is, number};
 
-/// Most pending entries that a query looks at in one step.
+/// Limit on the pending entries that a query reads in one window.
 const WINDOW_MAX: usize = 1 << 16;
 
-/// Limits for what becomes pending in one step. Each pending entry repeats the name of its consumer.
+/// Limits on what one command makes pending. Each pending entry repeats the name of its consumer.
 const TAKEN_COUNT_MAX: usize = 10_000;
 const TAKEN_NAMES_LEN_MAX: usize = 2 << 20;
 
@@ -62,7 +62,7 @@ impl PendingQuery {
         let mut rest = section.map_or(Ok(0..0), |section| stream.records.with_ids(section, self.ids))?;
         let mut reply = stream.new_reply();
         let mut wanted = self.count;
-        // Growing windows fetch few pages if the first entries are idle, and few times if they are not.
+        // Doubling the window fetches few pages if the first entries are idle, and needs few fetches if they are not.
         let mut window_len = wanted;
         while wanted > 0 && !rest.is_empty() {
             let window = first(&rest, window_len.min(WINDOW_MAX));
@@ -106,13 +106,13 @@ pub(super) fn summarize(stream: &Stream<'_>, group: Group<'_>) -> Result<Reply, 
     Ok(Reply::Items(Shape::Array, reply.finish()))
 }
 
-/// How many entries a consumer can take in one step.
+/// How many entries one command may make pending for this consumer.
 pub(super) fn taken_count_max(consumer: &[u8]) -> usize {
     (TAKEN_NAMES_LEN_MAX / consumer.len().max(1)).clamp(1, TAKEN_COUNT_MAX)
 }
 
 /// Shortens a range of pending ids until one command can read their entries. It estimates their bytes from the mean
-/// length of all entries between them, which the tree tells without reading them.
+/// length of all entries between them, which the tree provides without reading them.
 pub(super) fn within_read_limit(
     stream: &Stream<'_>,
     mut pending: Range<usize>,

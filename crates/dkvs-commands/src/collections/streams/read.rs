@@ -32,9 +32,9 @@ pub struct StreamRead {
     pub keys: Vec<Bytes>,
     /// `None` for `XREAD`.
     pub group: Option<Bytes>,
-    /// How long it waits for entries. 0 is for ever, and `None` not at all.
+    /// How long the read waits for entries. 0 is forever, and `None` not at all.
     pub block_ms: Option<u64>,
-    /// The most entries of each stream.
+    /// The most entries to return from each stream.
     pub count: usize,
     consumer: Bytes,
     is_acknowledged: bool,
@@ -66,7 +66,7 @@ impl StreamRead {
         Ok(read)
     }
 
-    /// Reads one stream.
+    /// The command that reads the stream at `index`.
     pub fn step(&self, index: usize) -> Result<Command, ParseError> {
         let Self { count, is_acknowledged, .. } = *self;
         let command = match (&self.group, self.starts[index]) {
@@ -85,7 +85,8 @@ impl StreamRead {
         Operation::Stream(command).into_command()
     }
 
-    /// Counts the new entries of one stream, and changes nothing. It fails where its [`step`](Self::step) would.
+    /// The command that counts the new entries of one stream, and changes nothing. It fails where the stream's
+    /// [`step`](Self::step) would.
     pub fn backlog(&self, index: usize) -> Result<Command, ParseError> {
         let command = match &self.group {
             Some(group) => StreamCommand::Backlog(group.into()),
@@ -94,14 +95,14 @@ impl StreamRead {
         Operation::Stream(command).into_command()
     }
 
-    /// Whether the client gets this reply to a step. A consumer gets the list of its pending entries even if that is
-    /// empty.
+    /// Whether one stream's reply appears in the client's reply. A consumer gets the list of its pending entries even
+    /// if that is empty.
     #[must_use]
     pub fn shows(&self, reply: &Reply) -> bool {
         matches!(reply, Reply::Items(..)) && (self.group.is_some() || reply.carried_len() > 0)
     }
 
-    /// Replaces each `$` by the last id that its step has found, so that further steps read what comes after it.
+    /// Replaces each `$` by the last id in `replies`, so that later tries read what comes after it.
     pub fn anchor(&mut self, replies: &[Reply]) {
         for (start, reply) in self.starts.iter_mut().zip(replies) {
             if let Reply::Bulk(last_id) = reply {
@@ -110,7 +111,7 @@ impl StreamRead {
         }
     }
 
-    /// Returns the words after the option.
+    /// Parses one option, and returns the words after it.
     fn read_option<'w>(&mut self, words: &'w [Bytes], has_group: bool) -> Result<&'w [Bytes], ParseError> {
         match words {
             [option, ms, rest @ ..] if is(option, "BLOCK") => {

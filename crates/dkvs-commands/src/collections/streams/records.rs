@@ -1,7 +1,7 @@
 //! Finds the [records](super::layout) of a stream by their addresses, and collects a command's changes into one edit.
 //!
 //! Reads see the stream as it was before the command. After a page miss a record seems absent, so that a loop finds all
-//! pages that it lacks. A range fails instead, because its wrong ends would name pages that are not needed.
+//! pages that it lacks. A range fails instead, because its wrong ends would request pages that are not needed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,13 +18,14 @@ use crate::error::CommandError;
 use crate::tree::Pager;
 use crate::work::WorkBudget;
 
-/// A delivery lengthens a stream. So this part of its limit is kept for the consumers that empty it.
+/// A stream's size limit divided by this is reserved for consumers, because the deliveries that drain a stream first
+/// lengthen it.
 const RESERVE_DIVISOR: usize = 32;
 
 pub(super) struct Records<'a> {
     pub(super) table: Table<'a>,
     budget: WorkBudget<'a>,
-    /// Whole records. `None` removes one.
+    /// The changed records, by address. `None` removes a record.
     changed: BTreeMap<Address, Option<Vec<u8>>>,
     changed_len: usize,
     removed: Vec<Range<usize>>,
@@ -132,7 +133,7 @@ impl<'a> Records<'a> {
         (position, record.filter(|record| record.starts_with(address)))
     }
 
-    /// A binary search that ends at a missing page, since its further steps would name pages that are not needed.
+    /// A binary search that stops at a missing page, since further probes would request pages that are not needed.
     fn search(&self, mut positions: Range<usize>, address: &[u8]) -> usize {
         while !positions.is_empty() {
             let middle = positions.start.midpoint(positions.end);
@@ -155,12 +156,12 @@ pub(super) fn first(positions: &Range<usize>, count: usize) -> Range<usize> {
     positions.start..positions.start + count.min(positions.len())
 }
 
-/// The last `count` of them.
+/// The last `count` of these positions.
 pub(super) fn last(positions: &Range<usize>, count: usize) -> Range<usize> {
     positions.end - count.min(positions.len())..positions.end
 }
 
-/// An upper bound for the positions from a record to a later address in its section.
+/// An upper bound on the number of positions from a record to a later address in its section.
 fn distance(record: &[u8], address: &[u8]) -> usize {
     match (split_id(record), split_id(address)) {
         (Ok((from, _)), Ok((to, _))) if from.ms == to.ms => {

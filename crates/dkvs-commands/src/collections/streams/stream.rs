@@ -11,11 +11,11 @@ use crate::error::{CommandError, StreamError};
 use crate::events::Event;
 use crate::items::ItemWriter;
 
-/// As in its [`Records`], reads do not see the command's own changes.
+/// A view of a stream for one command. As in its [`Records`], reads do not see the command's own changes.
 pub(super) struct Stream<'a> {
     pub(super) records: Records<'a>,
     pub(super) now: WallMs,
-    /// What the command has done on the side: it has trimmed the stream, or made a consumer.
+    /// The event of the command's side effect: trimming the stream, or creating a consumer.
     pub(super) event: Option<Event>,
 }
 
@@ -65,7 +65,7 @@ impl<'a> Stream<'a> {
         self.find_group(name)?.ok_or(StreamError::NoGroup.into())
     }
 
-    /// In the order of their names.
+    /// All groups, in the order of their names.
     pub(super) fn groups(&self) -> Result<Vec<Group<'a>>, CommandError> {
         let records = self.records.read(self.names(Section::STREAM)?)?;
         let mut groups = try_all(records.into_iter().map(|record| self.follow(record)))?;
@@ -85,7 +85,7 @@ impl<'a> Stream<'a> {
         self.records.get(&group.section.by_name(name))?.map(Consumer::decode).transpose()
     }
 
-    /// In the order of their names.
+    /// A group's consumers, in the order of their names.
     pub(super) fn consumers(&self, group: Group<'_>) -> Result<Vec<Consumer<'a>>, CommandError> {
         let mut consumers =
             try_all(self.records.read(self.names(group.section)?)?.into_iter().map(Consumer::decode))?;
@@ -110,7 +110,7 @@ impl<'a> Stream<'a> {
         self.put_consumer(group, consumer).map(|()| consumer)
     }
 
-    /// Notes that a consumer has got entries now.
+    /// Records that a consumer has received entries now.
     pub(super) fn mark_active(
         &mut self,
         group: Group<'_>,
@@ -119,8 +119,8 @@ impl<'a> Stream<'a> {
         self.put_consumer(group, Consumer { active: Some(self.now), ..consumer })
     }
 
-    /// Takes a free section for a name in `parent`. A command may do that only once, because it does not see its own
-    /// changes.
+    /// Allocates a free section for a name in `parent`. A command may do that only once, because it does not see its
+    /// own changes.
     pub(super) fn new_section(&mut self, parent: Section, name: &[u8]) -> Result<Section, CommandError> {
         for section in parent.candidates(name) {
             if self.records.get(&section.head())?.is_none() {
@@ -200,7 +200,7 @@ impl<'a> Stream<'a> {
     }
 }
 
-/// Unlike `collect`, it goes on after an error, so that one run finds the missing pages of all lookups.
+/// Like `collect`, but continues after an error, so that one run finds the missing pages of all lookups.
 pub(super) fn try_all<T>(
     lookups: impl Iterator<Item = Result<T, CommandError>>,
 ) -> Result<Vec<T>, CommandError> {

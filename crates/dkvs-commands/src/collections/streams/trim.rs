@@ -13,8 +13,8 @@ use crate::events::Event;
 use crate::reply::Reply;
 use crate::words::{is, not_negative};
 
-/// With `~`, entries go in blocks of this many, so that most additions leave the first pages alone. A part of a block
-/// goes too if it has more than so many bytes.
+/// With `~`, entries are removed in blocks of this many, so that most additions leave the first pages alone. A partial
+/// block is removed too if it has more than `BLOCK_LEN_MAX` bytes.
 const BLOCK_COUNT: usize = 100;
 const BLOCK_LEN_MAX: usize = 4 << 10;
 
@@ -24,7 +24,7 @@ const DEFAULT_LIMIT: usize = 100 * BLOCK_COUNT;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Trim {
     kept: KeptEntries,
-    /// The most entries that go, if the trim is rough (`~`). `None` for an exact one.
+    /// The most entries to remove, if the trim is approximate (`~`). `None` for an exact trim.
     rough_limit: Option<usize>,
 }
 
@@ -64,7 +64,7 @@ impl Trim {
         Ok(Reply::length(count))
     }
 
-    /// Trims as if the stream had a `new` entry already. Returns whether that one stays.
+    /// Trims as if the stream already had the `new` entry. Returns whether that entry survives the trim.
     pub(super) fn run_before_adding(
         self,
         stream: &mut Stream<'_>,
@@ -77,7 +77,7 @@ impl Trim {
         Ok(count <= entries.len())
     }
 
-    /// How many entries go.
+    /// The number of entries to remove.
     fn count(
         self,
         stream: &Stream<'_>,

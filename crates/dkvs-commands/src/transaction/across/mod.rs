@@ -1,4 +1,4 @@
-//! Commands that read some keys of a bundle and change others, as short sequences of steps on single keys.
+//! Commands that read some keys of a bundle and change others, as short sequences of operations on single keys.
 //!
 //! Each checks the kinds of all its keys before its first change, so that an error changes nothing.
 
@@ -30,7 +30,7 @@ impl WorkingCopy<'_> {
     /// Runs a command that [`SeveralKeys`](crate::SeveralKeys) knows. `LMPOP` and `ZMPOP` also return their key.
     ///
     /// # Errors
-    /// Those of Redis, and [`ParseError::Unknown`] for any other command.
+    /// The errors of Redis, and [`ParseError::Unknown`] for any other command.
     pub fn run_across<'k>(
         &mut self,
         name: &[u8],
@@ -75,7 +75,7 @@ impl WorkingCopy<'_> {
     /// Takes the elements of a blocking pop from one key. A move replies with its element alone.
     ///
     /// # Errors
-    /// Those of Redis, and at a limit.
+    /// The errors of Redis, or a limit of DKVS.
     pub fn run_pop(&mut self, pop: &BlockingPop, key: &Bytes) -> Result<Reply, ParseError> {
         match &pop.target {
             Some((target, to)) => self.move_element(key, pop.end, target, *to),
@@ -105,7 +105,7 @@ impl WorkingCopy<'_> {
             copy.step(target, Operation::List(ListCommand::Push { end: to, elements, needs_list: false }))
                 .map(drop)
         };
-        // Redis tells of the push first.
+        // Redis publishes the event of the push first.
         self.noting_in_reverse(pop, push)
     }
 

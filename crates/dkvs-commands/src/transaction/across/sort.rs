@@ -49,10 +49,10 @@ impl<'a> SortAcross<'a> {
         self.others.store.is_some()
     }
 
-    /// Runs it.
+    /// Runs the sort on a bundle.
     ///
     /// # Errors
-    /// Those of Redis, and at a limit.
+    /// The errors of Redis, or a limit of DKVS.
     pub fn run(mut self, bundle: &mut WorkingCopy<'_>) -> Result<Reply, ParseError> {
         let value = bundle.flat_value(self.key, bundle.limits().sources_len_max)?;
         let table = Table::of(value.as_ref(), &[Kind::LIST, Kind::SET, Kind::SORTED_SET])?.checked()?;
@@ -111,7 +111,8 @@ impl<'a> SortAcross<'a> {
         Ok(Weighted { score: score.ok_or(CommandError::NotSortable)?, text: None, name })
     }
 
-    /// The element takes the place of the pattern's first `*`. What follows `->` is a field, and `#` is the element.
+    /// Resolves a `BY` or `GET` pattern for an element, which replaces the pattern's first `*`. What follows `->` is a
+    /// hash field, and `#` is the element itself.
     fn look_up(
         &mut self,
         bundle: &mut WorkingCopy<'_>,

@@ -15,12 +15,13 @@ use crate::error::CommandError;
 use crate::transaction::WorkingCopy;
 use crate::tree::Pager;
 
-/// Lookups pay in a source that is this many times as long as the pivot. They also serve where the sources are too
-/// long to be read.
+/// A source that is more than this many times as long as the pivot is searched by lookups instead of read. Lookups are
+/// also used if the sources are too long to read.
 const LOOKUP_RATIO_MIN: usize = 8;
 
 impl WorkingCopy<'_> {
-    /// The values of `keys`, as far as they matter to the combination. That learns their full counts.
+    /// The values of `keys`, filtered to the members that matter to the combination. Records their full counts in
+    /// `combination`.
     pub(super) fn sources(
         &mut self,
         combination: &mut Combination,
@@ -75,7 +76,7 @@ fn count_members(value: &Value, pager: &Pager<'_>) -> Result<usize, CommandError
     }
 }
 
-/// Cuts a large set down to those of `members` that it has.
+/// Filters a large set down to the members that are also in `members`.
 fn only(members: Table<'_>, value: Value, pager: &Pager<'_>) -> Result<Option<Value>, CommandError> {
     let Some(paged) = Paged::of(Some(&value), Some(pager)) else { return Ok(Some(value)) };
     let mut found: Vec<_> = members.all()?.filter_map(|member| paged.find(member.name)).collect();

@@ -1,4 +1,4 @@
-//! Keeps the last part of a bundle for the workers that empty it.
+//! Reserves the last part of a bundle's capacity for the job-queue workers that empty it.
 //!
 //! A job often grows before it ends: it gets a lock, a time and a result. If producers could fill a bundle to its
 //! limit, no job would end any more. So a transaction that frees nothing is refused earlier:
@@ -22,15 +22,15 @@ const RESERVE_DIVISOR: usize = 32;
 
 /// What the present transaction does to the size.
 pub(super) struct Growth {
-    /// How many times a reserve still fits the bundle.
+    /// How many reserves still fit the bundle's free space.
     reserves_left: usize,
-    /// It has done what the bundle is too full for.
+    /// Whether the transaction has done something that the bundle is too full for.
     adds_work: bool,
     frees: bool,
-    /// The bytes of the values that it has replaced, and of the new ones.
+    /// The bytes of the values that the transaction has replaced, and of the new values.
     len_before: usize,
     len_after: usize,
-    /// A command has written a key.
+    /// Whether a command has written a key.
     pub(super) has_set: bool,
 }
 
@@ -65,7 +65,8 @@ impl Growth {
         });
     }
 
-    /// Consumers lengthen a stream too, with pending entries. So only the command tells a producer.
+    /// Records a command that changes a key. Consumers lengthen a stream too, with pending entries, so only the command
+    /// identifies a producer.
     pub(super) fn note_change(&mut self, command: &Command) {
         self.adds_work |=
             self.reserves_left == 0 && matches!(command, Command::Collection(it) if it.adds_entry());
@@ -89,7 +90,7 @@ impl Growth {
 }
 
 impl WorkingCopy<'_> {
-    /// Ends a transaction.
+    /// Checks, at the end of a transaction, that the bundle has the capacity for it.
     ///
     /// # Errors
     /// If the bundle is too full for it. The caller must then [roll back](Self::roll_back).

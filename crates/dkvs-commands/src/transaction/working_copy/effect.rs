@@ -1,7 +1,8 @@
-//! Tells the transactions that drain a queue from those that fill it. A nearly full disk admits the former longer.
+//! Distinguishes the transactions that drain a job queue from those that fill it. A nearly full disk admits the former
+//! longer.
 //!
-//! A job often grows before it ends: it gets a lock, a pending entry or a result. So the size alone does not tell, and
-//! owners see nothing else. The client has run the commands, and names their [`Effect`] in its commit.
+//! A job often grows before it ends: it gets a lock, a pending entry or a result. So the change in size is not enough
+//! to decide, and owners see nothing else. The client has run the commands, and names their [`Effect`] in its commit.
 //!
 //! | a transaction that | is a |
 //! |---|---|
@@ -24,8 +25,8 @@ use crate::collections::bundle::entry::KeyRecord;
 /// The most bytes that a lock or a heartbeat adds.
 const LOCK_LEN_MAX: usize = 4 << 10;
 
-/// A key that expires later than this is rather a session or a cached page. It may only be as short as a counter of
-/// retries.
+/// A key that expires later than this is more likely a session or a cached page than a lock. It may add only
+/// `LASTING_LEN_MAX` bytes, as a counter of retries does.
 const LOCK_TTL_MS_MAX: u64 = 3_600_000;
 const LASTING_LEN_MAX: usize = 256;
 
@@ -46,7 +47,7 @@ impl WorkingCopy<'_> {
         for (name, key) in &self.undo.keys {
             let before = key.record.as_ref().filter(|record| !is_expired(record)).map(|record| &record.value);
             let after = self.contents.touched[name].value();
-            // In a bundle, also a key that has come and gone is a write: its watchers must notice.
+            // In a bundle, even a key that was created and deleted again is a write, because its watchers must notice.
             if before != after || self.is_bundle && (before.is_some() || self.growth.has_set) {
                 tally
                     .get_or_insert_with(|| EffectTally::new(self.has_run_xadd, self.clock.now))
@@ -54,7 +55,7 @@ impl WorkingCopy<'_> {
             }
         }
         match tally?.effect() {
-            // Only in a bundle does a lock belong to a job.
+            // A lock belongs to a job only in a bundle.
             Effect::Lock if !self.is_bundle => Some(Effect::Put),
             effect @ (Effect::Removal | Effect::Job | Effect::Lock | Effect::Put) => Some(effect),
         }
@@ -72,15 +73,15 @@ struct EffectTally {
     removed_len: usize,
     listed_len: usize,
     lasting_len: usize,
-    /// It has deleted a key, or shrunk a collection.
+    /// Whether the transaction has deleted a key, or shrunk a collection.
     frees: bool,
-    /// It has changed a stream without adding to it.
+    /// Whether the transaction has changed a stream without adding to it.
     consumes: bool,
-    /// It has written a key with an expiry, or a heartbeat.
+    /// Whether the transaction has written a key with an expiry, or a heartbeat.
     locks: bool,
     adds_job: bool,
     adds_score: bool,
-    /// It has written a hash that had an expiry, as a worker does with its own record.
+    /// Whether the transaction has written a hash that had an expiry, as a worker does with its own record.
     renews: bool,
 }
 
@@ -127,7 +128,8 @@ impl EffectTally {
     fn effect(&self) -> Effect {
         // A worker lists the job that it runs in a sorted set, along with its heartbeat.
         let adds_job = self.adds_job || self.adds_score && !self.renews;
-        // A move lists only what it has removed. A producer may also remove something, such as a marker.
+        // A move adds to lists only what it has removed. The amounts are compared because a producer may also remove
+        // something, such as a marker.
         let is_move = self.frees && self.listed_len <= self.removed_len + LOCK_LEN_MAX;
         let is_short =
             self.len_after <= self.len_before + LOCK_LEN_MAX && self.lasting_len <= LASTING_LEN_MAX;

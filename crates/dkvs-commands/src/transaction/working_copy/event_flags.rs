@@ -14,7 +14,7 @@ impl WorkingCopy<'_> {
     /// `CONFIG SET notify-keyspace-events`. All servers must know such descriptors.
     ///
     /// # Errors
-    /// At a limit.
+    /// If the write exceeds a limit.
     #[doc(hidden)]
     pub fn set_event_flags(&mut self, flags: EventFlags) -> Result<(), CommandError> {
         if flags == self.totals.event_flags {
@@ -24,7 +24,8 @@ impl WorkingCopy<'_> {
         self.write_anchor()
     }
 
-    /// Like [`write_directory`](Self::write_directory), but a bundle with flags does not end up without one.
+    /// Like [`write_directory`](Self::write_directory), but keeps a bundle with flags from ending up without a
+    /// directory.
     pub(super) fn write_last_directory(&mut self) -> Result<(), CommandError> {
         self.write_directory()?;
         if self.contents.root.is_none() && !self.totals.event_flags.is_empty() && !self.has_missed() {
@@ -34,7 +35,7 @@ impl WorkingCopy<'_> {
         Ok(())
     }
 
-    /// Gives the directory a new root in any case, since a commit needs one.
+    /// Adds or removes the anchor. It always writes, because a commit needs a new root.
     fn write_anchor(&mut self) -> Result<(), CommandError> {
         let name = Bytes::from_static(ANCHOR_NAME);
         let anchor = KeyRecord::anchor();

@@ -13,8 +13,8 @@ use crate::error::CommandError;
 use crate::events::Event;
 use crate::tree::PageLimits;
 
-/// This long after an expiry, each server has ended the value: that covers its grace, a clock that is behind, and the
-/// lateness of one that goes by the cluster's time.
+/// The time after an expiry by which every server considers the value expired. It covers the grace period, a clock that
+/// is behind, and the lag of a server that follows the cluster's time.
 const FRESH_MS: u64 = 3 * EXPIRY_GRACE_MS;
 
 /// Writers owe the purging of this many times what they add, so that a backlog shrinks.
@@ -26,7 +26,7 @@ const DEBT_FACTOR: usize = 2;
 pub struct Evicted {
     /// The deleted keys that had not expired yet.
     pub count: u64,
-    /// Whether further keys have to go.
+    /// Whether more keys must be evicted.
     pub has_more: bool,
 }
 
@@ -35,7 +35,7 @@ pub(super) struct PurgeDebt {
     limits: PageLimits,
     count: usize,
     len: usize,
-    /// A purge of this run has left nothing that could be purged now.
+    /// Whether a purge in this run has left nothing that could be purged now.
     is_caught_up: bool,
 }
 
@@ -57,7 +57,7 @@ impl PurgeDebt {
 }
 
 impl WorkingCopy<'_> {
-    /// Deletes one portion of the keys and placeholders that have expired. It uses the time if any is due.
+    /// Deletes one chunk of the keys and placeholders that have expired. This counts as using the time if any is due.
     ///
     /// # Errors
     /// If the directory is malformed.
@@ -65,7 +65,7 @@ impl WorkingCopy<'_> {
         self.purge_portions(1).map(drop)
     }
 
-    /// Like [`purge`](Self::purge), for several portions. Returns whether another purge would probably delete more.
+    /// Like [`purge`](Self::purge), for several chunks. Returns whether another purge would probably delete more.
     #[doc(hidden)]
     pub fn purge_portions(&mut self, portions: usize) -> Result<bool, CommandError> {
         let earliest = self.clock.earliest;
@@ -80,7 +80,7 @@ impl WorkingCopy<'_> {
         let mut has_more = false;
         for due in timelines {
             for name in &due.names {
-                // A key that is due may still have its grace.
+                // A key that is due may still be within its grace period.
                 has_more |= self.delete_if_expired(name)? && due.has_more;
             }
         }
@@ -88,8 +88,8 @@ impl WorkingCopy<'_> {
         Ok(has_more)
     }
 
-    /// Deletes the keys that expire first, until the bundle meets all `goals`, and at most so many portions. It goes by
-    /// the directory, so only a purge may come before it in a run.
+    /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most this many chunks. It reads
+    /// only the directory, so nothing but a purge may precede it in a run.
     #[doc(hidden)]
     pub fn evict(&mut self, goals: &[EvictionGoal], portions: usize) -> Result<Evicted, CommandError> {
         let len = self.contents.root.map_or(0, |root| root.len) as u64;
@@ -108,7 +108,7 @@ impl WorkingCopy<'_> {
         Ok(Evicted { count, has_more: due.has_more && self.is_changed() })
     }
 
-    /// The portions that should be purged after this run, beside its own, to keep pace with its writes.
+    /// The number of chunks of expired keys to purge after this run, beside its own, to keep pace with its writes.
     #[doc(hidden)]
     #[must_use]
     pub fn portions_owed(&self) -> usize {
@@ -126,7 +126,7 @@ impl WorkingCopy<'_> {
         self.totals.expired_count
     }
 
-    /// Whether the run has found a key expired that another server may still take for live.
+    /// Whether the run has found an expired key that another server may still consider live.
     #[must_use]
     pub fn has_fresh_expiry(&self) -> bool {
         self.has_fresh_expiry

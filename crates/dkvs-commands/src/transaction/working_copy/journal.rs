@@ -1,4 +1,5 @@
-//! Notes what clients must be told once a run on a bundle counts: its events, and its reads and writes of tracked keys.
+//! Records what clients must be notified of once a run on a bundle is committed: its events, and its reads and writes
+//! of tracked keys.
 //!
 //! A run that nobody listens to notes nothing. A rollback drops the notes of its transaction.
 
@@ -9,7 +10,7 @@ use crate::collections::bundle::entry::{ABSENT_REVISION, KeyRecord};
 use crate::error::CommandError;
 use crate::events::{Event, EventFlags};
 
-/// Something that a run has done. The notes of a run are in its order.
+/// Something that a run has done. A run's notes are in the order of its actions.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
@@ -17,7 +18,7 @@ pub enum Note {
     Read(usize, Bytes, Sighting),
     /// A key was written or deleted.
     Written(Bytes),
-    /// Any key may have been.
+    /// Any key may have been written.
     AllWritten,
     /// An event of a key, and the flags that have chosen it.
     Event(Event, Bytes, EventFlags),
@@ -29,7 +30,7 @@ pub enum Note {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sighting {
-    /// Each write changes it. All absent keys have the same.
+    /// The key's revision, which each write changes. All absent keys have the same.
     pub revision: u64,
     /// The time until it expires.
     pub ttl_ms: Option<u64>,
@@ -69,13 +70,13 @@ impl Journal {
 }
 
 impl WorkingCopy<'_> {
-    /// Has the run note its writes, because some keys are tracked.
+    /// Makes the run record its writes, because some keys are tracked.
     #[doc(hidden)]
     pub fn note_writes(&mut self) {
         self.journal.has_writes = self.is_bundle;
     }
 
-    /// Begins a transaction whose reads are tracked under this index, or else one whose reads are not.
+    /// Sets the batch index under which the next transaction's reads are tracked. `None` turns that off.
     #[doc(hidden)]
     pub fn track_reads(&mut self, index: Option<usize>) {
         self.journal.reader = index.filter(|_| self.is_bundle);
@@ -133,7 +134,8 @@ impl WorkingCopy<'_> {
         }
     }
 
-    /// Comes before a key gets the record `after`. A placeholder is no value to a client.
+    /// Records a write, before the key gets the record `after`. Placeholders are invisible to clients, and so are not
+    /// recorded.
     pub(super) fn note_write(&mut self, name: &Bytes, after: Option<&KeyRecord>) {
         if !self.journal.has_writes {
             return;
@@ -150,7 +152,7 @@ impl WorkingCopy<'_> {
         }
     }
 
-    /// Runs two steps in their order, and notes them in the opposite one.
+    /// Runs two operations in order, and records their notes in the opposite order.
     pub(in crate::transaction) fn noting_in_reverse<A, E>(
         &mut self,
         first: impl FnOnce(&mut Self) -> Result<A, E>,

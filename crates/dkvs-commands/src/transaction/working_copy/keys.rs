@@ -30,8 +30,8 @@ impl WorkingCopy<'_> {
         Ok(revision)
     }
 
-    /// Like [`watch`](Self::watch) for a client that may not write. It misses a key that comes and goes again, which
-    /// makes no difference to a transaction that only reads.
+    /// Like [`watch`](Self::watch) for a client that may not write. It misses a key that is created and deleted again,
+    /// which makes no difference to a transaction that only reads.
     pub fn watch_for_reads(&mut self, name: &Bytes) -> Result<u64, CommandError> {
         if self.has(name)? { self.watch(name) } else { Ok(ABSENT_REVISION) }
     }
@@ -80,7 +80,8 @@ impl WorkingCopy<'_> {
         Ok(())
     }
 
-    /// Replaces or deletes a key's value. A flat collection may have any length. `event` is that of a replacement.
+    /// Replaces or deletes a key's value. A flat collection may have any length. `event` is published for a
+    /// replacement.
     pub fn store(
         &mut self,
         name: &Bytes,
@@ -101,7 +102,7 @@ impl WorkingCopy<'_> {
 
     /// Deletes all keys.
     pub fn flush(&mut self) {
-        // A bundle without keys stays as it is, so the watches on its placeholders go on.
+        // A bundle without keys stays as it is, so the watches on its placeholders remain valid.
         if self.totals.key_count > 0 {
             self.growth.note_flush(self.contents.root.map_or(0, |root| root.len));
             self.note_flush();

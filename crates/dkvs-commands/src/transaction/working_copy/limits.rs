@@ -1,6 +1,7 @@
-//! Keeps a transaction within the limits of its run, and holds those of its procedures.
+//! Enforces the limits of a run on its transactions, and defines the limits of procedures such as scripts.
 //!
-//! A limit that is met is only reported. The front end decides whether the transaction then runs again as a long step.
+//! A limit that is exceeded is only reported. The front end decides whether the transaction then runs again as a long
+//! step.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -51,7 +52,8 @@ impl<'a> WorkingCopy<'a> {
         self.tree.limits()
     }
 
-    /// Comes before each command. Afterwards no key may be touched any more, so the command must look up its own.
+    /// Checks the limits before each command. It may clear the map of touched keys, so the command must look up its
+    /// keys afterwards.
     pub(super) fn begin_command(&mut self) -> Result<(), CommandError> {
         let limits = self.limits();
         let source = self.tree.source();

@@ -12,11 +12,11 @@ use crate::collections::bundle::entry::{KeyRecord, Timeline};
 use crate::error::CommandError;
 use crate::tree::Route;
 
-/// `RANDOMKEY` looks at so many entries first, and doubles that while none is a key.
+/// `RANDOMKEY` examines this many entries first, and doubles that while none is a live key.
 const SAMPLE_COUNT: usize = 4;
 
 impl WorkingCopy<'_> {
-    /// The number of keys. It leaves out those whose expiry and grace are over, even before they are purged.
+    /// The number of keys, without those whose expiry and grace period are over, even before they are purged.
     pub fn count(&mut self) -> Result<u64, CommandError> {
         self.begin_listing()?;
         let time = self.clock.earliest.saturating_sub(EXPIRY_GRACE_MS);
@@ -24,7 +24,7 @@ impl WorkingCopy<'_> {
         Ok(self.totals.key_count.saturating_sub(expired.unwrap_or(0) as u64))
     }
 
-    /// Visits about `count` keys from a cursor on, or until `visit` returns `false`. Returns the cursor behind all of
+    /// Visits about `count` keys from a cursor on, or until `visit` returns `false`. Returns the cursor after all of
     /// them, which is 0 at the end.
     pub fn scan(
         &mut self,
@@ -77,7 +77,8 @@ impl WorkingCopy<'_> {
         self.write_directory()
     }
 
-    /// Expired keys may be too many to delete here. So they are left out, once they are over by any server's clock.
+    /// Visits the live keys at these positions. Expired keys may be too many to delete here, so they are only skipped,
+    /// once they have expired by every server's clock.
     fn visit(
         &mut self,
         positions: Range<usize>,

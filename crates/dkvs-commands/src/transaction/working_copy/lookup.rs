@@ -17,7 +17,7 @@ impl WorkingCopy<'_> {
             None => self.load(name)?,
         };
         match record {
-            // Any other register is expired by its proposer, before it gives the snapshot.
+            // Outside a bundle, the proposer expires the register before it returns the snapshot.
             Some(record) if self.is_bundle && !record.is_placeholder() && self.has_expired(&record) => {
                 self.write(name, None)?;
                 self.totals.expired_count += 1;
@@ -53,7 +53,7 @@ impl WorkingCopy<'_> {
         Ok(record)
     }
 
-    /// Runs `work` on the directory, or else returns its default. `None` if it has missed a page.
+    /// Runs `work` on the directory, or returns the default if the bundle is empty. `None` if it misses a page.
     pub(super) fn search<A: Default>(
         &mut self,
         work: impl FnOnce(&Directory<'_>) -> Result<A, CommandError>,

@@ -7,8 +7,8 @@
 //! counts them.
 //!
 //! # Invariants in a bundle
-//! - A run that finds a key expired deletes it, so no client sees it again. On a full disk a read counts without that,
-//!   unless the expiry is [fresh](WorkingCopy::has_fresh_expiry).
+//! - A run that finds a key expired deletes it, so no client sees it again. On a full disk a read succeeds without that
+//!   deletion, unless the expiry is [fresh](WorkingCopy::has_fresh_expiry).
 //! - Touching a key with an expiry counts as using the time.
 //! - Each write gives its key a new revision, and nothing else does.
 
@@ -58,12 +58,12 @@ use crate::reply::Reply;
 use crate::slot::Slot;
 use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager};
 
-/// The name in the map of the one key of a register that is no bundle.
+/// The name under which the map holds the only key of a register that is not a bundle.
 static ONLY_KEY: Bytes = Bytes::new();
 
 /// One run of a batch. A key whose pages are missing seems absent, and the run then ends in a [`Miss`].
 pub struct WorkingCopy<'a> {
-    /// Whether all servers know streams. Otherwise commands for them are refused.
+    /// Whether all servers support streams. Otherwise stream commands are refused.
     pub has_streams: bool,
     #[doc(hidden)]
     pub procedure_limits: ProcedureLimits,
@@ -81,7 +81,7 @@ pub struct WorkingCopy<'a> {
     growth: Growth,
     purge_debt: PurgeDebt,
     journal: Journal,
-    /// Since the last savepoint.
+    /// Whether an `XADD` has run since the last savepoint.
     has_run_xadd: bool,
     command_count: usize,
     prefetch: BundlePrefetch,
@@ -97,7 +97,7 @@ struct Contents {
 
 #[derive(Clone, Copy, Default)]
 struct Totals {
-    /// Without placeholders.
+    /// The number of keys, without placeholders.
     key_count: u64,
     /// The bytes of the entries that wait for the splice.
     written_len: usize,
@@ -107,15 +107,15 @@ struct Totals {
     is_changed: bool,
 }
 
-/// The way back to the last savepoint.
+/// The undo log, which leads back to the last savepoint.
 #[derive(Default)]
 struct Undo {
     totals: Totals,
     tree_savepoint: usize,
     journal_size: JournalSize,
-    /// The keys that were written since, as they were before.
+    /// The keys that were written since the savepoint, as they were before.
     keys: Vec<(Bytes, TouchedKey)>,
-    /// The first contents that were replaced as a whole. Later writes need no record.
+    /// The contents before they were first replaced as a whole. Later writes need no undo record.
     contents: Option<Contents>,
 }
 
@@ -243,17 +243,17 @@ impl<'a> WorkingCopy<'a> {
         self.tree.has_missed()
     }
 
-    /// Whether the transaction has gone on too long after a page miss without finding a further one. A script must then
-    /// stop: false replies may keep it in a loop.
+    /// Whether the transaction has run too long after a page miss without finding another. A script must then stop,
+    /// because placeholder replies may keep it in a loop.
     #[must_use]
     pub fn is_over_budget_after_miss(&self) -> bool {
         self.tree.is_over_budget_after_miss()
     }
 
-    /// Ends the run, with the register's new value. The inner error is a limit that the changes have met together.
+    /// Ends the run, and returns the register's new value. The inner error is a limit that the changes exceed together.
     ///
     /// # Errors
-    /// If it has missed a page.
+    /// If the run has missed a page.
     pub fn finish(mut self) -> Result<Result<(Slot, Changes), CommandError>, Miss> {
         if let Some(upload_effect) = self.tree.source().and_then(RunSource::upload_effect) {
             upload_effect.set(self.effect().unwrap_or(Effect::Removal));
@@ -268,12 +268,12 @@ impl<'a> WorkingCopy<'a> {
     /// Ends a run that only reads. Nothing commits the deletion of the expired keys that it has met.
     ///
     /// # Errors
-    /// If it has missed a page.
+    /// If the run has missed a page.
     pub fn discard(self) -> Result<(), Miss> {
         if self.has_missed() { Err(self.into_miss()) } else { Ok(()) }
     }
 
-    /// Like [`run`](Self::run), with errors apart from the other replies.
+    /// Like [`run`](Self::run), but returns an error reply as `Err`.
     pub(super) fn try_run(&mut self, name: &Bytes, command: &Command) -> Result<Reply, CommandError> {
         if !self.has_streams && command.is_for_streams() {
             return Err(StreamError::NotUpgraded.into());
@@ -285,11 +285,11 @@ impl<'a> WorkingCopy<'a> {
         let mut slot = Slot::new(self.value(name)?, self.clock.now);
         let reply = self.tree.run(command, &mut slot);
         if !self.totals.event_flags.is_empty() && slot.value.is_some() && !matches!(reply, Reply::Error(_)) {
-            // Only a write has events.
+            // Only a write has events, so a command that always has one is treated as a write.
             slot.is_changed |= matches!(command, Command::Collection(it) if it.always_has_event());
         }
         if self.tree.has_last_missed() || !self.contents.touched.contains_key(name) {
-            // The command or the lookup of its key has missed a page, so the reply is made up.
+            // The command or the lookup of its key has missed a page, so the reply is a placeholder.
             self.prefetch.offer_command(name, command);
         } else if slot.is_changed {
             self.growth.note_change(command);
@@ -365,7 +365,7 @@ impl<'a> WorkingCopy<'a> {
         self.totals.written_len = 0;
     }
 
-    /// Keeps the new pages that a key has now, or had at the savepoint. Fails if those are too many.
+    /// Drops the new pages that no key has now, or had at the savepoint. Fails if too many remain.
     fn drop_replaced_pages(&mut self) -> Result<(), CommandError> {
         if !self.tree.has_many_new_pages(self.contents.touched.len()) {
             return Ok(());
@@ -380,7 +380,7 @@ impl<'a> WorkingCopy<'a> {
             Some((name, saved)) if !self.is_bundle => {
                 self.limits().proposal_len_max(saved.value(), self.contents.touched[name].value())
             }
-            // Only its new directory will tell whether a bundle shrinks.
+            // Whether a bundle shrinks is known only from its new directory, so it gets the higher limit for now.
             Some(_) | None => self.limits().shrinking_len_max,
         };
         if kept_len > len_max { Err(CommandError::ChangeTooLarge) } else { Ok(()) }
