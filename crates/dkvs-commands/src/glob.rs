@@ -13,13 +13,13 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 
 /// Like [`matches()`], but spends one unit of `work_left` for each byte of the pattern that it reads. `None` when that
 /// runs out.
-pub fn matches_within(pattern: &[u8], text: &[u8], steps: &mut usize) -> Option<bool> {
+pub fn matches_within(pattern: &[u8], text: &[u8], work_left: &mut usize) -> Option<bool> {
     let mut rest = pattern;
     let mut tail = text;
     let mut last_star: Option<(&[u8], &[u8])> = None;
     while !tail.is_empty() {
         let (is_match, after) = match_one(rest, tail[0]);
-        *steps = steps.checked_sub((rest.len() - after.len()).max(1))?;
+        *work_left = work_left.checked_sub((rest.len() - after.len()).max(1))?;
         if rest.starts_with(b"*") {
             last_star = Some((after, tail));
             rest = after;
@@ -33,8 +33,8 @@ pub fn matches_within(pattern: &[u8], text: &[u8], steps: &mut usize) -> Option<
             last_star = Some((after, tail));
         }
     }
-    let stars = rest.iter().take(*steps).take_while(|byte| **byte == b'*').count();
-    *steps = steps.checked_sub(stars + 1)?;
+    let stars = rest.iter().take(*work_left).take_while(|byte| **byte == b'*').count();
+    *work_left = work_left.checked_sub(stars + 1)?;
     Some(stars == rest.len())
 }
 

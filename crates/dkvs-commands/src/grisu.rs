@@ -10,7 +10,7 @@ use rustc_apfloat::ieee::X87DoubleExtended;
 
 /// The exponents of [`POWERS`].
 const POWER_FIRST: i32 = -348;
-const POWER_STEP: i32 = 8;
+const POWER_STRIDE: i32 = 8;
 const POWERS_LEN: i32 = 87;
 
 /// Every eighth power of ten, with its exponent.
@@ -21,7 +21,7 @@ static POWERS: LazyLock<Vec<(Wide, i32)>> = LazyLock::new(|| {
         let binary = i32::try_from(bits >> 64).expect("16 bits are left") - 16_383 - 63;
         (Wide { significand: bits & u128::from(u64::MAX), exponent: binary }, exponent)
     };
-    (0..POWERS_LEN).map(|index| power(POWER_FIRST + index * POWER_STEP)).collect()
+    (0..POWERS_LEN).map(|index| power(POWER_FIRST + index * POWER_STRIDE)).collect()
 });
 
 /// `significand * 2^exponent`. The significand has at most 64 bits.
@@ -58,7 +58,7 @@ pub(crate) fn digits(number: f64) -> (String, i32) {
 /// the same as Redis.
 fn power_for(exponent: i32) -> (Wide, i32) {
     let estimate = -(exponent + POWERS_LEN) * 30_103 / 100_000;
-    let mut index = usize::try_from((estimate - POWER_FIRST) / POWER_STEP).unwrap_or(0);
+    let mut index = usize::try_from((estimate - POWER_FIRST) / POWER_STRIDE).unwrap_or(0);
     loop {
         match exponent + POWERS[index].0.exponent + 64 {
             ..-60 => index += 1,

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 use std::fmt::Display;
 
 use dkvs::{Error, ErrorKind, QuorumKind};
-use dkvs_commands::{CommandError, ParseError, Reply as StepReply, SEVERAL_KEYS_CURE};
+use dkvs_commands::{CommandError, ParseError, Reply as OperationReply, SEVERAL_KEYS_CURE};
 use dkvs_metrics::Outcome;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
@@ -219,8 +219,8 @@ impl Failure {
     }
 
     /// Converts a reply that reports a [limit](Self::is_limit) into a failure, and returns any other reply unchanged.
-    pub(crate) fn unless_limit(reply: StepReply) -> Result<StepReply, Self> {
-        if let StepReply::Error(error) = reply
+    pub(crate) fn unless_limit(reply: OperationReply) -> Result<OperationReply, Self> {
+        if let OperationReply::Error(error) = reply
             && Self::from(error).is_limit()
         {
             return Err(error.into());

@@ -22,10 +22,10 @@ use crate::work::WorkBudget;
 
 /// Limit on the units of work of a pattern, which bounds its time on a server's thread. `*text*` needs about two units
 /// for each byte.
-const MATCH_STEPS_MAX: usize = 8 << 20;
+const MATCH_WORK_MAX: usize = 8 << 20;
 
 /// The units of work that a pattern is charged at first.
-const MATCH_STEPS_MIN: usize = 8 << 10;
+const MATCH_WORK_MIN: usize = 8 << 10;
 
 /// The elements and the bytes of one part, without `COUNT`. With it, a part has up to 1 MiB.
 const PART_COUNT: usize = 1_000;
@@ -174,10 +174,10 @@ fn matching<'a>(
                 }
                 break;
             }
-            if paid >= MATCH_STEPS_MAX {
+            if paid >= MATCH_WORK_MAX {
                 return Err(CommandError::TooMuchWork);
             }
-            paid = MATCH_STEPS_MIN.max(2 * paid);
+            paid = MATCH_WORK_MIN.max(2 * paid);
             budget.spend_bytes(paid - used)?;
         }
     }

@@ -40,7 +40,7 @@ impl Route<'_> {
 
     /// The indices below `count`, in the route's direction.
     fn indices(&self, count: usize) -> impl Iterator<Item = usize> {
-        (0..count).map(move |step| if matches!(self, Self::Backward(_)) { count - 1 - step } else { step })
+        (0..count).map(move |index| if matches!(self, Self::Backward(_)) { count - 1 - index } else { index })
     }
 }
 

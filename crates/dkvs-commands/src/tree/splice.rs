@@ -14,7 +14,7 @@ use super::read::{Branch, FILL_MAX, Node, Tree, covers, overlap};
 use crate::error::CommandError;
 
 /// A new tree's entries are packed in groups of this many, so that they need not all be in memory.
-const BUILD_STEP: usize = 4_096;
+const BUILD_BATCH_LEN: usize = 4_096;
 
 type Entries<'a> = Vec<Cow<'a, [u8]>>;
 
@@ -67,13 +67,13 @@ pub(crate) fn build_from(
 ) -> Option<Child> {
     let mut leaves = Entries::new();
     loop {
-        let mut step: Entries<'_> = entries.by_ref().take(BUILD_STEP).map(Cow::Owned).collect();
+        let mut batch: Entries<'_> = entries.by_ref().take(BUILD_BATCH_LEN).map(Cow::Owned).collect();
         if pager.is_stopped() {
             return None;
-        } else if step.is_empty() {
+        } else if batch.is_empty() {
             return root(level + 1, leaves, pager);
         }
-        pack(level, &mut step, &mut leaves, pager);
+        pack(level, &mut batch, &mut leaves, pager);
     }
 }
 
@@ -96,12 +96,12 @@ pub(crate) fn append(
     pager: &Pager<'_>,
 ) -> Result<Child, CommandError> {
     loop {
-        let added: Vec<_> = entries.by_ref().take(BUILD_STEP).map(|entry| (root.count, entry)).collect();
+        let added: Vec<_> = entries.by_ref().take(BUILD_BATCH_LEN).map(|entry| (root.count, entry)).collect();
         if added.is_empty() {
             return Ok(root);
         }
-        let step = Splice { removed: Vec::new(), added };
-        root = step.apply(&Tree::new(root, pager), SHRINKING_LEN_MAX)?.ok_or(CommandError::Malformed)?;
+        let splice = Splice { removed: Vec::new(), added };
+        root = splice.apply(&Tree::new(root, pager), SHRINKING_LEN_MAX)?.ok_or(CommandError::Malformed)?;
     }
 }
 

@@ -8,7 +8,7 @@ use dkvs_commands::ParseError;
 use dkvs_commands::transaction::WorkingCopy;
 use smallvec::SmallVec;
 
-use super::plan::{Plan, Step};
+use super::plan::{KeyOperation, Plan};
 use super::spec::{Answer, CallContext, Spec};
 use crate::failure::Failure;
 use crate::keyspace::atomic::{Procedure, Returned};
@@ -78,7 +78,7 @@ pub(crate) fn call(spec: &Spec, words: &[Bytes], context: CallContext, copy: &mu
 pub(crate) fn run_plan(plan: Plan, seed: u64, copy: &mut WorkingCopy<'_>) -> Answer {
     let mut replies = SmallVec::<[_; 1]>::new();
     let mut len = 0;
-    for Step { key, command, count } in plan.steps {
+    for KeyOperation { key, command, count } in plan.operations {
         let reply = Failure::unless_limit(copy.run(&key, &command.seeded(seed)))?;
         len += reply.carried_len() * count;
         if !replies.is_empty() && len > values_len_max() {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::{Class, Command, Reply as StepReply, Slot};
+use dkvs_commands::{Class, Command, Reply as OperationReply, Slot};
 use futures::future::Either;
 use futures::{FutureExt, StreamExt, stream};
 
 use super::job::RegisterJob;
 use super::merging;
 use super::tasks::{BESIDE_MAX, all_written, check_keys, each, start};
-use crate::commands::plan::{Finish, Plan, Step, finished};
+use crate::commands::plan::{Finish, KeyOperation, Plan, finished};
 use crate::commands::spec::{Handler, Running, Spec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
@@ -72,12 +72,12 @@ pub(crate) fn begin(
 }
 
 /// Spawns a plan's operations. Their replies stay packed, and `H` stays alive, until the connection takes the result.
-fn start_steps<R: AsRef<[StepReply]> + Send + 'static, H: Send + 'static>(
+fn start_operations<R: AsRef<[OperationReply]> + Send + 'static, H: Send + 'static>(
     front_end: Arc<FrontEnd>,
     finish: Finish,
-    steps: impl Future<Output = Result<(R, H), Failure>> + Send + 'static,
+    operations: impl Future<Output = Result<(R, H), Failure>> + Send + 'static,
 ) -> Running {
-    let task = tokio::spawn(steps);
+    let task = tokio::spawn(operations);
     Box::pin(async move {
         let (replies, _held) = task.await.map_err(|_| Failure::STOPPING)??;
         finished(&front_end, finish, replies).await
@@ -90,21 +90,21 @@ fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, F
     if !is_read && keyspace != Keyspace::Quorum {
         caller.note_register_change();
     }
-    if plan.steps.len() > 1 {
+    if plan.operations.len() > 1 {
         return if is_read {
             Ok(read_all(caller.clone(), keyspace, plan))
         } else {
             write_all(caller.clone(), keyspace, plan)
         };
     }
-    let Step { key, command, count } = plan.steps.remove(0);
+    let KeyOperation { key, command, count } = plan.operations.remove(0);
     let finish = plan.finish;
-    let step = run_step(caller, keyspace, key, command);
+    let operation = run_operation(caller, keyspace, key, command);
     let front_end = caller.front_end.clone();
     // A key that is named several times is read once, but its value fills the reply each time.
     let mut reply_values = if count > 1 { Some(ReplyValues::new(&front_end.budget)) } else { None };
-    let step = async move {
-        let (reply, charge) = step.await?;
+    let operation = async move {
+        let (reply, charge) = operation.await?;
         if let Some(reply_values) = &mut reply_values {
             reply_values.add(reply.carried_len(), count).await?;
         }
@@ -112,18 +112,18 @@ fn run(caller: &Caller, keyspace: Keyspace, mut plan: Plan) -> Result<Running, F
     };
     Ok(match keyspace {
         // The operation has already started, and needs no task.
-        Keyspace::Quorum => Box::pin(async move { finished(&front_end, finish, step.await?.0).await }),
-        Keyspace::Registers(_) | Keyspace::Bundle(_) => start_steps(front_end, finish, step),
+        Keyspace::Quorum => Box::pin(async move { finished(&front_end, finish, operation.await?.0).await }),
+        Keyspace::Registers(_) | Keyspace::Bundle(_) => start_operations(front_end, finish, operation),
     })
 }
 
-fn read_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Running {
-    start_steps(caller.front_end.clone(), finish, async move {
+fn read_all(caller: Caller, keyspace: Keyspace, Plan { operations, finish }: Plan) -> Running {
+    start_operations(caller.front_end.clone(), finish, async move {
         let mut reply_values = ReplyValues::new(&caller.front_end.budget);
-        let mut replies = Vec::with_capacity(steps.len());
-        let counts: Vec<usize> = steps.iter().map(|step| step.count).collect();
-        let read = |Step { key, command, .. }| run_step(&caller, keyspace, key, command);
-        let mut reads = stream::iter(steps).map(read).buffered(BESIDE_MAX);
+        let mut replies = Vec::with_capacity(operations.len());
+        let counts: Vec<usize> = operations.iter().map(|operation| operation.count).collect();
+        let read = |KeyOperation { key, command, .. }| run_operation(&caller, keyspace, key, command);
+        let mut reads = stream::iter(operations).map(read).buffered(BESIDE_MAX);
         while let Some(read) = reads.next().await {
             let (reply, _) = read?;
             reply_values.add(reply.carried_len(), counts[replies.len()]).await?;
@@ -133,30 +133,34 @@ fn read_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) ->
     })
 }
 
-fn write_all(caller: Caller, keyspace: Keyspace, Plan { steps, finish }: Plan) -> Result<Running, Failure> {
+fn write_all(
+    caller: Caller,
+    keyspace: Keyspace,
+    Plan { operations, finish }: Plan,
+) -> Result<Running, Failure> {
     // A bad key must not fail the command halfway. A register's key may be empty.
-    check_keys(steps.iter().map(|step| &step.key).filter(|key| !key.is_empty()))?;
+    check_keys(operations.iter().map(|operation| &operation.key).filter(|key| !key.is_empty()))?;
     // A string that is too long for an older cluster must not fail the command halfway either.
-    let has_long_string = steps.iter().any(|step| step.command.carries_long_string());
+    let has_long_string = operations.iter().any(|operation| operation.command.carries_long_string());
     if has_long_string && keyspace != Keyspace::Quorum && !caller.front_end.registers.has_long_values() {
         return Err(Failure::value_too_long());
     }
     start(async move {
-        let write = |Step { key, command, .. }| {
-            let written = run_step(&caller, keyspace, key.clone(), command);
+        let write = |KeyOperation { key, command, .. }| {
+            let written = run_operation(&caller, keyspace, key.clone(), command);
             async move { written.await.map(|(reply, _)| reply).map_err(|failure| failure.of_key(&key)) }
         };
-        finish(&all_written(each(steps, write).await)?)
+        finish(&all_written(each(operations, write).await)?)
     })
 }
 
 /// Runs a command on one key. For a quorum key it starts before the future is polled.
-pub(crate) fn run_step(
+pub(crate) fn run_operation(
     caller: &Caller,
     keyspace: Keyspace,
     key: Bytes,
     command: Command,
-) -> impl Future<Output = Result<Charged<StepReply>, Failure>> + use<> {
+) -> impl Future<Output = Result<Charged<OperationReply>, Failure>> + use<> {
     match keyspace {
         // The key merges: changes of plain quorum keys have handlers of their own.
         Keyspace::Quorum if command.class() != Class::Read => {

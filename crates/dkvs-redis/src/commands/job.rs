@@ -9,7 +9,7 @@ use dkvs_commands::Command;
 use dkvs_resp::Reply;
 
 use super::call::Call;
-use super::plan::{Finish, Plan, Step, finished};
+use super::plan::{Finish, KeyOperation, Plan, finished};
 use super::spec::{Answer, Running, Spec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
@@ -46,16 +46,16 @@ impl RegisterJob {
             return procedure(bundle);
         }
         let Some(planner) = spec.planner().filter(|_| keyspace != Keyspace::Quorum) else { return Ok(None) };
-        let Plan { steps, finish } = planner(words)?;
-        let Some(register) = keyspace.register_of(steps.iter().map(|step| &step.key)) else {
+        let Plan { operations, finish } = planner(words)?;
+        let Some(register) = keyspace.register_of(operations.iter().map(|operation| &operation.key)) else {
             return Ok(None);
         };
-        match steps.into_inner() {
-            Ok([Step { command, .. }]) if command.is_too_long() => Err(Failure::value_too_long()),
+        match operations.into_inner() {
+            Ok([KeyOperation { command, .. }]) if command.is_too_long() => Err(Failure::value_too_long()),
             // `LCS`, `SUNION` and similar commands can hit a limit while they build their reply, so they build it
             // before the commit.
-            Ok([Step { command: Command::Fetch, .. }]) | Err(_) => procedure(register),
-            Ok([Step { key, command, count }]) => {
+            Ok([KeyOperation { command: Command::Fetch, .. }]) | Err(_) => procedure(register),
+            Ok([KeyOperation { key, command, count }]) => {
                 Ok(Some(Self { register, job: Job::Command { key, command, count }, finish: Some(finish) }))
             }
         }

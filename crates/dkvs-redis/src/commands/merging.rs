@@ -5,7 +5,7 @@
 //!
 //! `INCR visits` takes this path:
 //! 1. [`begin`](super::execute::begin) parses it into a plan with one `Command::Add`, which [`admitted`] lets pass.
-//! 2. [`run_step`](super::execute::run_step) queues that command for its key.
+//! 2. [`run_operation`](super::execute::run_operation) queues that command for its key.
 //! 3. The commands in that queue go to an owner as one edit.
 //! 4. The owner reads a quorum, runs them with [`dkvs_commands::MergingRun`], and replicates the record like a put.
 
@@ -32,7 +32,7 @@ pub(crate) fn admitted(front_end: &FrontEnd, spec: &Spec, plan: Plan) -> Result<
         // The command needs consensus, as `SETNX` does, so only a register helps.
         return Err(refusal());
     }
-    if !plan.steps.iter().all(|step| front_end.merges(&step.key)) {
+    if !plan.operations.iter().all(|operation| front_end.merges(&operation.key)) {
         // Another pattern in `redis_merge_keys` would help too, but the error suggests that only to users who already
         // have patterns.
         return Err(if front_end.config.merge_keys.is_empty() { refusal() } else { refusal().or_merge() });

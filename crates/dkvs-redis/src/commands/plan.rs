@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::iter;
 
 use bytes::Bytes;
-use dkvs_commands::{Class, Command, Items, Reply as StepReply, Shape, double_text};
+use dkvs_commands::{Class, Command, Items, Reply as OperationReply, Shape, double_text};
 use dkvs_resp::{Grouping, Packed, Reply};
 use smallvec::{SmallVec, smallvec};
 
@@ -25,11 +25,11 @@ const INLINE_ITEMS_LEN_MAX: usize = 512 << 10;
 /// `finish` decides on the reply. Only a limit aborts and rolls back a transaction.
 pub(crate) struct Plan {
     /// The operations have either distinct keys, or all the same key. Only reads of streams may mix the two.
-    pub(crate) steps: SmallVec<[Step; 1]>,
+    pub(crate) operations: SmallVec<[KeyOperation; 1]>,
     pub(crate) finish: Finish,
 }
 
-pub(crate) struct Step {
+pub(crate) struct KeyOperation {
     pub(crate) key: Bytes,
     pub(crate) command: Command,
     /// How often the command names the key.
@@ -37,7 +37,7 @@ pub(crate) struct Step {
 }
 
 /// Builds the command's reply from the replies of its operations.
-pub(crate) type Finish = Box<dyn FnOnce(&[StepReply]) -> Result<Reply, Failure> + Send>;
+pub(crate) type Finish = Box<dyn FnOnce(&[OperationReply]) -> Result<Reply, Failure> + Send>;
 
 /// A command's keys or fields without duplicates, because two reads of one key could see different values.
 pub(crate) struct Distinct {
@@ -53,44 +53,44 @@ impl Plan {
     pub(crate) fn one(
         key: &Bytes,
         command: Command,
-        finish: impl FnOnce(&StepReply) -> Result<Reply, Failure> + Send + 'static,
+        finish: impl FnOnce(&OperationReply) -> Result<Reply, Failure> + Send + 'static,
     ) -> Self {
-        let steps = smallvec![Step { key: key.clone(), command, count: 1 }];
-        Self { steps, finish: Box::new(|replies| finish(&replies[0])) }
+        let operations = smallvec![KeyOperation { key: key.clone(), command, count: 1 }];
+        Self { operations, finish: Box::new(|replies| finish(&replies[0])) }
     }
 
     /// Runs `command` once on each key. `finish` gets a reply for each of `keys`, in their order.
     pub(crate) fn each(
         keys: &[Bytes],
         command: &Command,
-        finish: impl FnOnce(Vec<&StepReply>) -> Result<Reply, Failure> + Send + 'static,
+        finish: impl FnOnce(Vec<&OperationReply>) -> Result<Reply, Failure> + Send + 'static,
     ) -> Self {
         let Distinct { names, counts, indices } = Distinct::of(keys);
-        let step = |(key, count)| Step { key, command: command.clone(), count };
+        let operation = |(key, count)| KeyOperation { key, command: command.clone(), count };
         Self {
-            steps: names.into_iter().zip(counts).map(step).collect(),
+            operations: names.into_iter().zip(counts).map(operation).collect(),
             finish: Box::new(move |replies| finish(indices.iter().map(|index| &replies[*index]).collect())),
         }
     }
 
     /// Whether the plan needs no consensus, so that keys that merge can run it.
     pub(crate) fn merges(&self) -> bool {
-        !self.needs_transaction() && self.steps.iter().all(|step| step.command.merges())
+        !self.needs_transaction() && self.operations.iter().all(|operation| operation.command.merges())
     }
 
     /// The key, if all operations have the same one.
     pub(crate) fn only_key(&self) -> Option<&Bytes> {
-        let key = &self.steps.first()?.key;
-        self.steps.iter().all(|step| step.key == key).then_some(key)
+        let key = &self.operations.first()?.key;
+        self.operations.iter().all(|operation| operation.key == key).then_some(key)
     }
 
     /// Whether the plan has several operations on one key. They run as one transaction.
     pub(crate) fn needs_transaction(&self) -> bool {
-        self.steps.len() > 1 && self.only_key().is_some()
+        self.operations.len() > 1 && self.only_key().is_some()
     }
 
     pub(crate) fn is_read(&self) -> bool {
-        self.steps.iter().all(|step| step.command.class() == Class::Read)
+        self.operations.iter().all(|operation| operation.command.class() == Class::Read)
     }
 }
 
@@ -118,11 +118,11 @@ impl Distinct {
 pub(crate) async fn finished(
     front_end: &FrontEnd,
     finish: Finish,
-    replies: impl AsRef<[StepReply]> + Send + 'static,
+    replies: impl AsRef<[OperationReply]> + Send + 'static,
 ) -> Result<Reply, Failure> {
-    let takes_long = |reply: &StepReply| {
-        matches!(reply, StepReply::Whole(Some(_)))
-            || matches!(reply, StepReply::Items(_, items) if items.bytes().len() > INLINE_ITEMS_LEN_MAX)
+    let takes_long = |reply: &OperationReply| {
+        matches!(reply, OperationReply::Whole(Some(_)))
+            || matches!(reply, OperationReply::Items(_, items) if items.bytes().len() > INLINE_ITEMS_LEN_MAX)
     };
     if replies.as_ref().iter().any(takes_long) {
         Box::pin(front_end.workers.run(move || finish(replies.as_ref()))).await?
@@ -132,19 +132,23 @@ pub(crate) async fn finished(
 }
 
 /// Converts an operation's reply to a RESP reply.
-pub(crate) fn answer(reply: &StepReply) -> Result<Reply, Failure> {
+pub(crate) fn answer(reply: &OperationReply) -> Result<Reply, Failure> {
     Ok(match reply {
-        StepReply::Ok => Reply::OK,
-        StepReply::Nil | StepReply::Whole(None) | StepReply::Timed(None, _) => Reply::Null,
-        StepReply::Integer(number) => Reply::Integer(*number),
-        StepReply::Bulk(bytes) => Reply::Bulk(bytes.clone()),
-        StepReply::Whole(Some(value)) | StepReply::Timed(Some(value), _) => Reply::Bulk(value.bytes.clone()),
-        StepReply::Clocked(read) => read.value.clone().map_or(Reply::Null, |value| Reply::Bulk(value.bytes)),
-        StepReply::Kind(kind) => Reply::Status(kind.map_or("none", |kind| kind.name()).into()),
-        StepReply::Error(error) => return Err((*error).into()),
-        StepReply::NilArray => Reply::NullArray,
-        StepReply::Double(number) => Reply::Double((*number).into()),
-        StepReply::Items(shape, items) => shaped(*shape, items),
+        OperationReply::Ok => Reply::OK,
+        OperationReply::Nil | OperationReply::Whole(None) | OperationReply::Timed(None, _) => Reply::Null,
+        OperationReply::Integer(number) => Reply::Integer(*number),
+        OperationReply::Bulk(bytes) => Reply::Bulk(bytes.clone()),
+        OperationReply::Whole(Some(value)) | OperationReply::Timed(Some(value), _) => {
+            Reply::Bulk(value.bytes.clone())
+        }
+        OperationReply::Clocked(read) => {
+            read.value.clone().map_or(Reply::Null, |value| Reply::Bulk(value.bytes))
+        }
+        OperationReply::Kind(kind) => Reply::Status(kind.map_or("none", |kind| kind.name()).into()),
+        OperationReply::Error(error) => return Err((*error).into()),
+        OperationReply::NilArray => Reply::NullArray,
+        OperationReply::Double(number) => Reply::Double((*number).into()),
+        OperationReply::Items(shape, items) => shaped(*shape, items),
     })
 }
 

@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dkvs_commands::{BlockingPop, Reply as StepReply, StreamRead};
+use dkvs_commands::{BlockingPop, Reply as OperationReply, StreamRead};
 use dkvs_resp::Reply;
 use futures::poll;
 use tokio::time::{Instant, sleep};
@@ -45,7 +45,7 @@ enum BlockingCommand {
 enum Found {
     Elements(Box<Popped>),
     /// The replies of the streams.
-    Entries(Vec<StepReply>),
+    Entries(Vec<OperationReply>),
 }
 
 /// The result of a try; `None` if it has found nothing.
@@ -219,12 +219,12 @@ impl Connection {
             (Err(failure), _) => Err(failure.clone()),
             (Ok(Some(Found::Elements(moved))), command) if command.is_move() => answer(&moved.reply),
             (Ok(Some(Found::Elements(popped))), BlockingCommand::Pop(pop)) => {
-                let finish = Box::new(|replies: &[StepReply]| answer(&replies[0]));
+                let finish = Box::new(|replies: &[OperationReply]| answer(&replies[0]));
                 let elements = finished(front_end, finish, [popped.reply.clone()]).await?;
                 Ok(with_key(popped.name.key.clone(), elements, pop.count.is_some()))
             }
             (Ok(Some(Found::Entries(replies))), BlockingCommand::Read(read)) => {
-                let finish = Box::new(move |replies: &[StepReply]| reply_to(&read, replies));
+                let finish = Box::new(move |replies: &[OperationReply]| reply_to(&read, replies));
                 finished(front_end, finish, std::mem::take(replies)).await
             }
             (Ok(_), command) if command.is_move() && self.session.caller.is_in_exec => Ok(Reply::Null),

@@ -12,7 +12,7 @@ use std::future::poll_fn;
 
 use bytes::Bytes;
 use dkvs::{Client, Hit};
-use dkvs_commands::{Class, Command, Reply as StepReply, Slot};
+use dkvs_commands::{Class, Command, Reply as OperationReply, Slot};
 
 use super::Connection;
 use super::footprint::Footprint;
@@ -134,15 +134,15 @@ async fn await_barriers(cluster: &Client, commands: &mut VecDeque<UnderWay>) {
 fn answer(
     spec: &Spec,
     arguments: &[Bytes],
-    run: impl FnOnce(&Command) -> Option<StepReply>,
+    run: impl FnOnce(&Command) -> Option<OperationReply>,
 ) -> Option<Answer> {
-    let Plan { steps, finish } = spec.planner()?(arguments).ok()?;
-    let [step] = &steps[..] else { return None };
-    if step.key != arguments[spec.keys.first]
-        || step.command.class() != Class::Read
-        || step.command.needs_time()
+    let Plan { operations, finish } = spec.planner()?(arguments).ok()?;
+    let [operation] = &operations[..] else { return None };
+    if operation.key != arguments[spec.keys.first]
+        || operation.command.class() != Class::Read
+        || operation.command.needs_time()
     {
         return None;
     }
-    Some(finish(&[run(&step.command)?]))
+    Some(finish(&[run(&operation.command)?]))
 }

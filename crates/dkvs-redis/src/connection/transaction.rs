@@ -27,7 +27,7 @@ use super::{Connection, End};
 use crate::commands::handlers::pubsub;
 use crate::commands::handlers::scripting::load_script;
 use crate::commands::job::{RegisterJob, reply_of};
-use crate::commands::plan::{Finish, Plan, Step};
+use crate::commands::plan::{Finish, KeyOperation, Plan};
 use crate::commands::spec::{Execution, Spec};
 use crate::connection::multi::Queued;
 use crate::failure::{Failure, FailureKind};
@@ -50,7 +50,7 @@ const AFTER_OUTAGE: Failure = Failure::of(
 );
 
 /// How `EXEC` runs a queued command.
-enum ExecStep {
+enum ExecPart {
     /// The command works on one register.
     Job(RegisterJob),
     /// The command works on this key that merges.
@@ -70,7 +70,7 @@ enum ReplySource {
     RunAfterwards,
 }
 
-impl ExecStep {
+impl ExecPart {
     fn name(&self) -> Option<&RegisterName> {
         if let Self::Job(job) = self { Some(&job.register) } else { None }
     }
@@ -79,18 +79,18 @@ impl ExecStep {
 /// The register, if the watched one and those of all commands are the same.
 fn only_register(
     watched: Option<RegisterName>,
-    parts: &VecDeque<(ExecStep, Queued)>,
+    parts: &VecDeque<(ExecPart, Queued)>,
 ) -> Option<RegisterName> {
     let name = watched.or_else(|| parts.iter().find_map(|(part, _)| part.name().cloned()))?;
-    let fits = |part: &ExecStep| {
-        !matches!(part, ExecStep::Alone | ExecStep::Edit(..)) && part.name().is_none_or(|own| *own == name)
+    let fits = |part: &ExecPart| {
+        !matches!(part, ExecPart::Alone | ExecPart::Edit(..)) && part.name().is_none_or(|own| *own == name)
     };
     if parts.iter().all(|(part, _)| fits(part)) { Some(name) } else { None }
 }
 
 /// The key, if several commands at the front share a key that merges, and at least one of them changes it.
-fn shared_edit(parts: &VecDeque<(ExecStep, Queued)>) -> Option<Bytes> {
-    let (ExecStep::Edit(key, ..), _) = parts.front()? else { return None };
+fn shared_edit(parts: &VecDeque<(ExecPart, Queued)>) -> Option<Bytes> {
+    let (ExecPart::Edit(key, ..), _) = parts.front()? else { return None };
     let is_change = commands_on(key, parts).any(|command| command.class() != Class::Read);
     if is_change && commands_on(key, parts).count() > 1 { Some(key.clone()) } else { None }
 }
@@ -98,42 +98,42 @@ fn shared_edit(parts: &VecDeque<(ExecStep, Queued)>) -> Option<Bytes> {
 /// The commands at the front that have this key, as far as they fit an edit.
 fn commands_on<'a>(
     key: &'a Bytes,
-    parts: &'a VecDeque<(ExecStep, Queued)>,
+    parts: &'a VecDeque<(ExecPart, Queued)>,
 ) -> impl Iterator<Item = &'a Command> {
     parts.iter().take(COMMANDS_MAX).map_while(move |(part, _)| {
-        let ExecStep::Edit(own, command, _) = part else { return None };
+        let ExecPart::Edit(own, command, _) = part else { return None };
         if own == key { Some(command) } else { None }
     })
 }
 
 /// Describes a command for the search for [runs](super::runs). `None` unless it has exactly one key.
-fn single_key_command((part, queued): &(ExecStep, Queued)) -> Option<SingleKeyCommand<'_>> {
+fn single_key_command((part, queued): &(ExecPart, Queued)) -> Option<SingleKeyCommand<'_>> {
     let Queued { spec, arguments, .. } = queued;
     let key = match part {
-        ExecStep::Job(job) => &job.register.key,
-        ExecStep::Edit(key, ..) => key,
-        ExecStep::Alone => {
+        ExecPart::Job(job) => &job.register.key,
+        ExecPart::Edit(key, ..) => key,
+        ExecPart::Alone => {
             let mut keys = spec.keys.of(arguments);
             keys.next().filter(|_| keys.next().is_none())?
         }
-        ExecStep::Wrong(_) | ExecStep::Keyless => return None,
+        ExecPart::Wrong(_) | ExecPart::Keyless => return None,
     };
     let script = if matches!(spec.run, Execution::Script) { Some(&arguments[1][..]) } else { None };
     Some(SingleKeyCommand { name: spec.name, script, key })
 }
 
 /// Splits the parts into the jobs to run, and the source of each command's reply.
-async fn take_jobs(parts: Vec<(ExecStep, Queued)>) -> (Vec<Job>, Vec<(ReplySource, Queued)>) {
+async fn take_jobs(parts: Vec<(ExecPart, Queued)>) -> (Vec<Job>, Vec<(ReplySource, Queued)>) {
     let mut jobs = Vec::with_capacity(parts.len());
     let mut sources = Vec::with_capacity(parts.len());
     for (part, queued) in parts {
         let source = match part {
-            ExecStep::Job(RegisterJob { job, finish, .. }) => {
+            ExecPart::Job(RegisterJob { job, finish, .. }) => {
                 jobs.push(job);
                 ReplySource::Job(finish)
             }
-            ExecStep::Wrong(failure) => ReplySource::Wrong(failure),
-            ExecStep::Keyless | ExecStep::Alone | ExecStep::Edit(..) => ReplySource::RunAfterwards,
+            ExecPart::Wrong(failure) => ReplySource::Wrong(failure),
+            ExecPart::Keyless | ExecPart::Alone | ExecPart::Edit(..) => ReplySource::RunAfterwards,
         };
         sources.push((source, queued));
         pace_commands(sources.len()).await;
@@ -142,10 +142,10 @@ async fn take_jobs(parts: Vec<(ExecStep, Queued)>) -> (Vec<Job>, Vec<(ReplySourc
 }
 
 /// The Lua scripts of a step, with their indexes in it.
-fn scripts_in(parts: &[(ExecStep, Queued)]) -> Vec<(usize, Arc<dyn Procedure>)> {
+fn scripts_in(parts: &[(ExecPart, Queued)]) -> Vec<(usize, Arc<dyn Procedure>)> {
     let mut scripts = Vec::new();
     for (index, (part, queued)) in parts.iter().enumerate() {
-        if let ExecStep::Job(RegisterJob { job: Job::Procedure(script), .. }) = part
+        if let ExecPart::Job(RegisterJob { job: Job::Procedure(script), .. }) = part
             && matches!(queued.spec.run, Execution::Script)
         {
             scripts.push((index, script.clone()));
@@ -194,7 +194,7 @@ impl Connection {
         let mut parts = VecDeque::with_capacity(queue.commands.len());
         for queued in queue.commands {
             let part = self.part(&queued).await;
-            if let ExecStep::Wrong(failure) = &part
+            if let ExecPart::Wrong(failure) = &part
                 && failure.is_limit()
             {
                 return self.answer_to(queued.spec.name, Err(failure.aborting())).await;
@@ -218,7 +218,7 @@ impl Connection {
         }
     }
 
-    async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> ExecStep {
+    async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> ExecPart {
         let keyless_failure = match spec.name {
             // The script is loaded now, because a later `EVALSHA` in the transaction must find it.
             "script|load" => load_script(&self.session.caller.front_end, &arguments[2]).await.err(),
@@ -226,61 +226,61 @@ impl Connection {
             _ => None,
         };
         if let Some(failure) = keyless_failure {
-            return ExecStep::Wrong(failure);
+            return ExecPart::Wrong(failure);
         }
         if matches!(spec.run, Execution::Script) {
             let invocation = match parse_eval(&self.session, *db, spec, arguments).await {
                 Ok(invocation) => invocation,
-                Err(failure) => return ExecStep::Wrong(failure),
+                Err(failure) => return ExecPart::Wrong(failure),
             };
             let keyspace = self.keyspace(*db).await.ok();
             return match keyspace.and_then(|keyspace| RegisterJob::of_script(keyspace, &invocation)) {
-                Some(job) => ExecStep::Job(job),
-                None if invocation.has_keys() => ExecStep::Alone,
-                None => ExecStep::Keyless,
+                Some(job) => ExecPart::Job(job),
+                None if invocation.has_keys() => ExecPart::Alone,
+                None => ExecPart::Keyless,
             };
         }
         if !spec.uses_database() {
-            return if spec.operation().is_some() { ExecStep::Alone } else { ExecStep::Keyless };
+            return if spec.operation().is_some() { ExecPart::Alone } else { ExecPart::Keyless };
         }
         let keyspace = match self.keyspace(*db).await {
             Ok(Keyspace::Quorum) => return self.quorum_part(spec, arguments),
             Ok(keyspace) => keyspace,
-            Err(_) => return ExecStep::Alone,
+            Err(_) => return ExecPart::Alone,
         };
         match RegisterJob::of_command(&self.session, *db, keyspace, spec, arguments) {
-            Ok(Some(job)) => ExecStep::Job(job),
-            Ok(None) => ExecStep::Alone,
+            Ok(Some(job)) => ExecPart::Job(job),
+            Ok(None) => ExecPart::Alone,
             // A pop has no plan for several registers, because it tries them one after the other.
             Err(_)
                 if spec.is_blocking
                     && BlockingPop::parse(&arguments[0], &arguments[1..]).is_ok_and(|pop| !pop.is_move()) =>
             {
-                ExecStep::Alone
+                ExecPart::Alone
             }
-            Err(failure) => ExecStep::Wrong(failure),
+            Err(failure) => ExecPart::Wrong(failure),
         }
     }
 
     /// Classifies a command on quorum keys. Only keys that merge can run several commands in one step.
-    fn quorum_part(&self, spec: &Spec, arguments: &[Bytes]) -> ExecStep {
+    fn quorum_part(&self, spec: &Spec, arguments: &[Bytes]) -> ExecPart {
         match spec.planner().map(|planner| planner(arguments)) {
-            Some(Ok(Plan { steps, finish })) => match steps.into_inner() {
-                Ok([Step { key, command, count: 1 }])
+            Some(Ok(Plan { operations, finish })) => match operations.into_inner() {
+                Ok([KeyOperation { key, command, count: 1 }])
                     if command.merges() && self.session.front_end().merges(&key) =>
                 {
-                    ExecStep::Edit(key, command, finish)
+                    ExecPart::Edit(key, command, finish)
                 }
-                Ok(_) | Err(_) => ExecStep::Alone,
+                Ok(_) | Err(_) => ExecPart::Alone,
             },
             // Plans check the limits of registers, which do not apply to quorum keys.
-            Some(Err(failure)) if !failure.is_limit() => ExecStep::Wrong(failure),
-            Some(Err(_)) | None => ExecStep::Alone,
+            Some(Err(failure)) if !failure.is_limit() => ExecPart::Wrong(failure),
+            Some(Err(_)) | None => ExecPart::Alone,
         }
     }
 
     /// Runs the commands in order: each begins when the one before has taken effect, unless both belong to a long run.
-    async fn batch(&mut self, mut parts: VecDeque<(ExecStep, Queued)>) -> Result<(), End> {
+    async fn batch(&mut self, mut parts: VecDeque<(ExecPart, Queued)>) -> Result<(), End> {
         // Replies are sent while later commands still run, so the keys of all writes are invalidated beforehand.
         self.track_step(parts.iter().map(|(_, queued)| queued), None);
         self.deliver_before_step().await?;
@@ -289,15 +289,15 @@ impl Connection {
         let mut sent_at = Instant::now();
         // The commands at the front that need not wait for each other.
         let mut concurrent_left = 0;
-        for step in 0.. {
-            pace_commands(step).await;
+        for index in 0.. {
+            pace_commands(index).await;
             if sent_at.elapsed() >= BATCH_SILENCE_MAX {
                 // The batch continues even if its client has disconnected.
                 let _ = self.write().await;
                 sent_at = Instant::now();
             }
             if self.has_met_outage
-                && parts.front().is_some_and(|(part, _)| !matches!(part, ExecStep::Keyless))
+                && parts.front().is_some_and(|(part, _)| !matches!(part, ExecPart::Keyless))
             {
                 parts.pop_front();
                 self.answer(Err(AFTER_OUTAGE)).await?;
@@ -325,7 +325,7 @@ impl Connection {
                 None | Some(_) => {
                     self.execute_queued(queued).await?;
                     // A pipeline would let commands on other keys overtake this one.
-                    if concurrent_left == 0 && !matches!(part, ExecStep::Keyless) {
+                    if concurrent_left == 0 && !matches!(part, ExecPart::Keyless) {
                         self.flush_pipeline().await?;
                     }
                 }
@@ -335,7 +335,7 @@ impl Connection {
     }
 
     /// Runs the commands at the front that have this key as one edit.
-    async fn edit(&mut self, key: Bytes, parts: &mut VecDeque<(ExecStep, Queued)>) -> Result<(), End> {
+    async fn edit(&mut self, key: Bytes, parts: &mut VecDeque<(ExecPart, Queued)>) -> Result<(), End> {
         self.flush_pipeline().await?;
         let begun = Instant::now();
         let mut commands = Vec::new();
@@ -343,7 +343,7 @@ impl Connection {
         let len = commands_on(&key, parts).count();
         let ranked = (0..len).max_by_key(|&index| len_of(&parts[index].1));
         for (part, queued) in parts.drain(..len) {
-            if let ExecStep::Edit(_, command, finish) = part {
+            if let ExecPart::Edit(_, command, finish) = part {
                 commands.push(command);
                 finishes.push((finish, queued));
             }
@@ -366,7 +366,7 @@ impl Connection {
     async fn transact(
         &mut self,
         name: RegisterName,
-        parts: Vec<(ExecStep, Queued)>,
+        parts: Vec<(ExecPart, Queued)>,
         watched: Option<Watched>,
         is_whole: bool,
     ) -> Result<(), End> {

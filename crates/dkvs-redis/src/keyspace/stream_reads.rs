@@ -31,7 +31,7 @@ const STEP_CHANGED_LEN_MAX: usize = 1 << 20;
 const MISSED_STREAM_LEN: usize = STEP_CHANGED_LEN_MAX / 16;
 
 /// Builds the command for the stream at the given index.
-type StreamStep = fn(&StreamRead, usize) -> Result<Command, ParseError>;
+type CommandBuilder = fn(&StreamRead, usize) -> Result<Command, ParseError>;
 
 /// The replies of the first streams of a read.
 type Replies = Result<Vec<Reply>, Failure>;
@@ -63,12 +63,12 @@ pub(crate) fn read_copy(
     changed_len_max: usize,
 ) -> Replies {
     let changed_len_max = changed_len_max.saturating_add(copy.changed_len());
-    let mut run = |step: StreamStep| -> Replies {
+    let mut run = |command: CommandBuilder| -> Replies {
         let mut replies = Vec::new();
         let mut len = 0;
         let mut missed_len = 0;
         for (index, key) in read.keys.iter().enumerate().skip(first) {
-            let reply = Failure::unless_limit(copy.run(key, &step(read, index)?))?;
+            let reply = Failure::unless_limit(copy.run(key, &command(read, index)?))?;
             len += reply.carried_len();
             replies.push(reply);
             if copy.has_missed() && read.group.is_some() {
@@ -128,12 +128,12 @@ async fn run_on_registers(
     registers: &Arc<Registers>,
     db: u8,
     read: &StreamRead,
-    step: StreamStep,
+    command: CommandBuilder,
 ) -> Replies {
     let run = |index: usize| {
         within_limits(read, move |read| async move {
             let name = RegisterName { db, key: read.keys[index].clone() };
-            Failure::unless_limit(registers.run(name, step(&read, index)?).await?.0)
+            Failure::unless_limit(registers.run(name, command(&read, index)?).await?.0)
         })
     };
     in_parts(read, |first| join_all((first..read.keys.len()).take(REGISTERS_AT_ONCE).map(run))).await

@@ -34,7 +34,7 @@ const HOLD: Duration = Duration::from_secs(2);
 const NOTICE: Duration = Duration::from_secs(1);
 
 /// The check for a cut samples one partition in this many.
-const SAMPLE_STEP: usize = 128;
+const SAMPLE_STRIDE: usize = 128;
 
 /// More than half, with a margin. If half of the servers fail, those that are left are still the best there are.
 const MOST_PERCENT: usize = 60;
@@ -130,7 +130,7 @@ fn have_most_quorums(ring: &Ring, servers: &[ServerIndex]) -> bool {
         owners.retain(|&owner| !ring.is_far(owner, first));
         2 * owners.iter().filter(|owner| servers.contains(owner)).count() > owners.len()
     };
-    let sample = (0..=u16::MAX).step_by(SAMPLE_STEP).map(Partition::new);
+    let sample = (0..=u16::MAX).step_by(SAMPLE_STRIDE).map(Partition::new);
     100 * sample.clone().filter(has_majority).count() > MOST_PERCENT * sample.count()
 }
 

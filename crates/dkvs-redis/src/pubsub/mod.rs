@@ -39,7 +39,7 @@ const ENTRY_LEN: usize = 64;
 
 /// Limit on the units of work of one pattern match. A match takes about one for each byte of the name, unless the
 /// pattern backtracks.
-const MATCH_STEPS_MAX: usize = 100_000;
+const MATCH_WORK_MAX: usize = 100_000;
 
 /// Limit on the bytes of the topics that other front ends filter by. A pattern is charged `PATTERN_LEN`, since each
 /// message is matched against it.
@@ -75,7 +75,7 @@ pub(crate) fn message_len(message: &Published) -> usize {
 
 /// Matches a name against a pattern. A match that takes too long fails, because all connections wait meanwhile.
 pub(crate) fn is_match(pattern: &[u8], name: &[u8]) -> bool {
-    glob::matches_within(pattern, name, &mut { MATCH_STEPS_MAX }) == Some(true)
+    glob::matches_within(pattern, name, &mut { MATCH_WORK_MAX }) == Some(true)
 }
 
 /// Truncates a list of topics for the answer to another server. It keeps the topic that crosses the byte limit, so that

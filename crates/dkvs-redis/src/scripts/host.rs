@@ -143,7 +143,7 @@ impl<'a, 'p> Host<'a, 'p> {
             (Reach::Bundle, _) | (_, None) => call(spec, words, context, self.copy),
             (Reach::Key(_) | Reach::OneOf(_), Some(planner)) => match planner(words) {
                 Ok(plan) => {
-                    plan.steps.iter().try_for_each(|step| self.reach.touch(&step.key))?;
+                    plan.operations.iter().try_for_each(|operation| self.reach.touch(&operation.key))?;
                     run_plan(plan, context.seed, self.copy)
                 }
                 Err(failure) => Err(failure),

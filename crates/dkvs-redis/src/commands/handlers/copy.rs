@@ -1,7 +1,7 @@
 //! `COPY` of a register: a read, and then a write of the value with its expiry.
 
 use bytes::Bytes;
-use dkvs_commands::{Command, Reply as StepReply, is};
+use dkvs_commands::{Command, Reply as OperationReply, is};
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 
@@ -58,7 +58,8 @@ pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Runni
         }
         // This check only avoids a useless copy: the write checks again that the destination is free.
         if !replaces
-            && front_end.registers.run(to.clone(), Command::FetchShort(0)).await?.0 != StepReply::Whole(None)
+            && front_end.registers.run(to.clone(), Command::FetchShort(0)).await?.0
+                != OperationReply::Whole(None)
         {
             return Ok(Reply::Integer(0));
         }

@@ -17,7 +17,7 @@ use dkvs_resp::Reply;
 use futures::StreamExt;
 use tokio::time::{Instant, sleep};
 
-use crate::commands::execute::run_step;
+use crate::commands::execute::run_operation;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, each, start};
 use crate::failure::Failure;
@@ -158,6 +158,6 @@ impl Flush<'_> {
             return self.caller.put(Change::delete(key)).await.map(drop);
         }
         self.caller.note_register_change();
-        run_step(self.caller, self.keyspace, key, Command::DELETE).await.map(drop)
+        run_operation(self.caller, self.keyspace, key, Command::DELETE).await.map(drop)
     }
 }

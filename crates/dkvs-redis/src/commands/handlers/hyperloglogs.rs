@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs_commands::transaction::WorkingCopy;
-use dkvs_commands::{BitCommand, Command, HyperLogLog, Reply as StepReply, StringCommand};
+use dkvs_commands::{BitCommand, Command, HyperLogLog, Reply as OperationReply, StringCommand};
 use dkvs_resp::Reply;
 
 use crate::commands::plan::{Plan, answer};
@@ -14,7 +14,7 @@ const GET: Command = Command::String(StringCommand::Get);
 /// `PFCOUNT key [key …]`
 pub(crate) fn pfcount(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::each(&arguments[1..], &GET, |replies| {
-        if let [StepReply::Bulk(value)] = replies[..] {
+        if let [OperationReply::Bulk(value)] = replies[..] {
             return Ok(Reply::Integer(HyperLogLog::count_of(value)?));
         }
         let mut union = HyperLogLog::default();
@@ -33,7 +33,7 @@ pub(crate) fn pfmerge(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallCont
 }
 
 /// Adds the reply to a `GET`. A key without a value counts as empty.
-fn merge(union: &mut HyperLogLog, reply: &StepReply) -> Result<(), Failure> {
+fn merge(union: &mut HyperLogLog, reply: &OperationReply) -> Result<(), Failure> {
     if let Reply::Bulk(value) = answer(reply)? {
         union.merge(&value)?;
     }

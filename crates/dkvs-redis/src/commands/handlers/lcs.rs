@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use dkvs::register::Kind;
-use dkvs_commands::{Command, Reply as StepReply, integer, is};
+use dkvs_commands::{Command, Reply as OperationReply, integer, is};
 use dkvs_resp::{BULK_LEN_MAX, Reply};
 
 use crate::commands::plan::Plan;
@@ -39,10 +39,10 @@ pub(crate) fn lcs(arguments: &[Bytes]) -> Result<Plan, Failure> {
     }))
 }
 
-fn string(reply: &StepReply) -> Result<&[u8], Failure> {
+fn string(reply: &OperationReply) -> Result<&[u8], Failure> {
     let wrong = Failure::fixed("ERR The specified keys must contain string values");
     // Only a large collection cannot be fetched.
-    let StepReply::Whole(value) = reply else { return Err(wrong) };
+    let OperationReply::Whole(value) = reply else { return Err(wrong) };
     let Some(value) = value else { return Ok(&[]) };
     if value.kind == Kind::STRING { Ok(&value.bytes) } else { Err(wrong) }
 }

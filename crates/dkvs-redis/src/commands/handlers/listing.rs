@@ -5,13 +5,13 @@
 
 use bytes::Bytes;
 use dkvs::{KeyWalk, Listing, Partition};
-use dkvs_commands::{Command, KeyCommand, Reply as StepReply, cursor, glob, integer, is};
+use dkvs_commands::{Command, KeyCommand, Reply as OperationReply, cursor, glob, integer, is};
 use dkvs_resp::Reply;
 use futures::{StreamExt, TryStreamExt};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::commands::execute::run_step;
+use crate::commands::execute::run_operation;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{each, start};
 use crate::failure::Failure;
@@ -103,8 +103,8 @@ async fn of_kind(
     name: &[u8],
 ) -> Result<Vec<Bytes>, Failure> {
     let check = |key: Bytes| async move {
-        let (reply, _) = run_step(caller, keyspace, key.clone(), Command::Key(KeyCommand::Type)).await?;
-        let has_type = matches!(reply, StepReply::Kind(Some(kind)) if is(name, kind.name()));
+        let (reply, _) = run_operation(caller, keyspace, key.clone(), Command::Key(KeyCommand::Type)).await?;
+        let has_type = matches!(reply, OperationReply::Kind(Some(kind)) if is(name, kind.name()));
         Ok(if has_type { Some(key) } else { None })
     };
     each(found, check).await.into_iter().filter_map(Result::transpose).collect()
@@ -117,8 +117,10 @@ pub(crate) fn keys(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> 
     start(async move {
         if glob::is_plain(&pattern) {
             let exists = (keyspace != Keyspace::Quorum || !pattern.is_empty())
-                && run_step(&caller, keyspace, pattern.clone(), Command::Key(KeyCommand::Exists)).await?.0
-                    == StepReply::Integer(1);
+                && run_operation(&caller, keyspace, pattern.clone(), Command::Key(KeyCommand::Exists))
+                    .await?
+                    .0
+                    == OperationReply::Integer(1);
             return Ok(Reply::Array(if exists { vec![Reply::Bulk(pattern)] } else { Vec::new() }));
         }
         let mut found = Vec::new();

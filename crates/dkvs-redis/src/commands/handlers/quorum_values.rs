@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dkvs_commands::{Command, Lifetime, ParseError, Presence, Reply as StepReply, StringCommand};
+use dkvs_commands::{Command, Lifetime, ParseError, Presence, Reply as OperationReply, StringCommand};
 use dkvs_resp::Reply;
 use futures::{StreamExt, stream};
 
@@ -57,7 +57,7 @@ pub(crate) fn del(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
         let caller = &caller;
         let delete = |name: Bytes| async move {
             if caller.front_end.merges(&name) {
-                Ok(caller.edit(name, vec![Command::DELETE]).await? == [StepReply::Integer(1)])
+                Ok(caller.edit(name, vec![Command::DELETE]).await? == [OperationReply::Integer(1)])
             } else {
                 Ok(caller.update(name, |_| UpdateAction::Delete).await?.found.is_some())
             }

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use dkvs_commands::transaction::WorkingCopy;
-use dkvs_commands::{Command, CommandError, Reply as StepReply, StreamError, StreamRead};
+use dkvs_commands::{Command, CommandError, Reply as OperationReply, StreamError, StreamRead};
 use dkvs_resp::Reply;
 
-use crate::commands::plan::{Plan, Step, answer};
+use crate::commands::plan::{KeyOperation, Plan, answer};
 use crate::commands::spec::{Answer, CallContext};
 use crate::failure::{Failure, FailureKind};
 use crate::keyspace::stream_reads::read_copy;
 
-const NO_GROUP: StepReply = StepReply::Error(CommandError::Stream(StreamError::NoGroup));
+const NO_GROUP: OperationReply = OperationReply::Error(CommandError::Stream(StreamError::NoGroup));
 
 /// `XPENDING`, `XCLAIM` and `XAUTOCLAIM`, which begin with a key and a group.
 pub(crate) fn in_group(arguments: &[Bytes]) -> Result<Plan, Failure> {
@@ -41,11 +41,11 @@ pub(crate) fn subcommand(arguments: &[Bytes]) -> Result<Plan, Failure> {
 /// `XREAD` and `XREADGROUP` in a script or a transaction, where they do not block.
 pub(crate) fn read(arguments: &[Bytes]) -> Result<Plan, Failure> {
     let read = StreamRead::parse(&arguments[0], &arguments[1..])?;
-    let step = |(key, index): (&Bytes, _)| {
-        read.step(index).map(|command| Step { key: key.clone(), command, count: 1 })
+    let operation = |(key, index): (&Bytes, _)| {
+        read.step(index).map(|command| KeyOperation { key: key.clone(), command, count: 1 })
     };
-    let steps = read.keys.iter().zip(0..).map(step).collect::<Result<_, _>>()?;
-    Ok(Plan { steps, finish: Box::new(move |replies| reply_to(&read, replies)) })
+    let operations = read.keys.iter().zip(0..).map(operation).collect::<Result<_, _>>()?;
+    Ok(Plan { operations, finish: Box::new(move |replies| reply_to(&read, replies)) })
 }
 
 /// Like [`read`], for `XREADGROUP` in a bundle. It delivers nothing unless all streams have the group.
@@ -55,7 +55,7 @@ pub(crate) fn read_group(copy: &mut WorkingCopy<'_>, words: &[Bytes], _: CallCon
 }
 
 /// Builds the reply to `XREAD` or `XREADGROUP` from the reply for each stream.
-pub(crate) fn reply_to(read: &StreamRead, replies: &[StepReply]) -> Answer {
+pub(crate) fn reply_to(read: &StreamRead, replies: &[OperationReply]) -> Answer {
     let mut streams = Vec::new();
     for (key, reply) in read.keys.iter().zip(replies) {
         let entries = match &read.group {

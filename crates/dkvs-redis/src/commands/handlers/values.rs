@@ -5,16 +5,17 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use dkvs::register::Kind;
 use dkvs_commands::{
-    BlockingPop, Command, KeyCommand, ParseError, Reply as StepReply, SeveralKeys, StringCommand, integer, is,
+    BlockingPop, Command, KeyCommand, ParseError, Reply as OperationReply, SeveralKeys, StringCommand,
+    integer, is,
 };
 use dkvs_resp::{Grouping, Reply};
 
-use crate::commands::plan::{Distinct, Plan, Step, answer};
+use crate::commands::plan::{Distinct, KeyOperation, Plan, answer};
 use crate::failure::Failure;
 use crate::machine;
 
 const EXISTS: Command = Command::Key(KeyCommand::Exists);
-const YES: StepReply = StepReply::Integer(1);
+const YES: OperationReply = OperationReply::Integer(1);
 
 /// Redis's limit on the length of a string.
 const REDIS_STRING_LEN_MAX: usize = 512 << 20;
@@ -50,12 +51,12 @@ pub(crate) fn several(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(match SeveralKeys::parse(&arguments[0], &arguments[1..])? {
         SeveralKeys::Same(key, command) => Plan::one(key, command, answer),
         SeveralKeys::Combined(keys, combination) => Plan::each(keys, &Command::Fetch, move |replies| {
-            if let Some(error) = replies.iter().find(|reply| matches!(reply, StepReply::Error(_))) {
+            if let Some(error) = replies.iter().find(|reply| matches!(reply, OperationReply::Error(_))) {
                 return answer(error);
             }
             let values = replies
                 .into_iter()
-                .map(|reply| if let StepReply::Whole(value) = reply { value.as_ref() } else { None });
+                .map(|reply| if let OperationReply::Whole(value) = reply { value.as_ref() } else { None });
             answer(&combination.run(&Vec::from_iter(values)))
         }),
     })
@@ -63,10 +64,10 @@ pub(crate) fn several(arguments: &[Bytes]) -> Result<Plan, Failure> {
 
 /// `LMPOP` and `ZMPOP`: a pop whose reply names the key.
 pub(crate) fn mpop(arguments: &[Bytes]) -> Result<Plan, Failure> {
-    let Plan { steps, finish } = several(arguments)?;
-    let key = steps[0].key.clone();
-    let named = move |replies: &[StepReply]| Ok(with_key(key, finish(replies)?, true));
-    Ok(Plan { steps, finish: Box::new(named) })
+    let Plan { operations, finish } = several(arguments)?;
+    let key = operations[0].key.clone();
+    let named = move |replies: &[OperationReply]| Ok(with_key(key, finish(replies)?, true));
+    Ok(Plan { operations, finish: Box::new(named) })
 }
 
 /// `BLPOP` and the other blocking pops in a script or a transaction, where they do not block.
@@ -127,7 +128,7 @@ pub(crate) fn del(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::each(&Distinct::of(&arguments[1..]).names, &Command::DELETE, count))
 }
 
-fn count(replies: Vec<&StepReply>) -> Result<Reply, Failure> {
+fn count(replies: Vec<&OperationReply>) -> Result<Reply, Failure> {
     Ok(Reply::count(replies.into_iter().filter(|reply| **reply == YES).count()))
 }
 
@@ -142,17 +143,17 @@ pub(crate) fn pairs(arguments: &[Bytes]) -> Result<BTreeMap<Bytes, Bytes>, Failu
 
 /// `MSET key value [key value …]`
 pub(crate) fn mset(arguments: &[Bytes]) -> Result<Plan, Failure> {
-    let step = |(key, value)| {
+    let operation = |(key, value)| {
         let command = Command::parse(b"set", &[value])?;
         // No key is written if one value is too long.
         if command.is_too_long() {
             return Err(Failure::value_too_long());
         }
-        Ok(Step { key, command, count: 1 })
+        Ok(KeyOperation { key, command, count: 1 })
     };
-    let steps = pairs(arguments)?.into_iter().map(step).collect::<Result<_, _>>()?;
+    let operations = pairs(arguments)?.into_iter().map(operation).collect::<Result<_, _>>()?;
     Ok(Plan {
-        steps,
+        operations,
         finish: Box::new(|replies| replies.iter().try_fold(Reply::OK, |_, reply| answer(reply))),
     })
 }
@@ -168,7 +169,7 @@ pub(crate) fn msetnx(arguments: &[Bytes]) -> Result<Plan, Failure> {
 /// `OBJECT ENCODING key`: strings are kept as they come. A collection is one block, like a listpack of Redis.
 pub(crate) fn encoding(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::one(&arguments[2], Command::Key(KeyCommand::Type), |kind| {
-        let StepReply::Kind(Some(kind)) = kind else { return Ok(Reply::Null) };
+        let OperationReply::Kind(Some(kind)) = kind else { return Ok(Reply::Null) };
         Ok(Reply::text(match *kind {
             Kind::STRING => "raw",
             Kind::STREAM => "stream",
@@ -215,7 +216,8 @@ pub(crate) fn memory_usage(arguments: &[Bytes]) -> Result<Plan, Failure> {
     }
     let key_len = key.len();
     Ok(Plan::one(key, Command::FetchShort(0), move |reply| {
-        let len = if let StepReply::Integer(len) = reply { usize::try_from(*len).unwrap_or(0) } else { 0 };
-        Ok(if *reply == StepReply::Whole(None) { Reply::Null } else { Reply::count(key_len + len) })
+        let len =
+            if let OperationReply::Integer(len) = reply { usize::try_from(*len).unwrap_or(0) } else { 0 };
+        Ok(if *reply == OperationReply::Whole(None) { Reply::Null } else { Reply::count(key_len + len) })
     }))
 }

@@ -171,7 +171,7 @@ impl Registers {
             self.bundle_sizes.state(db).goals = goals;
             let began = Instant::now();
             while has_more && began.elapsed() < ROUND_MAX {
-                has_more = self.purge_in_turn(&name).await;
+                has_more = self.purge_behind(&name).await;
             }
         }
     }

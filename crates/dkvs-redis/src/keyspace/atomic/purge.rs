@@ -37,7 +37,7 @@ pub(super) const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
 
 /// A bundle's first owner may be down, or have no front end. So one of the other front ends checks once in this many
 /// rounds.
-const ROUNDS_PER_TURN: usize = 12;
+const ROUNDS_PER_CHECK: usize = 12;
 
 type Purged = Result<Charged<Results>, Failure>;
 
@@ -90,13 +90,13 @@ impl Registers {
             sleep(BACKGROUND_PAUSE).await;
             let mut has_more = self.is_on_duty(db, round) && self.has_keys(db).await;
             while has_more {
-                has_more = self.purge_in_turn(&RegisterName::of_bundle(db)).await;
+                has_more = self.purge_behind(&RegisterName::of_bundle(db)).await;
             }
         }
     }
 
     /// Runs one purge behind the transactions that wait. Returns whether more can be purged.
-    pub(super) async fn purge_in_turn(self: &Arc<Self>, bundle: &RegisterName) -> bool {
+    pub(super) async fn purge_behind(self: &Arc<Self>, bundle: &RegisterName) -> bool {
         let (purge, answer) = new_purge(PURGE_PORTIONS_MAX, self.eviction_goals(bundle));
         self.push(bundle.clone(), purge);
         answer.await.is_ok_and(|purged| self.finish_purge(purged))
@@ -122,8 +122,8 @@ impl Registers {
         let servers = ring.servers();
         let own = self.own_servers();
         let place = own.first().map_or(0, |server| server.as_usize());
-        let has_turn = round % (ROUNDS_PER_TURN * servers.len()) + 1 == ROUNDS_PER_TURN * (place + 1);
-        has_turn || self.cluster.bundle_owners(db).first().is_some_and(|owner| own.contains(owner))
+        let is_chosen = round % (ROUNDS_PER_CHECK * servers.len()) + 1 == ROUNDS_PER_CHECK * (place + 1);
+        is_chosen || self.cluster.bundle_owners(db).first().is_some_and(|owner| own.contains(owner))
     }
 
     pub(super) fn own_servers(&self) -> Vec<ServerIndex> {
