@@ -237,7 +237,7 @@ impl Connection {
             keyspace = Err(failure);
         }
         let mut footprint = match keyspace {
-            // The bundle's queue keeps its commands in order, so they wait only for earlier cache hits.
+            // The bundle's queue keeps its commands in order, so they wait only for hits of the cache.
             Ok(Keyspace::Bundle(db)) => Footprint::of(Access::Replace, [&RegisterName::of_bundle(db).key]),
             // Commands on a register run one after the other, unless they share a transaction.
             Ok(Keyspace::Registers(_)) if access != Access::All => {

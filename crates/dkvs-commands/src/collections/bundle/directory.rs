@@ -16,7 +16,7 @@ use crate::error::CommandError;
 use crate::tree::{PageLimits, Pager, Splice, Tree, build_from};
 
 /// Expired keys are removed in *chunks*, because removing them reads them. A chunk has as many keys as a page may have
-/// entries, or this many bytes.
+/// entries, or this many bytes. `portions` in the code counts these chunks.
 pub(super) const PORTION_LEN: usize = 1 << 20;
 
 pub(crate) struct Directory<'a> {

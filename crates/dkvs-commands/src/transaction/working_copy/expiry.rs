@@ -65,7 +65,7 @@ impl WorkingCopy<'_> {
         self.purge_portions(1).map(drop)
     }
 
-    /// Like [`purge`](Self::purge), for several chunks. Returns whether another purge would probably delete more.
+    /// Like [`purge`](Self::purge), for `portions` chunks. Returns whether another purge would probably delete more.
     #[doc(hidden)]
     pub fn purge_portions(&mut self, portions: usize) -> Result<bool, CommandError> {
         let earliest = self.clock.earliest;
@@ -88,7 +88,7 @@ impl WorkingCopy<'_> {
         Ok(has_more)
     }
 
-    /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most this many chunks. It reads
+    /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most `portions` chunks. It reads
     /// only the directory, so nothing but a purge may precede it in a run.
     #[doc(hidden)]
     pub fn evict(&mut self, goals: &[EvictionGoal], portions: usize) -> Result<Evicted, CommandError> {

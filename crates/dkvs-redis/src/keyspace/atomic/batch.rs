@@ -128,7 +128,8 @@ impl Batch {
                 }
             }
             if let Ok(applied) = &outcome {
-                // Popped elements that are being put back exist nowhere else, so their write ranks higher than a put.
+                // Popped elements that are being put back exist nowhere else, so a nearly full disk admits their write
+                // as long as it admits a job's.
                 let effect_max = if transaction.must_be_known { Effect::Job } else { Effect::Put };
                 effect = effect.max(applied.effect.min(Some(effect_max)));
                 replies_len += applied.replies_len;

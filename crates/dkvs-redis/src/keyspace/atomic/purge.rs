@@ -1,7 +1,7 @@
 //! Removes the expired keys of bundles that batches leave behind.
 //!
-//! Each shared batch deletes one *chunk* of expired keys in passing. A *purge* is a transaction of the front end's own
-//! that removes more:
+//! Each shared batch deletes one *chunk* of expired keys in passing (`portions` in the code counts chunks). A *purge*
+//! is a transaction of the front end's own that removes more:
 //!
 //! | when | how much | clients |
 //! |---|---|---|
@@ -9,8 +9,8 @@
 //! | before a refusal for a full bundle | until the transaction fits, or no key is due | wait |
 //! | in the [background](Registers::purge_in_background) | all that is due | alternate with it |
 //!
-//! In a bundle that is a cache, each purge also [evicts](super::eviction) the keys that expire next. A shared batch never
-//! does, so a reply cannot show an eviction that a full disk then refuses.
+//! In a bundle that is a cache, each purge also [evicts](super::eviction) the keys that expire next. A shared batch
+//! never does, so a reply cannot show an eviction that a full disk then refuses.
 //!
 //! A purge has its batch to itself. So its failure, as on a full disk, is no client's failure, and only ends the
 //! purging.
