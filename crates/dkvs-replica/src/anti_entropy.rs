@@ -28,10 +28,11 @@ use crate::kind::RecordKind;
 use crate::throttle::Pace;
 use crate::{HashPage, HashSum, Replica, ReplicaError, key_at, partition_at};
 
-/// A silent peer loses its exchange after this time.
+/// A peer's exchange ends after it has been silent for this long.
 const VISIT_MAX: Duration = Duration::from_secs(10);
 
-/// Exchanges at once. A new server in a large cluster gets a little from each of many peers.
+/// The most concurrent exchanges. Several are allowed, because a new server in a large cluster receives a little from
+/// each of many peers.
 const VISITORS_MAX: usize = 4;
 
 /// The anti-entropy state for one peer.
@@ -71,9 +72,9 @@ impl Pair {
 
 /// One server's anti-entropy state.
 pub struct AntiEntropy {
-    /// What it compares: records or registers.
+    /// The keyspace that is compared: quorum keys or registers.
     pub keyspace: Keyspace,
-    /// In ring order. This server's own pair shares nothing.
+    /// The state for each server, in ring order. The entry for this server itself shares no partitions.
     pairs: Vec<Pair>,
     /// Time between rounds with one peer; zero disables them.
     pub interval: Duration,
@@ -114,7 +115,7 @@ impl AntiEntropy {
         &self.pairs[server.as_usize()]
     }
 
-    /// Grants or renews an exchange, unless another peer is at work on one of its partitions.
+    /// Grants or renews an exchange, unless another peer is exchanging one of the same partitions.
     fn admit(&self, from: ServerIndex) -> bool {
         if self.with(from).is_far {
             return true;
@@ -131,7 +132,7 @@ impl AntiEntropy {
         is_free
     }
 
-    /// Answers one step of a peer's Merkle exchange.
+    /// Answers one request of a peer's Merkle exchange.
     pub async fn answer<T: Store>(
         &self,
         replica: &Replica<T>,
@@ -201,7 +202,7 @@ impl AntiEntropy {
             }
             Compare::Done => {
                 self.visitors.borrow_mut().remove(&from);
-                // The peer may rely on these copies and leave.
+                // Sync first, because the peer may rely on these copies and leave the cluster.
                 replica.all_done(true).await?;
                 Ok(RepairAnswer::Done)
             }

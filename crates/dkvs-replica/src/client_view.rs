@@ -50,7 +50,8 @@ pub(crate) fn whole_copy(
     OwnCopy { values: values(record, now), context, ..digest_copy(fingerprint, record) }
 }
 
-/// All siblings of a record, newest first. Expired values appear as tombstones. Parts appear as one value.
+/// All siblings of a record, newest first. Expired values appear as tombstones. The parts of a key that merges appear
+/// as one value.
 pub fn values(record: &Record, now: WallMs) -> Vec<Found> {
     if let Some(reading) = MergedValue::of(record, now) {
         return vec![merged(&reading)];

@@ -23,7 +23,7 @@ pub struct Clock {
     skew_ms_seen: Cell<u64>,
     /// The last time that a peer reported.
     witnessed: Cell<WallMs>,
-    /// Peers already logged. Bounded, because any sender that reaches the port can enter it.
+    /// The peers that were already logged. The set is bounded, because any sender that reaches the port can add to it.
     reported: RefCell<BTreeSet<SocketAddr>>,
     reported_gauge: Gauge,
 }

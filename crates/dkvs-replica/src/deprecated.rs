@@ -1,4 +1,4 @@
-//! The paths and names of earlier releases.
+//! Deprecated aliases that keep the paths and names of earlier releases working.
 
 use std::rc::Rc;
 

@@ -4,8 +4,9 @@
 //! skew. This task then finds it in the expiry index (`disk::expiry`). Dropping is irreversible and spreads to the
 //! other replicas, so a peer's clock must agree first.
 //!
-//! Values that expire together lie in the index as they do on the disk, so they go as a run (`replica::runs`).
-//! The task keeps up with clients' writes (`replica::keep_up`). A backlog goes only as fast as their latency allows.
+//! Values that expire together have the same order in the index as on disk, so they are processed as a run
+//! (`replica::runs`). The task keeps up with clients' writes (`replica::keep_up`). A backlog is processed only as fast
+//! as client latency allows.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -31,7 +32,8 @@ const PAGE: ScanLimit = ScanLimit { entries_max: 4_096, bytes_max: 256 << 10 };
 /// Bytes of records loaded per chunk, unless a single record is larger.
 const PIECE_BYTES_MAX: usize = 4 << 20;
 
-/// Shorter records with parts are not worth a write of their own. They wait for tombstone GC.
+/// The minimum record length at which the expired parts of a key that merges are removed. Shorter records are not worth
+/// a write of their own, and wait for tombstone GC.
 const REMOVED_LEN_MIN: usize = 1 << 10;
 
 /// [`run_with`] for a server that leaves all expired parts to tombstone GC.
@@ -43,8 +45,8 @@ pub async fn run<T: Store, F: Future<Output = Option<WallMs>>>(
     run_with(replica, clock, witness, async |_| {}).await;
 }
 
-/// Runs until dropped. `witness` asks a peer for its time. `remove_parts` gets the long keys that merge, whose bytes no
-/// server may drop by itself.
+/// Drops expired values, until this future is dropped. `witness` asks a peer for its time. `remove_parts` is called for
+/// each long, expired key that merges, because no server may drop the bytes of such a key on its own.
 pub async fn run_with<T: Store, F: Future<Output = Option<WallMs>>>(
     replica: Rc<Replica<T>>,
     clock: Rc<Clock>,
@@ -54,7 +56,8 @@ pub async fn run_with<T: Store, F: Future<Output = Option<WallMs>>>(
     run_counting(replica, clock, witness, remove_parts, |_| true).await;
 }
 
-/// Like [`run_with`]. Each owner drops its own copy, so a key counts as expired only where `is_first_owner` holds.
+/// Like [`run_with`], but avoids counting a key twice. Each owner drops its own copy, so a key is counted as expired
+/// only where `is_first_owner` holds.
 #[doc(hidden)]
 pub async fn run_counting<T: Store, F: Future<Output = Option<WallMs>>>(
     replica: Rc<Replica<T>>,
@@ -79,7 +82,7 @@ pub async fn run_counting<T: Store, F: Future<Output = Option<WallMs>>>(
             clock.witness(time);
         }
         let long_ago = clock.surely_long_ago();
-        // Commits that end from now on lower it again.
+        // Reset `next_expiry`. Commits that end from now on lower it again.
         let from = replica.next_expiry.replace(WallMs::MAX);
         let dropped = drop_values(&replica, from, long_ago, &remove_parts, &is_first_owner).await;
         replica.note_expiry(dropped.unwrap_or_else(|error| {
@@ -89,7 +92,7 @@ pub async fn run_counting<T: Store, F: Future<Output = Option<WallMs>>>(
     }
 }
 
-/// Drops the values that expired from `from` to before `until`. Returns the time of the next expiry.
+/// Drops the values whose expiry is at or after `from` and before `until`. Returns the time of the next expiry.
 async fn drop_values<T: Store>(
     replica: &Rc<Replica<T>>,
     from: WallMs,

@@ -1,6 +1,6 @@
 //! Searches a store from before format 5 for keys that begin with the [`MARK`] of items.
 //!
-//! Such a key would now be looked for in another partition, and so be lost. It takes a seek for each partition.
+//! Such a key would now be looked up in another partition, and so be lost. The search costs one seek per partition.
 
 use bytes::Bytes;
 use dkvs_core::item::MARK;
@@ -8,10 +8,11 @@ use dkvs_storage::{Contents, KeyRange, Keyspace, ScanLimit, StoreError};
 
 use crate::disk::PARTITION_LEN;
 
-/// The first quorum key or register with the mark, also a deleted one.
+/// Finds the first quorum key or register that has the mark, including deleted ones.
 ///
 /// # Errors
-/// When the store cannot be read. A partition with a corrupt block is passed over, so that the server can repair it.
+/// When the store cannot be read. A partition with a corrupt block is skipped, so that the server can start and repair
+/// it.
 pub fn first_marked_key(contents: &dyn Contents) -> Result<Option<Bytes>, StoreError> {
     match search(contents, Keyspace::Records, PARTITION_LEN)? {
         Some(key) => Ok(Some(key)),
@@ -20,7 +21,7 @@ pub fn first_marked_key(contents: &dyn Contents) -> Result<Option<Bytes>, StoreE
     }
 }
 
-/// Keys begin after `prefix_len` bytes of their storage keys.
+/// Finds the first marked key in a keyspace, where a key begins after `prefix_len` bytes of its storage key.
 fn search(
     contents: &dyn Contents,
     keyspace: Keyspace,

@@ -38,7 +38,7 @@ const REACHED: &[u8] = b"reached";
 /// The stored votes: epoch, promised ballot, accepted proposal.
 type VotesKept = (u64, Ballot, Option<(Ballot, ViewReport)>);
 
-/// The membership state that an earlier run stored.
+/// The membership state that was stored before this start.
 #[derive(Debug, Default)]
 pub struct Notes {
     /// `None` in epoch 0.
@@ -66,7 +66,7 @@ impl Notes {
         };
         Ok(Self {
             view: read_note(contents, VIEW, |report| view_of(&report))?,
-            // It only feeds a metric.
+            // This note only feeds a metric, so its corruption is ignored.
             reached: read_note(contents, REACHED, Some).ok().flatten().unwrap_or_default(),
             votes: read_note(contents, VOTES, votes_of)?,
             disk: read_note(contents, DISK, Some)?,
@@ -83,14 +83,14 @@ pub async fn view_in(store: &impl Store) -> Result<Option<View>, StoreError> {
     Ok(store.read(Notes::read).await?.view)
 }
 
-/// A server's standing in a view.
+/// A server's membership status in a view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seat {
-    /// It is a member.
+    /// The server is a member, with this index.
     Member(ServerIndex),
-    /// The view has its name with another disk.
+    /// The view lists the server's name, but with another disk.
     OtherDisk,
-    /// It has left, or has not joined.
+    /// The server has left, or has not joined.
     Outside,
 }
 
@@ -110,7 +110,7 @@ struct ViewState {
     /// The epoch of the last view written, and its commit.
     written: (u64, u64),
     votes: Votes,
-    /// The ring of the proposal that was accepted in this run.
+    /// The ring id of the proposal that this server has accepted since its start.
     accepted_ring: Option<RingId>,
     /// The disk ID, and its commit.
     disk: Option<(DiskId, u64)>,
@@ -207,7 +207,7 @@ impl<T: Store> Views<T> {
         self.random.borrow_mut().next_u64()
     }
 
-    /// This server's standing in a view.
+    /// This server's membership status in a view.
     pub fn seat(&self, view: &View, ring: &Ring) -> Seat {
         let is_other = |disk: &DiskId| self.state.borrow().disk.is_none_or(|(own, _)| own != *disk);
         match ring.servers().position(&self.name) {
@@ -230,7 +230,8 @@ impl<T: Store> Views<T> {
             if view.epoch > state.written.0 {
                 state.written = (view.epoch, self.replica.note(VIEW, &ViewReport::from(&view))?);
             }
-            // The task that wrote it may have been cancelled with the previous ring, so every caller waits.
+            // The task that wrote the view may have been cancelled with the previous ring, so every caller waits for
+            // the commit.
             state.written.1
         };
         self.replica.done(commit).await?;
@@ -254,7 +255,8 @@ impl<T: Store> Views<T> {
         self.state.borrow().votes.accepted.as_ref().map(|(_, view)| view.clone())
     }
 
-    /// That proposal, if it has this ring. Only the ring of a decided view is ever used, so its id proves the decision.
+    /// The accepted proposal, if its ring has this id. Only the ring of a decided view is ever used, so seeing its id
+    /// proves the decision.
     pub fn accepted_as(&self, ring: RingId) -> Option<View> {
         if self.state.borrow().accepted_ring != Some(ring) {
             return None;

@@ -1,6 +1,6 @@
 //! Rebuilds unknown Merkle leaves from the records. That is needed after corruption, and on a copy of a data directory.
 //!
-//! The same pages serve the census of the registers.
+//! The same scan also feeds the *census*, which counts the registers of each database.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::replica::Replica;
 
-/// Leaves the disk to requests between pages.
+/// The pause between pages, which leaves the disk to client requests.
 const PAGE_PAUSE: Duration = Duration::from_millis(2);
 
-/// Records of a page; see [`Replica::read_tree_page`].
+/// The number of records in a page; see [`Replica::read_tree_page`].
 const PAGE_ENTRIES: u64 = 256;
 
 const ERROR_PAUSE: Duration = Duration::from_secs(1);

@@ -30,7 +30,7 @@ const BATCH_LEN: usize = 1 << 20;
 /// The copy aborts below this free space, because a flush on a full disk would wait forever.
 const FREE_BYTES_MIN: u64 = 64 << 20;
 
-/// Small stores need no such margin.
+/// Free space is not checked until this many bytes are copied, because small stores need no such margin.
 const UNCHECKED_BYTES: u64 = 4 << 20;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -139,7 +139,7 @@ fn stage_record(
         return Totals::default();
     }
     if stored.is_incomplete() {
-        // The server repairs it from the other owners.
+        // List the record for repair, so that the server restores it from the other owners.
         batch.put(Keyspace::Meta, corruption::list_key(&storage_key), first.or(second).unwrap_or_default());
     }
     if stored.is_deleted() {

@@ -4,7 +4,7 @@
 //! verifies checksums while a repair is still possible. It also finds expired values and tombstones that are missing
 //! from their indexes. The pages of a large collection are verified by a sweep, which the scrub asks for.
 //!
-//! A pass over a large disk takes weeks, so the next start goes on from the saved position.
+//! A pass over a large disk takes weeks, so a restart resumes from the saved position.
 //!
 //! If the engine has lost even the key of a record, anti-entropy compares the whole partition.
 
@@ -30,7 +30,8 @@ use crate::throttle::{PIECE_LEN, Pace};
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 64 << 10 };
 
-/// Short entries cost CPU time rather than reads, so they count as this long. But not below this many a second.
+/// Short entries cost CPU time rather than reads, so the rate limit charges each as at least `ENTRY_LEN_MIN` bytes.
+/// That minimum is lowered if it would allow fewer than `ENTRIES_PER_S_MIN` entries per second.
 const ENTRY_LEN_MIN: usize = 2 << 10;
 const ENTRIES_PER_S_MIN: u64 = 2_048;
 
@@ -38,10 +39,10 @@ const ENTRIES_PER_S_MIN: u64 = 2_048;
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 const CORRUPTION_PAUSE: Duration = Duration::from_millis(2);
 
-/// Failed reads of a page before the scrub passes over its partition.
+/// How often the read of a page may fail before the scrub skips its partition.
 const TRIES_MAX: u32 = 60;
 
-/// A crash repeats this much of the scrub. A clean stop repeats a page.
+/// How often the position is saved. A crash repeats up to this much of the scrub, and a clean stop repeats one page.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 const NOTE: &[u8] = b"scrub";
@@ -64,9 +65,9 @@ struct ScrubbedPage {
     unreadable_gap: Option<(Corrupt, RangeInclusive<u16>)>,
     /// The storage keys of the entries with [`Scrubbed::Repair`].
     corrupt_keys: Vec<Bytes>,
-    /// Those with [`Scrubbed::Reclaim`].
+    /// The storage keys of the entries with [`Scrubbed::Reclaim`].
     reclaimable: Vec<Bytes>,
-    /// Those with [`Scrubbed::Sweep`], and its bytes.
+    /// The storage keys of the entries with [`Scrubbed::Sweep`], and the bytes of their pages.
     paged: Vec<(Bytes, usize)>,
 }
 
@@ -111,7 +112,7 @@ pub async fn run<T: Store>(
     if bytes_per_s == 0 {
         return;
     }
-    // Without a position that can be read, it is safe to begin anew.
+    // If the saved position cannot be read, it is safe to start from the beginning.
     let saved = replica.read(|contents| read_note(contents, NOTE, Some)).await;
     let mut position: ScrubPosition = saved.ok().flatten().unwrap_or_default();
     loop {
@@ -184,7 +185,7 @@ async fn pass<T: Store>(
     }
 }
 
-/// Reads a page, and waits for a disk whose reads fail.
+/// Reads a page, and retries with pauses while the disk's reads fail.
 async fn read_page<T: Store>(
     replica: &Replica<T>,
     kind: RecordKind,

@@ -1,7 +1,7 @@
 //! Throttles background work, so that clients' latency stays low.
 //!
-//! While clients are active, each chunk of work is followed by a pause. That grows with the number of their requests,
-//! and further for as long as these are later than usual (`latency`).
+//! While clients are active, each chunk of work is followed by a pause. The pause grows with the rate of client
+//! requests, and grows further for as long as their latency is above normal (`latency`).
 
 mod latency;
 
@@ -21,25 +21,25 @@ const QUICK: Duration = Duration::from_millis(2);
 const REST: u32 = 15;
 const REST_MAX: Duration = Duration::from_millis(100);
 
-/// The number of requests alone makes a pause up to this many times as long as its chunk.
+/// The largest ratio of pause to chunk duration that the request rate alone can cause.
 const PAUSE: u32 = 16;
 
 /// Pauses are capped, because a chunk on a busy server mostly waits, and the work must finish.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// Timers are no finer than this, so shorter pauses add up.
+/// The resolution of timers. Shorter pauses accumulate until they reach this length.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// Clients count as active for this long after a request.
 const CLIENTS_STAY: Duration = Duration::from_millis(200);
 
-/// A pause is as long as its chunk, and once more for each this many requests within [`CLIENTS_STAY`].
+/// A pause lasts as long as its chunk, plus that duration again for every this many requests within [`CLIENTS_STAY`].
 const REQUESTS_PER_PAUSE: u32 = 25;
 
-/// Fewer requests than this within that time are a light load.
+/// Fewer requests than this within [`CLIENTS_STAY`] are a light load.
 const LIGHT_LOAD: u32 = 100;
 
-/// Work counts as slowed down from this factor on.
+/// Work counts as slowed down once client latency makes it pause this many times as long as it runs.
 const SLOWED_DOWN: f64 = 4.0;
 
 /// Keys per chunk of background work.
@@ -48,7 +48,7 @@ pub const PIECE_LEN: usize = 64;
 /// Records per chunk of a bulk transfer on an idle server. They share a read of the store and a sync.
 const IDLE_PIECE_LEN: usize = 1_024;
 
-/// The same while clients are active. Their requests may have to wait for one such chunk.
+/// Records per chunk of a bulk transfer while clients are active. Their requests may have to wait for one such chunk.
 const BUSY_PIECE_LEN: usize = 256;
 
 /// Runs large background tasks one small chunk at a time, and serves clients between the chunks.
@@ -60,7 +60,7 @@ pub struct Pieces {
     asked: Cell<Option<Instant>>,
     /// When the present period of [`CLIENTS_STAY`] began.
     period: Cell<Instant>,
-    /// The requests in the period before it, and in it.
+    /// The number of requests in the previous period, and in the current one.
     requests: Cell<[u32; 2]>,
     latency: RefCell<ClientLatency>,
 }
@@ -127,7 +127,7 @@ impl Pieces {
         self.charge(work).await
     }
 
-    /// Like [`Pieces::next`], but the chunk begins at `latest` even if others are before it.
+    /// Like [`Pieces::next`], but the chunk begins no later than `latest`, even if others are queued before it.
     pub(crate) async fn next_by<A>(&self, latest: Instant, work: impl Future<Output = A>) -> A {
         yield_now().await;
         let _running = timeout_at(latest, self.wait_in_queue()).await;
@@ -154,7 +154,8 @@ impl Pieces {
         done
     }
 
-    /// Pauses after work that has run since `began` outside the queue, as long as the clients' latency asks for.
+    /// Pauses after work that has run outside the queue since `began`. The length of the pause depends on client
+    /// latency.
     pub async fn give_way(&self, began: Instant) {
         let pause = self.pause_for_latency(began).min(PAUSE_MAX);
         if self.has_clients() && pause >= PAUSE_MIN {
@@ -199,7 +200,7 @@ impl Pace {
         let now = Instant::now();
         let begins = self.free_at.get().max(now);
         self.free_at.set(begins + self.takes(bytes as u64));
-        // Each sleep takes a millisecond at least.
+        // Skip needless sleeps, because each takes at least a millisecond.
         if begins > now {
             sleep_until(begins).await;
         }

@@ -22,7 +22,7 @@ impl<'a> Report<'a> {
         (self.tell)(finding);
     }
 
-    /// Counts a partition once, as its entries come in a row.
+    /// Counts each partition once. This relies on the entries of a partition being consecutive.
     pub(crate) fn count_partition(&mut self, partition: u16) {
         self.summary.partitions += u64::from(self.last_partition != Some(partition));
         self.last_partition = Some(partition);
@@ -46,7 +46,7 @@ pub struct Summary {
     pub partitions: u64,
     /// Registers with a value.
     pub registers: u64,
-    /// Registers without one.
+    /// Deleted registers.
     pub register_tombstones: u64,
     /// Hints for other servers.
     pub hints: u64,
@@ -65,7 +65,7 @@ pub enum Finding {
         key: Bytes,
         /// Its partition.
         partition: u16,
-        /// Why.
+        /// A description of the corruption.
         reason: String,
     },
     /// The server has found the record corrupt, and has not repaired it yet.
@@ -98,34 +98,34 @@ pub enum Finding {
     },
     /// A range of hints is unreadable. Later hints are not delivered.
     HintsUnreadable {
-        /// Why.
+        /// A description of the corruption.
         reason: String,
     },
     /// A range of the server's metadata is unreadable. The server may refuse to start.
     MetaUnreadable {
-        /// Why.
+        /// A description of the corruption.
         reason: String,
     },
     /// A range of the tombstone index is unreadable. GC may never collect these tombstones.
     TombstonesUnreadable {
-        /// Why.
+        /// A description of the corruption.
         reason: String,
     },
     /// A range of the expiry index is unreadable. Only the scrub frees the space of these values.
     ExpiriesUnreadable {
-        /// Why.
+        /// A description of the corruption.
         reason: String,
     },
     /// A register is corrupt, or was found so and is not repaired yet.
     DamagedRegister {
-        /// Its database, then its key.
+        /// The register's name: its database, then its key.
         name: Bytes,
     },
     /// A range of registers, or of their index, is unreadable.
     RegistersUnreadable {
-        /// Which of the two.
+        /// The keyspace that is unreadable.
         keyspace: Keyspace,
-        /// Why.
+        /// A description of the corruption.
         reason: String,
     },
     /// The promises for registers cannot be read. The server will not vote.
@@ -136,7 +136,7 @@ pub enum Finding {
         first: u16,
         /// The partition in which it ends.
         last: u16,
-        /// Why.
+        /// A description of the corruption.
         reason: String,
     },
 }

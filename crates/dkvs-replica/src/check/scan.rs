@@ -1,4 +1,4 @@
-//! Reads a whole keyspace, and goes on beyond what is unreadable.
+//! Reads a whole keyspace for the offline check, and continues past unreadable ranges.
 
 use bytes::Bytes;
 use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
@@ -37,7 +37,8 @@ pub(super) fn read_all(
                 reason,
             });
         }
-        // Entries that are checked one by one get findings that name the key. For the others, a scan has to tell.
+        // Entries with a check of their own get findings that name the key. In the other keyspaces, only a full scan
+        // reveals a corrupt value.
         if !has_own_check(keyspace)
             && page.corruption.is_none()
             && let Err(Corrupt(reason)) = or_corrupt(contents.scan(keyspace, after.as_deref(), PAGE))?

@@ -14,16 +14,17 @@ use sha2::{Digest, Sha256};
 
 use super::scan::{Corrupt, or_corrupt};
 
-/// These follow the reasons of [`Due`](super::register::Due).
+/// Row prefixes in `registers-due/`, numbered after the variants of [`Due`](super::register::Due).
 pub(crate) const UNSWEPT: u8 = 3;
 pub(crate) const SIZED: u8 = 4;
 
-/// The storage keys of one register's pages. A name may have 32 KiB, so they begin with its hash.
+/// The storage keys of one register's pages. They begin with a hash of the name, because a name may be up to 32 KiB
+/// long.
 #[derive(Clone, Copy, Debug)]
 pub struct PageKeys([u8; 16]);
 
 impl PageKeys {
-    /// Those of the register with this name.
+    /// The page keys of the register with this name.
     #[must_use]
     pub fn of(name: &[u8]) -> Self {
         Self(*Sha256::digest(name).first_chunk().expect("a digest has 32 bytes"))
@@ -35,7 +36,7 @@ impl PageKeys {
         [self.0, id.to_bytes()].concat().into()
     }
 
-    /// The pages after this one, or all.
+    /// The range of the pages after `id`, or of all pages if that is `None`.
     pub(crate) fn after(self, id: Option<PageId>) -> KeyRange {
         let start = id.map_or(self.0.to_vec(), |id| [&self.key(id)[..], &[0]].concat());
         KeyRange {
@@ -45,7 +46,7 @@ impl PageKeys {
         }
     }
 
-    /// The pages of one level after this one, or all of that level.
+    /// The range of one level's pages after `after`, or of the whole level if that is `None`.
     pub(crate) fn in_level(self, level: u8, after: Option<PageId>) -> KeyRange {
         let first = [&self.0[..], &[!level]].concat();
         KeyRange {
@@ -81,14 +82,16 @@ pub(crate) fn unswept_row(name: &[u8]) -> Bytes {
     [&[UNSWEPT], name].concat().into()
 }
 
-/// There are eight classes for each power of two, so a row moves only when its collection has changed by about a tenth.
+/// The size class of a collection. There are eight classes for each power of two, so a row moves only when its
+/// collection has changed by about a tenth.
 pub(crate) fn size_class(descriptor: Descriptor) -> usize {
     let len = descriptor.flat_len.max(8);
     let eighths = len >> (len.ilog2() - 3) & 7;
     8 * len.ilog2() as usize + eighths
 }
 
-/// The classes from 3.75 GiB on share their byte. Only bundles are so large, and they are few.
+/// The row that lists a collection by size. All classes from 3.75 GiB up share one byte value. Only bundles are that
+/// large, and there are few of them.
 pub(crate) fn sized_row(name: &[u8], class: usize) -> Bytes {
     [&[SIZED, !u8::try_from(class).unwrap_or(u8::MAX)], name].concat().into()
 }

@@ -44,7 +44,7 @@ const COPIES_LEN: usize = 2;
 pub struct Stored(Bytes);
 
 impl Stored {
-    /// The entry of a key that this server has never heard of.
+    /// The entry of a key that this server has never stored.
     pub const NOTHING: Self = Self(Bytes::new());
 
     /// Encodes an entry. `salt` salts the digest of an incomplete one.
@@ -73,7 +73,7 @@ impl Stored {
         Self(bytes.into())
     }
 
-    /// The bytes before the record, with capacity for that.
+    /// Encodes the header that precedes the record, in a buffer with capacity for the record too.
     fn head(entry: &Entry, digest: EntryHash, record_len: usize) -> Vec<u8> {
         let Entry { own, is_incomplete, copies, .. } = entry;
         let flags = [
@@ -97,8 +97,8 @@ impl Stored {
         bytes
     }
 
-    /// Stands in the cache for an entry that cannot be read. It is incomplete and empty. `was_live` says whether the
-    /// totals count the entry as a key with a value.
+    /// Creates the cache's placeholder for an entry that cannot be read. It is incomplete and empty. `was_live` says
+    /// whether the totals count the entry as a key with a value.
     pub(crate) fn placeholder(key: &[u8], was_live: bool, salt: EntryHash) -> Self {
         let incomplete = Entry { is_incomplete: true, ..Entry::default() };
         let mut bytes = Self::new(key, &incomplete, salt).0.to_vec();
@@ -111,13 +111,13 @@ impl Stored {
         Self::read_decoded(bytes).map(|(stored, _)| stored)
     }
 
-    /// The same, with the entry that the check has decoded.
+    /// Like [`Self::read`], but also returns the entry that the verification has decoded.
     pub(crate) fn read_decoded(bytes: Bytes) -> Result<(Self, Entry), RecordError> {
         let entry = decode(&bytes)?;
         Ok((Self(bytes), entry))
     }
 
-    /// Takes bytes that came from a [`Stored`], without another check.
+    /// Wraps bytes that came from a [`Stored`], without verifying them again.
     pub(crate) fn trusted(bytes: Bytes) -> Self {
         Self(bytes)
     }
@@ -144,10 +144,11 @@ impl Stored {
         !self.is_nothing() && record::has_expiry(&self.0[record_start(self.flags())..])
     }
 
-    /// The earliest expiry among the values whose bytes are not dropped yet, and the heads that are not marked.
+    /// The earliest expiry that has not been processed: of a value whose bytes are not dropped yet, or of a head of a
+    /// key that merges that is not marked as expired yet.
     pub(crate) fn next_expiry(&self) -> Option<WallMs> {
         if !self.has_expiry() {
-            // This spares the decoding of the record.
+            // Returning early avoids decoding the record.
             return None;
         }
         let record = self.entry().record;

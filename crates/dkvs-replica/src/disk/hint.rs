@@ -34,7 +34,7 @@ const TARGET_LEN: usize = 8;
 pub struct Target([u8; TARGET_LEN]);
 
 impl Target {
-    /// The server of this name.
+    /// The target that identifies the server with this name.
     #[must_use]
     pub fn of(server: &ServerName) -> Self {
         let digest = Position::of_key(server.ring_text().as_bytes());

@@ -22,7 +22,7 @@ const IS_INCOMPLETE: u8 = 2;
 const OWN_LEN: usize = 20;
 const HINT: u8 = 1;
 
-/// `None` if it is corrupt.
+/// Decodes an entry; `None` if it is corrupt.
 pub(crate) fn entry(bytes: &Bytes) -> Option<Entry> {
     let &[1, flags] = bytes.first_chunk()? else { return None };
     let record = record_behind(bytes, 2, flags)?;
@@ -37,7 +37,7 @@ pub(crate) fn hint_storage_key(storage_key: &Bytes) -> Option<Bytes> {
     Some(storage_key.slice(1..))
 }
 
-/// `None` if it is corrupt.
+/// Decodes a hint; `None` if it is corrupt.
 pub(crate) fn hint(bytes: &Bytes) -> Option<Hint> {
     match *bytes.first_chunk::<3>()? {
         [1, ..] => Some(Hint { record: record::decode(&bytes.slice(1..)).ok()?, ..Hint::default() }),

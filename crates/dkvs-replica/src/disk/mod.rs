@@ -49,7 +49,7 @@ pub(crate) fn storage_key_in(partition: Partition, key: &[u8]) -> Bytes {
 pub(crate) struct StorageKeys(BytesMut);
 
 impl StorageKeys {
-    /// `key_lens` has the length of each key that will come.
+    /// Allocates space for the keys with the lengths `key_lens`.
     pub(crate) fn with_capacity(key_lens: impl Iterator<Item = usize>) -> Self {
         Self(BytesMut::with_capacity(key_lens.map(|len| PARTITION_LEN + len).sum()))
     }

@@ -39,7 +39,7 @@ pub(crate) fn digest(storage_key: &[u8], head: Option<Head>) -> EntryHash {
     EntryHash::from_bytes(xxh3_128_with_seed(ballot.as_flattened(), xxh3_64(storage_key)).to_be_bytes())
 }
 
-/// Why a register needs a proposal although no client asks.
+/// Why a register needs a background proposal, although no client uses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
     /// Its state was lost to corruption.
@@ -87,13 +87,13 @@ pub enum Trust {
 pub struct VoteNote {
     /// The promises.
     pub highest: Highest,
-    /// Rises with each commit that has votes.
+    /// The vote counter, which rises with each commit that has votes.
     pub counter: u64,
-    /// The highest counters heard from other disks.
+    /// The highest vote counters received from other disks.
     pub heard: Vec<(DiskId, u64)>,
     /// Whether the disk has all its votes.
     pub trust: Trust,
-    /// The recoveries in the last view entered; `None` after the note was lost.
+    /// The number of register recoveries in the last view that was entered; `None` after the note was lost.
     pub recoveries: Option<u16>,
     /// States with a value, tombstones, and the bytes of both.
     pub totals: [u64; 3],

@@ -45,7 +45,8 @@ impl<V> EntryPage<V> {
         self.entries.last().map(|(storage_key, _)| storage_key)
     }
 
-    /// The [`gap`] at which this page ends, if it does. It was read from `after`.
+    /// The [`gap`] of unreadable partitions at which this page ends, if any. `after` is the position from which the
+    /// page was read.
     pub(crate) fn gap(
         &self,
         contents: &dyn Contents,
@@ -77,8 +78,8 @@ pub(crate) fn page(
     }
 }
 
-/// A [`page`] that avoids reading long values. `shorten` gets the first bytes of a long entry, and returns what stands
-/// for it. If it returns `None`, the whole entry is read.
+/// Like [`page`], but avoids reading long values. `shorten` gets the first bytes of a long entry, and returns a short
+/// substitute for it. If it returns `None`, the whole entry is read.
 pub(crate) fn shortened(
     contents: &dyn Contents,
     keyspace: Keyspace,
@@ -114,11 +115,12 @@ pub(crate) fn complete(
     if let Some(short) = shorten(&head.bytes) {
         return Ok(short);
     }
-    // If the rest is unreadable, the head stands for the entry, whose checksum then fails.
+    // If the rest is unreadable, return the head as the entry, so that its checksum fails.
     Ok(or_corrupt(contents.get(keyspace, storage_key))?.ok().flatten().unwrap_or(head.bytes))
 }
 
-/// Reads heads up to the first unreadable key. It fails a whole scan, which is then retried entry by entry.
+/// Reads the first bytes of entries, up to the first unreadable key. Such a key fails a whole scan, which is then
+/// retried entry by entry.
 pub(crate) fn heads(
     contents: &dyn Contents,
     keyspace: Keyspace,
@@ -144,9 +146,9 @@ pub(crate) fn heads(
     Ok(page)
 }
 
-/// The partitions from that of `after`, behind which a scan has failed, to the last one from whose start it still
-/// fails. They may be thousands in a sparse store, so it gallops and bisects. That may join two gaps and what lies
-/// between.
+/// Finds the range of unreadable partitions after a scan from `after` has failed. It runs from the partition of `after`
+/// to the last one from whose start a scan still fails. In a sparse store that may be thousands, so the search gallops
+/// and then bisects. It may therefore join two gaps, including the readable partitions between them.
 fn gap(contents: &dyn Contents, keyspace: Keyspace, after: &[u8]) -> Result<RangeInclusive<u16>, StoreError> {
     let one = ScanLimit { entries_max: 1, bytes_max: 1 };
     let first = partition_at(after).number();

@@ -14,8 +14,8 @@
 //! | `cluster/shared/kind.rs` | an arm in each `match`, by which anti-entropy and membership changes take it up |
 //! | `proto/message/`, `cluster/dispatch/`, `cluster/server/parts.rs` | its messages, and its own background tasks |
 //!
-//! The code that changes its entries is its own. How copies merge differs so much that no trait describes it. So is
-//! what clients see of it: requests, watches, exports and backups.
+//! Each kind has its own code for changing entries, because the ways in which copies merge differ too much for one
+//! trait. The same holds for what clients see of a kind: requests, watches, exports and backups.
 
 mod quorum_key;
 
@@ -47,7 +47,8 @@ pub struct PerKind<T>([T; RecordKind::ALL.len()]);
 
 /// How the entries of one kind are stored.
 ///
-/// An *outline* is as much of an entry as tells its state. It leaves out a long value, so that scans need not read it.
+/// An *outline* is the part of an entry that determines its state. It leaves out a long value, so that scans need not
+/// read that.
 pub(crate) trait Schema: Sync {
     /// The name of the checkpoint of its Merkle leaves.
     fn leaves_note(&self) -> &'static [u8];
@@ -56,19 +57,19 @@ pub(crate) trait Schema: Sync {
     /// peers like near ones.
     fn is_relayed(&self) -> bool;
 
-    /// The key's partition, then the key.
+    /// The storage key of `key`: its partition, then the key itself.
     fn storage_key(&self, key: &[u8]) -> Bytes;
 
     /// Checks an entry that was read from the disk.
     fn verify(&self, entry: &Bytes) -> Result<(), Corrupt>;
 
-    /// Whether a cached entry only stands for one that could not be read.
+    /// Whether a cached entry is a placeholder for one that could not be read.
     fn is_placeholder(&self, cached: &Bytes) -> bool;
 
     /// Makes the outline from the first bytes of an entry; `None` if it needs the whole entry.
     fn outline(&self, head: &[u8]) -> Option<Bytes>;
 
-    /// `None` if the entry is corrupt.
+    /// The entry's digest for the Merkle tree; `None` if the entry is corrupt.
     fn digest(&self, storage_key: &[u8], outline: &Bytes) -> Option<Digest>;
 
     /// The number of copies that a request has asked for, if that is more than N; otherwise 0.
@@ -91,8 +92,8 @@ pub(crate) trait Schema: Sync {
     /// What a listing says about the entry.
     fn listed(&self, storage_key: &[u8], outline: &Bytes, times: ListingTimes) -> ListedAs;
 
-    /// What a read would find in a whole entry that is [listed](Schema::listed) with a digest. `None` if the client
-    /// has to read the key alone.
+    /// The content that a read would return for a whole entry that is [listed](Schema::listed) with a digest. `None` if
+    /// the client has to read the key separately.
     fn content(&self, entry: &Bytes, now: WallMs) -> Option<RunContent>;
 
     /// Checks an entry, and that its index says when it is due: to expire, or to be collected. Values that expired
@@ -126,7 +127,7 @@ pub(crate) struct ListingTimes {
 pub(crate) enum ListedAs {
     /// The key has no value, and is left out.
     Absent,
-    /// A client takes the key as present if its owners list the same digest.
+    /// A client treats the key as present if its owners list the same digest.
     Digest(EntryHash),
     /// Only a read of the key can tell whether it has a value.
     Uncertain,
@@ -138,7 +139,7 @@ pub(crate) enum Scrubbed {
     Nothing,
     /// Write it again from the cache, or else have the other owners repair it.
     Repair,
-    /// Drop its expired values, and enter its tombstones in their index.
+    /// Drop its expired values, and add its tombstones to their index.
     Reclaim,
     /// Have a sweep verify its pages, which have about this many bytes.
     Sweep(usize),

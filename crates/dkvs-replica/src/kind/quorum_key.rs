@@ -51,7 +51,7 @@ impl Schema for QuorumKeySchema {
         entry::copies_in(outline)
     }
 
-    /// Quorum keys have only one.
+    /// Quorum keys have only one database.
     fn database(&self, _: &[u8]) -> usize {
         0
     }
@@ -93,7 +93,7 @@ impl Schema for QuorumKeySchema {
         }
     }
 
-    /// The listing has verified the whole entry.
+    /// The entry is trusted, because the listing has verified all of it.
     fn content(&self, entry: &Bytes, now: WallMs) -> Option<RunContent> {
         let entry = Some(Stored::trusted(entry.clone()).entry()).filter(|entry| !entry.is_incomplete)?;
         Some(RunContent::Siblings(values(&entry.record, now)))

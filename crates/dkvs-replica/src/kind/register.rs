@@ -20,7 +20,7 @@ impl Schema for RegisterSchema {
         b"register-leaves"
     }
 
-    /// A proposer needs each owner's own vote.
+    /// Registers are not relayed, because a proposer needs each owner's own vote.
     fn is_relayed(&self) -> bool {
         false
     }
@@ -52,7 +52,7 @@ impl Schema for RegisterSchema {
         0
     }
 
-    /// The first byte of a register's name.
+    /// The database is the first byte of a register's name.
     fn database(&self, storage_key: &[u8]) -> usize {
         storage_key.get(PARTITION_LEN).map_or(0, |db| usize::from(*db))
     }
@@ -76,7 +76,7 @@ impl Schema for RegisterSchema {
         match Head::read(&scanned.bytes).ok().and_then(|head| head.kind) {
             None => Ok(0),
             Some(ValueKind::STRING) => Ok(scanned.len),
-            // A collection may have pages, and only the whole state tells their length.
+            // A collection may have pages, whose length is only in the whole state.
             Some(_) => {
                 let Ok(Some(entry)) = or_corrupt(contents.get(Keyspace::Registers, storage_key))? else {
                     return Ok(0);
@@ -98,14 +98,14 @@ impl Schema for RegisterSchema {
         }
     }
 
-    /// The listing has verified only the head.
+    /// The entry is verified again, because the listing has verified only its head.
     fn content(&self, entry: &Bytes, _: WallMs) -> Option<RunContent> {
         let accepted = Accepted::read(entry.clone()).ok().filter(|state| state.descriptor().is_none())?;
         let Value { kind, bytes, expires } = accepted.value()?;
         Some(RunContent::Register { kind, value: bytes, version: accepted.head().version, expires })
     }
 
-    /// Writing a register again also restores its entry in the index.
+    /// A missing index entry also yields `Repair`, because writing a register again restores that entry.
     fn scrub(
         &self,
         contents: &dyn Contents,

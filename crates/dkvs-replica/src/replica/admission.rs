@@ -1,5 +1,5 @@
-//! Decides whether the replica takes another write, or pushes back. [`free_space`](super::free_space) has the rules for
-//! a full disk.
+//! Admission control: decides whether the replica accepts another write, or applies backpressure.
+//! [`free_space`](super::free_space) has the rules for a full disk.
 
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
@@ -14,7 +14,8 @@ const CLIENTS_SHARE: usize = 2;
 impl<T: Store> Replica<T> {
     /// Refuses a write if its lease has expired, a commit has failed, flushes fail, or memory or disk space is short.
     pub(super) fn admit(&self, valid: &Lease, need: impl Into<Need>) -> Result<(), ReplicaError> {
-        // While the lease holds, everything stored here predates its expiry. So the write replaces nothing newer.
+        // While the lease holds, everything stored here was written before the lease's expiry. So the write replaces
+        // nothing newer.
         if !valid.holds() {
             return Err(ReplicaError::Refused(Refusal::Overloaded));
         }
@@ -37,7 +38,7 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Like [`Replica::admit`], for background work that frees space, or is a step of such work.
+    /// Like [`Replica::admit`], for background work that frees space, or is part of such work.
     pub(super) fn admit_reclaim(&self) -> Result<(), ReplicaError> {
         self.admit(&Lease::unlimited(), Need::Reclaim)
     }

@@ -21,18 +21,18 @@ const HASHES_MAX: usize = RECORDS_MAX;
 /// Digests per sum. Both servers of a comparison must use the same number.
 const SUMMED_MAX: usize = 1_024;
 
-/// A read of digests ends early once it has this many bytes for each one that it may take.
+/// The byte limit of a read of digests is its digest limit times this length.
 const LEN_PER_HASH: usize = 8 << 10;
 
 const KEYS: ScanLimit = ScanLimit { entries_max: PIECE_LEN, bytes_max: 256 << 10 };
 
-/// Hints on one page. They are held until they are acknowledged.
+/// The limits for one page of hints, which stay in memory until they are acknowledged.
 const HINTS: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
 
 /// Most records in one message.
 pub const RECORDS_MAX: usize = 128;
 
-/// A message takes no more records beyond this size.
+/// No more records are added to a message once it has this many bytes.
 const RECORDS_LEN_MAX: usize = 256 * 1024;
 
 /// Concurrent fetches. Their reads reach the store as one batch.
@@ -79,7 +79,7 @@ impl<T: Store> Replica<T> {
         let kind = RecordKind::of(keyspace);
         let page = self.read(move |contents| kind.outlines(contents, &start, KEYS));
         let page = self.pieces.next(page).await?;
-        // The engine does not report where corruption ends.
+        // The engine does not report where corruption ends, so continue with the next partition.
         let end = page
             .last()
             .cloned()
@@ -106,7 +106,8 @@ impl<T: Store> Replica<T> {
             .await
     }
 
-    /// As [`Replica::hashes`], but for a longer page within the partition of `after`, and only its XOR.
+    /// Like [`Replica::hashes`], but reads a longer page within the partition of `after`, and returns only the XOR of
+    /// its digests.
     pub async fn hash_sum(&self, keyspace: Keyspace, after: Bytes) -> Result<HashSum, StoreError> {
         let kind = RecordKind::of(keyspace);
         let read = self.read(move |contents| {
@@ -147,7 +148,8 @@ impl<T: Store> Replica<T> {
             let replica = self.clone();
             let key = key.clone();
             async move {
-                // This way a transfer evicts few of the clients' keys.
+                // `committed_now` caches few of the entries that it reads, so a transfer evicts few of the clients'
+                // keys.
                 match replica.committed_now(&key) {
                     Some(stored) => Ok((key, stored)),
                     None => replica.fetch(&key).await.map(|stored| (key, stored)),
@@ -182,7 +184,7 @@ pub(super) fn read_hashes(
     until: Partition,
     hashes_max: usize,
 ) -> Result<HashPage, StoreError> {
-    // A short scan wastes little beyond the last partition.
+    // Scan in short pages, so that little is read beyond the last partition.
     let limit = ScanLimit { entries_max: hashes_max / 2, bytes_max: hashes_max * LEN_PER_HASH };
     let is_wanted = |storage_key: &Bytes| partition_at(storage_key) <= until;
     let mut read = HashPage { hashes: Vec::new(), end: Some(after.clone()) };

@@ -1,8 +1,9 @@
-//! The change log: the keys whose direct reads have a new answer, for the read barriers of front ends.
+//! The change log: lists the keys for which a direct read now returns a new answer. Front ends fetch it with read
+//! barriers, to invalidate their caches.
 //!
-//! Invariant: if a direct read has had an answer, and a later one has another, then the log has got the key or has been
-//! reset in the step of the event loop that made the difference. An entry that came earlier would let a front end cache
-//! the old answer again. Front ends cache no refusal, so the end of one needs no entry. They judge expiry themselves.
+//! Invariant: whenever the answer to a direct read changes, the key is added to the log, or the log is reset,
+//! atomically with that change. An entry that came earlier would let a front end cache the old answer again. Front ends
+//! do not cache refusals, so the end of a refusal needs no entry. They check expiry themselves.
 //!
 //! | what changes the answer | the log |
 //! |---|---|
@@ -36,7 +37,7 @@ pub(super) struct ChangeLog {
 }
 
 impl ChangeLog {
-    /// `salt` must be random, and new at each start.
+    /// Creates an empty log. `salt` must be random, and new at each start.
     pub(super) fn new(salt: EntryHash, contexts: Arc<ContextKeys>) -> Self {
         let [a, b, c, d, e, f, g, h, ..] = *salt.as_bytes();
         let end = ChangeCursor { log: u64::from_be_bytes([a, b, c, d, e, f, g, h]), count: 0 };

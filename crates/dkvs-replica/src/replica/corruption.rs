@@ -1,7 +1,7 @@
 //! Tracks corrupt records until they are repaired.
 //!
-//! Quorums count on a record that this server has acknowledged, so a corrupt one must not read as missing. But it may
-//! be readable again tomorrow, so reading it must not change it. Only the cache gets a *placeholder*:
+//! Quorums rely on each record that this server has acknowledged, so a corrupt record must not read as missing. But the
+//! fault may be transient, so reading the record must not change it on disk. Only the cache gets a *placeholder*:
 //!
 //! ```text
 //!   whole ──a bad read──> placeholder ──a write──> incomplete ──all other owners have answered──> whole
@@ -37,7 +37,7 @@ const PREFIX: &[u8] = b"damaged/";
 /// The value on the list once a write has replaced the corrupt entry.
 const REPLACED: &[u8] = b"replaced";
 
-/// Beyond so many corrupt entries, their repair makes the total of bytes too high.
+/// The most corrupt entries whose length is remembered. Repairing further ones leaves the total of bytes too high.
 const LENS_MAX: usize = 1 << 16;
 
 const PAGE: ScanLimit = ScanLimit { entries_max: 64, bytes_max: 1 << 20 };
@@ -94,7 +94,7 @@ pub(crate) struct RepairList {
     pub(crate) again: u64,
     /// Records that are not repaired yet.
     pub(crate) waiting: u64,
-    /// The same for registers, which are listed in their index.
+    /// Registers that are not repaired yet. They are listed in their own index, and not in this list.
     pub(crate) registers_waiting: u64,
     /// The lengths of corrupt entries, which stay in the totals until the entries are replaced.
     lens: BTreeMap<Bytes, usize>,
@@ -104,13 +104,13 @@ pub(crate) struct RepairList {
     staged: Batch,
 }
 
-/// What one commit has to do with corruption.
+/// The corruption-related effects of one commit.
 #[derive(Debug, Default)]
 pub(crate) struct CommitFindings {
-    /// Records that it lists or replaces. They cannot be repaired yet, because peers' replies may predate the lost
-    /// write. Their Merkle leaves may be wrong, and are rebuilt.
+    /// The records that the commit lists or replaces. They cannot be repaired yet, because peers' replies may predate
+    /// the lost write. Their Merkle leaves may be wrong, and are rebuilt.
     pub(crate) fresh: BTreeSet<Bytes>,
-    /// Placeholders that stay cached until it has listed them. Otherwise the next read would count them again.
+    /// Placeholders that stay cached until the commit has listed them. Otherwise the next read would count them again.
     pub(crate) held: Vec<CacheKey>,
 }
 
@@ -137,7 +137,7 @@ impl RepairList {
         self.next.held.push(placeholder);
     }
 
-    /// Notes that a write replaces a corrupt entry. Returns the length of that, if it is known.
+    /// Notes that a write replaces a corrupt entry. Returns the length of the corrupt entry, if it is known.
     pub(crate) fn note_replaced(&mut self, storage_key: &Bytes) -> Option<usize> {
         self.next.fresh.insert(storage_key.clone());
         self.staged.put(Keyspace::Meta, list_key(storage_key), REPLACED);
@@ -173,7 +173,7 @@ impl RepairList {
 }
 
 impl ReplicaState {
-    /// Prepares a write of a key, in case that replaces a corrupt entry.
+    /// Does the bookkeeping before a write to a key, if that write replaces a corrupt entry.
     pub(super) fn replace_if_corrupt(&mut self, key: &Bytes) {
         let stored = self.quorum_keys.newest(key);
         if !stored.is_placeholder() {
@@ -181,10 +181,11 @@ impl ReplicaState {
         }
         let storage_key = storage_key_of(key);
         if let Some(len) = self.corruption.note_replaced(&storage_key) {
-            // The commit takes the placeholder out of the totals, so that must stand in for the entry first.
+            // The commit subtracts the placeholder from the totals, so first swap the corrupt entry's share for the
+            // placeholder's.
             let corrupt = Totals::of_one(stored.is_live(), storage_key.len() + len);
             self.quorum_keys.common.totals.replace(corrupt, Totals::of(&storage_key, &stored));
-            // These overwrite the others when the commit in flight is done.
+            // Adjust the totals of the commit in flight too, because they replace the committed ones when it ends.
             self.quorum_keys.under_way.totals.replace(corrupt, Totals::of(&storage_key, &stored));
         }
     }
@@ -258,8 +259,8 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Reads a record of the repair list from the disk again. Returns whether it is whole, and takes it off the list
-    /// if so. The list must have been read after all earlier repairs were committed.
+    /// Reads a record of the repair list from the disk again. Returns whether it is intact, and if so removes it from
+    /// the list. The list must have been read after all earlier repairs were committed.
     pub async fn delist_if_whole(self: &Rc<Self>, key: &Bytes) -> Result<bool, ReplicaError> {
         self.reload_placeholder(RecordKind::QuorumKey, key).await?;
         if self.state.borrow_mut().quorum_keys.newest(key).is_incomplete() {

@@ -1,4 +1,4 @@
-//! How durable a write asks to be, and which commit its reply therefore waits for.
+//! The durability that a write requests, and the commit that its reply must therefore wait for.
 
 use dkvs_proto::message;
 use dkvs_proto::message::replica::Cause;

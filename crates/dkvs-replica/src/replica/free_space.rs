@@ -1,7 +1,8 @@
 //! The free disk space, which decides what may be written.
 //!
-//! Each [`Need`] stops at a level of its own, and leaves the space below to those that make more. So whatever clients
-//! do, they can still delete, and the engine has its reserve to give the space back.
+//! Each kind of write, a [`Need`], is refused below its own level of free space. That leaves the remaining space to
+//! writes that free more. So whatever clients do, they can still delete, and the engine keeps the reserve that it needs
+//! to reclaim the space.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,22 +16,22 @@ use tokio::time::Instant;
 
 use super::{Replica, ReplicaError, ReplicaState};
 
-/// A measurement of free space is valid for this time and this many written bytes. They are fewer than lie between the
-/// levels of two needs.
+/// A measurement of free space is valid for this time and this many written bytes. The byte limit is smaller than the
+/// gap between the levels of any two needs.
 pub(super) const SPACE_KNOWN_FOR: Duration = Duration::from_secs(1);
 const SPACE_KNOWN_BYTES: usize = 4 << 20;
 
 /// The engine keeps a value of this length in a blob file, whose space returns without a compaction.
 const LONG_LEN_MIN: usize = 1 << 10;
 
-/// What a write does to the disk. They are in the order in which a filling disk refuses them.
+/// What a write does to the disk. The variants are in the order in which a filling disk refuses them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     /// A client's new value.
     Put,
-    /// A few bytes that expire, without which no worker takes a job.
+    /// A lock or heartbeat: a few bytes that expire, without which no queue worker can take a job.
     Lock,
-    /// A worker's step. A job often grows before it ends.
+    /// A queue worker's change to a job, which often grows before it ends.
     Job,
     /// Anything else that adds data: a repair, a hint, the new pages of a collection that shrinks, or a tombstone for a
     /// key that is not here.
@@ -39,7 +40,7 @@ pub(super) enum Need {
     Read,
     /// The deletion of a short value, whose tombstone takes about as much space.
     Delete,
-    /// It frees more than it writes: the deletion of a long value, the sweep, expiry and tombstone GC.
+    /// A write that frees more than it adds: the deletion of a long value, the sweep, expiry and tombstone GC.
     Reclaim,
 }
 
@@ -52,7 +53,8 @@ pub(super) struct Space {
 }
 
 impl Need {
-    /// The least that a write of a record may need. Its result tells the rest: see [`Replica::admit_entry`].
+    /// The lowest need that a write with this cause can have. The actual need depends on the resulting entry: see
+    /// [`Replica::admit_entry`].
     pub(super) fn at_least(cause: Cause) -> Self {
         match cause {
             Cause::Put => Self::Put,
@@ -60,12 +62,13 @@ impl Need {
         }
     }
 
-    /// The need of a tombstone that replaces `len` bytes under a key of `key_len`, which the index repeats.
+    /// The need of a tombstone that replaces `len` bytes. `key_len` matters because the tombstone index stores the key
+    /// again.
     pub(super) fn to_delete(len: usize, key_len: usize) -> Self {
         if len >= LONG_LEN_MIN + 2 * key_len { Self::Reclaim } else { Self::Delete }
     }
 
-    /// The free space below which it is refused, given `disk_free_bytes_min` and the engine's reserve.
+    /// The free space below which this need is refused, given `disk_free_bytes_min` and the engine's reserve.
     fn level(self, min: u64, reserved: u64) -> u64 {
         match self {
             _ if min == 0 => 0,
@@ -75,7 +78,8 @@ impl Need {
             Self::Repair => min / 4 + reserved,
             Self::Read => min / 8 + reserved,
             Self::Delete => min / 16 + reserved,
-            // It must work even if other files have taken the reserve, and leaves only enough to flush the WAL.
+            // Reclaiming must work even if other files have taken the reserve, so it leaves only enough to flush the
+            // WAL.
             Self::Reclaim => min / 32 + reserved.min(min / 8),
         }
     }
@@ -123,7 +127,7 @@ impl<T: Store> Replica<T> {
         self.space().free
     }
 
-    /// The free space below which such writes are refused.
+    /// The free space below which writes with this need are refused.
     pub(super) fn level_of(&self, need: Need) -> u64 {
         let reserved = self.store.usage().map_or(0, |usage| usage.reserved_bytes.load(Ordering::Relaxed));
         need.level(self.config.disk_free_bytes_min, reserved)
@@ -154,8 +158,8 @@ impl<T: Store> Replica<T> {
         Err(ReplicaError::Refused(Refusal::DiskFull { path: path.clone(), free, needed }))
     }
 
-    /// Refuses to replace a key's entry with `after`, unless there is space for what that does here. The sender of a
-    /// record cannot know: a deletion adds data to a server that lacks the key.
+    /// Refuses to replace a key's entry with `after`, unless there is space for the effect that this has here. The
+    /// sender of a record cannot know that effect: a deletion adds data to a server that lacks the key.
     pub(super) fn admit_entry(
         &self,
         state: &mut ReplicaState,
@@ -163,7 +167,7 @@ impl<T: Store> Replica<T> {
         after: &Entry,
         cause: Cause,
     ) -> Result<(), ReplicaError> {
-        // A put has passed a higher level already.
+        // A put has already passed the check for a higher level.
         if cause == Cause::Put {
             return Ok(());
         }

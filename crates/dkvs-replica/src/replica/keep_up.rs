@@ -1,7 +1,8 @@
 //! Paces expiry and tombstone GC, which must keep up with the writes that cause them.
 //!
-//! So each write of a tombstone, or of a value that expires, earns credit for more steps than it will need. Work that
-//! has credit runs at once. The rest is a backlog, and is [throttled](crate::throttle) like all background work.
+//! Each write of a tombstone, or of a value that expires, earns *credit* for more units of work than its cleanup will
+//! need. Work that has credit runs at once. The rest is a backlog, and is [throttled](crate::throttle) like all
+//! background work.
 
 use std::cell::Cell;
 
@@ -12,15 +13,15 @@ use tokio::time::Instant;
 
 use super::Replica;
 
-/// The steps that a write earns for each server of the ring, since a server takes part in the GC of all tombstones. One
-/// costs five steps, the leader's scan a sixth, and an expiry a seventh. A register costs as many. The rest is a
-/// margin.
+/// The units of work that a write earns for each server of the ring, since a server takes part in the GC of all
+/// tombstones. A tombstone costs five units, the leader's scan a sixth, and an expiry a seventh. A register costs as
+/// many. The rest is a margin.
 const STEPS_PER_WRITE: usize = 16;
 
-/// Most credit that can be saved up, in steps.
+/// The most credit that can be saved up, in units of work.
 const CREDIT_MAX: usize = 8_192;
 
-/// The steps that may run without a pause.
+/// The units of work that may run without throttling.
 #[derive(Debug)]
 pub(super) struct Credit {
     steps: Cell<usize>,
@@ -44,7 +45,7 @@ impl Credit {
         self.steps.set((self.steps.get() + self.steps_per_write).min(CREDIT_MAX));
     }
 
-    /// Returns false, and takes nothing, if there is too little.
+    /// Spends credit. Returns false, and spends nothing, if there is too little.
     fn pay(&self, steps: usize) -> bool {
         let Some(left) = self.steps.get().checked_sub(steps) else { return false };
         self.steps.set(left);
@@ -53,7 +54,8 @@ impl Credit {
 }
 
 impl<T: Store> Replica<T> {
-    /// Runs some steps, and lets other work go first. They begin at `latest` even if others are before them.
+    /// Runs some units of work, after yielding to other tasks. Without credit the work is throttled, but begins no
+    /// later than `latest`.
     pub(crate) async fn keep_up<A>(
         &self,
         steps: usize,

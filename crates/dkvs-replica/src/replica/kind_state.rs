@@ -12,13 +12,13 @@ use super::eviction::size::LiveBytes;
 use super::merkle::{LeafChange, MerkleTree};
 use super::metadata::totals::Totals;
 
-/// What quorum keys and registers each have one of. Code that serves both kinds works on this.
+/// The state that quorum keys and registers each have their own instance of. Code that serves both kinds works on this.
 pub(super) struct KindState {
     pub(super) cache: Cache,
     pub(super) tree: MerkleTree,
-    /// Of the committed entries.
+    /// The totals of the committed entries.
     pub(super) totals: Totals,
-    /// Set once eviction has asked.
+    /// The live bytes per database. `None` until eviction first requests them.
     pub(super) live_bytes: Option<LiveBytes>,
     /// The scans that are under way for runs.
     scans: Vec<Weak<ScannedRange>>,
@@ -27,7 +27,7 @@ pub(super) struct KindState {
 /// A range of storage keys that is being scanned for a [run](super::runs).
 pub(super) struct ScannedRange {
     range: RangeInclusive<Bytes>,
-    /// Those that commits have changed since the scan began.
+    /// The storage keys in the range that commits have changed since the scan began.
     pub(super) changed: RefCell<BTreeSet<Bytes>>,
 }
 
@@ -36,7 +36,7 @@ impl KindState {
         Self { cache, tree, totals, live_bytes: None, scans: Vec::new() }
     }
 
-    /// Notes the changes in a range, until the result is dropped.
+    /// Starts recording the changes in a range, until the result is dropped.
     pub(super) fn begin_scan(&mut self, range: RangeInclusive<Bytes>) -> Rc<ScannedRange> {
         let scanned = Rc::new(ScannedRange { range, changed: RefCell::default() });
         self.scans.retain(|scan| scan.strong_count() > 0);
@@ -44,7 +44,7 @@ impl KindState {
         scanned
     }
 
-    /// Shows the entries of the commit in flight to readers and to anti-entropy.
+    /// Makes the entries of the commit in flight visible to readers and to anti-entropy.
     pub(super) fn finish_commit(&mut self, totals: Totals, leaves: Vec<LeafChange>) {
         self.cache.finish_commit();
         for scanned in self.scans.iter().filter_map(Weak::upgrade) {

@@ -1,4 +1,4 @@
-//! Leads from a [`RecordKind`] to its state, and to the code that changes its entries.
+//! Dispatches from a [`RecordKind`] to its state, and to the code that changes its entries.
 //!
 //! Reads, scans and cleanup call these functions, and never ask which kind they have. Only opening and group commit
 //! name each kind themselves.
@@ -87,8 +87,8 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Removes the copy of a key that this server does not own. It stays if a request has asked for more copies than N,
-    /// and `is_holder` says that this server is among so many.
+    /// Removes the copy of a key that this server does not own. The copy is kept if a request has asked for more than N
+    /// copies, and `is_holder` says that this server is one of that many holders.
     pub(crate) async fn remove_copy(
         self: &Rc<Self>,
         kind: RecordKind,

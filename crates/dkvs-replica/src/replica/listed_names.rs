@@ -1,7 +1,7 @@
 //! Scans the records for a listing of either plain keys or items.
 //!
-//! Both lie in one keyspace, but the items of a partition lie together. So a scan that meets the other kind seeks past
-//! it. A million items cost a listing of plain keys as much as a few dozen, and the other way round.
+//! Both are in one keyspace, but the items of a partition are contiguous. So a scan that meets the other kind seeks
+//! past it. A listing of plain keys then skips a million items at the cost of a few dozen, and vice versa.
 //!
 //! ```text
 //!   partition 7: plain keys, items, plain keys that begin with 0xff | partition 8: plain keys, ...
@@ -17,16 +17,17 @@ use dkvs_storage::{Contents, StoreError};
 use super::listing_page::{AT_ONCE_MAX, Listing};
 use crate::disk::{PARTITION_LEN, key_at, partition_at, storage_key_in};
 
-/// Entries of a scan after one that was mostly skipped. A seek costs about as much as reading so many.
+/// The size of a scan after one whose entries were mostly skipped. A seek costs about as much as reading this many
+/// entries.
 const AT_ONCE_MIN: usize = 32;
 
 /// A request may skip this many records for each one that it may list.
 const SKIPS_PER_VISIT: usize = 4;
 
-/// A request that ends because of its skips has its cursor in one of the last so many partitions.
+/// A request that ends because of its skips places its cursor within this many of the partitions that it passed last.
 const CURSOR_PARTITIONS: u16 = 16;
 
-/// The records that a listing has.
+/// Which records a listing includes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Names {
     PlainKeys,
@@ -35,9 +36,9 @@ pub(super) enum Names {
 
 /// Where a request ends.
 pub(super) enum Reached {
-    /// The list is whole up to this key.
+    /// The listing is complete up to this key.
     Key(Bytes),
-    /// It is whole.
+    /// The listing is complete to the end of its range.
     End,
     /// The next record is unreadable.
     Corruption,
@@ -48,12 +49,12 @@ impl Names {
         has_mark(storage_key.get(PARTITION_LEN..).unwrap_or_default()) == (self == Self::Items)
     }
 
-    /// Where a scan goes on after a record of the other kind; `None` at the end of the keyspace.
+    /// Where a scan resumes after a record of the other kind; `None` at the end of the keyspace.
     fn skip(self, storage_key: &[u8]) -> Option<Bytes> {
         let partition = partition_at(storage_key);
         let before_items = storage_key_in(partition, &MARK);
         match self {
-            // No partition key has this length.
+            // No partition key has the length `0xffff`, so this position is past all items of the partition.
             Self::PlainKeys => Some([&before_items[..], &[u8::MAX; 2]].concat().into()),
             Self::Items if *storage_key < *before_items => Some(before_items),
             Self::Items => Some(storage_key_in(Partition::new(partition.number().checked_add(1)?), &MARK)),
@@ -108,7 +109,8 @@ impl Names {
     }
 }
 
-/// The last partitions that a scan has entered between two storage keys, if those are enough for a cursor.
+/// The last `CURSOR_PARTITIONS` partitions that a scan has entered between two storage keys; `None` if it has entered
+/// fewer.
 fn last_passed(start: &[u8], now: &[u8]) -> Option<RangeInclusive<u16>> {
     let last = partition_at(now).number();
     let before =

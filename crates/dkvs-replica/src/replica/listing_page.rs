@@ -17,24 +17,25 @@ use crate::kind::{ListedAs, ListingTimes, RecordKind};
 const RECORDS_MAX: usize = 4_096;
 const KEYS_LEN_MAX: usize = 256 * 1024;
 
-/// Bytes after which a request reads no more. Without values, long ones count only if their key has siblings.
+/// The most bytes that a request reads. In a listing without values, a long value counts only if its key has siblings.
 const READ_LEN_MAX: usize = 8 << 20;
 
 /// Limits per scan of the store.
 pub(super) const AT_ONCE_MAX: usize = 256;
 const AT_ONCE_LEN_MAX: usize = 1 << 20;
 
-/// A page takes no more values beyond this many bytes, so that its answer fits a link.
+/// No more values are added to a page once it has this many bytes, so that its answer fits a link.
 const VALUES_LEN_MAX: usize = 256 << 10;
 
-/// A longer entry gains nothing from sharing a message, so the client reads it alone.
+/// The longest entry that is included in a page. A longer one gains nothing from sharing a message, so the client reads
+/// it separately.
 const ENTRY_LEN_MAX: usize = 1 << 20;
 
-/// What a listing tells of each key.
+/// What a listing reports for each key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Detail {
     Digests,
-    /// Its digest and its content.
+    /// The key's digest and its content.
     Values,
 }
 
@@ -45,9 +46,9 @@ pub(super) struct Listing {
     times: ListingTimes,
     /// The most entries to visit.
     pub(super) visits_max: usize,
-    /// Entries that were visited, also those that are not listed.
+    /// The number of entries visited, including those that are not listed.
     visits: usize,
-    /// The bytes that were read of them.
+    /// The bytes read of the visited entries.
     read_len: usize,
     keys: Vec<ListedKey>,
     keys_len: usize,
@@ -133,7 +134,7 @@ impl Listing {
         Ok(())
     }
 
-    /// Returns the page, which is whole up to the key `reached`, and has the corrupt entries repaired.
+    /// Returns the page, which is complete up to the key `reached`, and triggers the repair of corrupt entries.
     pub(super) fn finish<T: Store>(self, replica: &Rc<Replica<T>>, reached: Option<Token>) -> OwnRun {
         for storage_key in &self.corrupt {
             replica.handle_corrupt(self.kind, storage_key);

@@ -1,4 +1,4 @@
-//! Cache misses in flight.
+//! Tracks the cache misses in flight, and batches them into reads of the store.
 //!
 //! A read from memory costs less than waking a thread, so the misses of a tick share one read of the store. But a read
 //! works through its entries one by one. So if the store goes to its disk, they are split into concurrent reads.
@@ -23,10 +23,11 @@ const READS_MAX: usize = 64;
 /// A read ends after this many bytes, so that long values do not delay short ones.
 const READ_LEN_MAX: usize = 4 << 20;
 
-/// No read begins while those in flight are expected to bring this many bytes.
+/// No new read begins while the reads in flight are expected to return this many bytes.
 const BYTES_MAX: usize = 16 << 20;
 
-/// Loads are quick if entries are this short, and at most one of so many waits for the disk.
+/// Loads count as quick if entries are at most `QUICK_LEN_MAX` bytes long, and at most one in `QUICK_GETS_MIN` waits
+/// for the disk.
 const QUICK_LEN_MAX: usize = 16 << 10;
 const QUICK_GETS_MIN: usize = 8;
 
@@ -36,11 +37,11 @@ pub(super) struct Loading {
     pub(super) waiting: BTreeMap<CacheKey, LoadWaiters>,
     /// Entries that are read next.
     pub(super) next: VecDeque<CacheKey>,
-    /// Whether a task will begin their reads.
+    /// Whether a task is scheduled to begin the reads for `next`.
     pub(super) is_scheduled: bool,
     reads_under_way: usize,
     entries_under_way: usize,
-    /// Of the entries that were read lately.
+    /// The typical length of recently read entries.
     pub(super) len: LenEstimate,
 }
 

@@ -12,7 +12,7 @@
 //!
 //! - [`quorum_keys`] and [`registers`] change the two kinds of records. Each has its own [`kind_state`], and they
 //!   share the commits.
-//! - [`kinds`] leads code that serves both to the one or the other.
+//! - [`kinds`] dispatches from code that serves both kinds to the right one.
 //! - [`mod@read`], [`read_now`] and [`loading`] fill the [`cache`]; [`batch_read`] scans the store.
 //! - [`runs`] reads and changes whole ranges, for all work on many keys.
 //! - [`admission`] may refuse a write, and [`durability`] names the commit that its reply waits for.
@@ -113,7 +113,8 @@ use crate::throttle::Pieces;
 /// The page size of a Merkle rebuild.
 const TREE_PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 256 << 10 };
 
-/// Most reads of all sweeps at a time. Each takes a thread, which has its own heap and competes with the event loop.
+/// The most concurrent reads of all sweeps together. Each occupies a thread, which has its own heap and competes with
+/// the event loop.
 const SWEEP_READS_MAX: usize = 2;
 
 /// The settings of a replica.
@@ -141,7 +142,7 @@ pub struct ReplicaConfig {
     pub message_life: Duration,
     /// Keys preloaded at startup. GC never collects their tombstones.
     pub given: BTreeSet<Bytes>,
-    /// Whether the store is provably the one of the last run, and no copy of it.
+    /// Whether the store is provably the same one that the last process used, and not a copy.
     pub is_original: bool,
 }
 
@@ -180,7 +181,8 @@ impl ReplicaState {
         self.change_bytes + self.change_bytes_under_way
     }
 
-    /// Chooses the next page to read. Registers come first, because their listings are slow without the census.
+    /// Chooses the next page for the Merkle rebuild or the census. Registers come first, because their listings are
+    /// slow without the census.
     fn begin_tree_page(&mut self) -> Option<(RecordKind, Bytes)> {
         let begin = |kind| Some((kind, self.of_mut(kind).tree.begin_page()?));
         let rebuild = RecordKind::ALL.into_iter().rev().find_map(begin);
@@ -233,7 +235,7 @@ pub struct Replica<T = DynStore> {
     pub(crate) tree_news: Notify,
 }
 
-/// The metadata that an earlier run stored.
+/// The metadata that was stored before this start.
 struct SavedMetadata {
     identity: Option<(u64, u32)>,
     quorum_keys: SavedQuorumKeys,
@@ -254,7 +256,7 @@ impl SavedMetadata {
         let corrupt = RepairList::count(contents)?;
         let hints = Hints::count(contents)?;
         let first = or_corrupt(contents.scan_heads(Keyspace::Records, None, one))?;
-        // An unreadable record is a record too.
+        // An unreadable record still means that the store is not empty.
         let has_records = first.map_or(true, |page| !page.is_empty());
         let quorum_keys = SavedQuorumKeys { totals, leaves, has_records };
         Ok(Self { identity, quorum_keys, registers, corrupt, hints })
@@ -285,7 +287,7 @@ impl<T: Store> Replica<T> {
 
         let Totals { keys, tombstones, bytes } = quorum_keys.common.totals;
         let incarnation = format!("{:016x}", identity.incarnation());
-        // The field has this name in logs that programs read.
+        // The log field must keep this name, because programs parse it.
         let damaged = saved.corrupt;
         match start {
             Start::New | Start::Clean => {
@@ -388,7 +390,7 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// The partition of a quorum key. It is cheaper than a hash if the key is cached.
+    /// The partition of a quorum key. If the key is cached, this avoids hashing it.
     pub fn partition_of(&self, key: &[u8]) -> Partition {
         self.state.borrow_mut().quorum_keys.common.cache.partition_of(key)
     }
@@ -440,7 +442,7 @@ impl<T: Store> Replica<T> {
         self.state.borrow().quorum_keys.reaped
     }
 
-    /// How often a change saved a key with many siblings.
+    /// How often a write has left a key with enough siblings for a warning.
     pub fn siblings_warned(&self) -> u64 {
         self.siblings.count()
     }
@@ -470,7 +472,8 @@ impl<T: Store> Replica<T> {
         self.next_expiry.set(self.next_expiry.get().min(time));
     }
 
-    /// Divides the cache's capacity between quorum keys and registers. Pages take up to half of it first.
+    /// Divides the cache's capacity between quorum keys and registers, after subtracting what cached pages use, which
+    /// is up to half.
     fn balance(&self, ReplicaState { quorum_keys, registers, .. }: &mut ReplicaState) {
         let capacity = self.config.table_bytes_max.saturating_sub(registers.pages.cache.used_len());
         quorum_keys.common.cache.share(&mut registers.common.cache, capacity);

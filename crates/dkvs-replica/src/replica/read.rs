@@ -1,6 +1,6 @@
 //! Point reads through the cache.
 //!
-//! An entry must be cached (*at hand*) before it is read or written; [`Replica::load`] sees to that. Concurrent misses
+//! An entry must be cached (*at hand*) before it is read or written; [`Replica::load`] ensures that. Concurrent misses
 //! on a key coalesce into one read, so a stale read cannot replace a newer entry.
 
 use std::cell::RefCell;
@@ -46,7 +46,7 @@ impl<T: Store> Replica<T> {
         self.state.borrow().quorum_keys.common.cache.has(key)
     }
 
-    /// Whether loads take about as long as a message between servers, as far as the recent ones tell.
+    /// Whether recent loads took about as long as a message between servers, or less.
     pub fn loads_quickly(&self) -> bool {
         self.state.borrow().loading.is_quick(self.store.gets_per_disk_read())
     }
@@ -78,7 +78,7 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Loads an entry. If the cache has a [placeholder](super::corruption) for it, the disk gets another chance.
+    /// Loads an entry. If the cache has a [placeholder](super::corruption) for it, reads the entry from the disk again.
     pub(super) async fn reload_placeholder(
         self: &Rc<Self>,
         kind: RecordKind,
@@ -174,7 +174,7 @@ impl<T: Store> Replica<T> {
             let loading = &mut self.state.borrow_mut().loading;
             loading.end_read(targets.len());
             loading.len.saw(loaded.iter().flatten().map(Loaded::len).sum::<usize>() / loaded.len());
-            // A read of long values ends early. The entries that it has left out are the next.
+            // A read of long values ends early. The entries that it has left out are read next.
             for target in targets.drain(loaded.len()..).rev() {
                 loading.next.push_front(target);
             }
@@ -235,7 +235,8 @@ impl<T: Store> Replica<T> {
         self.state.borrow_mut().change_log.limit(len_max);
     }
 
-    /// The end of the change log, and the keys whose direct reads have changed since a cursor. `None` stands for all.
+    /// The end of the change log, and the keys whose direct reads have changed since a cursor. `None` means that any
+    /// key may have changed.
     ///
     /// # Errors
     /// When the store has failed.

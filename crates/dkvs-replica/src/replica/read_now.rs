@@ -1,7 +1,7 @@
 //! Cache misses that the store answers at once, from the page cache.
 //!
-//! Such a request stays in its tick and its batch, and wakes no thread. All others [wait for a read](super::loading),
-//! and so does one that finds corruption.
+//! A request with such a miss stays in its tick and its batch, and wakes no thread. Other misses [wait for a
+//! read](super::loading), as does one that finds corruption.
 
 use bytes::Bytes;
 use dkvs_storage::Store;
@@ -45,7 +45,7 @@ impl<T: Store> Replica<T> {
             self.add_to_cache(kind, key, bytes);
             has_loaded = true;
         }
-        // Each load may evict.
+        // Check again, because each load may have evicted an earlier key.
         !has_loaded || keys.into_iter().all(is_cached)
     }
 
@@ -61,7 +61,7 @@ impl<T: Store> Replica<T> {
             return Some(Bytes::new());
         };
         if kind.schema().verify(&bytes).is_err() {
-            // The read that waits will find the corruption too, and list it for repair.
+            // The asynchronous read that follows will find the corruption too, and list it for repair.
             return None;
         }
         Some(bytes)

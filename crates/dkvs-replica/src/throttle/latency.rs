@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// One request in this many may exceed the usual latency, and with background work twice that.
+/// One request in this many may exceed the usual latency, or twice the usual latency while background work runs.
 const REQUESTS_PER_OUTLIER: u32 = 200;
 
 /// The usual latency until a server has learned its own.
@@ -23,28 +23,29 @@ const USUAL_FIRST: Duration = Duration::from_millis(5);
 /// An outlier raises the usual latency by this factor. The requests between two outliers together undo that.
 const USUAL_STEP: f64 = 1.1;
 
-/// A request is late if it takes so many times the usual latency. Under a light load a single late one doubles the
-/// slowdown, so the limit is higher there.
+/// A request is late if it takes this many times the usual latency. Under a light load a single late request doubles
+/// the slowdown, so the limit is higher there.
 const LATE_FACTOR: f64 = 2.0;
 const LIGHT_LATE_FACTOR: f64 = 4.0;
 
-/// A quicker request is never late. Timers and schedulers are no finer.
+/// A request that is faster than this is never late, because timers and schedulers are no more precise.
 const LATE_MIN: Duration = Duration::from_millis(2);
 
-/// The slowdown changes once in this time, because one stall makes many requests late.
+/// The slowdown changes at most once per period, because one stall makes many requests late.
 const PERIOD: Duration = Duration::from_millis(200);
 
-/// Background work is to blame for this long after its last chunk.
+/// Latency is attributed to background work for this long after its last chunk.
 const AFTERMATH: Duration = Duration::from_secs(1);
 
 const SLOWDOWN_MIN: f64 = 0.5;
 const SLOWDOWN_MAX: f64 = 128.0;
 
-/// If requests are still late after this long at a crawl, the disk or the load has changed.
+/// A *crawl* is a slowdown of at least `CRAWL`. If requests are still late after crawling this long, the disk or the
+/// load has changed.
 const CRAWL_MAX: Duration = Duration::from_secs(5);
 const CRAWL: f64 = SLOWDOWN_MAX / 4.0;
 
-/// Each late period then raises the allowance by the first factor. A hundred good ones undo that.
+/// After `CRAWL_MAX`, each late period raises the allowance by the first factor. A hundred good periods undo that.
 const ALLOWANCE_UP: f64 = 1.1;
 const ALLOWANCE_DOWN: f64 = 0.999;
 
@@ -54,7 +55,7 @@ pub(super) struct ClientLatency {
     slowdown: f64,
     allowance: f64,
     worked_at: Option<Instant>,
-    /// Since when the slowdown is at least [`CRAWL`].
+    /// The time since which the slowdown has been at least [`CRAWL`].
     crawls_since: Option<Instant>,
     period: Period,
 }
@@ -86,7 +87,7 @@ impl ClientLatency {
         }
     }
 
-    /// The pause after a chunk of work, in times of that chunk.
+    /// The pause after a chunk of work, as a multiple of that chunk's duration.
     pub(super) fn slowdown(&self) -> f64 {
         self.slowdown
     }
@@ -119,7 +120,7 @@ impl ClientLatency {
     fn end_period(&mut self, now: Instant) {
         let Period { requests, late, .. } = self.period;
         self.period = Period::begin(now, requests);
-        // Few requests prove little, so they shrink it less.
+        // A period with few requests proves little, so it reduces the slowdown less.
         let evidence = (f64::from(requests) / f64::from(REQUESTS_PER_OUTLIER)).min(1.0);
         let is_late = late > requests / REQUESTS_PER_OUTLIER;
         if !is_late {

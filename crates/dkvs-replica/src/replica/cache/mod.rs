@@ -34,27 +34,27 @@ const LEN_MAX: u64 = (CELL_LEN as u64) << 31;
 /// The most second chances per eviction pass.
 const SPARED_MAX: usize = 16;
 
-/// A full cache takes one of this many entries that are cheap to read again. Keys that are read often soon get in, and
-/// the others evict little. It is prime, so that a client's rhythm favours no key.
+/// A full cache admits one in this many entries that are cheap to read again. Hot keys soon get in, and cold keys evict
+/// little. The number is prime, so that a periodic access pattern favours no key.
 const READS_PER_ADMISSION: u8 = 7;
 
 /// One key's versions. Empty bytes mean that the key is absent.
 #[derive(Debug, Default)]
 struct CacheEntry {
     committed: Bytes,
-    /// Boxed, because few of the millions of entries have any.
+    /// The uncommitted versions. They are boxed, because few of the millions of entries have any.
     uncommitted: Option<Box<Uncommitted>>,
     /// The commit of the newest version; 0 if it was loaded from the store.
     commit: u64,
-    /// Set at its first use.
+    /// The key's partition, computed on first use.
     partition: Option<Partition>,
     is_used: bool,
     is_queued: bool,
-    /// Whether it has come in a run, and leaves with its commit unless it is used until then.
+    /// Whether a run has written the entry. It is then evicted when its commit ends, unless it is used before that.
     is_passing: bool,
 }
 
-/// At least one of the two is there.
+/// The uncommitted versions of an entry. At least one of the two is present.
 #[derive(Debug, Default)]
 struct Uncommitted {
     under_way: Option<Bytes>,
@@ -82,7 +82,7 @@ impl CacheEntry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum CacheId {
     Records(RecordKind),
-    /// Hints are no kind of record: no other server holds a copy of them.
+    /// Hints are not a kind of record, because no other server holds a copy of them.
     Hints,
 }
 
@@ -134,7 +134,7 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    /// `is_empty` says that the store has nothing in this keyspace.
+    /// Creates a cache. `is_empty` says that the store has nothing in this keyspace.
     pub(crate) fn new(len_max: usize, is_empty: bool, partition_of: fn(&[u8]) -> Partition) -> Self {
         Self {
             cache: Table::new(),
@@ -157,7 +157,7 @@ impl Cache {
         self.len - awaited.sum::<usize>()
     }
 
-    /// Shares `len_max` between two caches. Each may use what the other leaves, and is sure of half.
+    /// Shares `len_max` between two caches. Each may use what the other leaves, and is guaranteed half.
     pub(crate) fn share(&mut self, other: &mut Self, len_max: usize) {
         self.len_max = len_max - other.len.min(len_max / 2);
         self.evict();
@@ -205,10 +205,12 @@ impl Cache {
         rows.into_iter().map(committed).collect()
     }
 
-    /// The row of each key that has one. Using their entries right afterwards is faster than asking for each.
+    /// Looks up the rows of many keys, and prefetches their entries. Using the entries right afterwards is faster than
+    /// separate lookups.
     pub(crate) fn rows_of(&self, keys: &[Bytes]) -> SmallVec<[Option<Row>; 64]> {
         let rows = self.cache.find_all(keys);
-        // Reads the entries' heads into the CPU's cache. These loads overlap, which those between atomic clones cannot.
+        // Prefetch the entries' first bytes into the CPU's cache. These loads overlap, whereas loads between atomic
+        // clones cannot.
         let heads = rows.iter().flatten().map(|&row| self.cache[row].1.committed.first().copied());
         std::hint::black_box(heads.flatten().fold(0, u8::wrapping_add));
         rows
@@ -303,8 +305,8 @@ impl Cache {
         }
     }
 
-    /// Adds an entry of a run, unless the key has one here. [`Cache::take_back`] must follow before the next await.
-    /// So a run evicts none of the clients' keys.
+    /// Temporarily adds an entry for a run, unless the key is cached. [`Cache::take_back`] must follow before the next
+    /// await. This way a run evicts none of the clients' keys.
     pub(crate) fn lend(&mut self, key: &[u8], partition: Partition, committed: Bytes) -> Option<Row> {
         if self.cache.find(key).is_some() {
             return None;
@@ -314,7 +316,7 @@ impl Cache {
         Some(self.cache.add(key, cell))
     }
 
-    /// Removes an entry that was lent. One that has been written leaves with its commit.
+    /// Removes an entry that was lent. An entry that has been written is removed when its commit ends.
     pub(crate) fn take_back(&mut self, row: Row) {
         let (key, cell) = &mut self.cache[row];
         if cell.is_settled() {

@@ -1,4 +1,4 @@
-//! Finds the partitions of keys whose cache entries do not know them yet.
+//! Computes the partition of a key whose cache entry does not store it yet, and memoizes the last result.
 
 use dkvs_core::ring::position::Partition;
 

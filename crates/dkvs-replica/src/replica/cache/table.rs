@@ -31,7 +31,7 @@ pub(crate) struct Row(u32);
 struct ShortHash(u32);
 
 impl ShortHash {
-    /// A map uses both ends of a hash.
+    /// Repeats the 32 bits, because a map uses both ends of a 64-bit hash.
     fn doubled(self) -> u64 {
         u64::from(self.0) << 32 | u64::from(self.0)
     }
@@ -73,8 +73,8 @@ impl<V: Default> Table<V> {
         })
     }
 
-    /// [`Table::find`] for many keys. A lookup is a chain of CPU cache misses. So each step is taken for all keys
-    /// before the next one, and their misses overlap.
+    /// [`Table::find`] for many keys. A lookup is a chain of CPU cache misses. So each stage of the lookup runs for all
+    /// keys before the next stage, and their misses overlap.
     pub(crate) fn find_all(&self, keys: &[impl AsRef<[u8]>]) -> SmallVec<[Option<Row>; 64]> {
         let hashes: SmallVec<[_; 64]> = keys.iter().map(|key| self.hash(key.as_ref())).collect();
         let by_hash = |&(hash, map): &(ShortHash, usize)| {

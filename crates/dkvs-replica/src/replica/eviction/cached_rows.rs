@@ -1,7 +1,9 @@
-//! The first rows of the registers' index of expiries that belong to caches, in memory.
+//! An in-memory copy of the start of the registers' expiry index, restricted to the databases that are caches. Eviction
+//! finds its victims here.
 //!
-//! All databases share that index. If sessions expire before a cache's values, a scan passes all of them before it
-//! finds a victim. So the rows of the caches are kept as far as the index has been read, and each commit updates them.
+//! All databases share that index. If another database has sessions that expire before a cache's values, a scan passes
+//! all of them before it finds a victim. So the rows of the caches are kept as far as the index has been read, and each
+//! commit updates them.
 //!
 //! ```text
 //!   index    s s s s c s s c c s │ s c s c       s: a session    c: in a cache
@@ -26,17 +28,18 @@ use crate::replica::{Replica, ReplicaError};
 
 const BYTES_MAX: usize = 4 << 20;
 
-/// The memory of a row beside its bytes.
+/// The memory overhead of a row, excluding its bytes.
 const ROW_LEN: usize = 64;
 
 const EXPIRING: u8 = Due::Expiring as u8;
 
 pub(in crate::replica) struct CachedRows {
     caches: Vec<Cache>,
-    /// It also has later rows, since a commit may add one while a scan passes its position.
+    /// The known rows. They may include some beyond `complete_until`, since a commit may add a row while a scan passes
+    /// its position.
     rows: BTreeSet<Bytes>,
     bytes: usize,
-    /// Up to this position, `rows` lacks none. `None` for the whole index.
+    /// The position up to which `rows` is complete. `None` if it is complete for the whole index.
     complete_until: Option<Bytes>,
 }
 
@@ -62,7 +65,8 @@ impl<T: Store> Replica<T> {
         Ok(page)
     }
 
-    /// A scan may bring a row back that a commit has removed meanwhile. The register must be cached.
+    /// Drops a row that no longer matches its register, which must be cached. A scan may re-add a row that a commit has
+    /// removed in the meantime.
     pub(super) fn forget_row_if_stale(&self, row: &Bytes, name: &Bytes) {
         let registers = &mut self.state.borrow_mut().registers;
         let current = row_of(&storage_key_of(name), &registers.common.cache.newest(name));
@@ -100,7 +104,7 @@ impl CachedRows {
         }
     }
 
-    /// `None` if the index has to be read.
+    /// The next page of rows from memory. `None` if the index has to be read.
     fn page_after(&self, after: &Bytes) -> Option<RowPage> {
         let is_known = |row: &Bytes| self.complete_until.as_ref().is_none_or(|until| row <= until);
         if self.complete_until.as_ref().is_some_and(|until| after >= until) {
@@ -113,7 +117,8 @@ impl CachedRows {
     }
 
     fn add_page(&mut self, after: &Bytes, page: &RowPage) {
-        // A scan goes on beyond what fits into memory. Those pages would leave a gap.
+        // Ignore a page that does not continue the complete part. A scan reads beyond what fits in memory, and those
+        // pages would leave a gap.
         if self.complete_until.as_ref() != Some(after) {
             return;
         }
@@ -145,12 +150,12 @@ impl CachedRows {
     }
 }
 
-/// `None` unless the state has an expiry.
+/// The row for a register's state; `None` unless the state has an expiry.
 fn row_of(storage_key: &[u8], state: &Bytes) -> Option<Bytes> {
     expiring(&indexed(storage_key, Head::trusted(state))?)
 }
 
-/// `None` for a row of the index that is not about an expiry.
+/// Strips the first byte from a row of the index; `None` if the row is not about an expiry.
 fn expiring(row: &Bytes) -> Option<Bytes> {
     if !row.starts_with(&[EXPIRING]) {
         return None;

@@ -1,4 +1,5 @@
-//! Keeps the values that expire first, of all that are offered, until they have enough bytes.
+//! Selects eviction victims: of all values that are offered, keeps those that expire first, up to a wanted number of
+//! bytes.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ pub(super) struct VictimChoice {
     chosen: BTreeMap<Rank, Victim>,
 }
 
-/// A quorum key and a register may have the same name.
+/// The order of victims. It includes the kind, because a quorum key and a register may have the same name.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     expires: WallMs,
@@ -30,7 +31,7 @@ impl VictimChoice {
         let is_register = matches!(victim.seen, Seen::Version(_));
         let rank = Rank { expires: victim.expires, name: victim.name.clone(), is_register };
         self.len += victim.len;
-        // A scan may meet a value that was renewed twice: under its old row, and under its new one.
+        // A scan may meet a renewed value twice: under its old row, and under its new one.
         if let Some(same) = self.chosen.insert(rank, victim) {
             self.len -= same.len;
         }
@@ -41,7 +42,7 @@ impl VictimChoice {
         }
     }
 
-    /// Whether it has enough bytes of values that expire by `time`.
+    /// Whether the choice has enough bytes of values that expire by `time`.
     pub(super) fn is_complete_at(&self, time: WallMs) -> bool {
         self.len >= self.wanted_len
             && self.chosen.last_key_value().is_none_or(|(last, _)| last.expires <= time)

@@ -1,7 +1,7 @@
 //! What eviction needs to know of this server's copies: the [`size`] of the caches, and which values expire first.
 //!
-//! The indexes of expiries only propose values. A row may be older than its value, and that of a key with siblings has
-//! the earliest of their times. So the [`choice`] goes by the expiry of the value itself.
+//! The expiry indexes only supply candidates. A row may be older than its value, and the row of a key with siblings has
+//! the earliest of their times. So the [`choice`] uses the expiry of the value itself.
 
 pub(super) mod size;
 
@@ -41,17 +41,17 @@ pub struct Victim {
     pub seen: Seen,
 }
 
-/// The state of a [`Victim`].
+/// The state in which a [`Victim`] was chosen.
 #[derive(Clone, Debug)]
 pub enum Seen {
-    /// That of a quorum key.
+    /// The state of a quorum key.
     Record {
         /// This server's record.
         record: Box<Record>,
         /// As in [`Entry`](dkvs_core::causal::entry::Entry).
         copies: u16,
     },
-    /// That of a register.
+    /// The version of a register.
     Version(u64),
 }
 
@@ -63,8 +63,9 @@ struct RowPage {
 }
 
 impl<T: Store> Replica<T> {
-    /// The values of these caches that expire first, until they have `len` bytes, or all that expire. Registers
-    /// without a majority are left out. They cannot be deleted, and would keep all later values from being chosen.
+    /// Chooses the values of these caches that expire first, up to a total of `len` bytes, or all values that expire if
+    /// they are fewer. Registers without a majority are left out: they cannot be deleted, and would keep all later
+    /// values from being chosen.
     pub async fn victims(
         self: &Rc<Self>,
         caches: &[Cache],
@@ -92,7 +93,7 @@ impl<T: Store> Replica<T> {
         Ok(RowPage { rows: page.entries.into_iter().map(|(row, _)| row).collect(), next })
     }
 
-    /// `None` if some value of the key does not expire, or it cannot be read.
+    /// Reads a quorum key as a victim. `None` if some value of the key does not expire, or the key cannot be read.
     async fn key_as_victim(self: &Rc<Self>, name: Bytes) -> Option<Victim> {
         let stored = self.fetch(&name).await.ok()?;
         // An incomplete record may lack a value that never expires, and a deleted one has no live bytes to free.
@@ -129,7 +130,7 @@ async fn choose(
     let read_row = async |row: Bytes| {
         let (time, storage_key) = row.split_first_chunk()?;
         let time = WallMs::from_be_bytes(*time);
-        // A copy, because a slice would keep its whole page in memory.
+        // Copy the key, because a slice would keep its whole page in memory.
         let name = key_at(&Bytes::copy_from_slice(storage_key))?;
         Some((time, read(row, name).await?))
     };

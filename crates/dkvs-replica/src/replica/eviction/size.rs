@@ -1,8 +1,9 @@
-//! The live bytes of the quorum keys and of each database. Tombstones do not count, since eviction makes them.
+//! Counts the live bytes of the quorum keys and of each database, for eviction's budget. Tombstones do not count, since
+//! eviction creates them.
 //!
-//! They are kept in memory, and only if a server has caches. One scan after its start counts what is stored. Each
-//! commit adds its changes to the keys that the scan has passed. A change that meets the scan's present page may be
-//! missed, which does not matter to a budget.
+//! The counts are kept in memory, and only if a server has caches. One scan after startup counts what is stored. Each
+//! commit then adds its changes to the keys that the scan has passed. A change within the page that is being scanned
+//! may be missed, which does not matter for a budget.
 
 use bytes::Bytes;
 use dkvs_core::eviction::Cache;
@@ -20,14 +21,14 @@ const PAGE: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 256 << 10 };
 /// The live bytes of one kind of record.
 pub(in crate::replica) struct LiveBytes {
     kind: RecordKind,
-    /// Quorum keys have only the first.
+    /// The bytes by database. Quorum keys use only the first element.
     by_database: [u64; DATABASES as usize],
-    /// `None` once the scan has ended.
+    /// The position of the initial scan; `None` once it has ended.
     position: Option<Bytes>,
 }
 
 impl<T: Store> Replica<T> {
-    /// The live bytes of these caches. The first call scans them, and a later one goes on if that is cancelled.
+    /// The live bytes of these caches. The first call scans them. If it is cancelled, a later call resumes the scan.
     pub async fn cache_bytes(&self, caches: &[Cache]) -> Result<u64, ReplicaError> {
         let mut sum = 0;
         if caches.contains(&Cache::QuorumKeys) {

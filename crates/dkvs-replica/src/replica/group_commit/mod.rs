@@ -13,9 +13,9 @@ mod task;
 
 use dkvs_storage::{Durability, Keyspace, StoreError};
 
-/// Hears of each committed change of a record or a register.
+/// Is notified of each committed change of a record or a register.
 pub trait CommitObserver {
-    /// Gets the key, or the register's name. It must not call the replica.
+    /// Called with the key, or the register's name. It must not call the replica.
     fn committed(&self, keyspace: Keyspace, key: &[u8]);
 }
 
@@ -29,7 +29,7 @@ pub(crate) struct Commits {
     is_under_way: bool,
     /// How durable the next commit has to be.
     durability: Durability,
-    /// The server's own level.
+    /// The server's configured durability.
     level: Durability,
     held: Vec<(u64, Release)>,
     failure: Option<StoreError>,
@@ -55,8 +55,9 @@ impl Commits {
         self.failure.as_ref()
     }
 
-    /// The commit that a reply must wait for. `newest` holds the newest write that it reports. A request for more than
-    /// the server's durability waits for the next commit, which raises all earlier ones to that level.
+    /// The commit that a reply must wait for. `newest` is the commit with the newest write that the reply reports. A
+    /// request for more than the server's durability waits for the next commit, which raises all earlier ones to that
+    /// level.
     pub(crate) fn require_commit(&mut self, newest: u64, asked: Durability) -> u64 {
         if asked <= self.level {
             return newest;
@@ -74,7 +75,8 @@ impl Commits {
         commit < self.next - u64::from(self.is_under_way)
     }
 
-    /// Holds `release` until `commit` is done. Returns it at once if that is done or any commit has failed.
+    /// Holds `release` until `commit` is done. Returns `release` at once if `commit` is already done, or any commit has
+    /// failed.
     pub(crate) fn hold(&mut self, commit: u64, release: Release) -> Option<Release> {
         if self.is_done(commit) || self.failure.is_some() {
             return Some(release);

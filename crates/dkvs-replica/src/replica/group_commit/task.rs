@@ -37,12 +37,12 @@ impl<T: Store> Replica<T> {
         waits.await.unwrap_or(Err(StoreError::Closed))
     }
 
-    /// Tells `observer` of all later commits, in place of the one before.
+    /// Registers `observer` for all later commits, replacing any previous observer.
     pub fn observe(&self, observer: Weak<dyn CommitObserver>) {
         self.observer.replace(Some(observer));
     }
 
-    /// Tells the change log and the observer which keys a commit has changed.
+    /// Reports the keys that a commit has changed to the change log and the observer.
     fn announce(&self, kind: RecordKind, changes: &[LeafChange], log: &mut ChangeLog) {
         let observer = self.observer.borrow().as_ref().and_then(Weak::upgrade);
         for change in changes {
@@ -59,7 +59,7 @@ impl<T: Store> Replica<T> {
         loop {
             let Some((batch, durability)) = self.begin_commit() else {
                 self.news.notified().await;
-                // Tasks that are ready now may have more to add.
+                // Let the tasks that are ready run first, because they may have more writes to add.
                 others_first().await;
                 continue;
             };
@@ -68,7 +68,8 @@ impl<T: Store> Replica<T> {
             self.commit_times.end(began);
             self.end_commit(&result);
             if self.state.borrow().registers.has_staged() {
-                // Votes that have arrived meanwhile join the next commit. Fewer syncs are worth these two ticks.
+                // Yield twice, so that votes which have arrived in the meantime join the next commit. The saved syncs
+                // are worth two ticks.
                 yield_now().await;
                 yield_now().await;
             }

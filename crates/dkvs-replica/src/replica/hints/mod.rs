@@ -51,7 +51,7 @@ pub(crate) enum Keeping {
     NeedsAntiEntropy,
 }
 
-/// The hints that an earlier run has left.
+/// The hints that were found on disk at startup.
 #[derive(Debug, Default)]
 pub(crate) struct Counted {
     tallies: Tallies,
@@ -103,7 +103,7 @@ impl Hints {
         }
     }
 
-    /// `others` are all servers for which there may be hints.
+    /// Creates the state at startup. `others` are all servers for which there may be hints.
     pub(crate) fn new(counted: Counted, others: Vec<Target>, bytes_max: u64) -> Self {
         let Counted { tallies, is_damaged } = counted;
         Self {
@@ -161,8 +161,8 @@ impl Hints {
         self.storage_keys(key).iter().any(|storage_key| !self.cache.newest(storage_key).is_empty())
     }
 
-    /// Merges a hint into the stored one. A hint that `counts` ignores the budget, and gives `None` if the record
-    /// exceeds the format's limits.
+    /// Merges a hint into the stored one. A hint that `counts` towards a sloppy quorum ignores the budget, and yields
+    /// `None` if the record exceeds the format's limits.
     pub(crate) fn keep(
         &mut self,
         target: Target,

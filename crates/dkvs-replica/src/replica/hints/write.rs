@@ -1,4 +1,4 @@
-//! Writes to hints.
+//! The replica's operations that store, shrink and delete hints.
 //!
 //! A coordinator's hint is best effort. A stand-in's hint counts towards a quorum, so it is as durable as the write.
 
@@ -111,7 +111,8 @@ impl<T: Store> Replica<T> {
         Ok(self.require_commit(state, commit, options))
     }
 
-    /// The durability that the owner must reach before the hint is deleted. The hint may be synced by then.
+    /// The durability that the owner must reach before the hint is deleted. `Interval` is raised to `Fsync`, because
+    /// the hint may have been synced by then.
     fn delivered_as(&self, asked: message::Durability) -> message::Durability {
         match self.config.durability.max(level(asked)) {
             Durability::Memory => message::Durability::Memory,

@@ -3,8 +3,9 @@
 //! Each leaf is the XOR of the digests in one partition, updated after each commit. The leaves live in memory, and are
 //! [`saved`] with the commits, so they outlast a crash.
 //!
-//! A leaf is unknown after corruption, and all are in a copy of a data directory. A background scan then rebuilds them.
-//! Each page of the scan is a snapshot. Commits that finish during its read are applied after it.
+//! A leaf is unknown after corruption, and all leaves are unknown in a copy of a data directory. A background scan then
+//! rebuilds them. Each page of the scan is a snapshot. Commits that finish while a page is read are applied after that
+//! page.
 //!
 //! Invariant: a leaf is the sum over the committed entries of its partition, or it is unknown.
 //!
@@ -51,7 +52,7 @@ pub(crate) struct MerkleTree {
     is_logged: bool,
     /// Salts the hashes of unreadable partitions, so that they match no peer.
     salt: EntryHash,
-    /// These partitions. They are read again after the next repair.
+    /// The partitions with unreadable entries. They are read again after the next repair.
     unreadable: BTreeSet<Partition>,
 }
 
@@ -71,7 +72,8 @@ impl LeafRebuild {
 }
 
 impl MerkleTree {
-    /// `batch` gets what must be on disk before the server runs. `salt` is a random number.
+    /// Restores the tree from the `saved` leaves, if they are valid. Adds to `batch` what must be on disk before the
+    /// server runs. `salt` is a random number.
     pub(crate) fn open(
         kind: RecordKind,
         saved: Option<SavedLeaves>,
@@ -214,7 +216,7 @@ impl MerkleTree {
         corrupt
     }
 
-    /// Ends a page that has run into a gap, and skips the partitions of that.
+    /// Ends a page that has run into unreadable entries, and skips the partitions of that `gap`.
     pub(crate) fn end_page_at(&mut self, page: &EntryPage, gap: RangeInclusive<u16>) -> Vec<Bytes> {
         if self.meanwhile.is_none() {
             return Vec::new();
@@ -256,7 +258,7 @@ impl MerkleTree {
     /// Saves the changes of a commit in its batch. No other commit may be in flight.
     pub(crate) fn stage(&mut self, changes: &[LeafChange], has_space: bool, batch: &mut Batch) {
         if std::mem::take(&mut self.is_checkpoint_wanted) || self.journal.is_checkpoint_due() {
-            // A checkpoint without leaves ends the deltas too, and fits any disk.
+            // On a full disk, write a checkpoint without leaves. It also ends the deltas, and needs almost no space.
             let end = if has_space { self.first_in_doubt() } else { Some(FIRST) };
             self.journal = Journal::begin(self.kind, &self.leaves, end, batch);
         }

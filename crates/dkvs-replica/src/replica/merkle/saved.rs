@@ -9,8 +9,8 @@
 //!   meta/"leaves/" u32 N      the Nth block of deltas, each u16 partition, 16 bytes. Zeros make the leaf unknown
 //!   meta/"leaves-head"        a note: the number of blocks, a hash of the checkpoint and of them, the latest deltas
 //! ```
-//! Those of the registers begin with `register-leaves`. A checkpoint with layout version 4 has only the leaves before
-//! the first unknown one, whose partition, a u16, follows the version.
+//! The names for the registers' tree begin with `register-leaves`. A checkpoint with layout version 4 has only the
+//! leaves before the first unknown one, whose partition, a u16, follows the version.
 //!
 //! Most commits write only the head. Later blocks overwrite those of an earlier checkpoint, and the hash tells them
 //! apart. If anything is missing or corrupt, all leaves are unknown, because a rebuild is always safe.
@@ -35,18 +35,19 @@ const PARTIAL_LAYOUT_VERSION: u8 = 4;
 /// The bytes of a leaf or a delta, with its partition.
 const LEAF_LEN: usize = 18;
 
-/// The deltas of the head become a block at this length.
+/// The deltas in the head are moved to a block once they reach this length.
 const BLOCK_LEN_MIN: usize = 256;
 
-/// A checkpoint is due once the deltas are this many times as long as the last one, and have the minimum.
+/// A checkpoint is due once the deltas are this many times as long as the last checkpoint, and at least
+/// `DELTAS_LEN_MIN` bytes.
 const DELTAS_PER_CHECKPOINT: usize = 4;
 const DELTAS_LEN_MIN: usize = 256 << 10;
 
-/// The leaves that an earlier run has left.
+/// The leaves that were found on disk at startup.
 pub(crate) struct SavedLeaves {
     pub(super) leaves: Leaves,
     pub(super) journal: Journal,
-    /// Up to format 10 there are no deltas, so the checkpoint is right only after a clean stop.
+    /// Whether deltas were saved. Up to format 10 there are none, so the checkpoint is right only after a clean stop.
     pub(super) has_deltas: bool,
 }
 
@@ -76,7 +77,7 @@ pub(crate) fn checkpoint_name(kind: RecordKind) -> Bytes {
 }
 
 impl SavedLeaves {
-    /// `None` if any part is missing or corrupt.
+    /// Reads the checkpoint and replays its deltas. `None` if any part is missing or corrupt.
     pub(crate) fn read(contents: &dyn Contents, kind: RecordKind) -> Result<Option<Self>, StoreError> {
         Ok(or_corrupt(Self::read_parts(contents, kind))?.ok().flatten())
     }
@@ -104,7 +105,7 @@ impl SavedLeaves {
 }
 
 impl Journal {
-    /// Begins with a checkpoint of the leaves before `end`, or of all.
+    /// Starts a new journal with a checkpoint of the leaves before `end`, or of all leaves.
     pub(super) fn begin(
         kind: RecordKind,
         leaves: &Leaves,
@@ -196,7 +197,7 @@ fn encode(leaves: &Leaves, end: Option<Partition>) -> Vec<u8> {
     bytes
 }
 
-/// `None` if corrupt.
+/// Decodes a checkpoint; `None` if it is corrupt.
 fn decode(checkpoint: &Bytes) -> Option<Leaves> {
     let mut leaves = Leaves::empty();
     let kept = match crc::verified(checkpoint)? {

@@ -37,7 +37,7 @@ impl Identity {
     pub(crate) fn new(stored: Option<(u64, u32)>, start: Start, mut random: StdRng) -> Self {
         let (incarnation, next_epoch) = match stored {
             Some(stored) if start == Start::Clean => stored,
-            // Only a clean stop saves which epochs are spent. To use one again would give two values the same dot.
+            // Only a clean stop saves which epochs are spent. Reusing an epoch would give two values the same dot.
             Some(_) | None => (random.next_u64(), 1),
         };
         Self { dots: Dots::new(incarnation, next_epoch), random }
@@ -59,7 +59,7 @@ impl Identity {
         }
     }
 
-    /// The actor of the next dot on a key, unless that begins a new one.
+    /// The actor of the next dot on a key; `None` if that dot would start a new actor.
     pub(crate) fn actor_after(&self, known: &VersionVector, own: Option<Dot>) -> Option<Actor> {
         let next = self.dots.clone().next(known, own)?;
         if next.actor != own?.actor || next.counter <= 1 {
@@ -80,7 +80,7 @@ fn encode(incarnation: u64, next_epoch: u32) -> Vec<u8> {
     bytes
 }
 
-/// `None` for anything unreadable: a new incarnation is always safe.
+/// Decodes the identity. Returns `None` for anything unreadable, because a new incarnation is always safe.
 fn decode(bytes: &Bytes) -> Option<(u64, u32)> {
     let bytes = crc::verified(bytes)?;
     let (&[LAYOUT_VERSION], rest) = bytes.split_first_chunk()? else { return None };

@@ -47,7 +47,7 @@ impl InUse {
         }
     }
 
-    /// Counts the keys that are watched.
+    /// The gauge of the keys that are watched.
     pub fn gauge(&self) -> &Arc<Gauge> {
         &self.gauge
     }
@@ -69,8 +69,8 @@ impl InUse {
         UnderWay { in_use: self.clone(), key: key.clone(), number }
     }
 
-    /// Registers an operation that passes on a record from a message. The record may be older than all that this
-    /// server holds, so the key's watches end.
+    /// Registers an operation that forwards a record from a message. The record may be older than anything that this
+    /// server holds, so this breaks the key's watches.
     pub fn begin_passing_on(&self, key: &Bytes) -> UnderWay {
         self.watches.borrow_mut().changed(std::iter::once(&key[..]));
         self.begin(key)
@@ -81,7 +81,7 @@ impl InUse {
         self.watches.borrow_mut().changed(std::iter::once(key));
     }
 
-    /// Takes a GC step for a key; see [`Watches::step`].
+    /// Runs a GC phase for a key; see [`Watches::step`].
     pub(crate) fn step(&self, from: ServerIndex, round: u64, step: ForgetStep, key: &Bytes) -> bool {
         let watches = &mut *self.watches.borrow_mut();
         let passes = watches.step(from, round, step, key, self.now());

@@ -32,7 +32,7 @@ impl<T: Store> Replica<T> {
         Ok(self.require_commit(state, newest, WriteOptions { durability, ..WriteOptions::BACKGROUND }))
     }
 
-    /// Has a clean stop save an encoded note.
+    /// Registers an encoded note to be saved at a clean stop.
     pub(crate) fn note_at_close(&self, name: &'static [u8], encoded: Vec<u8>) {
         self.state.borrow_mut().closing_notes.insert(name, encoded);
     }

@@ -26,7 +26,7 @@ pub struct Edited<A> {
 }
 
 impl<T: Store> Replica<T> {
-    /// [`Replica::edit_at`] by this server's own clock.
+    /// Like [`Replica::edit_at`], with this server's own clock as the time.
     #[deprecated(note = "use `edit_at`: one wrong clock should not decide that a key has expired")]
     pub fn edit<A>(
         &self,
@@ -38,8 +38,8 @@ impl<T: Store> Replica<T> {
         self.edit_at(self.clock.now(), key, read, options, |editor| commands(&mut MergingRun::new(editor)))
     }
 
-    /// Merges what a quorum has `read`, and changes the result, in one step. An error means that nothing was written.
-    /// The caller checks the leases.
+    /// Merges the record that a quorum has `read`, and applies `change` to the result, atomically. An error means that
+    /// nothing was written. The caller checks the leases.
     pub fn edit_at<A>(
         &self,
         now: WallMs,

@@ -1,7 +1,7 @@
 //! Merges the records of other servers into this server's. Like any [write](super::write), that needs the keys cached.
 //!
-//! A record that arrives has usually replaced the one here, and so is the merge. It is then stored with the bytes and
-//! the digest that it has come with, which saves the encoding and a SHA-256.
+//! An incoming record usually supersedes the local one, and so equals the result of the merge. It is then stored with
+//! the bytes and the digest that it came with, which saves an encoding and a SHA-256.
 
 use std::net::SocketAddr;
 
@@ -26,7 +26,7 @@ use crate::replica::{Replica, ReplicaError};
 pub struct Merged {
     /// Events that this server had and the incoming record lacked; see [`Record::missed_by`].
     pub missed: Vec<Dot>,
-    /// The commit that has it.
+    /// The commit that contains the merged record.
     pub commit: u64,
 }
 
@@ -80,7 +80,7 @@ impl<T: Store> Replica<T> {
             let encoded = digest.map(|digest| EncodedRecord { bytes, digest });
             let options = WriteOptions { copies: copies_of(key), ..options };
             match self.merge_admitted(key, &theirs, encoded, options) {
-                // A later record may be a deletion, which makes space.
+                // Continue after a full disk, because a later record may be a deletion, which frees space.
                 Err(error @ ReplicaError::Refused(Refusal::DiskFull { .. })) => no_space = Some(error),
                 one => merged.add(one?),
             }
@@ -104,7 +104,8 @@ impl<T: Store> Replica<T> {
             self.admit_entry(state, key, &entry, options.cause)?;
             self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
             self.drop_expired(&mut entry);
-            // The sender's bytes and digest fit only the very same record. An incomplete one needs a salted digest.
+            // The sender's bytes and digest are valid only for exactly the same record. An incomplete record needs a
+            // salted digest.
             let is_theirs = is_news && !entry.is_incomplete && entry.record == *theirs;
             let stored = match encoded {
                 Some(EncodedRecord { bytes, digest }) if is_theirs => {
@@ -115,7 +116,8 @@ impl<T: Store> Replica<T> {
             self.stage_encoded(state, key, &stored);
             self.credit.earn_for(&entry);
         }
-        // Even if nothing was new, the reply waits: the write that brought it may not be committed yet.
+        // The reply waits even if nothing was new, because the earlier write that brought the same data may not be
+        // committed yet.
         Ok(Merged { missed, commit: self.require_commit(state, state.quorum_keys.commit_of(key), options) })
     }
 }

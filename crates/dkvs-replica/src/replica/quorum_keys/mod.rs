@@ -32,7 +32,7 @@ use crate::disk::entry::Stored;
 use crate::disk::{StorageKeys, expiry};
 use crate::kind::RecordKind;
 
-/// What an earlier run stored.
+/// The state of the quorum keys that was found on disk at startup.
 pub(super) struct SavedQuorumKeys {
     pub(super) totals: Totals,
     pub(super) leaves: Option<SavedLeaves>,
@@ -56,7 +56,7 @@ pub(super) struct WriteEffects {
 }
 
 impl QuorumKeys {
-    /// `batch` gets what must be on disk before the server runs.
+    /// Restores the state at startup. Adds to `batch` what must be on disk before the server runs.
     pub(super) fn open(
         saved: SavedQuorumKeys,
         start: Start,
@@ -129,7 +129,7 @@ impl QuorumKeys {
         &self.under_way.leaves
     }
 
-    /// Returns the times that the commit has added to the expiry index.
+    /// Makes the commit visible. Returns the times that it has added to the expiry index.
     pub(super) fn finish_commit(&mut self) -> Vec<WallMs> {
         let WriteEffects { totals, leaves, expiries, reaped } = std::mem::take(&mut self.under_way);
         self.common.finish_commit(totals, leaves);

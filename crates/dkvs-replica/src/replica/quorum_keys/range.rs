@@ -4,7 +4,7 @@
 //! answer has tombstones too, unlike a listing. Without them, a deletion that only this owner has would stay here, and
 //! a later read from other owners could show the item again.
 //!
-//! It reads a snapshot of the store and bypasses the cache, so a long range evicts no other keys.
+//! A range reads a snapshot of the store and bypasses the cache, so a long range evicts no other keys.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -30,10 +30,10 @@ use crate::replica::{Replica, ReplicaError};
 /// Records in one answer, tombstones included.
 const RECORDS_MAX: usize = 4_096;
 
-/// Bytes of the keys and values in one answer, unless its first record has more. It then fits a link.
+/// The most bytes of keys and values in one answer, so that it fits a link. The first record may exceed this.
 const ANSWER_LEN_MAX: usize = 256 << 10;
 
-/// What an answer needs for a record beside its sort key and values.
+/// The overhead of a record in an answer, excluding its sort key and values.
 const RECORD_LEN: usize = 24;
 
 /// One read of a range.
@@ -94,7 +94,7 @@ impl RangeReader {
     }
 
     fn read(&mut self, contents: &dyn Contents) -> Result<(), StoreError> {
-        // One more entry tells whether the range goes on. Tombstones call for further scans, each twice as long.
+        // One extra entry shows whether the range continues. Tombstones require further scans, each twice as long.
         let mut entries_max = self.items_max + 1;
         loop {
             let limit = ScanLimit { entries_max, bytes_max: usize::MAX };
@@ -116,7 +116,8 @@ impl RangeReader {
         }
     }
 
-    /// Returns false if the answer is full. Owners with equal records stop at the same one, with values or without.
+    /// Adds a record to the answer. Returns false if the answer is full. Owners with equal records stop at the same
+    /// record, whether or not they send values.
     fn add(&mut self, contents: &dyn Contents, storage_key: Bytes, head: Head) -> Result<bool, StoreError> {
         if self.shown == self.items_max || self.answer.items.len() == RECORDS_MAX {
             return Ok(false);
@@ -144,7 +145,7 @@ impl RangeReader {
     }
 
     fn copy(&mut self, key: &[u8], fingerprint: EntryHash, record: &Record) -> OwnCopy {
-        // A value counts beside a later deletion, too.
+        // A value counts even if a later deletion is its sibling.
         let is_shown =
             |sibling: &Sibling| sibling.write.body.value().is_some() && !sibling.is_expired(self.now);
         let has_value = record.siblings().iter().any(is_shown);

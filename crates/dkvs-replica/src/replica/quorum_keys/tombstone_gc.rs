@@ -1,8 +1,8 @@
-//! The replica's part in tombstone GC: lists deleted keys, and runs the steps of [`dkvs_core::tombstone_gc`] in
+//! The replica's part in tombstone GC: lists deleted keys, and runs the phases of [`dkvs_core::tombstone_gc`] in
 //! batches.
 //!
-//! The keys of a batch are sorted, so they are a [run](crate::replica::runs) if many are deleted. Its pieces
-//! [keep up](crate::replica::keep_up) with the clients' deletes.
+//! The keys of a batch are sorted, so they form a [run](crate::replica::runs) if many are deleted. The run is processed
+//! in chunks, which [keep up](crate::replica::keep_up) with the clients' deletes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,13 +23,13 @@ use crate::kind::RecordKind;
 use crate::replica::runs::visit::Pacing;
 use crate::replica::{Replica, ReplicaError};
 
-/// The pieces of one message are spaced out for this long at most, because its sender waits only for a second.
+/// The chunks of one message are throttled for at most this long, because its sender waits only for a second.
 const SPACED_MAX: Duration = Duration::from_millis(400);
 
 /// The page size for the tombstone index.
 const TOMBSTONES: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 64 << 10 };
 
-/// A step that reads no records is so much cheaper, and takes so many times the keys in a piece.
+/// A phase that reads no records is about this many times cheaper, so its chunks have that many times more keys.
 const CHECKS_PER_READ: usize = 4;
 
 impl<T: Store> Replica<T> {
@@ -71,7 +71,7 @@ impl<T: Store> Replica<T> {
         Ok((deleted.collect(), next))
     }
 
-    /// Runs a GC step for `keys` in a round of server `from`. Returns the indices of the keys that pass, in order.
+    /// Runs a GC phase for `keys` in a round of server `from`. Returns the indices of the keys that pass, in order.
     ///
     /// # Errors
     /// When an entry cannot be read, or `check` fails. It is called after each wait, before the next key.
@@ -86,7 +86,8 @@ impl<T: Store> Replica<T> {
         let latest = Instant::now() + SPACED_MAX;
         let mut passes = vec![false; keys.len()];
         match step {
-            // A key that is still watched has the record and the hints that it had then.
+            // These phases need no read: a key that is still watched has the same record and hints as when its watch
+            // began.
             ForgetStep::Fence | ForgetStep::Confirm => {
                 let piece_len = CHECKS_PER_READ * self.pieces.bulk_len();
                 for (keys, passes) in keys.chunks(piece_len).zip(passes.chunks_mut(piece_len)) {
@@ -138,7 +139,7 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Takes a GC step for one key, whose entry and hints must be cached. The key passes only if this server has the
+    /// Runs a GC phase for one key, whose entry and hints must be cached. The key passes only if this server has the
     /// same tombstone or nothing, and no hint.
     pub fn forget_step(
         &self,

@@ -170,7 +170,7 @@ impl<T: Store> Replica<T> {
         self.in_use.note_change(key);
     }
 
-    /// Stages an entry with the digest of the one before. Tombstone GC goes on watching the key.
+    /// Stages an entry that has the same digest as the previous one, so tombstone GC keeps watching the key.
     fn stage_same_record(&self, state: &mut ReplicaState, key: &Bytes, stored: &Stored) {
         if state.corruption.waiting > 0 {
             state.replace_if_corrupt(key);
@@ -190,7 +190,7 @@ impl<T: Store> Replica<T> {
         if entry.record.drop_expired(self.clock.surely_long_ago()) || entry.is_deleted() {
             self.stage(state, key, &mut entry);
         } else if let Some(time) = stored.next_expiry() {
-            // The expiry index may have lost it. This makes the expiry task ask a peer for the time.
+            // The expiry index may have lost this entry. Noting its time makes the expiry task ask a peer for the time.
             self.note_expiry(time);
         }
         Ok(())
@@ -205,7 +205,7 @@ impl<T: Store> Replica<T> {
         if stored.next_expiry() == Some(expiring.time) {
             let mut entry = stored.entry();
             let has_dropped = entry.record.drop_expired(self.clock.surely_long_ago());
-            // A digest does not cover the bytes of values.
+            // The digest stays the same, because it does not cover the bytes of values.
             let dropped = Stored::with_digest(&entry, stored.fingerprint());
             self.stage_same_record(state, &expiring.key, &dropped);
             Ok(has_dropped && !self.has_live_value(&entry))

@@ -24,7 +24,7 @@ use crate::replica::metadata::notes::NOTE_FREE_BYTES_MIN;
 use crate::replica::metadata::totals::Totals;
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
-/// Votes are synced at every durability.
+/// Votes are always synced, whatever the configured durability.
 const SYNCED: WriteOptions = WriteOptions { durability: Durability::Fsync, ..WriteOptions::BACKGROUND };
 
 /// A promise.
@@ -39,7 +39,8 @@ pub struct Promised {
 }
 
 impl Registers {
-    /// Decodes a cache entry. A corrupt state is no answer, unless an operator has recovered the registers since.
+    /// Decodes a cache entry. A corrupt state is refused, unless an operator has recovered the registers since. It then
+    /// counts as absent.
     fn usable(&self, bytes: Bytes) -> Result<Option<Accepted>, Refusal> {
         let Some(accepted) = Accepted::trusted(bytes) else { return Ok(None) };
         match accepted.head() {
@@ -66,7 +67,7 @@ impl<T: Store> Replica<T> {
         self.state.borrow().registers.promises.promised(group)
     }
 
-    /// The numbers that the new owners inherit in a membership change.
+    /// The highest promise, fence and floor, from which the new owners inherit in a membership change.
     pub fn highest_promises(&self) -> Highest {
         self.state.borrow().registers.promises.highest()
     }
@@ -110,7 +111,7 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let newest = state.registers.common.cache.newest(name);
         let held = state.registers.usable(newest);
-        // Even without a state it promises, so that its own proposer never begins a round twice.
+        // Promise even if the state is unusable, so that this server's own proposer never begins a round twice.
         let ballot = held.as_ref().ok().and_then(Option::as_ref).map(|held| held.head().ballot);
         self.change_promises(state, |promises| promises.prepare(group, round, ballot)).map_err(too_late)?;
         let held = held.map_err(Voted::Refused)?;
@@ -176,11 +177,11 @@ impl<T: Store> Replica<T> {
         Ok(state.registers.note_commit.max(state.registers.common.cache.commit_of(name)))
     }
 
-    /// Stores a state without pages that a majority has decided, unless this server holds it or a newer one. The
-    /// answer must wait for all commits so far. Any vote but `Accepted` calls for a new proposal.
+    /// Stores a state without pages that a majority has decided, unless this server holds it or a newer one. The answer
+    /// must wait for all commits so far. After any vote but `Accepted`, the state must be proposed again.
     ///
     /// # Errors
-    /// If this server takes no copies now.
+    /// If this server accepts no copies now.
     #[doc(hidden)]
     pub fn take_copy(&self, group: GroupId, name: &Bytes, decided: &Accepted) -> Result<Voted, ReplicaError> {
         self.check_voting().map_err(ReplicaError::Refused)?;
@@ -210,8 +211,9 @@ impl<T: Store> Replica<T> {
         self.admit_space(&self.state.borrow(), need_of_value(purpose))
     }
 
-    /// Whether a disk that refuses repairs can still take a state: for a read, or for a deletion within a tree. Little
-    /// space is left, so it measures anew. What it leaves above the level lets the sweep begin.
+    /// Whether a disk that refuses repairs can still accept a state: for a read, or for a deletion within a tree.
+    /// Little space is left, so the free space is measured afresh. A margin above the level is kept, so that the sweep
+    /// can begin.
     fn may_take_last_space(
         &self,
         purpose: Option<Purpose>,
@@ -230,12 +232,12 @@ impl<T: Store> Replica<T> {
         };
         let pages_len = delta.map_or(0, |delta| total_len(&delta.pages));
         let unwritten = self.state.borrow().uncommitted_bytes() + proposed.bytes().len() + pages_len;
-        // A commit also has the state's entries in the index.
+        // Count the bytes twice, because a commit also writes the state's index entries.
         let needed = kept + NOTE_FREE_BYTES_MIN + 2 * unwritten as u64;
         self.store.free_bytes().is_none_or(|free| free >= needed)
     }
 
-    /// Takes over the numbers of a server of the old layout. Returns the commit.
+    /// Raises the promise and the floor to those of a server of the old layout. Returns the commit.
     pub fn inherit(&self, promise: Round, floor: u64) -> u64 {
         let state = &mut *self.state.borrow_mut();
         self.change_promises(state, |promises| promises.inherit(promise, floor));
@@ -283,7 +285,7 @@ fn need_of_value(purpose: Option<Purpose>) -> Need {
     }
 }
 
-/// What it does to the disk if a tombstone replaces the state `before`.
+/// The [`Need`] of a tombstone that replaces the state `before`.
 fn need_of_tombstone(purpose: Option<Purpose>, name: &[u8], before: &Bytes, tombstone: &Accepted) -> Need {
     // Expiry and tombstone GC propose their tombstones in the background.
     if purpose == Some(Purpose::Background) || Accepted::descriptor_in(before).is_some() {
@@ -292,8 +294,8 @@ fn need_of_tombstone(purpose: Option<Purpose>, name: &[u8], before: &Bytes, tomb
     Need::to_delete(before.len().saturating_sub(tombstone.bytes().len()), name.len())
 }
 
-/// What it does to the disk if a tree replaces that of the state `before`. `None` unless that counts as a deletion: it
-/// removes more than its new pages take, or keys of a bundle.
+/// The [`Need`] of a tree that replaces the tree of the state `before`. `None` unless the change counts as a deletion:
+/// it removes more bytes than its new pages take, or removes keys of a bundle.
 fn need_of_removal(before: &Bytes, proposed: &Accepted, delta: Option<&Delta>) -> Option<Need> {
     let was = Accepted::descriptor_in(before)?;
     let is = proposed.descriptor()?;

@@ -1,4 +1,5 @@
-//! Registers that no client asks for: those that are due, and those that go.
+//! The replica's part in background work on registers: lists those that are due for repair, expiry or tombstone GC, and
+//! removes registers.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,10 +1,10 @@
 //! The census: how many registers each database has on this server, and in which partitions.
 //!
-//! It lives in memory, and each commit updates it. A clean stop saves it in the note `meta/"register-census"`. A start
-//! without that note scans the registers once, on the pages of the Merkle rebuild if that runs too.
+//! The census lives in memory, and each commit updates it. A clean stop saves it in the note `meta/"register-census"`.
+//! A start without that note scans the registers once, sharing the pages of the Merkle rebuild if that runs too.
 //!
-//! Invariant: the counts cover the committed registers up to the scan's position. Corruption can put them off by the
-//! registers that it hits, until the next scan. So they serve only for estimates.
+//! Invariant: the counts cover the committed registers up to the scan's position. Corruption can skew them by the
+//! number of registers that it affects, until the next scan. So they serve only for estimates.
 //!
 //! Bundles are left out, since each counts its own keys.
 
@@ -42,7 +42,7 @@ pub(in crate::replica) struct Census {
 
 /// What was committed since the snapshot of a page was taken.
 struct PageInFlight {
-    /// Those beyond the scan position.
+    /// The changes to counts at storage keys beyond the scan position.
     changes: Vec<(Bytes, i64)>,
     written: WrittenSlots,
 }
@@ -50,14 +50,14 @@ struct PageInFlight {
 /// What a clean stop saves.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SavedCensus {
-    /// The vote counter at that stop. With any other one, the note is stale.
+    /// The vote counter at that stop. If the disk has a different counter, the note is stale.
     pub(super) counter: u64,
     counts: [u64; DATABASES as usize],
     occupancy: Bitmaps,
 }
 
 impl<T: Store> Replica<T> {
-    /// The committed registers of each database. It reads nothing.
+    /// The number of committed registers in each database. Does not read the store.
     pub fn register_counts(&self) -> RegisterCounts {
         let Census { counts, position, .. } = &self.state.borrow().registers.census;
         let partitions =
@@ -65,8 +65,8 @@ impl<T: Store> Replica<T> {
         RegisterCounts { partitions, databases: counts.to_vec() }
     }
 
-    /// The descriptor of a bundle, which has its size. `None` if it is absent or unreadable. A server without bundles
-    /// seldom reads anything for this.
+    /// The descriptor of a bundle, which has its size. `None` if it is absent or unreadable. On a server without
+    /// bundles, this seldom reads the store.
     pub async fn bundle_descriptor(self: &Rc<Self>, name: &Bytes) -> Option<Descriptor> {
         if !self.state.borrow().registers.census.occupancy.may_hold(&storage_key_of(name)) {
             return None;
@@ -76,20 +76,21 @@ impl<T: Store> Replica<T> {
     }
 }
 
-/// Whether a state counts as a register. The mark of a lost state does, because most states have a value.
+/// Whether a state counts as a register. The placeholder of a corrupt state does, because most states have a value.
 pub(super) fn is_counted(head: Head) -> bool {
     head.kind.is_some() || head.is_damaged
 }
 
 impl SavedCensus {
-    /// `None` if it is missing or corrupt.
+    /// Reads the saved census; `None` if it is missing or corrupt.
     pub(super) fn read(contents: &dyn Contents) -> Result<Option<Self>, StoreError> {
         Ok(or_corrupt(read_note(contents, NOTE, Some))?.ok().flatten())
     }
 }
 
 impl Census {
-    /// `batch` deletes the note, which goes stale with the first write.
+    /// Restores the census, or starts a scan. Adds the deletion of the note to `batch`, because the first write makes
+    /// it stale.
     pub(super) fn open(saved: Option<SavedCensus>, has_registers: bool, batch: &mut Batch) -> Self {
         batch.delete(Keyspace::Meta, Bytes::from_static(NOTE));
         let needs_scan = has_registers && saved.is_none();
@@ -132,7 +133,7 @@ impl Census {
         self.in_flight = if is_next {
             Some(PageInFlight { changes: Vec::new(), written: self.occupancy.watch() })
         } else {
-            // The Merkle rebuild reads this page for itself.
+            // This page is read only for the Merkle rebuild.
             None
         };
     }

@@ -1,8 +1,8 @@
-//! Registers whose state cannot be read.
+//! Tracks corrupt registers until they are repaired.
 //!
 //! As with [records](crate::replica::corruption), the state stays on the disk, and the cache gets a placeholder: a
-//! *mark*. This server is silent about the register until it can read the state again, or accepts a proposal. That
-//! must be of a new round, because a late one of the old round could be older than the lost state.
+//! *mark*. This server reports no state for the register until it can read the state again, or accepts a proposal. That
+//! proposal must be from a new round, because a late one from the old round could be older than the lost state.
 //!
 //! The index lists the register as [`Due::Damaged`]. The entry's value is the number of recoveries that an operator had
 //! made by then. After one more, the register counts as having no state here.
@@ -127,7 +127,7 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Corrects [`Replica::damaged_registers`] by the index, once all findings and repairs so far are committed.
+    /// Recounts [`Replica::damaged_registers`] from the index, once all findings and repairs so far are committed.
     pub async fn count_damaged_registers(&self) -> Result<(), ReplicaError> {
         self.all_done(false).await?;
         let count = self.read(count_listed).await?;

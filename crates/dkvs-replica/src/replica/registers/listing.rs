@@ -1,8 +1,8 @@
 //! Lists the registers of one database for clients, with digests as in the
 //! [listing](crate::replica::quorum_keys::listing) of keys.
 //!
-//! It seeks from one partition of the database to the next, which [`occupancy`](super::occupancy) names. So its cost
-//! depends on the size of this database, and not on the others.
+//! A listing seeks from one partition of the database to the next, as given by [`occupancy`](super::occupancy). So its
+//! cost depends on the size of this database, and not on the others.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -24,14 +24,14 @@ use crate::replica::{Replica, ReplicaError};
 /// Scans of the store for one request. Each begins with a seek, which may wait for the disk.
 const SCANS_MAX: usize = 64;
 
-/// A scan reads at least this many entries, and this many times those that the last one had a use for.
+/// A scan reads at least `AT_ONCE_MIN` entries, and `GROWTH` times as many as were useful in the previous scan.
 const AT_ONCE_MIN: usize = 8;
 const GROWTH: usize = 4;
 
 /// One request's walk through the partitions of a database.
 struct DatabaseWalk {
     db: u8,
-    /// Those in which the database may have registers.
+    /// The partitions in which the database may have registers.
     partitions: PartitionSet,
     last: Partition,
     listing: Listing,
@@ -44,8 +44,8 @@ struct DatabaseWalk {
 }
 
 impl<T: Store> Replica<T> {
-    /// Lists one page of the registers of a database, in a range of partitions. It leaves out values that expire before
-    /// `expired_before`, which must be a time that no proposer would keep them for.
+    /// Lists one page of the registers of a database, in a range of partitions. Leaves out values that expire before
+    /// `expired_before`, which must be early enough that every proposer considers them expired.
     ///
     /// # Errors
     /// When the next registers cannot be read: another owner has to be asked.

@@ -46,7 +46,7 @@ use crate::disk::register::{Trust, VoteNote, digest, indexed};
 use crate::disk::scan::{Corrupt, or_corrupt};
 use crate::kind::RecordKind;
 
-/// What an earlier run stored.
+/// The state of the registers that was found on disk at startup.
 pub(super) struct SavedRegisters {
     note: Result<Option<VoteNote>, Corrupt>,
     leaves: Option<SavedLeaves>,
@@ -79,20 +79,20 @@ pub(super) struct Registers {
     recoveries: Option<u16>,
     /// The vote counter on disk.
     counter: u64,
-    /// The next commit raises the counter to this at least.
+    /// The minimum to which the next commit raises the counter.
     counter_min: u64,
-    /// The vote counter that this run has found on disk. `None` on a new disk, which cannot lack votes.
+    /// The vote counter that was on disk at startup. `None` on a new disk, which cannot lack votes.
     counter_found: Option<u64>,
-    /// The disks whose servers have confirmed that counter.
+    /// The disks whose servers have confirmed `counter_found`.
     witnesses: BTreeSet<DiskId>,
     heard: BTreeMap<DiskId, u64>,
-    /// Set once eviction has asked.
+    /// The start of the expiry index, in memory. `None` until eviction first requests it.
     pub(super) cached_rows: Option<CachedRows>,
     /// Whether the [`VoteNote`], one record with the promises, the counter and the trust, needs a commit.
     is_note_staged: bool,
-    /// The commit with the note's last change. No vote is told before it is synced.
+    /// The commit with the note's last change. No vote is sent before that commit is synced.
     note_commit: u64,
-    /// Whether `heard` has news, and whether they cannot wait for another commit.
+    /// Whether `heard` has unsaved changes, and whether they need a commit of their own.
     has_heard: bool,
     must_store_heard: bool,
     /// Staged names whose old bytes on disk may be corrupt, so that their leaves must be rebuilt.
@@ -112,7 +112,7 @@ struct VoteEffects {
 }
 
 impl Registers {
-    /// `batch` gets what must be on disk before the server runs.
+    /// Restores the state at startup. Adds to `batch` what must be on disk before the server runs.
     pub(super) fn open(
         saved: SavedRegisters,
         start: Start,
@@ -196,7 +196,8 @@ impl Registers {
         let changes = self.common.cache.take_staged();
         let leaves = Vec::with_capacity(changes.len());
         let mut under_way = VoteEffects { totals: self.common.totals, leaves, counts: Vec::new(), counter };
-        // These come first, because a state that replaces a mark takes it off the list.
+        // These changes come first, because a state that replaces a corruption placeholder removes it from the repair
+        // list.
         batch.append(std::mem::take(&mut self.listed));
         batch.append(std::mem::take(&mut self.pages.staged));
         let mut storage_keys = StorageKeys::with_capacity(changes.iter().map(|change| change.key.len()));
@@ -265,7 +266,7 @@ impl VoteEffects {
         let Change { before, after, .. } = change;
         let was = Head::trusted(&before);
         let is = Head::trusted(&after);
-        // A mark says nothing about the bytes on the disk.
+        // A corruption placeholder says nothing about the bytes on the disk.
         let is_rewritten = is_rewritten || was.is_some_and(|head| head.is_damaged);
         let share = |head: Option<Head>, bytes: &Bytes| {
             let paged_len = Accepted::descriptor_in(bytes).map_or(0, |descriptor| descriptor.flat_len);

@@ -3,9 +3,9 @@
 //! Storage keys sort by partition and then by database. So the registers of one database lie in up to 65,536 *slots*,
 //! between those of the other databases. Bundles are never listed, so they share the slots of database 15.
 //!
-//! Invariant: a slot with a committed register counts as occupied. An empty one may count too: after a crash all do,
-//! and a removal changes nothing. Listings and the scan of the [`census`](super::census) report the empty slots that
-//! they pass, so each is read once.
+//! Invariant: a slot with a committed register counts as occupied. An empty slot may count as occupied too: after a
+//! crash all slots do, and removing a register does not clear its slot. Listings and the scan of the
+//! [`census`](super::census) report the empty slots that they pass, so each is read once.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ pub(super) fn slot_at(storage_key: &[u8]) -> Slot {
     Slot::from(partition_at(storage_key).number()) * PER_PARTITION + Slot::from(db)
 }
 
-/// The first slot that lies wholly behind a scan position.
+/// The first slot that lies entirely after a scan position.
 pub(super) fn slot_after(position: &[u8]) -> Slot {
     slot_at(position) + Slot::from(position.len() > PARTITION_LEN)
 }
@@ -109,7 +109,7 @@ impl Occupancy {
         written
     }
 
-    /// Learns which slots were `empty` in a listing's snapshot.
+    /// Clears the slots that were `empty` in a listing's snapshot, except those `written` since.
     pub(super) fn end_listing(&mut self, empty: &[Range<Slot>], written: &WrittenSlots) {
         for (db, partitions) in (0..).zip(&mut self.partitions) {
             let partition_from = |slot: Slot| slot.saturating_sub(db).div_ceil(PER_PARTITION);

@@ -1,9 +1,10 @@
-//! Whether this disk may vote.
+//! Tracks whether this disk may vote on registers.
 //!
-//! A disk that was put back from a copy has its old id, but has lost votes. So each commit with votes raises the disk's
-//! *vote counter*, and the other servers store the highest that they have heard. A server that starts asks them.
+//! A disk that was restored from a copy has its old id, but has lost votes. So each commit with votes raises the disk's
+//! *vote counter*, and the other servers store the highest value that they have received. A server requests that value
+//! from them at startup.
 //!
-//! A recovery lifts every counter above all that were heard before it, so all disks pass that check again.
+//! A recovery raises every counter above all values that were sent before it, so all disks pass that check again.
 
 use dkvs_core::membership::view::{DiskId, View};
 use dkvs_proto::message::register::{VoteCount, Voting};
@@ -12,7 +13,7 @@ use dkvs_storage::Store;
 use crate::disk::register::Trust;
 use crate::replica::{Replica, ReplicaError};
 
-/// The counter's bits below the number of recoveries.
+/// The number of recoveries is stored in the counter above this many bits.
 const COUNTER_BITS: u32 = 48;
 
 impl<T: Store> Replica<T> {
@@ -48,7 +49,7 @@ impl<T: Store> Replica<T> {
         self.state.borrow().registers.trust != Trust::Proven
     }
 
-    /// Withholds the vote until the disk is confirmed again. `is_copy`: it has shown itself to be one.
+    /// Stops voting until the disk is confirmed again. `is_copy` says that the disk is known to be a copy.
     pub fn check_disk_anew(&self, is_copy: bool) {
         let trust = self.state.borrow().registers.trust;
         if trust != Trust::Lost {
@@ -56,8 +57,8 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Takes the counter that the server of the disk `witness` knows for this one. That server must not have been told
-    /// any counter in this run.
+    /// Checks the counter that the server with the disk `witness` has stored for this disk. That server must not have
+    /// been sent any counter since this server's start.
     pub fn hear_witness(&self, witness: DiskId, heard: u64) {
         let mut state = self.state.borrow_mut();
         let registers = &mut state.registers;
@@ -127,7 +128,7 @@ impl<T: Store> Replica<T> {
         *heard = count.max(*heard);
     }
 
-    /// Stores the counters that were heard, without waiting for another commit.
+    /// Stores the counters received from other disks, without waiting for another commit.
     pub async fn store_counters(&self) -> Result<(), ReplicaError> {
         self.admit_reclaim()?;
         let commit = {
@@ -138,7 +139,7 @@ impl<T: Store> Replica<T> {
         Ok(self.done(commit).await?)
     }
 
-    /// The highest counter heard for a disk.
+    /// The highest counter received from a disk.
     pub fn counter_of(&self, disk: DiskId) -> u64 {
         self.state.borrow().registers.heard.get(&disk).copied().unwrap_or_default()
     }

@@ -23,7 +23,7 @@ const SCAN_ENTRIES: usize = 256;
 /// Records in storage key order. Their keys are in use until this is dropped.
 #[derive(Debug)]
 pub struct Run {
-    /// Corrupt and incomplete records are left out.
+    /// The records of the run, except corrupt and incomplete ones.
     pub entries: Vec<DigestedEntry>,
     /// The cursor for the next run; `None` at the end.
     pub end: Option<Bytes>,
@@ -70,8 +70,8 @@ impl<T: Store> Replica<T> {
         let read =
             self.read(move |contents| scan_run(contents, RecordKind::QuorumKey, after, until, len, record));
         let Some(Scanned { entries, end }) = self.pieces.next(read).await? else { return Ok(None) };
-        // The keys were not in use during the read. That is safe only because a round of tombstone GC takes longer, and
-        // any that has begun meanwhile now loses them.
+        // The keys were not marked as in use during the read. That is safe only because a round of tombstone GC takes
+        // longer than the read, and marking them now drops them from any round that began in the meantime.
         if began.elapsed() >= self.config.message_life {
             return Ok(None);
         }
@@ -79,7 +79,8 @@ impl<T: Store> Replica<T> {
         Ok(Some(Run { entries, end, _in_use }))
     }
 
-    /// Like [`Replica::run_after`], for registers. Tombstone GC need not wait for them, because fences stop late ones.
+    /// Like [`Replica::run_after`], for registers. Tombstone GC need not wait for them, because the acceptors' fences
+    /// reject late copies.
     #[doc(hidden)]
     pub async fn register_run_after(
         &self,
@@ -96,8 +97,8 @@ impl<T: Store> Replica<T> {
             .map(|Scanned { entries, end }| RegisterRun { registers: entries, end }))
     }
 
-    /// The indices of those `digests` of a peer's run that this server does not find on its disk. It reads only a
-    /// little more than the run has, so it may list some that it holds.
+    /// Returns the indices of the `digests` of a peer's run that this server does not find on its disk. It reads only a
+    /// little more than the run has, so it may list some that it does hold.
     #[doc(hidden)]
     pub async fn lacking_registers(
         &self,

@@ -1,8 +1,8 @@
 //! Reads and changes the entries of a run without a lookup for each key, and without filling the cache.
 //!
-//! A write needs its key's present entry. A scan finds the entries of many neighbors at once, and shows which keys have
-//! none. Each is *lent* to the cache while the caller works on it, and leaves it afterwards, or with its commit. Keys
-//! that lie far apart, or have long entries, are loaded as usual.
+//! A write needs its key's current entry. A scan finds the entries of many neighboring keys at once, and shows which
+//! keys have none. Each entry is *lent* to the cache while the caller works on it. It is removed afterwards or, if it
+//! was written, when its commit ends. Keys that lie far apart, or have long entries, are loaded as usual.
 //!
 //! Invariant: the scan has the newest entry of a key that is not cached. A write since the scan's snapshot is either
 //! still in the cache, or its commit has noted the key as changed.
@@ -22,22 +22,23 @@ use crate::replica::{Replica, ReplicaError};
 /// Concurrent loads. They reach the disk as one group.
 const LOADS_AT_ONCE: usize = 32;
 
-/// The entries of a piece's first scan. Each further one takes twice as many.
+/// The number of entries in a chunk's first scan. Each further scan reads twice as many.
 const FIRST_SCAN_ENTRIES: usize = 32;
 
 /// A scan is no cheaper than lookups if it passes more entries than this for each key.
 const ENTRIES_PER_KEY_MAX: usize = 8;
 
-/// The scans of a piece end once they have found this many bytes.
+/// The scans for a chunk end once they have found this many bytes.
 const FOUND_LEN_MAX: usize = 4 << 20;
 
 /// How a run gives way to clients.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub enum Pacing {
-    /// Like all background work.
+    /// The run is throttled like all background work.
     Yield,
-    /// It removes keys, and has to keep up with the clients. Its pieces wait for others until this time at most.
+    /// The run removes keys, and has to keep up with the clients. Its chunks wait behind other work no later than this
+    /// time.
     KeepUp(Option<Instant>),
 }
 
@@ -52,7 +53,7 @@ impl Pacing {
 /// A key that is not cached.
 struct Missing {
     storage_key: Bytes,
-    /// Its place in the piece.
+    /// The key's index in the chunk.
     index: usize,
 }
 
@@ -112,7 +113,7 @@ impl<T: Store> Replica<T> {
                 others.push(index);
             }
         }
-        // Each is visited as soon as it is loaded, because the next load may evict it.
+        // Each key is visited as soon as it is loaded, because the next load may evict it.
         let load_and_visit = async |index: usize| {
             self.load_kind(kind, &keys[index]).await?;
             visit(index)
@@ -120,7 +121,7 @@ impl<T: Store> Replica<T> {
         stream::iter(others).map(load_and_visit).buffer_unordered(LOADS_AT_ONCE).try_collect().await
     }
 
-    /// The entries that scans find for the keys that are not cached. They hold until the caller's next await.
+    /// Scans for the entries of the keys that are not cached. The results are valid until the caller's next await.
     async fn scan_missing(
         &self,
         kind: RecordKind,
@@ -140,8 +141,8 @@ impl<T: Store> Replica<T> {
     }
 }
 
-/// The entries of sorted keys; empty for a key without one. It leaves out long and corrupt entries, and gives up where
-/// the store has far more entries than the run.
+/// Scans for the entries of sorted keys; an entry is empty for a key without one. Leaves out long and corrupt entries,
+/// and gives up where the store has far more entries than the run.
 fn scan_for(
     contents: &dyn Contents,
     kind: RecordKind,

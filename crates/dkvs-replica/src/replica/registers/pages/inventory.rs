@@ -14,13 +14,13 @@ use tokio::time::Instant;
 /// Most ids in the inventories that wait for their sweeps.
 const IDS_MAX: usize = 1 << 19;
 
-/// An inventory waits this long for its sweep.
+/// An inventory is dropped if no sweep has used it within this time.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Inventories {
     by_name: BTreeMap<Bytes, Inventory>,
-    /// The ids in all of them.
+    /// The total number of ids in all inventories.
     count: usize,
 }
 
@@ -32,7 +32,7 @@ struct Inventory {
 }
 
 impl Inventories {
-    /// Begins an empty inventory for a sweep to fill. Returns that of the sweep before, if it is complete.
+    /// Begins an empty inventory for a sweep to fill. Returns the previous sweep's inventory, if that is complete.
     pub(super) fn begin(&mut self, name: &Bytes) -> Option<BTreeSet<PageId>> {
         let before = self.remove(name);
         let empty = Inventory { ids: BTreeSet::new(), is_complete: false, made: Instant::now() };
@@ -58,7 +58,7 @@ impl Inventories {
         }
     }
 
-    /// Returns its ids, if it is complete.
+    /// Removes a register's inventory. Returns its ids, if it is complete.
     pub(super) fn remove(&mut self, name: &[u8]) -> Option<BTreeSet<PageId>> {
         let inventory = self.by_name.remove(name)?;
         self.count -= inventory.ids.len();

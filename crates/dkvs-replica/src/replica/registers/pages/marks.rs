@@ -1,11 +1,12 @@
 //! What a [sweep](super::sweep) remembers: the pages that it must keep, and has not reached yet.
 //!
 //! A sweep visits pages in the order of their ids, so all parents come before their children. Each kept page marks its
-//! children, and a mark goes when the sweep passes it.
+//! children, and a mark is removed when the sweep passes it.
 //!
-//! A level of a large tree may have more pages than the memory has marks. It then keeps its lowest ids, up to a
-//! *horizon*. At the horizon, the sweep marks the next ones by reading the parents again. It needs no list of those,
-//! because all that are still stored are kept. It only lists the pages that have no parent.
+//! A level of a large tree may have more pages than there is memory for marks. The level then keeps the marks of its
+//! lowest ids, up to a *horizon*. At the horizon, the sweep marks the next pages by reading the parents again. It needs
+//! no list of the parents, because every parent that is still stored is kept. It lists only the pages that have no
+//! parent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,7 @@ pub(super) struct Marks {
     pub(super) count_max: usize,
     /// Whether another sweep has to follow.
     pub(super) leaves_garbage: bool,
-    /// Whether the changes since its beginning have left much garbage, so that the sweep must not dawdle.
+    /// Whether the changes since the sweep began have left so much garbage that it must run unthrottled.
     pub(super) is_overtaken: bool,
 }
 
@@ -36,14 +37,14 @@ struct Level {
     horizon: Option<PageId>,
 }
 
-/// Of two reasons, the later one counts.
+/// Why a page is kept. If several reasons apply, the one listed last wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeptAs {
-    /// It is pinned, and may be absent.
+    /// The page is pinned, and may be absent.
     Pinned,
-    /// It was stored during the sweep.
+    /// The page was stored during the sweep.
     New,
-    /// The state or a stored page names it, so it must be on the disk.
+    /// The state or a stored page refers to the page, so it must be on the disk.
     Reachable,
 }
 
@@ -91,7 +92,7 @@ impl Marks {
         self.levels.get(&id.level())?.kept.get(&id).copied()
     }
 
-    /// Passes the marks before `next`, or else all. Adds the reachable ones to `skipped`.
+    /// Passes the marks before `next`, or all marks if that is `None`. Adds the reachable ones to `skipped`.
     pub(super) fn skip_to(&mut self, next: Option<PageId>, skipped: &mut Vec<PageId>) -> Result<(), Horizon> {
         // Higher levels have lower ids.
         while let Some(mut entry) = self.levels.last_entry() {
@@ -115,7 +116,7 @@ impl Marks {
         Ok(())
     }
 
-    /// Passes the page to which it has just skipped.
+    /// Passes the page that the sweep has just skipped to.
     pub(super) fn pass(&mut self, id: PageId) {
         self.passed = Some(id);
         if let Some(level) = self.levels.get_mut(&id.level()) {
@@ -123,7 +124,8 @@ impl Marks {
         }
     }
 
-    /// Lets a level take marks again. The caller must then repeat all that the level may have dropped.
+    /// Clears a level's horizon, so that it accepts marks again. The caller must then redo all marks that the level may
+    /// have dropped.
     pub(super) fn lift(&mut self, Horizon(level): &Horizon) {
         self.levels.remove(level);
     }

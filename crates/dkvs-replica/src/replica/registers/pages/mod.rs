@@ -45,7 +45,7 @@ use self::pins::Pin;
 use crate::disk::collection::{PageKeys, size_class, sized_row, unswept_row};
 use crate::replica::{Replica, ReplicaState};
 
-/// A disk for which more bytes of pages wait does not keep up with the proposers.
+/// A disk with more bytes of pages than this waiting for a commit is not keeping up with the proposers.
 const STAGED_LEN_MAX: usize = 4 << 20;
 
 pub(in crate::replica) struct Pages {
@@ -53,13 +53,13 @@ pub(in crate::replica) struct Pages {
     permits: PagePermits,
     /// Pages and rows of the index, for the next commit.
     pub(super) staged: Batch,
-    /// The last commit that has any of them.
+    /// The last commit that has any pages or rows.
     commit: u64,
     /// Bytes of pages in that commit.
     commit_len: usize,
     /// The last commit that deletes pages.
     deletion_commit: u64,
-    /// By register and root.
+    /// The pins, by register and root.
     pins: BTreeMap<(Bytes, PageId), Rc<Pin>>,
     /// The sweeps under way.
     sweeps: BTreeMap<Bytes, Weak<RefCell<Marks>>>,
@@ -141,7 +141,7 @@ impl<T: Store> Replica<T> {
             was.zip(is).is_some_and(|(was, is)| was.root == is.root || base == Some(was.root.id));
         let needs_sweep = match (was, is) {
             (Some(was), Some(is)) => {
-                // A full disk cannot wait until the garbage is worth a sweep.
+                // A full disk cannot wait until there is enough garbage for a regular sweep.
                 let needs_space = self.was_full.get() && was.root != is.root;
                 !is_descendant || was.generation != is.generation || needs_space
             }
@@ -156,7 +156,7 @@ impl<T: Store> Replica<T> {
             let mut marks = marks.borrow_mut();
             marks.root = is.map(|is| is.root.id);
             if !is_descendant && let Some(is) = is {
-                // Only a pin has kept that tree so far, and it may end now.
+                // Only a pin has protected that tree so far, and the pin may end now.
                 marks.bases.insert(base.unwrap_or(is.root.id));
             }
             marks.is_overtaken |= was.is_some_and(|was| is.is_none_or(|is| is.generation != was.generation));
@@ -179,7 +179,7 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// The children of the pages must be safe from a sweep.
+    /// Stages pages for the next commit. Their children must be safe from a sweep.
     fn stage_pages(&self, state: &mut ReplicaState, name: &[u8], pages: &[Page]) {
         if pages.is_empty() {
             return;

@@ -1,15 +1,15 @@
 //! Limits the work on pages that runs on the store's threads at a time, and with that its memory.
 //!
-//! Nobody knows beforehand how long a command takes. So all work begins with a permit of the shortest class, and trades
-//! it for one of a longer class as it goes. If none is free, it gives up its thread and its pages, waits, and begins
-//! again. Short work thus never waits for the end of long work.
+//! The cost of a command is not known in advance. So all work begins with a permit of the shortest class, and trades it
+//! for a permit of a longer class as it grows. If none is free, the work gives up its thread and its pages, waits, and
+//! starts over. Short work thus never waits for long work to end.
 
 use std::sync::Arc;
 
 use dkvs_metrics::memory::{self, Share};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Together they leave 8 of the store's 32 threads to the reads of records.
+/// The classes of permits. Together they leave 8 of the store's 32 threads for reads of records.
 const CLASSES: [PermitClass; 3] = [
     PermitClass { work_max: 2 << 20, permits: 16, share: Share::ShortCommands },
     PermitClass { work_max: 16 << 20, permits: 6, share: Share::ShortCommands },
@@ -17,9 +17,9 @@ const CLASSES: [PermitClass; 3] = [
 ];
 
 struct PermitClass {
-    /// In bytes of pages.
+    /// The most work that a permit of this class covers, in bytes of pages.
     work_max: usize,
-    /// Their number with ample memory, and the share that it follows.
+    /// The number of permits with ample memory, and the memory share by which that number is scaled.
     permits: usize,
     share: Share,
 }

@@ -1,8 +1,8 @@
-//! Pins keep a tree from the sweep while it is read, pulled or uploaded.
+//! Pins protect a tree from the sweep while it is read, pulled or uploaded.
 //!
 //! A page is pinned *before* it is looked up, and a sweep keeps each pinned page that it has not deleted yet. So a page
 //! that a lookup has found stays, with its whole subtree, and its parent may be stored later. No rule depends on time:
-//! whoever returns after a pin has ended looks its pages up again.
+//! a caller that returns after its pin has ended looks its pages up again.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -28,13 +28,13 @@ const LINGER: Duration = Duration::from_secs(10);
 /// Most pins of a server.
 const PINS_MAX: usize = 65_536;
 
-/// Keeps the stored parts of one tree.
+/// Protects the stored parts of one tree from the sweep.
 #[derive(Debug)]
 pub struct Pin {
     name: Bytes,
     root: PageId,
     used: Cell<Instant>,
-    /// When pages were last stored under it.
+    /// When pages were last stored under this pin.
     stored: Cell<Option<Instant>>,
     /// Whether its last user was a repair of the root.
     is_for_repair: Cell<bool>,
@@ -43,7 +43,7 @@ pub struct Pin {
 }
 
 impl Pin {
-    /// The register.
+    /// The name of the register.
     pub fn name(&self) -> &Bytes {
         &self.name
     }
@@ -147,7 +147,8 @@ impl<T: Store> Replica<T> {
         if ids.is_empty() {
             return Ok(ids);
         }
-        // A page that is still on its way to the disk may count as lacking. One that is being deleted must.
+        // Wait for pending deletions. A page that is still being written may be reported as lacking, but a page that is
+        // being deleted must be.
         let commit = self.state.borrow().registers.pages.deletion_commit;
         self.done(commit).await?;
         let keys = PageKeys::of(&pin.name);

@@ -31,7 +31,7 @@ impl<T: Store> Replica<T> {
             let descriptor = held.and_then(|held| held.descriptor());
             let is_current =
                 descriptor.is_some_and(|descriptor| sized_row(&name, size_class(descriptor)) == row);
-            // A state that replaces a corrupt one cannot tell which row that had.
+            // Delete a stale row. One is left when a state replaces a corrupt state, whose row is unknown.
             if !is_current && head.is_none_or(|head| !head.is_damaged) && self.admit_reclaim().is_ok() {
                 self.page_batch(&mut self.state.borrow_mut()).delete(Keyspace::RegistersDue, row);
                 self.state.borrow_mut().registers.pages.has_news = true;

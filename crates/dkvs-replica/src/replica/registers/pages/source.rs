@@ -11,7 +11,7 @@ use super::permits::PagePermit;
 use crate::disk::collection::{PageKeys, verified};
 use crate::replica::{Replica, ReplicaError};
 
-/// The work of a page that is not in the [`PageCache`], beside its own bytes.
+/// The extra work that is charged for a page that is not in the [`PageCache`], in addition to its bytes.
 const UNCACHED_COST: usize = 2 << 10;
 
 /// The result of work on a thread of the store.
@@ -19,17 +19,17 @@ const UNCACHED_COST: usize = 2 << 10;
 pub struct PagesRead<A> {
     /// What the work has returned.
     pub result: A,
-    /// Whether it has got all pages that it asked for.
+    /// Whether the work has received all pages that it requested.
     pub is_complete: bool,
-    /// Those that are absent or corrupt.
+    /// The requested pages that are absent or corrupt.
     pub unreadable: Vec<PageId>,
 }
 
-/// The cache in front of some way to read, up to a number of bytes.
+/// A page source that tries the cache before `read`, and limits the work to a number of bytes.
 struct LimitedSource<'a> {
     cache: &'a PageCache,
     read: &'a dyn Fn(PageId) -> Option<Page>,
-    /// `None` on the event loop.
+    /// The permit that must cover the work; `None` on the event loop.
     permit: Option<&'a RefCell<PagePermit>>,
     len_max: usize,
     spent: Cell<usize>,
@@ -50,7 +50,7 @@ impl<T: Store> Replica<T> {
         let source = LimitedSource::new(&cache, &read, len_max);
         let result = work(&source);
         if !source.is_complete.get() {
-            // The work has missed a page, so its result does not count.
+            // The work has missed a page, so its result is discarded.
             return None;
         }
         Some(result)
@@ -73,8 +73,8 @@ impl<T: Store> Replica<T> {
 
     /// Runs work on a thread that may wait for the disk. It gets no more pages beyond `len_max` bytes.
     ///
-    /// `prepare` makes the work once it has a permit, and again if that had to wait for one of a longer class. A caller
-    /// whose result takes much memory keeps the permit along with it.
+    /// `prepare` creates the work once a permit is held. It is called again if the work had to wait for a permit of a
+    /// longer class. A caller whose result takes much memory keeps the permit along with it.
     #[doc(hidden)]
     pub async fn with_pages_and_permit<A, W>(
         &self,
@@ -98,8 +98,8 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Reads the first of these pages for a pull or a download, until they have `len_max` bytes. It leaves out those that
-    /// it lacks, and adds none to the cache.
+    /// Reads a prefix of these pages for a pull or a download, up to `len_max` bytes. Pages that this server lacks are
+    /// left out, and none is added to the cache.
     #[doc(hidden)]
     pub async fn read_page_run(
         &self,
@@ -191,7 +191,7 @@ impl<'a> LimitedSource<'a> {
             return Some(page);
         }
         self.spend(UNCACHED_COST);
-        // A copy, because the store's bytes may share their memory with a whole block.
+        // Copy the page, because the store's bytes may share their memory with a whole block.
         let page = Page::read(Bytes::copy_from_slice((self.read)(id)?.bytes()))?;
         self.cache.insert(std::slice::from_ref(&page));
         Some(page)

@@ -1,4 +1,4 @@
-//! The sweep: garbage collection of one register's pages, by mark and sweep, beside its changes.
+//! The sweep: garbage collection of one register's pages by mark and sweep, concurrently with changes to the register.
 //!
 //! ```text
 //!   begin    mark the held root and the pins; from now on every new page and every new pin is marked too
@@ -8,7 +8,7 @@
 //! It deletes nothing below the level of a page that it cannot read. Its [marks](super::marks) have a limit, whatever
 //! the size of the tree.
 //!
-//! A busy register has one sweep after the other. Those between the first and the last take the ids from an
+//! A busy register is swept repeatedly. All sweeps of such a series but the first and the last take the ids from an
 //! [inventory](super::inventory) instead of a scan, unless the scrub or a failed read asks for verification.
 
 use std::cell::RefCell;
@@ -36,10 +36,11 @@ const SCAN_STEP: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 1 << 20 
 /// The bytes of long pages in one read.
 const READ_LEN_MAX: usize = 2 << 20;
 
-/// A sweep ends once it has found so many lost pages. The next one finds the rest.
+/// A sweep ends once it has found this many lost pages. The next sweep finds the rest.
 const LOST_MAX: usize = 65_536;
 
-/// A sweep is *fruitless* once it has kept so many pages, and so many for each that it has deleted.
+/// A sweep is *fruitless* once it has kept more than `FRUITLESS_KEPT_MIN` pages, and more than `FRUITLESS_RATIO` for
+/// each page that it has deleted.
 const FRUITLESS_KEPT_MIN: usize = 65_536;
 const FRUITLESS_RATIO: usize = 16;
 
@@ -53,7 +54,7 @@ pub struct Sweep {
     name: Bytes,
     keys: PageKeys,
     marks: Rc<RefCell<Marks>>,
-    /// The pages at its beginning, if they are known.
+    /// The ids of the pages that were stored when the sweep began, if they are known.
     inventory: Option<BTreeSet<PageId>>,
     has_tree: bool,
     /// The pages that are needed, but absent or corrupt.
@@ -67,7 +68,8 @@ enum Found {
     Intact(Page),
     Corrupt,
     Absent,
-    /// The inventory lists it, or a scan has given only its first bytes. Garbage is never read.
+    /// The page's content is not known: the inventory only lists it, or a scan has returned only its first bytes.
+    /// Garbage is never read.
     Unread,
 }
 
@@ -81,7 +83,7 @@ enum Next {
 }
 
 impl Sweep {
-    /// Whether the register held a tree at its beginning. Without one, no command adds garbage.
+    /// Whether the register held a tree when the sweep began. Without a tree, no command adds garbage.
     #[doc(hidden)]
     #[must_use]
     pub fn has_tree(&self) -> bool {
@@ -105,7 +107,7 @@ impl Sweep {
         self.kept_count > FRUITLESS_KEPT_MIN.max(FRUITLESS_RATIO * self.deleted_count)
     }
 
-    /// Sorts the next pages into kept ones and garbage. Without any pages, the store has no more.
+    /// Sorts the next pages into kept ones and garbage. An empty `pages` means that the store has no more.
     fn visit(&mut self, pages: FoundPages, kept: &mut Vec<PageId>, garbage: &mut Vec<PageId>) -> Next {
         if pages.is_empty() {
             return self.skip_to(None).unwrap_or(Next::End);
@@ -121,11 +123,11 @@ impl Sweep {
                     marks.keep_children(&page);
                     kept.push(id);
                 }
-                // It was marked only after the reads.
+                // The page was marked only after the reads, so it must be read in another visit.
                 (Some(_), Found::Unread) if self.must_read(id) => return Next::Visit,
                 (Some(_), Found::Unread) => kept.push(id),
                 (Some(KeptAs::Pinned | KeptAs::New), Found::Absent) => {}
-                // Whoever needs this leaf will find it corrupt, and pull it.
+                // Keep the corrupt leaf: a caller that needs it will detect the corruption, and pull it.
                 (Some(KeptAs::Pinned | KeptAs::New), Found::Corrupt) if id.level() == 0 => kept.push(id),
                 (Some(_), Found::Absent | Found::Corrupt) => self.lost.push(id),
             }
@@ -134,11 +136,12 @@ impl Sweep {
         Next::Visit
     }
 
-    /// Passes the marked pages that come before `next`. Returns what the sweep must do instead of visiting that.
+    /// Passes the marked pages that come before `next`. Returns what the sweep must do instead of visiting `next`, if
+    /// anything.
     fn skip_to(&mut self, next: Option<PageId>) -> Option<Next> {
         let mut absent = Vec::new();
         let skipped = self.marks.borrow_mut().skip_to(next, &mut absent);
-        // An inventory lacks the new pages.
+        // With an inventory, a skipped page need not be lost, because the inventory lacks the new pages.
         if self.inventory.is_none() {
             self.lost.extend(absent);
         }
@@ -205,7 +208,7 @@ impl<T: Store> Replica<T> {
         })
     }
 
-    /// Visits all pages. Its deletions are committed after the state that it began with.
+    /// Runs a sweep over all pages. Its deletions are committed after the state that it began with.
     pub async fn finish_sweep(&self, mut sweep: Sweep) -> Result<Swept, ReplicaError> {
         let is_followed = sweep.marks.borrow().leaves_garbage;
         sweep.inventory.take_if(|_| !is_followed);
@@ -237,7 +240,7 @@ impl<T: Store> Replica<T> {
         let after = sweep.marks.borrow().passed;
         let pages = match &sweep.inventory {
             Some(inventory) => {
-                // A step that finds all in the cache waits for nothing else.
+                // Yield, because a batch that finds all its pages in the cache would otherwise never await.
                 yield_now().await;
                 self.next_listed(sweep, inventory, after)
             }
@@ -245,7 +248,7 @@ impl<T: Store> Replica<T> {
         };
         let is_needed = |id| sweep.must_read(id) && sweep.marks.borrow().reason(id).is_some();
         let pages = self.read_unread(sweep.keys, pages, is_needed).await?;
-        // No wait may come between the visits and the deletions, because a pin could.
+        // There must be no await between the visits and the deletions, because a page could be pinned in between.
         let mut kept = Vec::new();
         let mut garbage = Vec::new();
         let next = sweep.visit(pages, &mut kept, &mut garbage);
@@ -297,8 +300,8 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Gives way to clients, unless the sweep has to keep up with their changes. A restart, an upload or the scrub
-    /// makes a sweep due that frees little of a large tree. That one also rests.
+    /// Yields to clients, unless the sweep has to keep up with their changes. A fruitless sweep pauses much longer.
+    /// Such a sweep frees little of a large tree, and is typically caused by a restart, an upload or the scrub.
     async fn pace_sweep(&self, sweep: &Sweep, began: Instant) {
         let is_short = sweep.kept_count + sweep.deleted_count <= SCAN_STEP.entries_max;
         if is_short || sweep.marks.borrow().is_overtaken || self.was_full.get() {
@@ -329,7 +332,7 @@ impl<T: Store> Replica<T> {
         .await
     }
 
-    /// Reads those unread pages that are needed. If they are long, it drops the last pages.
+    /// Reads the unread pages that are needed. If they exceed the byte limit, the last pages are dropped from the list.
     async fn read_unread(
         &self,
         keys: PageKeys,
