@@ -9,9 +9,9 @@ use crate::{Batch, Contents, DiskStore, Durability, Keyspace, MemoryStore, Store
 /// A store on disk or in memory, chosen at run time.
 #[derive(Debug)]
 pub enum AnyStore {
-    /// In a directory.
+    /// A store in a directory.
     Disk(DiskStore),
-    /// Lost when the process ends.
+    /// A store in memory, which is lost when the process ends.
     Memory(MemoryStore),
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A full segment stays in memory until its flush, so there is a limit to how many may wait. If commits ran at full
 //! speed up to that limit, each would then wait for a whole flush, and on a slow disk requests would time out. So
-//! commits are delayed before: each by the time that its own bytes take to flush.
+//! commits are delayed before the limit is reached, each by the time that its own bytes take to flush.
 //!
 //! | full segments | a commit waits |
 //! |---|---|
@@ -11,7 +11,8 @@
 //! | 3 | four times as long, so that it shrinks |
 //! | 4 or more | until a flush ends |
 //!
-//! If no new segment can be created, the active one grows on. It then counts as the full ones that it stands for.
+//! If no new segment can be created, the active one keeps growing. It then counts as the number of full segments that
+//! its length amounts to.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,22 +21,23 @@ use std::time::{Duration, Instant};
 const BACKLOG_FREE: u32 = 1;
 const BACKLOG_MAX: u32 = 4;
 
-/// An overfull segment counts once for each `log_bytes_max`, but for no fewer bytes than these.
+/// An overfull segment counts as one full segment for each `log_bytes_max` of its length, or for each this many bytes
+/// if that is more.
 const OVERFLOW_LEN_MIN: u64 = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Backpressure {
     /// Full segments that are not flushed yet.
     backlog: AtomicU32,
-    /// The full segments that the active one stands for.
+    /// The number of full segments that an overfull active segment counts as.
     overflow: AtomicU32,
     pace: Mutex<FlushPace>,
 }
 
-/// A flush's time includes the garbage collection that it causes.
+/// The speed of flushes. A flush's time includes the garbage collection that it causes.
 #[derive(Debug, Default)]
 struct FlushPace {
-    /// Of the last flush.
+    /// The speed of the last flush.
     seconds_per_byte: f64,
     /// The start and size of the flush in progress.
     under_way: Option<(Instant, u64)>,
@@ -53,7 +55,7 @@ impl Backpressure {
         self.backlog.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The active segment has `len` bytes after an attempt to end it.
+    /// Records that the active segment has `len` bytes after an attempt to start a new one.
     pub(crate) fn segment_has(&self, len: u64, len_max: u64) {
         let overflow = (len / len_max.max(OVERFLOW_LEN_MIN)).min(BACKLOG_MAX.into());
         self.overflow.store(u32::try_from(overflow).unwrap_or(BACKLOG_MAX), Ordering::Relaxed);
@@ -79,7 +81,7 @@ impl Backpressure {
         self.unflushed() + 1 >= BACKLOG_MAX
     }
 
-    /// How long commits of this many bytes wait, as things stand now.
+    /// How long commits of this many bytes wait, at the current backlog.
     pub(crate) fn delay(&self, len: usize) -> Duration {
         let pace = self.pace();
         delay(self.unflushed(), pace.seconds_per_byte.max(pace.so_far()), len)

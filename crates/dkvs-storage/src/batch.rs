@@ -1,15 +1,15 @@
 //! A set of writes that commit atomically.
 //!
-//! A batch is a list. If it writes a key twice, the later write counts.
+//! A batch is a list. If it writes a key twice, the later write wins.
 
 use bytes::Bytes;
 
 use crate::{Keyspace, StoreError};
 
-/// The longest key that a store takes. The engine keeps a key's length in 16 bits.
+/// The longest key that a store accepts. The engine keeps a key's length in 16 bits.
 pub const KEY_LEN_MAX: usize = 65_535;
 
-/// The longest value that a store takes: far above any record, and far below the limit of the engine's 32-bit
+/// The longest value that a store accepts: far above any record, and far below the limit of the engine's 32-bit
 /// lengths.
 pub const VALUE_LEN_MAX: usize = 256 * 1024 * 1024;
 
@@ -38,7 +38,7 @@ impl Batch {
         self.write(keyspace, key.into(), None);
     }
 
-    /// Adds all writes of `later` behind those of this batch.
+    /// Appends all writes of `later` to this batch.
     pub fn append(&mut self, mut later: Self) {
         self.writes.append(&mut later.writes);
         self.byte_len += later.byte_len;

@@ -19,7 +19,7 @@ pub(crate) struct Condition {
     /// Bytes of all WAL segments.
     pub(crate) wal_bytes: AtomicU64,
     pub(crate) backpressure: Backpressure,
-    /// Why the last attempt to flush or to end a segment has failed, if it has.
+    /// Why the last attempt to flush a segment, or to start a new one, has failed, if it has.
     obstacle: Mutex<Option<StoreError>>,
     pub(crate) usage: Arc<Usage>,
     is_closing: Mutex<bool>,
@@ -32,7 +32,7 @@ impl Condition {
         self.poison.get().map_or(Ok(()), |reason| Err(StoreError::Poisoned { reason: Arc::clone(reason) }))
     }
 
-    /// Runs `work` unless something has failed before. A failure poisons the store for good.
+    /// Runs `work` unless the store is poisoned. A failure poisons the store until it is reopened.
     pub(crate) fn guarded<A>(
         &self,
         what: &str,
@@ -49,7 +49,8 @@ impl Condition {
     }
 
     /// Like [`Self::guarded`], for retryable work. A failed read does not poison the store, nor does running out of
-    /// space or descriptors. `is_told` limits the log to one line for a row of those. Returns `None` after any failure.
+    /// space or descriptors. `is_told` limits the log to one line for a series of such failures. Returns `None` after
+    /// any failure.
     pub(crate) fn attempt<A>(
         &self,
         what: &str,
@@ -71,7 +72,7 @@ impl Condition {
         self.guarded(what, attempt).ok().flatten()
     }
 
-    /// Like [`Self::attempt`], for work without which the WAL grows.
+    /// Like [`Self::attempt`], for work whose failure makes the WAL grow. Keeps the error for [`Self::stalled_by`].
     pub(crate) fn attempt_for_wal<A>(
         &self,
         what: &str,
@@ -103,7 +104,7 @@ impl Condition {
         !*waited.unwrap_or_else(PoisonError::into_inner).0 && self.check().is_ok()
     }
 
-    /// Ends all pauses: there are new tables.
+    /// Wakes all paused threads, for example because there are new tables.
     pub(crate) fn wake(&self) {
         self.news.notify_all();
     }

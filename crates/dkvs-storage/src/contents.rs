@@ -25,7 +25,7 @@ use crate::{Contents, Head, KeyRange, Keyspace, ScanLimit, StoreError};
 #[derive(Clone)]
 pub struct DiskContents {
     pub(crate) active: LayeredMemtable,
-    /// Oldest first.
+    /// The memtables of the segments that wait for their flush, oldest first.
     pub(crate) full: VecDeque<Arc<Memtable>>,
     pub(crate) engine: Arc<Engine>,
     /// Set if the WAL could not be read back, so recent writes may be missing.
@@ -33,7 +33,7 @@ pub struct DiskContents {
 }
 
 impl DiskContents {
-    /// Newest first.
+    /// All memtables, newest first.
     fn memtables(&self) -> impl Iterator<Item = &Memtable> {
         self.active.newest_first().chain(self.full.iter().rev().map(|memtable| &**memtable))
     }
@@ -42,7 +42,7 @@ impl DiskContents {
         self.failure.clone().map_or_else(|| Ok(self.engine.reader()), Err)
     }
 
-    /// A page of entries. `len` is what a value counts against the limit.
+    /// A page of entries. `len` gives the bytes that a value is charged against the limit.
     fn page(
         &self,
         reader: &Reader<'_>,
@@ -81,7 +81,7 @@ fn engine_layer<'a>(
     Box::new(entries.map(|entry| entry.map(|(key, value)| (key, Some(value)))))
 }
 
-// Keys and values are copied where they share their memory with a whole portion of the WAL or of a table.
+// Keys and values are copied if they would otherwise keep a whole buffer of the WAL or of a table in memory.
 impl Contents for DiskContents {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let reader = self.reader()?;

@@ -1,4 +1,4 @@
-//! Creates an empty store. The manifest comes last, and a creation that ends before it can be repeated.
+//! Creates an empty store. The manifest is written last, so a creation that is interrupted before that can be repeated.
 
 use std::io::ErrorKind;
 
@@ -12,8 +12,8 @@ const FIRST_COMMIT: u64 = 1;
 
 /// Creates a store in a [blank](is_blank) directory.
 pub(crate) fn create(dir: &Dir) -> Result<(), StoreError> {
-    // An interrupted attempt may have made the directory without syncing its name. Under a parent that we may not read,
-    // somebody else has made it.
+    // An interrupted attempt may have made the directory without syncing its name. If we may not read the parent,
+    // somebody else has made the directory, and no sync is needed.
     if let Err(error) = files::sync_parent(&*dir.fs, &dir.path)
         && error.kind() != ErrorKind::PermissionDenied
     {
@@ -27,8 +27,8 @@ pub(crate) fn create(dir: &Dir) -> Result<(), StoreError> {
 
 /// Whether `dir` is empty, or has only what an interrupted [`create`] leaves.
 ///
-/// A store that has lost files must not pass. So the engine's directories count only beside a sync mark, which is older
-/// than they are, and which says that no commit was ever synced.
+/// A store that has lost files must not be mistaken for a blank one. So the engine's directories are accepted only
+/// beside a sync mark, which is created before them, and which says that no commit was ever synced.
 pub(crate) fn is_blank(dir: &Dir) -> Result<bool, StoreError> {
     let names = dir.names()?;
     let mut has_mark = false;

@@ -10,12 +10,13 @@
 //!   throttle thread   delays "done" while flushes are behind                                      [throttle]
 //!   watchdog       once a second                                                                   [watchdog]
 //! ```
-//! The caller of a commit writes it, and goes on when the kernel has the bytes. The follower reads them
-//! back: in portions, and before each snapshot. So commits take no memory while that thread is behind. Within a budget,
-//! two kinds are handed to it instead: long values, which reading back would copy, and commits between frequent reads.
+//! The caller of a commit appends it to the WAL, and continues once the kernel has the bytes. The follower reads them
+//! back into the memtable: in chunks, and before each snapshot. So commits take no memory while that thread is behind.
+//! Within a budget, two kinds of commits are handed to the follower directly instead: those with long values, which
+//! reading back would copy, and those between frequent reads.
 //!
-//! Callers touch the engine only in `get_now`, which never waits for the disk. If it lags behind, commits are slowed by
-//! [backpressure](crate::backpressure).
+//! Callers touch the engine only in `get_now`, which never waits for the disk. If the engine lags behind, commits are
+//! slowed by [backpressure](crate::backpressure).
 //!
 //! [`workers`](crate::workers) recovers the store and connects these threads. All of them reach the disk through a
 //! [`FileSystem`](crate::file_system::FileSystem).
@@ -54,7 +55,8 @@ pub struct DiskConfig {
     pub log_bytes_max: u64,
     /// A segment that is not full is flushed after this time, so that its deletions free space. Default 15 s.
     pub log_age_max: Duration,
-    /// The free space below which the caller writes no new data. The store keeps less garbage as it comes near.
+    /// The free space below which the caller writes no new data. The store keeps less garbage as free space approaches
+    /// it.
     pub free_bytes_min: u64,
 }
 
@@ -75,7 +77,7 @@ pub struct DiskStore {
     dir: Dir,
     writer: Arc<SharedWriter>,
     condition: Arc<Condition>,
-    /// Weak, so that a closed store holds no files.
+    /// The reference is weak, so that a closed store holds no files.
     engine: Weak<Engine>,
     /// The result of closing, once all threads have ended.
     end: watch::Receiver<Option<Result<(), StoreError>>>,
@@ -118,7 +120,7 @@ impl DiskStore {
             for thread in threads {
                 drop(thread.join());
             }
-            // A child process that is being started shares the descriptor, so closing it is not enough.
+            // The lock is released explicitly, because a child process that is being started shares the descriptor.
             let _ = lock.unlock();
             ended.send_replace(Some(condition.check()));
         };
@@ -128,7 +130,7 @@ impl DiskStore {
 
     /// A copy of the contents that [`Store::read`] would use now, for tools and tests. This blocks.
     ///
-    /// Use it before the next commit and before the store closes: later it may show a mix of states.
+    /// Use the copy before the next commit and before the store closes: later it may show a mix of states.
     ///
     /// # Errors
     /// [`StoreError::Closed`].
@@ -148,7 +150,7 @@ impl DiskStore {
     }
 }
 
-/// Locks `dir`, and creates a store in it if there is none. Returns the directory, which holds the lock.
+/// Locks `dir`, and creates a store in it if there is none. Returns the open directory, which holds the lock.
 pub(crate) fn claim(dir: &Dir) -> Result<Box<dyn File>, StoreError> {
     dir.create()?;
     let lock = lock(dir)?;
@@ -158,7 +160,7 @@ pub(crate) fn claim(dir: &Dir) -> Result<Box<dyn File>, StoreError> {
     Ok(lock)
 }
 
-/// Whether `dir` has a store of this format, whole or not.
+/// Whether `dir` has a manifest, and so a store of this format, complete or not.
 pub(crate) fn has_manifest(dir: &Path) -> io::Result<bool> {
     dir.join(manifest::NAME).try_exists()
 }

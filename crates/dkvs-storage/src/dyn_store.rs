@@ -1,6 +1,6 @@
 //! Any [`Store`] behind one type, so that a server is compiled once for all of them.
 //!
-//! It costs an allocation for each commit, and three for each read that leaves the server's thread.
+//! The type erasure costs an allocation for each commit, and three for each read that leaves the server's thread.
 
 use std::any::Any;
 use std::pin::Pin;

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 /// Why a [`Store`](crate::Store) failed or refused.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StoreError {
-    /// No store can take this batch. Nothing changed; the same batch will be refused again.
+    /// The batch exceeds a limit of all stores. Nothing changed; the same batch will be refused again.
     #[error("batch refused: {reason}")]
     Refused {
         /// The entry at fault, and the limit it breaks.
@@ -97,7 +97,7 @@ impl StoreError {
         }
     }
 
-    /// The error for all writes after a commit that has failed with this one.
+    /// The error for all later writes, after a commit has failed with `self`.
     #[must_use]
     pub fn for_later_writes(&self) -> Self {
         if let Self::Poisoned { .. } = self {
@@ -106,7 +106,8 @@ impl StoreError {
         Self::Poisoned { reason: self.to_string().into() }
     }
 
-    /// The error for a commit that is already in the WAL. `Poisoned` would claim that nothing was written.
+    /// Converts `Poisoned` to `Unknown` for a commit that is already in the WAL. `Poisoned` would claim that nothing
+    /// was written.
     pub(crate) fn for_begun_write(self) -> Self {
         if let Self::Poisoned { reason } = self { Self::Unknown { reason } } else { self }
     }

@@ -1,4 +1,4 @@
-//! Tells a file from its copies.
+//! Distinguishes a file from its copies, so that the data directory can detect a restored backup.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -10,7 +10,8 @@ pub(crate) fn identity(metadata: &fs::Metadata) -> String {
 }
 
 /// Describes a file so that no copy of it has the same description, while a new mount or owner changes nothing. Inodes
-/// are reused, so a file system without birth times needs the ctime, and takes a new owner for a copy.
+/// are reused, so on a file system without birth times this needs the ctime, and a change of owner then looks like a
+/// copy.
 pub(crate) fn origin(metadata: &fs::Metadata) -> String {
     let birth = metadata.created().ok().and_then(|birth| birth.duration_since(UNIX_EPOCH).ok());
     let Some(birth) = birth.filter(|birth| !birth.is_zero()) else { return inode_and_ctime(metadata) };

@@ -1,4 +1,4 @@
-//! Small steps on files and directories, done so that they survive a power cut.
+//! Small operations on files and directories, done so that they survive a power cut.
 
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -64,14 +64,14 @@ impl Dir {
         self.fs.capacity_bytes(&self.path)
     }
 
-    /// The names in it, in order. It must exist.
+    /// The names in the directory, sorted. The directory must exist.
     pub(crate) fn names(&self) -> Result<Vec<String>, StoreError> {
         let mut names = self.fs.names(&self.path).map_err(unreadable(&self.path))?;
         names.sort();
         Ok(names)
     }
 
-    /// The entries whose names are a number and this ending, in the order of their numbers.
+    /// The entries whose names are a number followed by `ending`, in the order of their numbers.
     pub(crate) fn numbered(&self, ending: &str) -> Result<Vec<(u64, PathBuf)>, StoreError> {
         let number = |name: &String| Some((name.strip_suffix(ending)?.parse().ok()?, self.join(name)));
         let mut found: Vec<_> = self.names()?.iter().filter_map(number).collect();
@@ -157,7 +157,7 @@ pub(crate) fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
-/// The bytes before the checksum at their end; `None` if it is wrong.
+/// Verifies the checksum at the end of `bytes`, and returns the bytes before it; `None` if it is wrong.
 pub(crate) fn checked(bytes: &[u8]) -> Option<&[u8]> {
     let (bytes, checksum) = bytes.split_last_chunk()?;
     if xxh3_64(bytes).to_le_bytes() != *checksum {

@@ -1,7 +1,8 @@
 //! The thread that changes the engine: it flushes full WAL segments, and collects the garbage in blob files.
 //!
-//! After each flush, blob GC takes steps in proportion to its size, unless compactions are behind. So on a slow disk
-//! the flushes fall behind instead of the garbage, and [backpressure](crate::backpressure) slows the writers.
+//! After each flush, blob GC runs a number of slices in proportion to the flush's size, unless compactions are behind.
+//! So on a slow disk the flushes fall behind instead of the garbage collection, and [backpressure](crate::backpressure)
+//! slows the writers.
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -20,8 +21,8 @@ use crate::memtable::Memtable;
 use crate::wal::Segment;
 use crate::wal::mark::SyncMark;
 
-/// Steps of garbage collection for each [`STEP_BYTES`] that are flushed, at most. Beyond the budget of a busy store,
-/// a step frees at least half as much as it copies.
+/// The most slices of garbage collection for each [`STEP_BYTES`] that are flushed. Once garbage exceeds the budget of a
+/// busy store, a slice frees at least half as much as it copies.
 const STEPS_PER_FLUSH: u64 = 3;
 
 /// How often the thread checks whether syncs or compactions have caught up.
@@ -54,7 +55,7 @@ impl Flusher<'_> {
         }
     }
 
-    /// Returns `false` if the store has failed, or closes while the flush has to wait.
+    /// Flushes one segment. Returns `false` if the store has failed, or closes while the flush has to wait.
     fn flush(&mut self, FullSegment { segment, memtable, early_reads, flushed }: FullSegment) -> bool {
         let condition = self.condition;
         let len = segment.len();
@@ -71,7 +72,7 @@ impl Flusher<'_> {
             }
         }
         while self.try_flush(&segment, &memtable).is_none() {
-            // Garbage may have taken the space.
+            // The disk may be full of garbage, so collect some before the retry.
             if !self.collect() && !condition.pause(RETRY_PAUSE) {
                 return false;
             }
@@ -90,7 +91,7 @@ impl Flusher<'_> {
         true
     }
 
-    /// Whether all commits of the segment are synced. Until then the sync may fail, and the trees are to hold only
+    /// Whether all commits of the segment are synced. Until then the sync may fail, and the trees must hold only
     /// commits that have succeeded.
     pub(crate) fn is_synced(&self, segment: &Segment) -> bool {
         self.mark.get() >= segment.next()
@@ -104,12 +105,12 @@ impl Flusher<'_> {
                 return Err(StoreError::io("flush", &segment.path, Errno::NOSPC.into()));
             }
             engine.flush(memtable, segment.next())?;
-            // If a power cut brings it back, the manifest says that it is flushed.
+            // The removal needs no sync: if a power cut brings the segment back, the manifest says that it is flushed.
             engine.dir.fs.remove_file(&segment.path).map_err(|e| StoreError::io("delete", &segment.path, e))
         })
     }
 
-    /// Takes a step of garbage collection, if one is due and compactions keep up. Returns whether it did.
+    /// Runs a slice of garbage collection, if one is due and compactions keep up. Returns whether it did.
     pub(crate) fn collect(&mut self) -> bool {
         let is_running = self.condition.pause(Duration::ZERO);
         if !is_running || self.engine.debt.is_too_high() {

@@ -1,4 +1,4 @@
-//! The follower thread: it follows the WAL into memtables, and hands each read a snapshot of them.
+//! The follower thread: it tails the WAL into memtables, and hands each read a snapshot of them.
 //!
 //! Reads run in the [pool](crate::read_pool), so this thread never waits for the engine. When a segment is full, it
 //! hands its memtable to the [flush](crate::flush) thread. Readers find these writes in memory until the engine has
@@ -20,11 +20,12 @@ use crate::{Batch, StoreError};
 /// The closure of a [`Store::read`](crate::Store::read).
 pub(crate) type SnapshotRead = Box<dyn FnOnce(&DiskContents) + Send>;
 
-/// The work of the follower, in this order.
+/// An action for the follower, which carries them out in the order in which they were sent.
 pub(crate) enum FollowerStep {
-    /// Follows the active segment to this length.
+    /// Read the active segment up to this length.
     Follow(u64),
-    /// The next commit of the segment, which ends at byte `end`. The memtable shares its values with the caller.
+    /// Apply the segment's next commit, which ends at byte `end`, without reading it back. The memtable shares its
+    /// values with the caller.
     Apply {
         batch: Batch,
         end: u64,
@@ -40,25 +41,25 @@ pub(crate) enum FollowerStep {
     Read(SnapshotRead),
 }
 
-/// A segment that takes no more commits.
+/// A segment that receives no more commits, and waits for its flush.
 pub(crate) struct FullSegment {
     pub(crate) segment: Arc<Segment>,
     pub(crate) memtable: Arc<Memtable>,
-    /// Disconnects when the reads that began while the segment was active have ended. Their snapshots lack its later
-    /// commits, so these must not show in the engine before.
+    /// Disconnects when the reads that began while the segment was active have ended. Their snapshots lack the
+    /// segment's later commits, so the engine must not show those commits until then.
     pub(crate) early_reads: mpsc::Receiver<Infallible>,
-    /// Tells the follower of the flush.
+    /// Notifies the follower when the flush is done.
     pub(crate) flushed: mpsc::Sender<Vec<FollowerStep>>,
 }
 
 pub(crate) struct Follower {
-    /// It is dropped first, which waits for all reads.
+    /// The read threads. This field is dropped first, which waits for all reads.
     pool: ReadPool,
-    /// They have all of `segment` up to byte `at`.
+    /// The current contents, which include `segment` up to byte `at`.
     pub(crate) contents: DiskContents,
     segment: Arc<Segment>,
     at: u64,
-    /// Each read holds a clone of it. See [`FullSegment::early_reads`].
+    /// Each read holds a clone of this sender. See [`FullSegment::early_reads`].
     early_read: mpsc::Sender<Infallible>,
     early_reads: mpsc::Receiver<Infallible>,
     flushes: mpsc::Sender<FullSegment>,
@@ -66,7 +67,7 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    /// `contents` have all that is in `segment` now.
+    /// A follower whose `contents` already include all that is in `segment`.
     pub(crate) fn new(
         segment: Arc<Segment>,
         contents: DiskContents,
@@ -78,7 +79,7 @@ impl Follower {
         Self { pool: ReadPool::default(), contents, segment, at, early_read, early_reads, flushes, condition }
     }
 
-    /// Takes steps until the store closes.
+    /// Carries out actions until the store closes.
     pub(crate) fn run(mut self, steps: mpsc::Receiver<Vec<FollowerStep>>) {
         for step in steps.into_iter().flatten() {
             self.take(step);
@@ -125,7 +126,7 @@ impl Follower {
         let _ = self.flushes.send(FullSegment { segment, memtable, early_reads, flushed });
     }
 
-    /// The WAL cannot be followed. Readers would miss writes, so all reads fail from now on, and all commits.
+    /// Handles a failure to read the WAL back. Readers would miss writes, so all reads and commits fail from now on.
     fn fail(&mut self, error: StoreError) {
         let _ = self.condition.guarded::<()>("reading the log", || Err(error.clone()));
         self.contents.failure.get_or_insert(error);

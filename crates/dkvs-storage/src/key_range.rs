@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::{Contents, Head, Keyspace, ScanLimit, StoreError};
 
-/// A page of a store that can only scan forward.
+/// The size of each forward scan with which a range is read from a store that has no range scans.
 const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 1 << 20 };
 
 /// The keys of a [`Contents::scan_range`].
@@ -12,7 +12,7 @@ const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 1 << 20 };
 pub struct KeyRange {
     /// The lowest key in the range.
     pub start: Bytes,
-    /// The lowest key above it.
+    /// The lowest key above the range.
     pub end: Bytes,
     /// Whether a scan begins with the highest key.
     pub is_reverse: bool,
@@ -25,13 +25,13 @@ impl KeyRange {
         *self.start <= *key && *key < *self.end
     }
 
-    /// Whether it has no key at all.
+    /// Whether the range contains no key at all.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.start >= self.end
     }
 
-    /// Puts what is in the order of its keys into the order of the scan.
+    /// Puts items that are in ascending key order into the order of the scan.
     pub fn in_order<'a, T>(
         &self,
         ascending: impl DoubleEndedIterator<Item = T> + 'a,
@@ -39,7 +39,7 @@ impl KeyRange {
         if self.is_reverse { Box::new(ascending.rev()) } else { Box::new(ascending) }
     }
 
-    /// Reads a page by forward scans. In reverse, that takes the whole range.
+    /// Reads a page by forward scans. For a reverse scan, that means reading the whole range.
     pub(crate) fn scan_forward_only(
         &self,
         contents: &(impl Contents + ?Sized),

@@ -23,9 +23,9 @@
 //!   failed write may be on disk, and a later success would hide that. Reads continue.
 //! - A disk store opens with everything that was synced, or not at all.
 //!
-//! Tests check them on a simulated file system, with a power cut and a failure at each file operation.
+//! Tests check these invariants on a simulated file system, with a power cut and a failure at each file operation.
 //!
-//! It leaves out versions, partitions and expiry: keys and values are bytes. A commit that finds the disk full
+//! The store knows no versions, partitions or expiry: keys and values are bytes. A commit that finds the disk full
 //! poisons the store like any failed write. So the server checks [`Store::free_bytes`] before it writes, and leaves
 //! [`Usage::reserved_bytes`] free.
 
@@ -192,16 +192,16 @@ pub struct ScanLimit {
 }
 
 impl ScanLimit {
-    /// The first entries that fit. `len` is what a value counts against the limit.
+    /// Collects the first entries that fit the limit. `len` gives the bytes that a value is charged.
     ///
     /// # Errors
-    /// The first error among them. An entry beyond `entries_max` is not read, as it may be corrupt.
+    /// The first error among the entries. An entry beyond `entries_max` is not read, as it may be corrupt.
     pub fn page<V>(
         self,
         entries: impl Iterator<Item = Result<(Bytes, V), StoreError>>,
         len: impl Fn(&V) -> usize,
     ) -> Result<Vec<(Bytes, V)>, StoreError> {
-        /// A short range needs no second allocation, and a high limit wastes no memory.
+        /// Caps preallocation: a short range needs no second allocation, and a high limit wastes no memory.
         const RESERVED_MAX: usize = 64;
         let mut page = Vec::with_capacity(self.entries_max.min(RESERVED_MAX));
         let mut bytes = 0_usize;
@@ -230,7 +230,7 @@ pub struct Head {
 }
 
 impl Head {
-    /// Whether it is the whole value.
+    /// Whether the head is the whole value.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.bytes.len() == self.len
@@ -298,14 +298,15 @@ pub trait Store: Send + Sync + 'static {
     /// The snapshot holds exactly the commits whose futures have completed, and nothing of a commit in flight. A commit
     /// whose future was dropped becomes visible with a later one.
     ///
-    /// If the future is dropped, `reading` may still run. It must not panic: a store on disk would abort the process.
+    /// If the future is dropped, `reading` may still run. `reading` must not panic: a store on disk would abort the
+    /// process.
     fn read<A, F>(&self, reading: F) -> impl Future<Output = Result<A, StoreError>> + Send
     where
         A: Send + 'static,
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static;
 
-    /// What [`Contents::get`] would find, if the store can tell without a wait for the disk or for another thread.
-    /// `None` calls for a [`Store::read`], and so does any error.
+    /// What [`Contents::get`] would find, if the store can answer without waiting for the disk or for another thread.
+    /// `None`, which is also the result of any error, means that the caller must use [`Store::read`].
     fn get_now(&self, _keyspace: Keyspace, _key: &[u8]) -> Option<Option<Bytes>> {
         None
     }
@@ -322,11 +323,11 @@ pub trait Store: Send + Sync + 'static {
         durability: Durability,
     ) -> impl Future<Output = Result<(), StoreError>> + Send;
 
-    /// The first failure, if there was one. The store refuses all writes since then.
+    /// The first failure, if there was one. The store has refused all writes since.
     fn poisoned(&self) -> Option<Arc<str>>;
 
-    /// The error that keeps the WAL from being flushed, once so much waits that commits would soon stop. Callers should
-    /// refuse writes meanwhile. The store keeps trying, so this can pass.
+    /// The error that keeps the WAL from being flushed, once the backlog is so large that commits would soon stop.
+    /// Callers should refuse writes meanwhile. The store keeps retrying, so the error may be temporary.
     fn stalled_by(&self) -> Option<StoreError> {
         None
     }
@@ -339,7 +340,8 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// One of about this many recent gets has waited for the disk. So a read should make no more of them in a row.
+    /// About how many recent gets there were for each one that waited for the disk. One read should run no more gets
+    /// than this in a row.
     fn gets_per_disk_read(&self) -> usize {
         usize::MAX
     }
@@ -351,7 +353,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Finishes the reads and commits in flight, syncs everything, and stops the store's threads.
     ///
-    /// It is idempotent. After an error, accepted writes may not be on disk: the shutdown was unclean.
+    /// Closing is idempotent. After an error, accepted writes may not be on disk: the shutdown was unclean.
     fn close(&self) -> impl Future<Output = Result<(), StoreError>> + Send;
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Reads and commits complete at their first poll, so a simulation that orders its tasks also orders the commits.
 //!
-//! It ignores durability levels. A simulation of crashes that lose unsynced writes needs a store of its own.
+//! The store ignores durability levels. A simulation of crashes that lose unsynced writes needs a store of its own.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -46,7 +46,7 @@ impl MemoryStore {
         Self { state: Mutex::default(), isolation: Mutex::default(), free_bytes: AtomicU64::new(NO_LIMIT) }
     }
 
-    /// Sets the number of free bytes that the store reports. The store takes writes all the same.
+    /// Sets the number of free bytes that the store reports. The store accepts writes regardless.
     pub fn set_free_bytes(&self, free_bytes: u64) {
         self.free_bytes.store(free_bytes, Ordering::Relaxed);
     }

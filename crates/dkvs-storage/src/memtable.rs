@@ -15,15 +15,17 @@ pub(crate) struct Memtable([BTreeMap<Key, Option<Bytes>>; Keyspace::ALL.len()]);
 
 /// The memtable of the active segment. Its clones are cheap snapshots.
 ///
-/// A layer that a snapshot shares takes no more writes, so they go to a new one on top. Layers are merged once nothing
-/// shares them. If that never happens, they are copied, so that each is less than half as large as the one below.
+/// A layer that a snapshot shares is immutable, so later writes go to a new layer on top. Layers are merged once
+/// nothing shares them. If that never happens, they are merged by copying, so that each is less than half as large as
+/// the one below.
 #[derive(Clone, Default)]
 pub(crate) struct LayeredMemtable {
-    /// Oldest first.
+    /// The layers, oldest first.
     layers: Vec<Arc<Memtable>>,
 }
 
-/// A key that sorts like its bytes. Most comparisons end at the head, and save the cache miss for the rest.
+/// A key that sorts like its bytes. `head` holds the first eight, which decide most comparisons without a cache miss
+/// for the rest.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     head: u64,
@@ -61,7 +63,7 @@ impl Memtable {
         self.0[keyspace.index()].range((start, Bound::Unbounded)).map(|(key, value)| (&key.bytes, value))
     }
 
-    /// The writes in a range that is not empty, in the order of their keys.
+    /// The writes in a range, in the order of their keys. The range must not be empty.
     pub(crate) fn range(
         &self,
         keyspace: Keyspace,

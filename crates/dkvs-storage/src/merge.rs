@@ -1,4 +1,4 @@
-//! Merges sorted layers of writes, of which the newest counts.
+//! Merges sorted layers of writes. For each key, the newest layer wins.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
@@ -10,9 +10,10 @@ use crate::StoreError;
 /// Writes, sorted by their keys. `None` removes the key.
 pub(crate) type Layer<'a, V> = Box<dyn Iterator<Item = Result<(Bytes, Option<V>), StoreError>> + 'a>;
 
-/// The entries that are left of these layers, newest first. It reads no entry before it is asked for.
+/// Merges `layers`, which are given newest first, and leaves out removed keys. The merge is lazy: it reads no entry
+/// before it is needed.
 ///
-/// `order` is how each key of a layer compares to the next one.
+/// `order` is the sort order of the layers: `Less` for ascending keys, `Greater` for descending ones.
 pub(crate) fn merge<V>(
     layers: Vec<Layer<'_, V>>,
     order: Ordering,
@@ -33,7 +34,7 @@ fn next<V>(
             Some(Ok((key, _))) if first.is_none_or(|(_, first)| key.cmp(first) == order) => {
                 first = Some((at, key));
             }
-            // The key of the corrupt entry is unknown.
+            // The merge cannot continue, because the key of the corrupt entry is unknown.
             Some(Err(error)) => return Err(error.clone()),
             Some(Ok(_)) | None => {}
         }

@@ -1,8 +1,8 @@
 //! The threads that run reads.
 //!
 //! A read blocks its thread while it waits for the disk, and a disk serves many reads at once. So each read gets a
-//! thread, up to [`THREADS_MAX`]. Threads start when they are first needed. A read goes to the thread that was busy
-//! last: each thread has a heap of its own, so a light load should keep to few of them.
+//! thread, up to [`THREADS_MAX`]. Threads start when they are first needed. A read goes to the thread that became idle
+//! last: each thread has a heap of its own, so a light load should use only a few of them.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,12 +10,12 @@ use std::thread::{self, JoinHandle, Thread};
 
 use crate::threads::spawn;
 
-/// The queue depth that the disk sees at most. Each read may hold a descriptor.
+/// The most threads, and so the largest queue depth that the disk sees. Each read may hold a descriptor.
 const THREADS_MAX: usize = 32;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Dropping it waits for all reads.
+/// A pool of read threads. Dropping it waits for all reads.
 #[derive(Default)]
 pub(crate) struct ReadPool {
     shared: Arc<Shared>,
@@ -30,7 +30,7 @@ struct Shared {
 #[derive(Default)]
 struct JobQueue {
     jobs: VecDeque<Job>,
-    /// The parked threads. Whoever wakes one takes it out.
+    /// The parked threads. A thread is removed from this list when it is woken.
     idle: Vec<Thread>,
     is_closed: bool,
 }
@@ -48,7 +48,8 @@ impl ReadPool {
         }
     }
 
-    /// If the system has no more threads, the job waits for a busy one. Without any, the caller runs it.
+    /// Starts another thread. If that fails, the job waits for a busy thread, or runs on the caller's if the pool has
+    /// none.
     fn grow(&mut self) {
         let shared = Arc::clone(&self.shared);
         self.threads.extend(spawn("dkvs-read", move || shared.work()));
@@ -89,7 +90,7 @@ impl Shared {
             drop(queue);
             thread::park();
             queue = self.lock();
-            // A thread may also wake by itself.
+            // After a spurious wakeup the thread is still in the list.
             queue.idle.retain(|thread| thread.id() != me.id());
         }
         queue.jobs.pop_front()

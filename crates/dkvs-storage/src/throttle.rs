@@ -1,6 +1,7 @@
 //! The thread that delays commit replies for as long as [backpressure](crate::backpressure) demands.
 //!
-//! The sync thread cannot do that. On a slow disk one sync takes seconds, and commits that need none would wait for it.
+//! The sync thread cannot delay them: on a slow disk one sync takes seconds, and commits that need none would wait for
+//! it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,10 +13,10 @@ use tokio::sync::oneshot;
 use crate::StoreError;
 use crate::condition::Condition;
 
-/// How often the delay is computed anew. It changes as flushes go on.
+/// How often the delay is recomputed. It changes as flushes progress.
 const POLL: Duration = Duration::from_millis(1);
 
-/// Tells a caller how its commit of `len` bytes has ended.
+/// The channel on which a caller receives the result of its commit, which has `len` bytes.
 pub(crate) struct CommitNotice {
     pub(crate) to: oneshot::Sender<Result<(), StoreError>>,
     pub(crate) len: usize,
@@ -32,7 +33,7 @@ pub(crate) struct Throttle {
 }
 
 impl Throttle {
-    /// Also returns the work of the thread. It ends when all clones are dropped.
+    /// Returns the throttle, and the body of its thread, which ends when all clones of the throttle are dropped.
     pub(crate) fn new(condition: Arc<Condition>) -> (Self, impl FnOnce() + Send) {
         let (queue, answers) = mpsc::channel();
         let held = Arc::default();

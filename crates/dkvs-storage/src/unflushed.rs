@@ -1,7 +1,7 @@
 //! The keys that the WAL has and the engine lacks, as a Bloom filter for each segment.
 //!
-//! The memtables belong to the follower thread. For all other keys the engine alone has the answer, so a caller can
-//! [read them at once](crate::Store::get_now).
+//! The memtables belong to the follower thread, so a caller cannot consult them. For a key that is in no filter, the
+//! engine alone has the answer, and the caller can [read it at once](crate::Store::get_now).
 
 use std::collections::VecDeque;
 
@@ -9,14 +9,14 @@ use crate::Keyspace;
 use crate::memtable::Memtable;
 use crate::table::filter::{self, KeyHash};
 
-/// A filter has space for one key for each this many bytes of its segment. More keys only make it say yes more often.
+/// A filter has space for one key per this many bytes of its segment. More keys only raise its false positive rate.
 const BYTES_PER_KEY: u64 = 128;
 const KEYS_MIN: usize = 1 << 10;
 const KEYS_MAX: usize = 1 << 24;
 
 pub(crate) struct UnflushedKeys {
     active: Vec<u8>,
-    /// Oldest first, each with the first commit after its segment.
+    /// The filters of the full segments, oldest first, each with the number of the first commit after its segment.
     full: VecDeque<(u64, Vec<u8>)>,
 }
 

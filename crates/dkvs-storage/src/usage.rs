@@ -12,7 +12,7 @@ pub struct Usage {
     pub reserved_bytes: AtomicU64,
     /// Commits that backpressure has delayed.
     pub stalls: AtomicU64,
-    /// The time for which it has delayed some commit, in microseconds.
+    /// The total time during which backpressure has delayed some commit, in microseconds.
     pub stalled_us: AtomicU64,
 }
 

@@ -1,11 +1,11 @@
-//! Periodic checks and maintenance, once a second.
+//! The watchdog thread, which runs checks and maintenance once a second:
 //!
 //! - It notices that the store's files were removed or replaced. Writes to an open file succeed without its name, so
 //!   commits would go on into files that no start will find.
 //! - It syncs the [sync mark](crate::wal::mark).
 //! - It ends a WAL segment that fills too slowly. Deletions free space only when they are flushed.
 //! - It tries again to end a segment whose successor could not be created.
-//! - It forgets the [unflushed](crate::unflushed) keys that the engine has by now.
+//! - It drops the filters of [unflushed](crate::unflushed) keys whose segments have been flushed.
 //! - It measures the [`Usage`](crate::Usage).
 
 use std::io::ErrorKind;
@@ -23,7 +23,7 @@ use crate::writer::SharedWriter;
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// A store with fewer bytes has no space to give back that is worth a flush.
+/// A store below this size could not free enough space to justify flushing a segment early.
 const SMALL_STORE_BYTES: u64 = 8 << 20;
 
 pub(crate) struct Watchdog<'a> {
@@ -61,7 +61,7 @@ impl Watchdog<'_> {
         let active = || self.writer.lock().as_ref().map(|writer| Arc::clone(&writer.segment));
         let Some(segment) = active() else { return Ok(()) };
         let checked = check_name(fs, &segment.path, Some(&*segment.file));
-        // Meanwhile it may have been flushed and deleted.
+        // A segment that is no longer active may have been flushed and deleted, which is no error.
         if active().is_some_and(|active| Arc::ptr_eq(&active, &segment)) { checked } else { Ok(()) }
     }
 }

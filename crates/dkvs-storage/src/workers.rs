@@ -1,6 +1,6 @@
 //! Recovers a store, and connects the workers that its [threads](crate::disk_store) run.
 //!
-//! Recovery starts no thread. So a test can take the workers' steps itself, in an order that a seed decides.
+//! Recovery starts no thread. So a test can drive the workers itself, in an order that a seed decides.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -64,7 +64,8 @@ impl Workers {
             engine: Arc::new(Engine::open(dir, manifest, config.cache_bytes_max)?),
             writer: Arc::default(),
             condition: Arc::default(),
-            // A store that flushes only because its segments get old is quiet.
+            // A store that flushes only because its segments get old should count as quiet, so the threshold is below
+            // that age.
             planner: Planner::new(dir.clone(), config.free_bytes_min, config.log_age_max * 2 / 3),
             mark: Arc::new(mark),
             segment_age_max: config.log_age_max,

@@ -1,4 +1,4 @@
-//! The callers' side of the store on disk: appends commits to the WAL, and tells the threads of them.
+//! The callers' side of the store on disk: appends commits to the WAL, and notifies the store's threads of them.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -17,25 +17,27 @@ use crate::wal::sync::Sync;
 use crate::wal::{EMPTY_LEN, PREALLOCATED_LEN, Segment, frame};
 use crate::{Batch, Durability, StoreError};
 
-/// The follower reads the WAL in portions of this size. Each portion wakes it, and takes about a millisecond.
+/// The follower reads the WAL in chunks of this size. Each chunk wakes it, and takes about a millisecond.
 const PORTION_BYTES: u64 = 256 * 1024;
 
-/// Synced commits up to this length overwrite zeros. For longer ones, writing twice costs more than it saves.
+/// Synced commits up to this length overwrite preallocated zeros. For longer ones, writing twice costs more than it
+/// saves.
 const SHORT_COMMIT_LEN: u64 = PREALLOCATED_LEN / 8;
 
-/// A batch whose writes have this mean length is handed to the follower, which then need not read it back.
+/// A batch whose writes exceed this mean length is handed to the follower, which then need not read it back.
 const HANDED_LEN_MIN: usize = 512;
 
-/// So are this many commits after a read. The next read would wait until they are read back.
+/// After a read, this many commits are handed to the follower too. Otherwise the next read would wait until they are
+/// read back.
 const HANDED_AFTER_READ: u64 = 64;
 
-/// Bytes of batches that may wait for the follower. It reads further ones back, so a slow disk takes no memory.
+/// Bytes of handed batches that may wait for the follower. It reads further ones back, so a slow disk costs no memory.
 const HANDED_BYTES_MAX: usize = 16 << 20;
 
-/// A segment also ends after so many removals. In memory, each takes several times the bytes that it has in the WAL.
+/// A segment also ends after this many removals. In memory, each takes several times the bytes that it has in the WAL.
 const REMOVALS_MAX: usize = 1 << 16;
 
-/// A large commit must not keep its memory for good.
+/// The frame buffer shrinks to this capacity after each commit, so that a large commit does not hold memory for ever.
 const FRAME_CAPACITY_KEPT: usize = 1 << 20;
 
 /// The writer of an open store, or `None`. Once it is dropped, the threads finish their work and end.
@@ -55,40 +57,40 @@ pub(crate) struct Writer {
     first_commit: Option<Instant>,
     dir: Dir,
     segment_len_max: u64,
-    /// The removals that it has written to the segment.
+    /// The number of removals written to the active segment.
     removals: usize,
-    /// The frame being written. It is kept for its memory.
+    /// The buffer for the frame being written, which is reused.
     frame: Vec<u8>,
-    /// The end of the zeros in the segment.
+    /// The end of the preallocated zeros in the segment.
     preallocated: u64,
     handed_bytes: Budget,
-    /// Short commits are handed over up to this number.
+    /// Commits up to this number are handed to the follower even if they are short.
     handed_until: u64,
     condition: Arc<Condition>,
     /// Whether the last attempt to create a segment has failed, which is logged once.
     has_roll_failed: bool,
-    /// The numbers of the last commit that began, of the last one that was not done at once, of the last one
-    /// that the sync thread has to answer, and of the last one whose caller knows that it is done.
+    /// The number of the last commit that began. Of the commits so far, `deferred` is the last that did not complete at
+    /// once, `asked` the last that the sync thread has to answer, and `done` the last whose caller knows its result.
     begun: u64,
     deferred: u64,
     asked: u64,
     done: u64,
-    /// Steps for the follower that wait for the end of a commit.
+    /// Actions for the follower, each held back until the commit with its number is done.
     waiting: VecDeque<(u64, FollowerStep)>,
-    /// Steps that the follower may take now.
+    /// Actions that may be sent to the follower now.
     ready: Vec<FollowerStep>,
-    /// How far the follower has been told to follow the segment.
+    /// The length up to which the follower has been asked to read the segment.
     followed: u64,
     to_follower: mpsc::Sender<Vec<FollowerStep>>,
     pub(crate) syncs: mpsc::Sender<Sync>,
     throttle: Throttle,
 }
 
-/// A commit's number, and where its end is told if it is not done yet.
+/// A commit's number, and the channel for its result if it is not done yet.
 pub(crate) type Begun = (u64, Option<oneshot::Receiver<Result<(), StoreError>>>);
 
 impl Writer {
-    /// A writer that goes on in `segment`, which is in `dir`.
+    /// A writer that continues in `segment`, which is in `dir`.
     #[expect(clippy::too_many_arguments)]
     pub(crate) fn new(
         dir: Dir,
@@ -196,7 +198,7 @@ impl Writer {
         }
     }
 
-    /// Ends the segment if it has had a commit for this long.
+    /// Ends the segment if its first commit is at least `age` old.
     pub(crate) fn roll_if_older(&mut self, age: Duration) {
         if self.first_commit.is_some_and(|first| first.elapsed() >= age) {
             self.roll();
@@ -204,9 +206,9 @@ impl Writer {
         }
     }
 
-    /// Begins the next segment. Without a descriptor or space for it, commits go on in the present one.
+    /// Begins the next segment. Without a descriptor or space for it, commits continue in the present one.
     fn roll(&mut self) {
-        // The next segment would have the name of an empty one.
+        // An empty segment is not ended, because its successor would have the same name.
         if self.first_commit.is_none() {
             return;
         }
@@ -229,7 +231,7 @@ impl Writer {
         self.preallocated = 0;
     }
 
-    /// The caller of a commit knows that it is done: readers see it from now on.
+    /// Records that the caller of a commit knows that it is done. Readers see the commit from now on.
     pub(crate) fn end(&mut self, commit: u64) {
         self.done = self.done.max(commit);
         let done = self.waiting.partition_point(|(commit, _)| *commit <= self.done);
@@ -256,7 +258,7 @@ impl Writer {
         self.take_steps(Some(FollowerStep::Read(reading)))
     }
 
-    /// Makes the follower take all steps that it may take.
+    /// Sends the ready actions to the follower, followed by `last`.
     fn take_steps(&mut self, last: Option<FollowerStep>) -> Result<(), StoreError> {
         match self.ready.last() {
             Some(FollowerStep::Follow(len)) => self.followed = *len,

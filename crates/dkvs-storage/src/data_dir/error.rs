@@ -8,7 +8,7 @@ use crate::StoreError;
 /// The reason why a data directory cannot be used. Nothing in it was changed.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Stop the other process, or choose another directory.
+    /// Another process holds the lock. Stop that process, or choose another directory.
     #[error("data directory {} is in use: another dkvs-server process holds its lock", path.display())]
     InUse {
         /// The data directory.
@@ -50,7 +50,7 @@ pub enum DataDirError {
         path: PathBuf,
     },
 
-    /// This program cannot read data that is so old.
+    /// The directory's format is too old for this program.
     #[error(
         "data directory {} has format {found} (see its file FORMAT), which is too old for this dkvs-server: \
          the oldest format it can read is {known}. Start with an empty directory, and the other servers fill it",
@@ -59,13 +59,13 @@ pub enum DataDirError {
     OlderFormat {
         /// The data directory.
         path: PathBuf,
-        /// The version it has.
+        /// The directory's version.
         found: u32,
         /// The oldest version this program knows.
         known: u32,
     },
 
-    /// A newer program wrote it: run that one.
+    /// A newer program wrote the directory. Run that program instead.
     #[error(
         "data directory {} has format {found} (see its file FORMAT), which is too new for this dkvs-server: \
          the newest format it can read is {known}. Use a newer dkvs-server",
@@ -74,7 +74,7 @@ pub enum DataDirError {
     NewerFormat {
         /// The data directory.
         path: PathBuf,
-        /// The version it has.
+        /// The directory's version.
         found: u32,
         /// The newest version this program knows.
         known: u32,

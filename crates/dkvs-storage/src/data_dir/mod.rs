@@ -17,24 +17,23 @@
 //!
 //! **A new store**, empty or migrated from format 1, is built in `store.new/`. Writing `FORMAT` is the commit point.
 //! Before it, the next start begins again, and an older release still finds its data. After it, the next start finishes
-//! the swap. So a directory with `FORMAT` but no store has lost data, and is never taken for a new one.
+//! the swap. So a directory with `FORMAT` but no store has lost data, and is never mistaken for a new one.
 //!
 //! **The census.** An empty marker file would be copied with the rest, but no tool can copy a file's ctime. So `CLEAN`
 //! lists the device, inode and ctime of `LOCK` and of every file in `store/`. Any difference, as after `cp -a`, rsync
 //! or tar of even one file, makes the start [`Start::Unclean`]. A false alarm costs only a new incarnation.
 //!
 //! **After a crash** there is no census. `RUN` then shows whether the directory [is a copy](DataDir::is_original). Here
-//! a false alarm stops the server's votes while any other server is down. So `RUN` leaves out what changes without a
-//! copy: the device number, which a new mount may change, and the ctime, which `chown -R` does.
+//! a false alarm stops the server's votes while any other server is down. So `RUN` leaves out what can change without a
+//! copy: the device number, which a new mount may change, and the ctime, which `chown -R` changes.
 //!
 //! **Formats 2 and 3** have other tables. `open` migrates them inside `store/`, and then raises the number to 4.
-//! **Format 5** gives some keys another meaning, so the server [raises that number](DataDir::raise_format).
-//! **Format 6** adds the trees of pages, and changes no other file.
-//! **Format 7** may have records with parts, which earlier releases would take for corrupt.
-//! **Format 8** may have bundles, whose pages they would take for corrupt too.
-//! **Format 9** may have streams, whose trees they would misread.
-//! **Format 10** may have strings with pages, which they would take for collections.
-//! **Format 11** keeps the Merkle leaves up to date with each commit, which they would not do.
+//! **Format 5** gives some keys another meaning, so the server [raises that number](DataDir::raise_format). **Format
+//! 6** adds the trees of pages, and changes no other file. The later formats keep earlier releases from opening data
+//! that they would mishandle. **Format 7** may have records with parts, and **format 8** the pages of bundles, both of
+//! which would look corrupt. **Format 9** may have streams, whose trees would be misread. **Format 10** may have
+//! strings with pages, which would be read as collections. **Format 11** keeps the Merkle leaves up to date with each
+//! commit, which earlier releases would not do.
 //!
 //! **Invariants.** After a crash in `open` or `mark_clean`, the directory opens again. `CLEAN` is durably removed
 //! before `open` returns, unless the store has format 1. A refused directory gains at most an empty `LOCK`.
@@ -60,7 +59,8 @@ use crate::{LegacyStore, StoreError, creation, disk_store};
 /// The version of the layout this program reads and writes.
 pub const FORMAT_VERSION: u32 = 11;
 
-/// The version that a migration ends with. It has the same files, but any bytes could be a plain key.
+/// The version that a migration produces. It has the same files as today's, but no key prefix is reserved for items
+/// yet.
 const FORMAT_BEFORE_ITEMS: u32 = 4;
 
 /// The version whose store is replaced as a whole.
@@ -79,14 +79,15 @@ const STAGING: &str = "store.new";
 
 const EXPECTED_FORMAT: &str = "the version of the directory's format, a number";
 
-/// How the last process that used the directory ended. This tells whether the data may be out of date.
+/// How the last process that used the directory ended, which shows whether the data may be out of date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Start {
-    /// No process has used it before.
+    /// No process has used the directory before.
     New,
     /// The server stopped cleanly, and no file has changed since. No write of the server is missing.
     Clean,
-    /// After a crash, a copy or a restored backup. Writes that other servers know may be missing.
+    /// The server crashed, or the directory is a copy or a restored backup. Writes that other servers know may be
+    /// missing.
     Unclean,
 }
 
@@ -102,7 +103,7 @@ pub struct DataDir {
 
 impl Drop for DataDir {
     fn drop(&mut self) {
-        // A child process that is being started shares the descriptor, so closing it is not enough.
+        // The lock is released explicitly, because a child process that is being started shares the descriptor.
         let _ = self.lock.unlock();
     }
 }
@@ -136,7 +137,7 @@ impl DataDir {
             dir.write(OWNER, &format!("{owner}\n"))?;
             creation::create(&Dir::os(&dir.begin_staging()?))?;
             dir.commit_staging()?;
-            // An earlier, interrupted creation may have skipped this step.
+            // An earlier, interrupted creation may have skipped this sync.
             sync_parent(&OsFileSystem, path).map_err(io_error("flush the directory above", path))?;
             Start::New
         };
@@ -170,8 +171,8 @@ impl DataDir {
         Ok(Some(LegacyStore::open(&self.store_path(), is_stopped)?))
     }
 
-    /// Stages a migrated copy of a store of format 2 or 3, and returns its path. To open the store itself would
-    /// migrate it. `None` for other formats.
+    /// Stages a migrated copy of a store of format 2 or 3, and returns its path. Opening the store itself would migrate
+    /// it in place. `None` for other formats.
     pub fn stage_migrated_copy(&self) -> Result<Option<PathBuf>, DataDirError> {
         let store = self.store_path();
         let old = if self.is_legacy { None } else { OldStore::find(&store)? };
@@ -195,7 +196,8 @@ impl DataDir {
         files::remove_dir(&staging).map_err(io_error("remove", &staging))
     }
 
-    /// Replaces the present store with the new one, which is closed. Older releases refuse the directory from now on.
+    /// Replaces the present store with the staged one, which must be closed. Older releases refuse the directory from
+    /// now on.
     pub fn commit_staging(&mut self) -> Result<(), DataDirError> {
         make_private(&self.path);
         self.remove_clean_marker()?;
@@ -209,7 +211,7 @@ impl DataDir {
         Ok(self.format()? == FORMAT_VERSION)
     }
 
-    /// Whether the directory has a format in which any bytes could be a plain key.
+    /// Whether the directory's format predates items, so that a plain key may begin like an item's name.
     pub fn predates_items(&self) -> Result<bool, DataDirError> {
         Ok(self.format()? <= FORMAT_BEFORE_ITEMS)
     }
@@ -247,7 +249,8 @@ impl DataDir {
         noted.trim_end() == origin(&found) || without_device == Some(&inode_and_ctime(&found))
     }
 
-    /// Makes this directory the original. Call it once the server has stored whether it was a copy.
+    /// Records this directory as the original, for [`DataDir::is_original`]. Call it once the server has stored whether
+    /// it was a copy.
     pub fn mark_running(&self) -> Result<(), DataDirError> {
         let path = self.store_path().join(RUN);
         let made = files::replace(&OsFileSystem, &path, b"").and_then(|()| fs::symlink_metadata(&path));
@@ -271,7 +274,7 @@ impl DataDir {
             if store.names()?.is_empty() {
                 return Err(StoreError::corrupt("opening", self.store_path(), "its files are gone").into());
             }
-            // `DiskStore::open` would take it for an interrupted creation, but this store was complete once.
+            // `DiskStore::open` would treat a blank store as an interrupted creation, but this store was complete once.
             if creation::is_blank(&store)? {
                 return Err(StoreError::corrupt("opening", store.join(manifest::NAME), "it is gone").into());
             }

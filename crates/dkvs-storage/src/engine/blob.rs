@@ -21,7 +21,8 @@ use crate::StoreError;
 use crate::file_system::{Access, File};
 use crate::files::{self, Dir};
 
-/// A file takes no more values beyond this length. Garbage collection works on whole files, so this bounds its steps.
+/// A file receives no more values beyond this length. Garbage collection works on whole files, so this bounds its
+/// slices.
 const FILE_LEN_MAX: u64 = 32 << 20;
 
 /// Longer values bypass the buffer.
@@ -29,7 +30,7 @@ const BUFFER_LEN: usize = 64 << 10;
 
 const ENDING: &str = ".blob";
 
-/// The bytes that a value takes in its file.
+/// The bytes that a value takes in its file, including its directory entry.
 pub(crate) fn share(key: &[u8], pointer: Pointer) -> u64 {
     u64::from(pointer.len) + (1 + 8 + 2 + key.len()) as u64
 }
@@ -41,7 +42,7 @@ pub(crate) struct ListedBlob {
     pub(crate) key: Bytes,
 }
 
-/// The blob files of a store. A read opens its file, so that they take no descriptors in between.
+/// The blob files of a store. Each read opens its file, so that idle files hold no descriptors.
 #[derive(Debug)]
 pub(crate) struct Blobs {
     dir: Dir,
@@ -61,7 +62,7 @@ impl Blobs {
 
     /// Removes the files that an interrupted flush or collection has left.
     pub(crate) fn remove_unlisted(&self, listed: &BTreeMap<u64, BlobFile>) -> Result<(), StoreError> {
-        // Some tools for copies leave out empty directories.
+        // Some copying tools leave out empty directories.
         self.dir.create()?;
         let found = self.dir.numbered(ENDING)?;
         found.into_iter().filter(|(id, _)| !listed.contains_key(id)).try_for_each(|(id, _)| self.remove(id))
@@ -72,7 +73,7 @@ impl Blobs {
         self.dir.fs.remove_file(&path).map_err(|e| StoreError::io("delete", path, e))
     }
 
-    /// The whole value: its head, and the rest from a file.
+    /// Reads a whole value: its `head` from the tree, followed by the rest from a blob file.
     pub(crate) fn read(&self, head: &[u8], pointer: Pointer) -> Result<Bytes, StoreError> {
         let mut value = vec![0; head.len() + pointer.len as usize];
         let (start, rest) = value.split_at_mut(head.len());
@@ -99,7 +100,7 @@ pub(crate) struct BlobReader {
 }
 
 impl BlobReader {
-    /// Reads the rest of a value. `into` must have its length.
+    /// Reads the part of a value that follows its head. `into` must have the length in `pointer`.
     pub(crate) fn read_value(&self, pointer: Pointer, into: &mut [u8]) -> Result<(), StoreError> {
         self.read_at(pointer.offset, into)?;
         if xxh3_64(into) != pointer.checksum {
@@ -110,7 +111,7 @@ impl BlobReader {
         Ok(())
     }
 
-    /// The directory of the file, which has `len` bytes.
+    /// Reads the file's directory. `len` is the length of the file.
     pub(crate) fn list(&self, len: u64) -> Result<Vec<ListedBlob>, StoreError> {
         let corrupt = || StoreError::corrupt("reading", &self.path, "its directory is not what was written");
         let mut start = [0; 8];
@@ -157,7 +158,7 @@ impl<'a> BlobWriter<'a> {
         Self { blobs, files: BTreeMap::new(), open: None }
     }
 
-    /// Appends the rest of a value, which has this checksum.
+    /// Appends the part of a value that follows its head. `checksum` is that of `rest`.
     pub(crate) fn append(
         &mut self,
         tree: usize,
@@ -216,7 +217,7 @@ impl<'a> BlobWriter<'a> {
 
 impl Drop for BlobWriter<'_> {
     fn drop(&mut self) {
-        // The next start removes what stays.
+        // Errors are ignored, because the next start removes unlisted files.
         self.files.keys().for_each(|&id| drop(self.blobs.remove(id)));
     }
 }

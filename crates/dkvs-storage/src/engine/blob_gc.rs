@@ -1,7 +1,8 @@
 //! Garbage collection of blob files: copies the live values of the emptiest files to a new one, and deletes them.
 //!
-//! A step is small, so it works on a nearly full disk and interleaves with flushes. A value is live if its tree points
-//! to it. Nothing else changes the trees' entries meanwhile, because flushes run on the same thread.
+//! The work is done in small *slices* of a few files, so it succeeds on a nearly full disk and interleaves with
+//! flushes. A value is live if its tree points to it. Nothing else changes the trees' entries meanwhile, because
+//! flushes run on the same thread.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,14 +16,14 @@ use super::value::Value;
 use crate::StoreError;
 use crate::table::file::Wait;
 
-/// The live bytes that a step copies, unless its first file has more.
+/// The most live bytes that a slice copies, unless its first file has more.
 pub(crate) const STEP_BYTES: u64 = 16 << 20;
 const STEP_FILES_MAX: usize = 64;
 
 /// Each file counts as this much garbage, so that many small ones are merged.
 const FILE_COST: u64 = 64 << 10;
 
-/// This much garbage is never worth a step.
+/// This much garbage is never worth collecting.
 const SLACK: u64 = 4 << 20;
 
 /// The time until a file that could not be read is tried again.
@@ -31,8 +32,8 @@ const STUCK_PAUSE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub(crate) struct BlobGc {
     slack: u64,
-    /// Files whose live values could not be determined or read, and when. They stay until a later attempt succeeds, or
-    /// until all their values are replaced.
+    /// Files whose live values could not be determined or read, with the time of the failure. They stay until a later
+    /// attempt succeeds, or until all their values are replaced.
     stuck: BTreeMap<u64, Instant>,
 }
 
@@ -47,9 +48,9 @@ impl BlobGc {
         Self { slack, stuck: BTreeMap::new() }
     }
 
-    /// Takes a step if there is too much garbage. Returns whether it did.
+    /// Runs one slice if there is too much garbage. Returns whether it did.
     pub(crate) fn step(&mut self, engine: &Engine, budget: GarbageBudget) -> Result<bool, StoreError> {
-        // A step whose save has failed has not freed its files yet.
+        // An earlier slice whose save has failed has not freed its files yet.
         engine.save()?;
         self.stuck.retain(|_, since| since.elapsed() < STUCK_PAUSE);
         let chosen = choose(&engine.catalog().blobs, self, budget);
@@ -60,7 +61,7 @@ impl BlobGc {
         for (id, file) in chosen {
             match relocate(engine, &mut edit, id, file) {
                 Ok(()) => edit.collected.push(id),
-                // The count of live bytes errs only upwards.
+                // The count of live bytes is never too low, so a corrupt file with a count of 0 can be deleted.
                 Err(StoreError::Corrupt { .. }) if file.live == 0 => edit.collected.push(id),
                 Err(error @ StoreError::Corrupt { .. }) => {
                     tracing::warn!(%error, file = id, "the space of a blob file cannot be freed yet");
@@ -73,7 +74,7 @@ impl BlobGc {
     }
 }
 
-/// The files of the next step; none while the garbage is within the budget.
+/// The files of the next slice; none while the garbage is within the budget.
 fn choose(files: &BTreeMap<u64, BlobFile>, gc: &BlobGc, budget: GarbageBudget) -> Vec<(u64, BlobFile)> {
     let garbage = |file: &BlobFile| (file.len + FILE_COST).saturating_sub(file.live);
     let files = files.iter().filter(|(id, file)| file.live == 0 || !gc.stuck.contains_key(id));
@@ -82,7 +83,7 @@ fn choose(files: &BTreeMap<u64, BlobFile>, gc: &BlobGc, budget: GarbageBudget) -
     if files.clone().map(|(_, file)| garbage(file)).sum::<u64>() <= garbage_max + gc.slack {
         return Vec::new();
     }
-    // Files with less garbage than the budget's average are not the cause.
+    // Files with a smaller share of garbage than the budget allows are not worth copying.
     let copies_max = (live / garbage_max.max(1)).clamp(1, COPIES_MAX) + 1;
     let mut files: Vec<_> = files.map(|(&id, &file)| (id, file)).collect();
     files.retain(|(_, file)| file.live <= garbage(file) * copies_max);
@@ -112,7 +113,7 @@ fn relocate(engine: &Engine, edit: &mut EngineEdit<'_>, id: u64, file: BlobFile)
             continue;
         }
         rest.resize(pointer.len as usize, 0);
-        // A read that fails or is wrong may be right later, so the file has to stay.
+        // A failed read may succeed later, so the error keeps the file from being deleted.
         reader.read_value(pointer, &mut rest)?;
         let moved = edit.blobs.append(tree, &key, &rest, pointer.checksum)?;
         edit.add_garbage(tree, &key, &old, 1);

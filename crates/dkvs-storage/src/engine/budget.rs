@@ -1,6 +1,6 @@
 //! How much garbage the engine keeps before it collects some.
 //!
-//! To free a byte, a collection copies the live bytes around it. So little garbage means many writes, and the
+//! To free a byte, a collection copies the live bytes around it. So keeping little garbage costs many writes, and the
 //! budget depends on what is scarce:
 //!
 //! | the store | keeps garbage up to |
@@ -23,11 +23,11 @@ pub(crate) const COPIES_MAX: u64 = 64;
 /// Background work leaves this much of the disk to the WAL, which must never find it full.
 const FREE_BYTES_KEPT: u64 = 4 << 20;
 
-/// Makes the [`GarbageBudget`] of the moment.
+/// Computes the current [`GarbageBudget`].
 #[derive(Debug)]
 pub(crate) struct Planner {
     dir: Dir,
-    /// The server takes no new data with less free space than this and the reserve.
+    /// The server accepts no new data with less free space than this plus the reserve.
     free_bytes_min: u64,
     quiet_after: Duration,
     last_flush: Mutex<Instant>,
@@ -38,7 +38,7 @@ pub(crate) struct GarbageBudget {
     pub(crate) is_quiet: bool,
     /// Bytes that background work may write.
     pub(crate) free_bytes: u64,
-    /// Bytes of new data that the server may still take.
+    /// Bytes of new data that the server may still accept.
     pub(crate) capacity: u64,
 }
 
@@ -63,13 +63,13 @@ impl Planner {
 }
 
 impl GarbageBudget {
-    /// The garbage allowed beside `live` bytes, in one of `parts` that share the free space.
+    /// The garbage allowed beside `live` bytes, for one of `parts` consumers that share the free space.
     pub(crate) fn garbage_max(self, live: u64, parts: usize) -> u64 {
         let share = if self.is_quiet { QUIET_SHARE } else { BUSY_SHARE };
         (live / share).min(self.space_for_garbage(parts))
     }
 
-    /// The garbage for which one of `parts` has space on the disk.
+    /// The disk space for garbage, for one of `parts` consumers that share it.
     pub(super) fn space_for_garbage(self, parts: usize) -> u64 {
         self.capacity / 2 / parts as u64
     }

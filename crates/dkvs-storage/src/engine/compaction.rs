@@ -1,4 +1,4 @@
-//! The thread that merges tables. It looks at all trees after each flush, and once a second.
+//! The compaction thread, which merges tables. It checks all trees after each flush, and once a second.
 //!
 //! | a tree has | the thread merges |
 //! |---|---|
@@ -10,8 +10,8 @@
 //! Most pages of a busy collection are deleted within seconds, so an early merge would copy them in vain. A tree of
 //! pages therefore accumulates more tables and garbage, for as long as each flush adds to it.
 //!
-//! A merge may take minutes, while flushes add tables. So it stops after each step for the much shorter merges that are
-//! due, and those do the same. Flushes wait if merges are too far in [`Debt`].
+//! A merge may take minutes, while flushes add tables. So after each slice of its input it pauses to run any much
+//! shorter merges that are due, and those pause likewise. Flushes wait if merges are too far in [`Debt`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -41,23 +41,25 @@ const SLACK: u64 = 1 << 20;
 const DEFERRED_TABLES_MAX: usize = 12;
 const DEFERRED_GARBAGE_MAX: u64 = 64 << 20;
 
-/// A merge takes about as long as reads need to pass this many times its bytes in removals.
+/// Range reads take about as long to skip removals of this many times a tree's size as it takes to merge the tree.
 const SKIPS_PER_MERGE: u64 = 2;
 
-/// A merge reads this much between two looks at the disk and at the other trees.
+/// A merge reads this many bytes between two checks of the free space and of the other trees.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// It stops for merges that are this many times shorter.
+/// A merge pauses for other merges that are at least this many times shorter.
 const SHORTER: u64 = 4;
 
-/// Each flushed byte is merged eight times in a store of a terabyte, and twice more for its garbage.
+/// The debt that each flushed byte adds. In a store of a terabyte it is merged eight times, and twice more for its
+/// garbage.
 const DEBT_PER_BYTE: u64 = 10;
 const DEBT_MAX: u64 = 1 << 30;
 
-/// Merges share a save of the manifest until they have replaced this much.
+/// Several merges share one save of the manifest, until they have replaced this many bytes.
 const UNSAVED_BYTES_MAX: u64 = 4 << 20;
 
-/// The bytes that merges owe to the flushes since they last had nothing to do.
+/// The compaction debt: an estimate of the bytes that merges still have to read for past flushes. It is reset whenever
+/// no merge is due.
 #[derive(Debug, Default)]
 pub(crate) struct Debt(AtomicU64);
 
@@ -81,12 +83,12 @@ pub(crate) struct Compactor<'a> {
     engine: &'a Engine,
     planner: &'a Planner,
     condition: &'a Condition,
-    /// How many of each tree's oldest tables are in a stopped merge, or below one.
+    /// How many of each tree's oldest tables are unavailable, because they are in a paused merge or below one.
     taken: [usize; TREES],
     postponed: [Option<Postponed>; TREES],
     /// Whether a tree's shortage has been logged.
     is_told: [bool; TREES],
-    /// The same for the manifest.
+    /// Whether a shortage during a save of the manifest has been logged.
     is_save_told: bool,
 }
 
@@ -121,7 +123,7 @@ impl<'a> Compactor<'a> {
         self.condition.attempt("a compaction", &mut self.is_save_told, || self.engine.save());
     }
 
-    /// Makes a merge of at most `bytes_max` in each tree that needs one. Returns whether it has finished any.
+    /// Runs a merge of at most `bytes_max` in each tree that needs one. Returns whether it has finished any.
     pub(crate) fn merge_due_trees(&mut self, bytes_max: u64) -> bool {
         let mut has_merged = false;
         let mut budget = self.budget();
@@ -158,7 +160,7 @@ impl<'a> Compactor<'a> {
             && version.disk_bytes() < version.live_bytes() + garbage_max
     }
 
-    /// Returns `false` if the store closes or fails meanwhile.
+    /// Merges the tables `inputs` of a tree into one. Returns `false` if the store closes or fails meanwhile.
     fn merge(
         &mut self,
         tree: usize,
@@ -209,7 +211,7 @@ impl<'a> Compactor<'a> {
             }
             if entry.kind == EntryKind::Lost {
                 let key = entry.key.to_vec();
-                // The block may be readable again later. To merge it now would lose a value that nothing has replaced.
+                // The block may be readable again later. Merging it now would lose a value that nothing has replaced.
                 if let Some(table) = cursor.unreadable_table()
                     && !has_key(newer, &key)?
                 {

@@ -1,6 +1,7 @@
-//! An edit adds blob files and a table to each tree that it writes, and counts what becomes garbage.
+//! Changes to the engine, by flushes and by blob GC. An *edit* adds blob files, and a table to each tree that it
+//! writes, and counts what becomes garbage.
 //!
-//! An edit that has failed may be made again.
+//! A failed edit may be retried.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ impl Engine {
     /// Adds a memtable that has the commits before `next_commit`.
     pub(crate) fn flush(&self, memtable: &Memtable, next_commit: u64) -> Result<(), StoreError> {
         if self.next_commit.load(Ordering::Relaxed) == next_commit {
-            // An earlier attempt got as far as this.
+            // An earlier attempt has installed the tables, and failed only to save the manifest.
             return self.save();
         }
         let mut edit = EngineEdit::new(self);
@@ -60,8 +61,8 @@ impl Engine {
                     // No table has a value for this removal to hide.
                     continue;
                 }
-                // Compactions count the garbage in trees anew, so a sample will do. Nothing corrects that of blob
-                // files.
+                // Compactions recount the garbage in trees, so a sample is enough there. Nothing corrects the count for
+                // blob files, so each separated value is looked up.
                 if has_blobs && may_have(KeyHash::of_separated(key)) {
                     edit.count_garbage(tree, key, 1)?;
                 } else if number % stride == 0 {
@@ -86,12 +87,12 @@ impl<'a> EngineEdit<'a> {
         }
     }
 
-    /// Looks up the value that a write replaces. It stands for `count` values.
+    /// Looks up the value that a write replaces, and counts it as garbage `count` times, since it may be a sample.
     fn count_garbage(&mut self, tree: usize, key: &[u8], count: u64) -> Result<(), StoreError> {
         let engine = self.engine;
         match engine.read_with_retry(|| engine.trees[tree].get(key, Wait::ForDisk)) {
             Ok(Some(old)) => self.add_garbage(tree, key, &old, count),
-            // This may be the write that repairs the entry.
+            // Corruption is ignored, because this may be the write that repairs the entry.
             Ok(None) | Err(StoreError::Corrupt { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -114,7 +115,7 @@ impl<'a> EngineEdit<'a> {
         Ok(Value::Separated { head: value.slice(..HEAD_LEN), rest })
     }
 
-    /// `None` removes the key. An edit has each key once.
+    /// Adds a write to the edit; `None` removes the key. An edit may write each key only once.
     pub(super) fn write(&mut self, tree: usize, key: Bytes, value: Option<Value>) {
         self.trees[tree].added += value.as_ref().map_or(0, |value| value.weight(&key));
         self.trees[tree].writes.push((key, value));

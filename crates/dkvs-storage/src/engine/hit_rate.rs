@@ -1,12 +1,13 @@
-//! Estimates how many gets find their blocks in the page cache. For one that may wait, its duration decides.
+//! Estimates how many gets find their blocks in the page cache. A get that may block counts as a miss if it is slow.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// A get from memory takes a fifth of this or less, and one from the fastest disks about as long.
+/// A get that takes this long is a miss. A get from memory takes a fifth of this or less, and one from the fastest
+/// disks about as long.
 const MISS_TIME_MIN: Duration = Duration::from_micros(100);
 
-/// The share of misses if all gets miss.
+/// The fixed-point value of a miss rate of 100%.
 const ALL: usize = 1 << 16;
 
 /// An average spans about this many gets.
@@ -16,29 +17,29 @@ const WINDOW: usize = 32;
 #[derive(Debug)]
 pub(crate) struct HitRate {
     of_all: AtomicUsize,
-    /// Of the gets that the read threads make.
+    /// The average over only the gets that the read threads make.
     of_waiting: AtomicUsize,
 }
 
 impl HitRate {
-    /// After a start the page cache may well be empty.
+    /// Starts with a miss rate of 100%, because the page cache may well be empty after a start.
     pub(crate) fn new() -> Self {
         Self { of_all: AtomicUsize::new(ALL), of_waiting: AtomicUsize::new(0) }
     }
 
-    /// Counts a get of a read thread.
+    /// Records a get that a read thread has made, and how long it took.
     pub(crate) fn saw(&self, took: Duration) {
         let missed = if took < MISS_TIME_MIN { 0 } else { ALL };
         add(&self.of_all, missed);
         add(&self.of_waiting, missed);
     }
 
-    /// Counts a get that has not waited.
+    /// Records a get that was served without waiting.
     pub(crate) fn saw_hit(&self) {
         add(&self.of_all, 0);
     }
 
-    /// A get is known to need the disk, and goes to the read threads next.
+    /// Records that a get is known to need the disk, and will be passed to the read threads.
     pub(crate) fn expect_miss(&self) {
         self.of_waiting.store(ALL, Ordering::Relaxed);
     }
@@ -47,7 +48,7 @@ impl HitRate {
         self.of_all.load(Ordering::Relaxed) < ALL / 2
     }
 
-    /// Among the gets of the read threads.
+    /// The number of gets for each miss, among those of the read threads.
     pub(crate) fn gets_per_miss(&self) -> usize {
         ALL / self.of_waiting.load(Ordering::Relaxed).max(1)
     }

@@ -21,11 +21,11 @@ pub(crate) const NAME: &str = "MANIFEST";
 
 const MAGIC: &[u8; 8] = b"DKVSMAN\x06";
 
-/// A store without pages leaves out their trees. So a server that refuses to raise the format of a directory leaves it
-/// readable for the release that wrote it.
+/// The magic of a manifest without the trees of pages, which is written as long as a store has no pages. So a server
+/// that refuses to raise the format of a directory leaves it readable for the release that wrote it.
 const MAGIC_WITHOUT_PAGES: &[u8; 8] = b"DKVSMAN\x04";
 
-/// No store counts this far, so the numbers of later commits and blob files cannot overflow.
+/// Bounds the numbers in a manifest. No real store reaches it, and later commit and file numbers cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
 #[derive(Debug)]

@@ -5,12 +5,12 @@
 //!   tables/9.records    part of an LSM tree: keys, short values, and the heads of long ones    [tables, tree, value]
 //!   blobs/17.blob       the rest of long values                                                [blob]
 //! ```
-//! One thread changes what the engine holds, by [`edit`]s: flushes of the WAL, and steps of [`blob_gc`]. Each edit
+//! One thread changes what the engine holds, by [`edit`]s: flushes of the WAL, and slices of [`blob_gc`]. Each edit
 //! looks up the entries that it replaces, or a sample of them. So the engine knows its garbage at once, and [`budget`]
 //! says when there is too much. Another thread merges tables: see [`tiers`] and [`compaction`].
 //!
-//! Both sync their new files, change the state in memory, and then [save](Engine::save) the manifest. Replaced files
-//! stay until that has succeeded. So a crash finds all of a change or nothing, and a failed save may be repeated.
+//! Both threads sync their new files, change the state in memory, and then [save](Engine::save) the manifest. Replaced
+//! files stay until that has succeeded. So a crash finds all of a change or nothing, and a failed save may be repeated.
 
 pub(crate) mod manifest;
 
@@ -75,13 +75,14 @@ pub(crate) struct Engine {
     unfinished_bytes: AtomicU64,
     /// Set once the file system has refused to read without waiting, as tmpfs and overlayfs do.
     lacks_cached_reads: AtomicBool,
-    /// Readers hold it from finding a pointer to reading its value. A blob file is deleted only in between.
+    /// Readers hold this lock from finding a blob pointer to reading its value. A blob file is deleted only after the
+    /// readers that may point into it have ended.
     pointers: RwLock<()>,
     pub(crate) debt: Debt,
     pub(crate) hit_rate: HitRate,
 }
 
-/// What a save needs beside the trees.
+/// The state that saving the manifest needs, beside the trees.
 #[derive(Default)]
 struct Catalog {
     blobs: BTreeMap<u64, BlobFile>,
@@ -92,7 +93,7 @@ struct Catalog {
 }
 
 impl Engine {
-    /// Creates an empty engine. Its manifest comes last.
+    /// Creates an empty engine. The manifest is written last.
     pub(crate) fn create(dir: &Dir, next_commit: u64) -> Result<(), StoreError> {
         for name in [tables::DIR, BLOBS_DIR] {
             dir.subdir(name).create()?;
@@ -204,7 +205,7 @@ impl Engine {
     }
 }
 
-/// Reads the engine. The pointers that it finds stay valid for as long as it lives.
+/// A reader of the engine. The blob pointers that it finds stay valid for as long as it lives.
 pub(crate) struct Reader<'a> {
     engine: &'a Engine,
     _pointers: RwLockReadGuard<'a, ()>,
@@ -226,7 +227,7 @@ impl Reader<'_> {
         self.engine.trees[trees].iter().flat_map(move |tree| tree.after(after))
     }
 
-    /// The entries of a range that is not empty, in its direction.
+    /// The entries of a range, in its direction. The range must not be empty.
     pub(crate) fn range(
         &self,
         keyspace: Keyspace,
@@ -236,7 +237,7 @@ impl Reader<'_> {
         range.in_order(self.engine.trees[trees].iter()).flat_map(move |tree| tree.range(range))
     }
 
-    /// The whole of a value.
+    /// Loads a whole value, from its blob file if it is separated.
     pub(crate) fn load(&self, value: Value) -> Result<Bytes, StoreError> {
         match value {
             Value::Inline(value) => Ok(value),

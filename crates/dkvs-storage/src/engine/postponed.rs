@@ -1,8 +1,8 @@
 //! Keeps merges away from a table that they could not read.
 //!
-//! A merge deletes its inputs, so it must not go on without the values of a block: they may be readable tomorrow. It
-//! fails instead, and is tried again after a pause. By then the block may be readable, or its keys written again.
-//! Meanwhile the newer tables are merged among themselves.
+//! A merge deletes its inputs, so it must not continue without the values of a block: they may be readable later. It
+//! fails instead, and is retried after a pause. By then the block may be readable, or its keys written again. Meanwhile
+//! the newer tables are merged among themselves.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::condition::RETRY_PAUSE;
 /// The pause doubles up to this. An attempt may read gigabytes before it fails.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
 
-/// The table of one tree that a merge has failed to read last.
+/// The latest table of one tree that a merge has failed to read.
 pub(super) struct Postponed {
     table: PathBuf,
     since: Instant,
@@ -23,7 +23,7 @@ pub(super) struct Postponed {
 }
 
 impl Postponed {
-    /// A merge could not read `table`. `before` is the tree's previous failure.
+    /// Records that a merge could not read `table`. `before` is the tree's previous failure.
     pub(super) fn new(table: &Path, before: Option<Self>, version: &TreeVersion) -> Self {
         let unresolved = before.filter(|before| before.position(version).is_some());
         let mut backoff = Backoff::new(RETRY_PAUSE, PAUSE_MAX);

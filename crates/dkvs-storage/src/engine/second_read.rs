@@ -1,7 +1,7 @@
-//! Tells corruption from a fault that passes.
+//! Distinguishes corruption from a transient read fault.
 //!
-//! While the path to a disk falters, reads fail or bring wrong bytes, although the disk has everything. Callers repair
-//! what is corrupt, so one bad read must not count as corruption:
+//! While the connection to a disk is failing, reads return errors or wrong bytes, although the disk has all data.
+//! Callers repair what is corrupt, so one bad read must not count as corruption:
 //!
 //! ```text
 //!   a bad read ──> read a table's footer ──bad──> an I/O error: the disk does not work now
@@ -14,7 +14,7 @@ use std::io;
 use super::Engine;
 use crate::StoreError;
 
-/// The tables whose footers are tried. One good footer shows that the disk works.
+/// The most tables whose footers are tried. One good footer shows that the disk works.
 const FOOTERS_MAX: usize = 3;
 
 impl Engine {

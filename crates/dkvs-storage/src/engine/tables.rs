@@ -37,7 +37,7 @@ impl Tables {
 
     /// Removes the files that a crash has left.
     pub(crate) fn remove_unlisted(&self, manifest: &Manifest) -> Result<(), StoreError> {
-        // Some tools for copies leave out empty directories.
+        // Some copying tools leave out empty directories.
         self.dir.create()?;
         let listed: BTreeSet<u64> =
             manifest.trees.iter().flat_map(|tree| &tree.tables).map(|table| table.id).collect();

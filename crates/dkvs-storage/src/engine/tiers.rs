@@ -4,7 +4,7 @@
 //!   newest  1 1 1 1 4 4 4 64  oldest     ──>     16 64
 //! ```
 //! An entry is rewritten once each time that its table grows fourfold, and each such tier has up to three tables. So
-//! ten times the data cost one or two more rewrites, and a get two or three more filters.
+//! ten times as much data costs one or two more rewrites, and adds two or three filters to each get.
 
 use std::ops::Range;
 
@@ -13,7 +13,7 @@ const TABLES_MIN: usize = 4;
 /// Shorter tables are all in one tier.
 const LEN_MIN: u64 = 64 << 10;
 
-/// The next merge of at most `bytes_max`, among tables of these lengths, newest first.
+/// Chooses the tables of the next merge, of at most `bytes_max` in all. `lens` has the tables' lengths, newest first.
 pub(super) fn choose(lens: &[u64], bytes_max: u64) -> Option<Range<usize>> {
     let candidates = (0..lens.len()).map(|first| first..first + similar(&lens[first..], bytes_max));
     candidates.into_iter().find(|tables| tables.len() >= TABLES_MIN)

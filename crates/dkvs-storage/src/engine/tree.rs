@@ -1,4 +1,4 @@
-//! One LSM tree of the engine: a stack of tables, of which the newest with a key counts.
+//! One LSM tree of the engine: a stack of tables, in which the newest table that has a key wins.
 //!
 //! Each keyspace has a tree. Records, registers and pages have [`SHARDS`] of them, by the first bits of their keys. A
 //! major compaction rewrites a whole tree. With shards it needs only that share of the data as free space.
@@ -50,17 +50,17 @@ pub(crate) fn keyspace_of(tree: usize) -> Keyspace {
 }
 
 pub(crate) struct Tree {
-    /// Its lock is never held during a wait for the disk.
+    /// The current version. This lock is never held during a wait for the disk.
     version: RwLock<Arc<TreeVersion>>,
     skipped: AtomicU64,
-    /// Whether the last flush has given it a table.
+    /// Whether the last flush has added a table to this tree.
     pub(super) is_growing: AtomicBool,
 }
 
 /// A tree at one moment.
 #[derive(Clone)]
 pub(crate) struct TreeVersion {
-    /// Newest first.
+    /// The tables, newest first.
     pub(crate) tables: Vec<Arc<Table>>,
     /// An estimate of the weight of the entries that are neither replaced nor removals.
     pub(crate) live: u64,
@@ -82,12 +82,14 @@ impl Tree {
     pub(crate) fn get(&self, key: &[u8], wait: Wait) -> Result<Option<Value>, StoreError> {
         match wait {
             Wait::ForDisk => self.version().get(key, wait),
-            // The last holder of a version deletes files. Under the lock, this thread cannot be that one.
+            // The last holder of a version deletes its files, which may block. Borrowing under the lock ensures that
+            // this thread is not that holder.
             Wait::Never => self.version.read().unwrap_or_else(PoisonError::into_inner).get(key, wait),
         }
     }
 
-    /// The entries after a key, in order. They share their memory with others. It ends at an error.
+    /// The entries after a key, in order. They share their buffers with other entries. The iterator ends after an
+    /// error.
     pub(crate) fn after(&self, after: &[u8]) -> impl Iterator<Item = Result<(Bytes, Value), StoreError>> {
         self.entries(Seek::After(after), |_| true)
     }
@@ -105,7 +107,7 @@ impl Tree {
         })
     }
 
-    /// The entries from a position, for as long as `goes_on` says. That also sees removals.
+    /// The entries from a position, for as long as `goes_on` returns true. `goes_on` also sees removals.
     fn entries(
         &self,
         seek: Seek<'_>,
@@ -126,7 +128,7 @@ impl Tree {
         std::iter::from_fn(move || next().transpose())
     }
 
-    /// The weight of the removals that reads of ranges have passed since the last major compaction.
+    /// The weight of the removals that range reads have skipped since the last major compaction.
     pub(super) fn skipped(&self) -> u64 {
         self.skipped.load(Ordering::Relaxed)
     }
@@ -170,7 +172,7 @@ impl TreeVersion {
         Ok(None)
     }
 
-    /// Asks the filters alone. One that cannot be read says yes.
+    /// Whether the Bloom filters allow the key. A filter that cannot be read allows every key.
     pub(crate) fn may_have(&self, key: &[u8], hash: KeyHash) -> bool {
         self.tables.iter().any(|table| table.may_have(key, hash).unwrap_or(true))
     }

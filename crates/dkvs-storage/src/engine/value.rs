@@ -12,7 +12,8 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::table::block::{BlockEntry, EntryKind};
 use crate::{HEAD_LEN, Head, StoreError, VALUE_LEN_MAX};
 
-/// Values of this length and more go to blob files. Of a shorter one, head and pointer would be a third.
+/// Values of this length and more go to blob files. For a shorter value, the head and the pointer that stay in the tree
+/// would be about a third of it or more.
 pub(crate) const BLOB_LEN_MIN: usize = 4 * HEAD_LEN;
 
 const POINTER_LEN: usize = 8 + 8 + 4 + 8;
@@ -33,7 +34,7 @@ pub(crate) enum Value {
         head: Bytes,
         rest: Pointer,
     },
-    /// It was in a corrupt block.
+    /// The value was in a corrupt block.
     Lost,
 }
 
@@ -97,7 +98,7 @@ impl Value {
         }
     }
 
-    /// `None` for a removal.
+    /// Decodes a table entry's value. `None` for a removal.
     pub(crate) fn decode(kind: EntryKind, mut bytes: Bytes) -> Option<Self> {
         match kind {
             EntryKind::Inline => Some(Self::Inline(bytes)),
@@ -108,7 +109,7 @@ impl Value {
                     len: bytes.get_u32_le(),
                     checksum: bytes.get_u64_le(),
                 };
-                // A read would allocate this much.
+                // A read would allocate the claimed length, so an impossible one counts as corruption.
                 let is_possible = bytes.len().saturating_add(rest.len as usize) <= VALUE_LEN_MAX;
                 Some(if is_possible { Self::Separated { head: bytes, rest } } else { Self::Lost })
             }

@@ -38,7 +38,7 @@ pub(crate) trait FileSystem: Debug + Send + Sync {
 
     fn create_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// Both paths are in one directory.
+    /// Renames a file. Both paths must be in the same directory.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     fn remove_file(&self, path: &Path) -> io::Result<()>;
@@ -46,7 +46,7 @@ pub(crate) trait FileSystem: Debug + Send + Sync {
     /// The bytes that a process without privileges may still write below `dir`.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 
-    /// The size of the file system that has `dir`, if it has a known one.
+    /// The size of the file system that contains `dir`, if it is known.
     fn capacity_bytes(&self, _dir: &Path) -> Option<u64> {
         None
     }
@@ -56,15 +56,15 @@ pub(crate) trait FileSystem: Debug + Send + Sync {
 pub(crate) trait File: Read + Write + Debug + Send + Sync {
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Fails rather than wait for the disk.
+    /// Reads from the page cache, and fails rather than wait for the disk.
     fn read_cached_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Asks the page cache to forget these bytes, so that the next read of them reaches the disk.
+    /// Evicts these bytes from the page cache, so that the next read of them reaches the disk.
     fn uncache(&self, offset: u64, len: usize);
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Writes the pieces in a row. It may move the file's position, so only one thread may call it.
+    /// Writes the pieces consecutively. This may move the file's position, so only one thread may call it.
     fn write_pieces_at(&self, pieces: &mut [IoSlice<'_>], offset: u64) -> io::Result<()>;
 
     /// Makes the bytes and the length durable. After a failure, no later sync makes the same writes durable.
@@ -83,14 +83,14 @@ pub(crate) trait File: Read + Write + Debug + Send + Sync {
 /// What a file is opened for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It also opens a directory.
+    /// Reading a file, or opening a directory.
     Read,
-    /// For [`File::read_cached_at`] too.
+    /// Reading, also by [`File::read_cached_at`].
     ReadCached,
     ReadWrite,
     /// Reading and writing a file that must not exist yet.
     CreateNew,
-    /// Writing an empty file, in the place of any that exists.
+    /// Writing a new, empty file that replaces any existing one.
     Overwrite,
 }
 

@@ -1,11 +1,12 @@
-//! Reads that fail rather than wait for the disk, and reads that must reach it. Both need Linux, and the first a file
-//! system with `RWF_NOWAIT`.
+//! Control of the page cache: reads that fail rather than wait for the disk, and reads that must reach it. Both need
+//! Linux, and the first kind needs a file system with `RWF_NOWAIT`.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// Opens a file for reading. If it may, it turns off access times, whose update can wait for the file system's journal.
+/// Opens a file for reading. If permitted, it turns off access times, whose update can wait for the file system's
+/// journal.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     #[cfg(target_os = "linux")]

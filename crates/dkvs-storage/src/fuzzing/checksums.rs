@@ -1,4 +1,4 @@
-//! Repairs the checksums in a file, because they would turn away nearly all of a fuzzer's inputs.
+//! Repairs the checksums in a file, because they would reject nearly all of a fuzzer's inputs.
 //!
 //! A checksum of zeros stays wrong, so that the fuzzer also reaches the handling of corruption. Each function goes as
 //! far as it can follow the file's layout.
@@ -52,7 +52,7 @@ pub(super) fn repair_segment(bytes: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The last part of a file that ends with the offset of that part.
+/// The range of a file's last part, given that the file ends with that part's offset.
 fn trailer(bytes: &[u8]) -> Option<Range<usize>> {
     let (before, offset) = bytes.split_last_chunk()?;
     Some(usize::try_from(u64::from_le_bytes(*offset)).ok()?..before.len())

@@ -1,7 +1,8 @@
 //! The bodies of the fuzz targets for the store's files. They are no part of the API.
 //!
-//! Each replaces one file of a small [sample] store with its input, and [repairs the checksums](checksums). Then it
-//! recovers the store, reads it, flushes, collects garbage and merges tables. Any of that may fail, but none may panic.
+//! Each target replaces one file of a small [sample] store with its input, and [repairs the checksums](checksums). Then
+//! it recovers the store, reads it, flushes, collects garbage and merges tables. Any of that may fail, but none may
+//! panic.
 
 mod sample;
 
@@ -71,7 +72,7 @@ fn exercise(store: &Sample) -> Vec<((Keyspace, Bytes), Bytes)> {
     before.into_iter().chain(read(&follower.contents)).collect()
 }
 
-/// Gets the keys of the sample, which needs no scan to succeed, and those that a scan finds.
+/// Reads the keys of the sample, which works even if scans fail, and the keys that a scan finds.
 fn read(contents: &dyn Contents) -> Readable {
     let limit = ScanLimit { entries_max: 100, bytes_max: usize::MAX };
     let mut keys: BTreeSet<_> = sample::keys().map(|key| (sample::KEYSPACE, key)).collect();

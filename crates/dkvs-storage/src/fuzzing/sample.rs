@@ -1,7 +1,7 @@
 //! A small store on a simulated file system, whose files a fuzz target replaces.
 //!
-//! It has four tables in one tree, which calls for a merge, and a blob file for each. Its WAL has one commit. The
-//! corpus names these files by their numbers and lengths.
+//! The store has four tables in one tree, which makes a merge due, and a blob file for each. Its WAL has one commit.
+//! The corpus names these files by their numbers and lengths.
 
 use std::sync::LazyLock;
 
@@ -28,7 +28,7 @@ const BLOB_ID: u64 = FLUSHES;
 
 const FLUSHES: u64 = 4;
 
-/// The commit in the WAL. Each earlier one is a flush.
+/// The number of the commit in the WAL. Each earlier commit was flushed by itself.
 const LAST_COMMIT: u64 = FLUSHES + 1;
 
 const STORE: &str = "/store";
@@ -89,7 +89,7 @@ pub(super) fn keys() -> impl Iterator<Item = Bytes> {
     (b'a'..=b'f').map(|letter| vec![letter].into())
 }
 
-/// Each write of a key has the same value. Those of `a`, `c` and `e` are long.
+/// The value that every write of a key has. The values of `a`, `c` and `e` are long.
 pub(super) fn value_of(key: &[u8]) -> Bytes {
     let is_long = key.first().is_some_and(|letter| letter % 2 == 1);
     key.repeat(if is_long { BLOB_LEN_MIN } else { 3 }).into()
@@ -105,7 +105,7 @@ fn build(dir: &Dir) -> Result<(), Box<dyn std::error::Error>> {
     Ok(segment.append(&mut frame::encode(&batch(LAST_COMMIT), &mut Vec::new())?)?)
 }
 
-/// It writes three keys, of which two are also in the batch before. The last one begins again at `a`.
+/// The batch of a commit: three keys, of which two are also in the batch before. The last batch begins again at `a`.
 fn batch(commit: u64) -> Batch {
     let mut batch = Batch::new();
     let first = (commit - 1) % FLUSHES;

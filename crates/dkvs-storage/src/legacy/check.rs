@@ -1,8 +1,8 @@
 //! Verifies the files of an LSM tree that the library trusts without checking.
 //!
-//! `lsm-tree` checks each block of a table when it reads it. But it takes a tree without `current` for a new one.
-//! And one flipped bit in these places is enough to lose acknowledged writes silently, to bring back replaced ones,
-//! or to ask for so much memory that the process ends:
+//! `lsm-tree` checks each block of a table when it reads it. But it treats a tree without `current` as a new one. And
+//! one flipped bit in these places is enough to lose acknowledged writes silently, to bring back replaced ones, or to
+//! allocate so much memory that the process ends:
 //!
 //! ```text
 //!   current     the number and the checksum of the current version. The checksum is not compared
@@ -11,7 +11,7 @@
 //! ```
 //! So this file compares the checksum of the version, and those at the ends of its tables.
 //!
-//! It leaves out the blocks of tables, and whole files that were replaced by older ones.
+//! This file does not check the blocks of tables, or whole files that were replaced by older ones.
 //! [`DataDir`](crate::DataDir) notices the latter.
 
 use std::fs::{self, File};
@@ -78,7 +78,7 @@ fn listed_tables(version: &[u8]) -> Option<Vec<u64>> {
             for _run in 0..section.try_get_u8().ok()? {
                 for _table in 0..section.try_get_u32_le().ok()? {
                     tables.push(section.try_get_u64_le().ok()?);
-                    // Checksum, its kind, and an offset for sequence numbers.
+                    // Skip the checksum, its kind, and an offset for sequence numbers.
                     section.split_off(..1 + 16 + 8)?;
                 }
             }
@@ -88,7 +88,7 @@ fn listed_tables(version: &[u8]) -> Option<Vec<u64>> {
     None
 }
 
-/// Checks where a table says that its parts are.
+/// Verifies a table's trailer, and the list of parts that it points to.
 fn check_table(path: &Path) -> Result<(), StoreError> {
     let is_damaged = |detail| Err(corrupt(path, detail));
     let mut file = File::open(path).map_err(unreadable(path))?;
@@ -115,7 +115,7 @@ fn check_table(path: &Path) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// All errors of the library but those of the kernel mean corruption.
+/// Converts an error of the library. All errors but those of the kernel mean corruption.
 pub(super) fn read_error(dir: &Path, error: lsm_tree::Error) -> StoreError {
     if let lsm_tree::Error::Io(error) = error {
         return StoreError::of_read(dir, error);

@@ -1,4 +1,4 @@
-//! Checks the journals of fjall. It takes whatever it cannot parse for a torn end, and drops all batches behind it.
+//! Checks the journals of fjall, which treats whatever it cannot parse as a torn end, and drops all batches after it.
 //!
 //! ```text
 //!   N.jnl    batch batch ... zeros
@@ -23,7 +23,7 @@ const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 
-/// Checks all journals in `dir`, and cuts off the beginning of a batch that a kill has left in the last one.
+/// Checks all journals in `dir`, and truncates a partial batch that a kill has left at the end of the last one.
 pub(super) fn check(dir: &Path, is_stopped: bool) -> Result<(), StoreError> {
     let journals = Dir::os(dir).numbered(ENDING)?;
     let Some(&(last, _)) = journals.last() else {
@@ -39,7 +39,7 @@ pub(super) fn check(dir: &Path, is_stopped: bool) -> Result<(), StoreError> {
             rest = behind;
         }
         let end = bytes.len() - rest.len();
-        // A server's first start writes a batch.
+        // A server's first start writes a batch, so the first journal cannot be empty.
         if number == 0 && end == 0 {
             return Err(hole(&path, 0));
         }
@@ -55,7 +55,7 @@ pub(super) fn check(dir: &Path, is_stopped: bool) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The sequence number of the whole batch at the start of `bytes`, and the bytes behind it.
+/// The sequence number of the whole batch at the start of `bytes`, and the bytes after it.
 fn batch(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut bytes = bytes.strip_prefix(&[START])?;
     let count = bytes.try_get_u32_le().ok()?;

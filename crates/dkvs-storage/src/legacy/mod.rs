@@ -7,7 +7,7 @@
 //!   first     store/0.jnl, store/keyspaces/ ...     fjall with its journal                       [journal]
 //!   second    store/engine/, store/log/             fjall with an empty journal, behind a WAL    [wal]
 //! ```
-//! fjall takes many kinds of corruption for the traces of a crash, so the files are checked before it sees them.
+//! fjall mistakes many kinds of corruption for the traces of a crash, so the files are checked before it sees them.
 //! Whatever happens here, the release that wrote the store can still open it.
 
 pub(crate) mod trees;
@@ -55,7 +55,7 @@ pub struct LegacyLayout {
 }
 
 impl LegacyStore {
-    /// After a clean stop, nothing counts as torn.
+    /// Opens the store. `is_stopped` says that it was stopped cleanly, in which case a torn end is corruption.
     pub(crate) fn open(dir: &Path, is_stopped: bool) -> Result<Self, StoreError> {
         let names = Dir::os(dir).names()?;
         let is_first = |name: &&String| DATABASE.contains(&name.as_str()) || name.ends_with(journal::ENDING);
@@ -77,7 +77,7 @@ impl LegacyStore {
         let open_second = || {
             let memtable = wal::read(&log, is_stopped)?;
             if Dir::os(&engine).numbered(journal::ENDING)?.is_empty() {
-                // It was always empty, but without it fjall shows no entry.
+                // This journal was always empty, but without it fjall shows no entry.
                 let journal = engine.join("0.jnl");
                 File::create_new(&journal).map_err(|e| StoreError::io("create", journal, e))?;
             }
@@ -147,7 +147,7 @@ fn fjall_error(dir: &Path, error: fjall::Error) -> StoreError {
     StoreError::corrupt("reading", dir, error)
 }
 
-/// The error for a file that has whole commits behind a broken one, or a broken one after a clean stop.
+/// The error for a file that has whole commits after a broken one, or a broken one after a clean stop.
 fn hole(path: &Path, at: usize) -> StoreError {
     let detail = format!(
         "there is no whole commit at byte {at}, and format 1 does not say whether it was synced. After a power cut, \

@@ -60,7 +60,7 @@ pub(crate) fn migrate(dir: &Path) -> Result<(), StoreError> {
 }
 
 impl<'a> OldStore<'a> {
-    /// `None` if the store has another format.
+    /// Reads the manifest of a store of format 2 or 3. `None` if the store has another format.
     pub(crate) fn find(dir: &'a Path) -> Result<Option<Self>, StoreError> {
         manifest::read_with(&Dir::os(dir), |bytes| {
             let format =

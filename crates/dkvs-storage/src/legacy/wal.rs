@@ -1,6 +1,7 @@
 //! The WAL of format 1. It has today's frames, and no sync mark.
 //!
-//! So only the very end of it may be torn, as a kill leaves it. Anything else might be corruption, and is refused.
+//! Without a mark, only the very end of the WAL may be torn, as a kill leaves it. Anything else might be corruption,
+//! and is refused.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +14,7 @@ use crate::files::{Dir, unreadable};
 use crate::memtable::Memtable;
 use crate::wal::{frame, segments};
 
-/// Written over zeros when all earlier segments are synced.
+/// A segment's header. It was written over zeros once all earlier segments were synced.
 const HEADER: &[u8; 8] = b"DKVSLOG\x01";
 
 /// Whether there is more in `dir` than the interrupted creation of a store leaves.

@@ -1,4 +1,4 @@
-//! A block is a row of entries.
+//! The entries of a table's blocks. A block is a sequence of entries, sorted by key.
 //!
 //! ```text
 //!   entry   varint key length | key | varint 4 × value length + kind | value
@@ -11,9 +11,9 @@ const ENTRY_OVERHEAD: usize = 12;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EntryKind {
-    /// It has the whole value.
+    /// The entry has the whole value.
     Inline = 0,
-    /// It has a pointer into a blob file.
+    /// The entry has the value's head, and a pointer into a blob file.
     Separated = 1,
     /// The key is removed.
     Removal = 2,
@@ -29,7 +29,7 @@ pub(crate) struct BlockEntry<'a> {
 }
 
 impl EntryKind {
-    /// Appends `slice` behind its length and this kind.
+    /// Appends a varint with the length of `slice` and this kind, and then `slice`.
     pub(super) fn put_with(self, bytes: &mut Vec<u8>, slice: &[u8]) {
         varint::put(bytes, slice.len() * 4 + self as usize);
         bytes.extend_from_slice(slice);

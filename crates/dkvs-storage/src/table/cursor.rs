@@ -1,6 +1,7 @@
 //! Reads several tables as one, forward or backward in the order of their keys. Scans and compactions use it.
 //!
-//! An entry tells where the next one begins, but not the one before. So a backward cursor first lists those of a block.
+//! An entry shows where the next one begins, but not the previous one. So a backward cursor first lists the offsets of
+//! all entries in a block.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -16,14 +17,14 @@ use crate::StoreError;
 /// Each read of a table takes twice as many blocks as the one before, up to this many.
 const READ_AHEAD_MAX: usize = 64;
 
-/// A range of at most so many blocks is read at once. Of a longer one, the reader may want only the first entries.
+/// A range of at most this many blocks is read at once. Of a longer range, the reader may want only the first entries.
 const SHORT_RANGE_BLOCKS: usize = 8;
 
 /// Where a cursor begins, and in which direction it goes.
 #[derive(Clone, Copy)]
 pub(crate) enum Seek<'a> {
     After(&'a [u8]),
-    /// The cursor goes on beyond `end`, which only tells how much to read first.
+    /// Forward from `start`. The cursor continues beyond `end`, which only sizes the first read.
     At {
         start: &'a [u8],
         end: &'a [u8],
@@ -34,9 +35,9 @@ pub(crate) enum Seek<'a> {
 
 pub(crate) struct MergeCursor {
     is_backward: bool,
-    /// Newest first, without those that have ended.
+    /// One cursor for each table that has entries left, newest first.
     cursors: Vec<TableCursor>,
-    /// The cursors that stand on the key that was returned last.
+    /// The cursors that are positioned on the key that was returned last.
     current: Vec<usize>,
     /// The bytes of all entries that were passed, including the replaced ones.
     pub(crate) bytes_read: u64,
@@ -44,16 +45,17 @@ pub(crate) struct MergeCursor {
 
 struct TableCursor {
     table: Arc<Table>,
-    /// Where the next read begins, and how many blocks it takes. A backward cursor reads the block before.
+    /// The next read begins at `section` and `block`, and covers `read_ahead` blocks. A backward cursor reads the block
+    /// before that position.
     section: usize,
     block: usize,
     read_ahead: usize,
     entries: Bytes,
-    /// Whether they come from the key list, because their block could not be read.
+    /// Whether `entries` come from the key list, because their block could not be read.
     is_salvaged: bool,
-    /// Of a backward cursor: where those begin that come before the present one.
+    /// For a backward cursor, the offsets of the entries that precede the current one in its block.
     earlier: Option<Vec<usize>>,
-    /// The present one among them.
+    /// The current entry: the sort prefix of its key, and its place in `entries`.
     prefix: u64,
     key: Range<usize>,
     kind: EntryKind,
@@ -68,7 +70,7 @@ impl<'a> Seek<'a> {
 }
 
 impl MergeCursor {
-    /// Begins after a key, in tables of which the newest is first.
+    /// A forward cursor that begins after a key. `tables` are ordered newest first.
     pub(crate) fn new(tables: &[Arc<Table>], after: &[u8]) -> Result<Self, StoreError> {
         Self::seek(tables, Seek::After(after))
     }
@@ -83,7 +85,7 @@ impl MergeCursor {
         })
     }
 
-    /// The newest entry of the next key, and the buffer that it lies in. Do not go on after an error.
+    /// The newest entry of the next key, and the buffer that it lies in. Do not continue after an error.
     pub(crate) fn next(&mut self) -> Result<Option<(BlockEntry<'_>, &Bytes)>, StoreError> {
         while let Some(at) = self.current.pop() {
             let cursor = &mut self.cursors[at];
@@ -156,7 +158,7 @@ impl TableCursor {
         &self.entries[self.key.clone()]
     }
 
-    /// Returns `false` at the end of the table.
+    /// Moves to the next entry in the cursor's direction. Returns `false` at the end of the table.
     fn advance(&mut self) -> Result<bool, StoreError> {
         let offset = if self.earlier.is_some() { self.previous_offset()? } else { self.next_offset()? };
         let Some(offset) = offset else { return Ok(false) };
@@ -173,7 +175,7 @@ impl TableCursor {
         Ok(true)
     }
 
-    /// Where the next entry begins. Reads on if the present one is the last.
+    /// The offset of the next entry. Reads more blocks if the current entry is the last in `entries`.
     fn next_offset(&mut self) -> Result<Option<usize>, StoreError> {
         if self.value.end < self.entries.len() {
             return Ok(Some(self.value.end));
@@ -185,7 +187,7 @@ impl TableCursor {
         Ok(Some(0))
     }
 
-    /// The same for the entry before.
+    /// The offset of the previous entry. Reads the previous block if the current entry is the first of its block.
     fn previous_offset(&mut self) -> Result<Option<usize>, StoreError> {
         if let Some(offset) = self.earlier.as_mut().and_then(Vec::pop) {
             return Ok(Some(offset));

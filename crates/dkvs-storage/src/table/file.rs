@@ -17,7 +17,7 @@ use super::index_cache::IndexCache;
 use crate::StoreError;
 use crate::file_system::{Access, File, FileSystem};
 
-/// Table files that stay open.
+/// The most table files that stay open.
 const OPEN_TABLES_MAX: u64 = 128;
 
 /// What all tables of a store share.
@@ -40,7 +40,7 @@ pub(super) struct Extent {
     pub(super) len: usize,
 }
 
-/// Dropping it removes the file, unless that is [kept](TableFile::keep).
+/// A table's file. Dropping this removes the file, unless it is [kept](TableFile::keep).
 pub(crate) struct TableFile {
     pub(crate) id: u64,
     pub(super) path: PathBuf,
@@ -53,7 +53,8 @@ impl Caches {
         Arc::new(Self {
             fs,
             indexes: IndexCache::new(index_bytes_max),
-            // For one expected entry the cache has one shard, so no table is closed before all descriptors are in use.
+            // With an estimate of one entry the cache has one shard, so no table is closed before all descriptors are
+            // in use.
             descriptors: Cache::with(
                 1,
                 OPEN_TABLES_MAX,
@@ -151,7 +152,7 @@ impl Drop for TableFile {
     fn drop(&mut self) {
         self.caches.descriptors.remove(&self.id);
         if !*self.is_kept.get_mut() {
-            // The next start removes what stays.
+            // Errors are ignored, because the next start removes unlisted files.
             let _ = self.fs().remove_file(&self.path);
         }
     }

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 const LINE_LEN: usize = 32;
 
-/// With eleven bits for each key, about one absent key in a hundred passes.
+/// This gives about eleven bits for each key, and a false positive rate of about 1%.
 const KEYS_PER_LINE: usize = 23;
 
 #[derive(Clone, Copy, Debug)]

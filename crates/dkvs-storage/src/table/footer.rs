@@ -13,14 +13,14 @@ use super::file::{Extent, TableFile, Wait};
 use super::{sort_prefix, varint};
 use crate::{StoreError, files};
 
-/// Bounds the memory that a corrupt offset can ask for.
+/// Bounds the memory that a corrupt offset can make a read allocate.
 const LEN_MAX: usize = 1 << 30;
 
 #[derive(Default)]
 pub(super) struct Footer {
     pub(super) weight: u64,
     pub(super) sections: Vec<Section>,
-    /// The [`sort_prefix`] of each separator. They lie together, so that a search touches little memory.
+    /// The [`sort_prefix`] of each separator. They are contiguous, so that a search touches little memory.
     prefixes: Vec<u64>,
 }
 
@@ -57,7 +57,7 @@ impl Footer {
         let fits = |section: &Section| {
             section.offset <= len && is_inside(section.index) && is_inside(section.key_list)
         };
-        // No entry weighs more for each of its bytes than one that has a single byte.
+        // An entry of a single byte has the most weight per byte, which bounds the total weight.
         self.weight / BlockEntry::weight(1, 0) <= len && self.sections.iter().all(fits)
     }
 
@@ -71,7 +71,7 @@ impl Footer {
         (below + self.sections[below..].partition_point(|section| *section.separator <= *key)).checked_sub(1)
     }
 
-    /// Prepares for searches, after the last section.
+    /// Prepares the footer for searches, once its last section was added.
     pub(super) fn finish(mut self) -> Self {
         self.sections.shrink_to_fit();
         self.prefixes = self.sections.iter().map(|section| sort_prefix(&section.separator)).collect();

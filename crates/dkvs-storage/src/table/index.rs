@@ -1,4 +1,5 @@
-//! The index of a section. It is used in the form that it has on disk.
+//! The index of a table's section: a Bloom filter, and where each block begins. It is searched in its on-disk form,
+//! without decoding.
 //!
 //! ```text
 //!   u32 blocks | u32 filter length | filter
@@ -34,7 +35,7 @@ pub(super) struct IndexBuilder {
 }
 
 impl Index {
-    /// `None` if the bytes are too short for what they announce.
+    /// Wraps an encoded index. `None` if the bytes are too short for the lengths in their header.
     pub(super) fn new(bytes: Arc<[u8]>) -> Option<Self> {
         let blocks = number_at(&bytes, 0).filter(|blocks| (1..bytes.len()).contains(blocks))?;
         let rows_start = number_at(&bytes, 4)?.checked_add(HEADER_LEN)?;
@@ -118,7 +119,7 @@ pub(super) fn separator(key: &[u8], shared: usize) -> &[u8] {
     key.get(..=shared).unwrap_or(key)
 }
 
-/// A section is far shorter than 4 GiB.
+/// Encodes a number in 32 bits, which suffices because a section is far shorter than 4 GiB.
 fn encode(number: usize) -> [u8; 4] {
     u32::try_from(number).unwrap_or(u32::MAX).to_le_bytes()
 }

@@ -1,7 +1,7 @@
 //! The cache of indexes.
 //!
-//! A get asks a filter of every table, and its time goes to CPU cache misses. So there is no hash table: a table has a
-//! slot for each of its sections. The cache only queues the full slots, and empties them by CLOCK.
+//! A get probes a filter of every table, and most of its time goes to CPU cache misses. So the cache has no hash table:
+//! each table has a slot for each of its sections. The cache only queues the full slots, and evicts them by CLOCK.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,10 +23,10 @@ pub(super) struct IndexSlot {
     is_used: AtomicBool,
 }
 
-/// Slots change only under its lock.
+/// The state of CLOCK eviction. Slots change only under its lock.
 #[derive(Default)]
 struct EvictionClock {
-    /// A table's slots, and the number of one. Those of removed tables are empty.
+    /// The queued slots, each as its table's slots and an index into them. The slots of removed tables are empty.
     queue: VecDeque<(Arc<[IndexSlot]>, usize)>,
     removed: usize,
     bytes: u64,
@@ -86,7 +86,7 @@ impl IndexSlot {
 }
 
 impl EvictionClock {
-    /// Returns whether the slot was full.
+    /// Replaces a slot's index, and updates the byte count. Returns whether the slot was full.
     fn replace(&mut self, slot: &IndexSlot, new: Option<Index>) -> bool {
         let weight = |index: &Index| index.byte_len() as u64 + ENTRY_OVERHEAD;
         self.bytes += new.as_ref().map_or(0, weight);

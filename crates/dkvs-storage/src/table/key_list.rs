@@ -1,4 +1,4 @@
-//! The key list of a section, which tells what a corrupt block or index has held.
+//! The key list of a section: a second copy of its keys, which shows what a corrupt block or index has held.
 //!
 //! ```text
 //!   for each block   varint its length in the file | varint length of its keys | keys

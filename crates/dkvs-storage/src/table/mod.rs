@@ -14,7 +14,7 @@
 //!
 //! A corrupt block reads as [lost](block::EntryKind::Lost) entries with the keys from its key list. So it hides no
 //! other key, and uncovers no older value. A merge drops it once all these keys are written again. A corrupt index is
-//! rebuilt from the key list. No 4 KiB sector has both a key list and a part that it stands in for.
+//! rebuilt from the key list. No 4 KiB sector has both a key list and a part that it is the backup for.
 
 pub(crate) mod block;
 
@@ -93,7 +93,7 @@ impl Table {
         self.has_corruption.load(Ordering::Relaxed)
     }
 
-    /// Whether the disk delivers the footer now.
+    /// Whether the footer can be read from the disk now, bypassing the page cache.
     pub(crate) fn is_footer_readable(&self) -> bool {
         self.file.uncache(Extent { offset: self.len.saturating_sub(1), len: 1 });
         Footer::read(&self.file, self.len).is_ok()
@@ -119,7 +119,7 @@ impl Table {
         Ok(None)
     }
 
-    /// Asks the filter alone.
+    /// Whether the Bloom filter allows the key. No block is read.
     pub(crate) fn may_have(&self, key: &[u8], hash: KeyHash) -> Result<bool, StoreError> {
         Ok(self.candidate(key, hash, Wait::ForDisk)?.is_some())
     }
@@ -146,13 +146,13 @@ impl Table {
         Ok(index)
     }
 
-    /// The entries of a block, or what is left of them.
+    /// The entries of a block. If it is corrupt, they are rebuilt from the key list, without values.
     fn block(&self, section: usize, index: &Index, block: usize, wait: Wait) -> Result<Vec<u8>, StoreError> {
         let read = self.file.read_part(self.extent(section, index, block..block + 1), wait);
         read.or_else(|error| self.lost_block(error, section, block, wait))
     }
 
-    /// The keys of a block whose read has ended with `error`.
+    /// Rebuilds a block without its values, after its read has failed with `error`.
     fn lost_block(
         &self,
         error: StoreError,
@@ -176,7 +176,7 @@ impl Table {
         Extent { offset: self.footer.sections[section].offset + bytes.start as u64, len }
     }
 
-    /// Makes a stand-in for a part from the section's key list, if the `error` of its read is corruption.
+    /// Rebuilds a part from the section's key list, if the `error` of its read is corruption.
     #[cold]
     fn salvage(
         &self,
@@ -202,7 +202,7 @@ impl Drop for Table {
     }
 }
 
-/// The first eight bytes of a key, filled up with zeros. They decide most comparisons.
+/// The first eight bytes of a key, padded with zeros. They decide most comparisons.
 pub(crate) fn sort_prefix(key: &[u8]) -> u64 {
     let padded = || std::array::from_fn(|at| key.get(at).copied().unwrap_or(0));
     u64::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded))

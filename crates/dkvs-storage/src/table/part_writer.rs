@@ -6,10 +6,10 @@ use super::file::{Extent, TableFile, checksum};
 use crate::StoreError;
 use crate::file_system::{Access, File};
 
-/// The buffer goes to the file once it has this many bytes.
+/// The buffer is written to the file once it has this many bytes.
 const WRITE_LEN: usize = 256 << 10;
 
-/// A long table is synced in steps, so that no sync of the WAL queues behind all of it.
+/// A long table is synced each time it has grown by this much, so that no sync of the WAL queues behind all of it.
 const SYNC_LEN: u64 = 1 << 20;
 
 pub(super) struct PartWriter {
@@ -65,7 +65,8 @@ impl PartWriter {
         self.part_start = self.buffer.len();
     }
 
-    /// Call it only between two parts, because a checksum needs all of its part in the buffer.
+    /// Writes the buffer if it is full. Call this only between two parts, because a checksum needs all of its part in
+    /// the buffer.
     pub(super) fn write_if_full(&mut self) -> Result<(), StoreError> {
         if self.buffer.len() < WRITE_LEN {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Finds the parts of a table without their checksums, so that a [fuzzer](crate::fuzzing) can repair these.
+//! Locates the parts of a table without verifying their checksums, so that a [fuzzer](crate::fuzzing) can repair those.
 
 use std::ops::Range;
 

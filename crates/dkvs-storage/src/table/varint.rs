@@ -22,7 +22,7 @@ pub(super) fn take(bytes: &mut &[u8]) -> Option<usize> {
     None
 }
 
-/// Appends `slice` behind its length.
+/// Appends the length of `slice`, and then `slice`.
 pub(super) fn put_slice(bytes: &mut Vec<u8>, slice: &[u8]) {
     put(bytes, slice.len());
     bytes.extend_from_slice(slice);

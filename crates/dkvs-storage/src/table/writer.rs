@@ -1,8 +1,8 @@
 //! Writes a [table](super) in one pass over its sorted entries.
 //!
-//! Entries fill a block, and blocks fill a section, which ends with its index. A section's key list stands in for its
-//! blocks and its index if these are corrupt, so it must not share a disk sector with them. It is therefore held back,
-//! and written after the next section:
+//! Entries fill a block, and blocks fill a section, which ends with its index. A section's key list is the backup for
+//! its blocks and its index if these are corrupt, so it must not share a disk sector with them. It is therefore held
+//! back, and written after the next section:
 //!
 //! ```text
 //!   blocks 0 | index 0 | blocks 1 | index 1 | key list 0 | zeros | key list 1 | footer | the footer's offset
@@ -29,16 +29,17 @@ const BLOCK_ENTRIES: usize = 64;
 const SECTION_LEN: u64 = 1 << 20;
 const SECTION_ENTRIES: usize = 4_096;
 
-/// A disk loses this much at a time.
+/// The unit in which a disk loses data.
 pub(super) const SECTOR_LEN: u64 = 4 << 10;
 
-/// The writer yields its core after this long. Even at a low priority, it would keep it for milliseconds while a
-/// request's thread waits. But each yield may cost it a whole time slice, so shorter runs starve it on a busy machine.
+/// The writer yields its core after this long. Even at a low priority, it would otherwise keep the core for
+/// milliseconds while a request's thread waits. But each yield may cost a whole time slice, so a shorter interval would
+/// starve the writer on a busy machine.
 const YIELD_AFTER: Duration = Duration::from_micros(250);
 
-/// If it is dropped, the file is removed.
+/// Writes one table. If it is dropped unfinished, the file is removed.
 pub(crate) struct TableWriter {
-    /// Its open part is the open block.
+    /// The file. Its open part is the current block.
     output: PartWriter,
     /// Lists all sections so far. The open one is the last.
     footer: Footer,
@@ -51,7 +52,7 @@ pub(crate) struct TableWriter {
     yielded_at: Instant,
 }
 
-/// The section that takes the next entry.
+/// The section that receives the next entry.
 #[derive(Default)]
 struct OpenSection {
     /// Where its first block begins in the file.
@@ -134,7 +135,7 @@ impl TableWriter {
         self.footer.sections.push(Section::new(separator, self.section.offset));
     }
 
-    /// The first `shared_len` bytes of the entry's key are those of the key before it in the section.
+    /// Adds an entry to the current block. Its key shares `shared_len` bytes with the previous key in the section.
     fn add_to_block(&mut self, entry: BlockEntry<'_>, shared_len: usize) {
         let BlockEntry { key, kind, value } = entry;
         self.output.extend_part(|block| entry.encode(block));

@@ -17,14 +17,14 @@ use crate::{Batch, Keyspace};
 const BEGIN: u8 = 0xd5;
 const END: u8 = 0xe5;
 
-/// Up to here, the head's own checksum covers it.
+/// The offset of the head's own checksum, which covers the bytes before it.
 pub(crate) const HEAD_SUM: usize = 1 + 4 + 8;
 pub(crate) const HEAD_LEN: usize = HEAD_SUM + 8;
 
-/// Values of this length and more go to the kernel from where they are. Shorter ones are cheaper to copy.
+/// Values of this length and more are passed to the kernel without a copy. Shorter ones are cheaper to copy.
 const SHARED_LEN_MIN: usize = 2 << 10;
 
-/// A copy of a large batch would take much memory, so it shares shorter values too.
+/// A copy of a batch this large would take much memory, so shorter values are then passed without a copy too.
 const LARGE_BATCH_LEN: usize = 8 << 20;
 const LARGE_BATCH_SHARED_LEN_MIN: usize = 256;
 
@@ -36,7 +36,7 @@ pub(crate) fn encode<'a>(batch: &'a Batch, buffer: &'a mut Vec<u8>) -> io::Resul
     buffer.clear();
     let shared_len_min =
         if batch.byte_len() < LARGE_BATCH_LEN { SHARED_LEN_MIN } else { LARGE_BATCH_SHARED_LEN_MIN };
-    // Growing by steps would take twice the memory of a large commit.
+    // The buffer is reserved at once, because growing it incrementally would take twice the memory of a large commit.
     let shared_len: usize = batch
         .writes()
         .filter_map(|(_, _, value)| Some(value?.len()))
@@ -48,7 +48,7 @@ pub(crate) fn encode<'a>(batch: &'a Batch, buffer: &'a mut Vec<u8>) -> io::Resul
     let mut shared = Vec::new();
     for (keyspace, key, value) in batch.writes() {
         let (kind, value) = value.map_or((0, &[][..]), |value| (1, &value[..]));
-        // `Batch::check` has looked at the lengths.
+        // `Batch::check` has already checked the lengths.
         let key_len = u16::try_from(key.len()).map_err(io::Error::other)?;
         let value_len = u32::try_from(value.len()).map_err(io::Error::other)?;
         buffer.push(keyspace as u8 * 2 + kind);

@@ -3,7 +3,7 @@
 //! ```text
 //!   log/SYNCED    u64 number of the first commit that may not be synced | u64 checksum
 //! ```
-//! The WAL alone cannot tell a torn end from corruption: a page of zeros or a short file may be either. The mark
+//! The WAL alone cannot distinguish a torn end from corruption: a page of zeros or a short file may be either. The mark
 //! can. It is overwritten after each sync and before any acknowledgement, so it is exact after a kill or a stop.
 //!
 //! Commits do not wait for a sync of the mark itself, which would double their latency. It is synced once a
@@ -49,7 +49,7 @@ impl SyncMark {
         self.next.load(Ordering::Acquire)
     }
 
-    /// Call it only after a sync of all commits before `next` has succeeded.
+    /// Advances the mark. Call it only after a sync of all commits before `next` has succeeded.
     pub(crate) fn set(&self, next: u64) -> Result<(), StoreError> {
         if next != self.get() {
             let written = self.file.write_all_at(&encode(next), 0);
@@ -59,7 +59,7 @@ impl SyncMark {
         Ok(())
     }
 
-    /// Brings the mark to the disk, if it has moved.
+    /// Syncs the mark's file, if the mark has moved.
     pub(crate) fn sync(&self) -> Result<(), StoreError> {
         let next = self.get();
         if self.durable.load(Ordering::Relaxed) != next {

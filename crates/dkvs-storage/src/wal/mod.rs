@@ -11,7 +11,7 @@
 //! - [`frame`] lays out one commit.
 //! - [`sync`] is the thread that calls `fdatasync`, once for all commits that wait (group commit).
 //! - [`mark`] records how far the WAL is synced.
-//! - [`recovery`] reads the segments at a start, and uses the mark to tell a crash from corruption.
+//! - [`recovery`] reads the segments at a start, and uses the mark to distinguish a crash from corruption.
 
 pub(crate) mod frame;
 
@@ -49,13 +49,13 @@ pub(crate) const PREALLOCATED_LEN: u64 = 256 << 10;
 pub(crate) struct Segment {
     pub(crate) file: Box<dyn File>,
     pub(crate) path: PathBuf,
-    /// The number of the commit after its last whole one.
+    /// The number of the commit after the segment's last whole one.
     next: AtomicU64,
     len: AtomicU64,
 }
 
 impl Segment {
-    /// Creates an empty segment. After an error there is none.
+    /// Creates an empty segment. If its header cannot be written, the file is removed again.
     pub(crate) fn create(dir: &Dir, first: u64) -> io::Result<Arc<Self>> {
         let path = dir.join(&format!("{first}.log"));
         let file = dir.fs.open(&path, Access::CreateNew)?;
@@ -89,8 +89,9 @@ impl Segment {
         Ok(())
     }
 
-    /// Writes zeros behind the last commit, and returns where they end. A sync of commits that overwrite them changes
-    /// neither the file's length nor its blocks, and takes half the time. Without space for them, commits append.
+    /// Writes zeros after the last commit, and returns where they end. A sync of commits that overwrite them changes
+    /// neither the file's length nor its blocks, and takes half the time. Without space for the zeros, commits simply
+    /// append.
     pub(crate) fn preallocate(&self) -> u64 {
         // Short writes keep the page cache's folios small, which each sync has to scan.
         static ZEROS: [u8; 32 << 10] = [0; 32 << 10];

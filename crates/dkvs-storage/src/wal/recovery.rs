@@ -1,15 +1,15 @@
 //! Reads the WAL at a start.
 //!
-//! Recovery takes all commits up to the first one that is not whole, whatever is wrong with it. Then it asks the
+//! Recovery keeps all commits up to the first one that is not whole, whatever is wrong with it. Then it consults the
 //! [sync mark](super::mark):
 //!
-//! - If that commit was synced, somebody was told that it is safe. This is corruption: the store does not open,
+//! - If that commit was synced, it may have been acknowledged as durable. This is corruption: the store does not open,
 //!   and nothing is changed.
 //! - Otherwise a crash has torn the end of the WAL. The rest is dropped.
 //!
-//! Whole commits beyond the mark are not trusted to be on the disk. After a failed sync, Linux marks the pages
-//! clean: they read well until they leave the page cache, and another sync succeeds without writing them. So a
-//! segment with such commits is written again, to a new file.
+//! Whole commits beyond the mark are not trusted to be on the disk. After a failed sync, Linux marks the pages clean:
+//! they stay readable until they leave the page cache, and another sync succeeds without writing them. So a segment
+//! with such commits is written again, to a new file.
 
 use std::io;
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ pub(crate) struct Recovered {
     pub(crate) memtable: Memtable,
 }
 
-/// The WAL after recovery: synced, and with nothing behind its last commit.
+/// The WAL after recovery: synced, and with nothing after its last commit.
 pub(crate) struct Wal {
     /// Segments that wait for their flush, oldest first.
     pub(crate) full: Vec<Recovered>,
@@ -42,9 +42,9 @@ struct SegmentPrefix {
     path: PathBuf,
     bytes: Bytes,
     memtable: Memtable,
-    /// The number of the commit after them.
+    /// The number of the first commit after the prefix.
     next: u64,
-    /// Bytes behind them, without the zeros at the end.
+    /// The number of bytes after the prefix, without the zeros at the end.
     torn_len: usize,
 }
 

@@ -58,7 +58,7 @@ impl Syncer {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
             if self.due.is_some_and(|due| due <= Instant::now()) {
-                // The next caller hears of a failure, because it poisons the store.
+                // A failure poisons the store, so the next caller learns of it.
                 let _ = self.sync();
             }
         }
@@ -70,8 +70,8 @@ impl Syncer {
     pub(crate) fn serve(&mut self, requests: Vec<Sync>) {
         let mut answers = Vec::new();
         let mut must_sync = false;
-        // A commit that needs no sync fails too if an earlier sync has. Its success would show readers the failed
-        // commit.
+        // A commit that needs no sync fails too if an earlier sync has failed. Its success would make the failed commit
+        // visible to readers.
         let mut result = self.condition.check();
         for request in requests {
             match request {
@@ -99,7 +99,7 @@ impl Syncer {
 
     pub(crate) fn sync(&mut self) -> Result<(), StoreError> {
         self.due = None;
-        // A commit that comes from now on asks again.
+        // Any `Interval` commit from now on must request another sync.
         self.condition.is_unsynced.store(false, Ordering::SeqCst);
         let next = self.segment.next();
         self.condition.guarded("a sync", || {

@@ -17,15 +17,15 @@ pub(crate) struct Disk {
     pub(super) inodes: Vec<Inode>,
 }
 
-/// A file has only writes, and a directory only names.
+/// A file or a directory. A file uses only `writes`, and a directory only the names.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inode {
     pub(super) is_dir: bool,
-    /// Oldest first. Bytes that none of them covers are zeros.
+    /// The writes, oldest first. Bytes that none of them covers are zeros.
     pub(super) writes: Vec<Written>,
     pub(super) names: Names,
     pub(super) synced_names: Names,
-    /// The way from `synced_names` to `names`.
+    /// The changes that lead from `synced_names` to `names`.
     pub(super) unsynced_links: Vec<Link>,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct Written {
 pub(super) enum WriteState {
     Dirty,
     Synced,
-    /// Its sync has failed. As in Linux, it can still be read, and later syncs skip it.
+    /// The write's sync has failed. As in Linux, it can still be read, and later syncs skip it.
     Abandoned,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Link {
     added: Option<(String, usize)>,
 }
 
-/// Numbers are those of inodes.
+/// One change of the disk. `dir`, `file` and the unnamed numbers identify inodes.
 #[derive(Clone, Debug)]
 pub(crate) enum Change {
     Create { dir: usize, name: String, is_dir: bool },

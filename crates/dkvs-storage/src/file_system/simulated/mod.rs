@@ -1,7 +1,7 @@
 //! A file system in memory that can fail any one operation, and records its changes.
 //!
-//! A test applies the first changes of that record to a [`Disk`], and asks what a power cut would leave of it. Paths
-//! are absolute. Locks always succeed, and space never runs out by itself.
+//! A test applies a prefix of the recorded changes to a [`Disk`], and computes what a power cut would leave of it.
+//! Paths are absolute. Locks always succeed, and space never runs out by itself.
 
 mod disk;
 
@@ -25,7 +25,7 @@ pub(crate) use self::disk::{Change, Disk};
 use super::{Access, File, FileSystem, Metadata};
 use crate::files::Dir;
 
-/// Its clones share one disk.
+/// A handle to a simulated file system. Its clones share one disk.
 #[derive(Clone, Debug)]
 pub(crate) struct SimulatedFileSystem(Arc<Mutex<State>>);
 
@@ -41,7 +41,7 @@ pub(crate) struct Event {
 struct State {
     disk: Disk,
     events: Vec<Event>,
-    /// The verb of each.
+    /// The verb of each operation so far.
     operations: Vec<&'static str>,
     /// The number of the operation that is to fail, and its error.
     fault: Option<(usize, Errno)>,
@@ -54,13 +54,13 @@ struct State {
 /// A fault of the reads of some files. It changes no byte on the disk.
 #[derive(Clone, Debug)]
 pub(crate) struct BadReads {
-    /// A part of the files' paths.
+    /// The fault affects the files whose paths contain this text.
     pub(crate) files: &'static str,
-    /// A read is hit if it begins here.
+    /// The fault affects the reads that begin in this range.
     pub(crate) offsets: Range<u64>,
-    /// Without an error, a read returns wrong bytes.
+    /// The error that a read returns. With `None`, it returns wrong bytes instead.
     pub(crate) error: Option<Errno>,
-    /// The fault ends after so many reads.
+    /// The fault ends after this many reads.
     pub(crate) count: usize,
 }
 
@@ -164,7 +164,7 @@ impl Operation<'_> {
         self.error.map_or(Ok(()), |error| Err(error.into()))
     }
 
-    /// Lets the fault of reads act on one that has brought `bytes` from `offset`.
+    /// Applies the read fault, if any, to a read that has returned `bytes` from `offset`.
     fn spoil(&mut self, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
         let path = self.path.to_string_lossy();
         let hits =
@@ -283,7 +283,7 @@ impl File for SimulatedFile {
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
         let mut end = offset + bytes.len();
         if operation.error.is_some() {
-            // It gets as far as the last sector boundary in its first half.
+            // A failed write gets as far as the last sector boundary in its first half.
             end = offset.midpoint(end) / SECTOR_LEN * SECTOR_LEN;
         }
         if end > offset {

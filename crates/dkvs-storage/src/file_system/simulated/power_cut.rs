@@ -14,12 +14,12 @@ enum Survivors {
 }
 
 impl Disk {
-    /// Only what is synced.
+    /// The disk after a power cut that keeps only what is synced.
     pub(crate) fn synced_image(&self) -> Self {
         self.image(&mut |inode| inode.after_power_cut(Survivors::None, &mut Random::new(0)))
     }
 
-    /// What is synced, and a random part of the rest.
+    /// The disk after a power cut that keeps what is synced, and a random part of the rest.
     pub(crate) fn torn_image(&self, random: &mut Random) -> Self {
         self.image(&mut |inode| {
             let survivors = random.pick(&[Survivors::None, Survivors::Some, Survivors::All]);
@@ -33,7 +33,7 @@ impl Disk {
         image
     }
 
-    /// Returns the number of the copy.
+    /// Copies an inode and all below it into `image`, each through `cut`. Returns the inode number of the copy.
     fn copy_tree(&self, inode: usize, cut: &mut dyn FnMut(&Inode) -> Inode, image: &mut Self) -> usize {
         let number = image.inodes.len();
         image.inodes.push(Inode::default());
