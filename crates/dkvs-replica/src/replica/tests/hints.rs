@@ -154,7 +154,7 @@ fn events_in_a_hint_replace_what_is_kept_and_leave_this_server_s_own_record_alon
         assert_eq!(second.event.dot, Dot { counter: 2, ..first.event.dot });
         assert_eq!(life.fetch_hints(&KEY).await.unwrap(), read_record(&second.record));
         assert_eq!((life.shown().await, read_record(&second.record).siblings().len()), (vec![], 1));
-        // A coordinator hears of values that are kept for any owner.
+        // A stand-in reports the values in its hints for any owner to the coordinator.
         let record = from_elsewhere(3, value("w"));
         let merged = life.has_stood_in(target(2), &record, message::Durability::Memory).await;
         assert_eq!(merged.missed, [second.event.dot]);

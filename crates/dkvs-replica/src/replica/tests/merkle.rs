@@ -3,7 +3,7 @@
 use super::*;
 use crate::replica::merkle::LeafChange;
 
-/// Merges a new value into so many keys, in one commit.
+/// Merges a new value into this many keys, in one commit.
 async fn write(life: &Life, sequence: u64, count: usize) {
     let record = from_elsewhere(sequence, value("v"));
     let keys = Vec::from_iter((0..count).map(|number| Bytes::from(format!("key {sequence} {number}"))));

@@ -7,7 +7,7 @@ use dkvs_proto::message::reap::ReapKey;
 use super::*;
 
 impl Life {
-    /// Whether the key passes a step, if the first owner holds this record of it.
+    /// Whether the key passes a GC phase, if the first owner holds this record of it.
     async fn passes(&self, step: ForgetStep, held: &Record) -> bool {
         let key = ReapKey { key: KEY, hash: EntryHash::of(&KEY, held) };
         let passes = self.gc_step(ServerIndex::new(0), 1, step, &[key], || Ok(())).await.unwrap() == [0];
