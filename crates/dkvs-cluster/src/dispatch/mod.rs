@@ -322,7 +322,7 @@ impl Dispatcher {
             Ask::FetchMany(keys) => self.fetch_many(keys, reply),
             Ask::FetchHints { key } => self.fetch_hints(key, reply),
             Ask::Repair(compare) => self.compare_quorum_keys(from, compare, reply),
-            Ask::Reap { round, step, keys } => self.gc_step(from, round, step, keys, lease, reply),
+            Ask::Reap { round, step, keys } => self.gc_phase(from, round, step, keys, lease, reply),
 
             // Registers.
             Ask::Register(ask) => self.register(from, ask, reply),

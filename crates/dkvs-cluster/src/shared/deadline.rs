@@ -22,7 +22,7 @@ const REPORT_MAX: Duration = Duration::from_millis(100);
 const ROUNDING: Duration = Duration::from_millis(2);
 
 /// Overtime is granted in increments of this length. A client retransmits at least once per increment.
-pub(crate) const OVERTIME_STEP: Duration = Duration::from_millis(250);
+pub(crate) const OVERTIME_INCREMENT: Duration = Duration::from_millis(250);
 
 const LEASE_POLL: Duration = Duration::from_millis(10);
 
@@ -72,15 +72,15 @@ impl Deadline {
 
     /// The end of the next increment of overtime, if the request gets one.
     pub(crate) fn overtime(self, lease: &Lease) -> Option<Instant> {
-        let step = self.next_step()?;
-        if self.is_awaited(lease) { Some(step) } else { None }
+        let end = self.next_increment_end()?;
+        if self.is_awaited(lease) { Some(end) } else { None }
     }
 
     /// Grants one more increment if a timer has fired long after it was `due`. That means that this process was paused,
     /// and could receive nothing from the client or the owners.
     pub(crate) fn after_pause(self, due: Instant) -> Option<Instant> {
-        let step = self.next_step()?;
-        if due.elapsed() > REPORT_MAX { Some(step) } else { None }
+        let end = self.next_increment_end()?;
+        if due.elapsed() > REPORT_MAX { Some(end) } else { None }
     }
 
     /// The new deadline after a timer that was `due` has fired. `None` if the time is up.
@@ -121,13 +121,13 @@ impl Deadline {
         }
     }
 
-    fn next_step(self) -> Option<Instant> {
+    fn next_increment_end(self) -> Option<Instant> {
         let now = Instant::now();
         let limit = self.extension.limit;
         if now >= limit {
             return None;
         }
-        Some(limit.min(now + OVERTIME_STEP))
+        Some(limit.min(now + OVERTIME_INCREMENT))
     }
 }
 

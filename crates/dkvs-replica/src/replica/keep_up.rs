@@ -16,7 +16,7 @@ use super::Replica;
 /// The units of work that a write earns for each server of the ring, since a server takes part in the GC of all
 /// tombstones. A tombstone costs five units, the leader's scan a sixth, and an expiry a seventh. A register costs as
 /// many. The rest is a margin.
-const STEPS_PER_WRITE: usize = 16;
+const UNITS_PER_WRITE: usize = 16;
 
 /// The most credit that can be saved up, in units of work.
 const CREDIT_MAX: usize = 8_192;
@@ -24,13 +24,13 @@ const CREDIT_MAX: usize = 8_192;
 /// The units of work that may run without throttling.
 #[derive(Debug)]
 pub(super) struct Credit {
-    steps: Cell<usize>,
-    steps_per_write: usize,
+    units: Cell<usize>,
+    units_per_write: usize,
 }
 
 impl Credit {
     pub(super) fn new(servers: usize) -> Self {
-        Self { steps: Cell::new(0), steps_per_write: STEPS_PER_WRITE * servers }
+        Self { units: Cell::new(0), units_per_write: UNITS_PER_WRITE * servers }
     }
 
     /// Credits a put or a merge. The writes of expiry and of the scrub earn nothing, or a backlog would pay for itself.
@@ -42,13 +42,13 @@ impl Credit {
 
     /// Credits a client's write of a tombstone, or of a value that expires.
     pub(super) fn earn(&self) {
-        self.steps.set((self.steps.get() + self.steps_per_write).min(CREDIT_MAX));
+        self.units.set((self.units.get() + self.units_per_write).min(CREDIT_MAX));
     }
 
     /// Spends credit. Returns false, and spends nothing, if there is too little.
-    fn pay(&self, steps: usize) -> bool {
-        let Some(left) = self.steps.get().checked_sub(steps) else { return false };
-        self.steps.set(left);
+    fn pay(&self, units: usize) -> bool {
+        let Some(left) = self.units.get().checked_sub(units) else { return false };
+        self.units.set(left);
         true
     }
 }
@@ -58,11 +58,11 @@ impl<T: Store> Replica<T> {
     /// later than `latest`.
     pub(crate) async fn keep_up<A>(
         &self,
-        steps: usize,
+        units: usize,
         latest: Option<Instant>,
         work: impl Future<Output = A>,
     ) -> A {
-        if !self.pieces.has_clients() || self.credit.pay(steps) {
+        if !self.pieces.has_clients() || self.credit.pay(units) {
             yield_now().await;
             return work.await;
         }

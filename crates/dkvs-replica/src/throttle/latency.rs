@@ -21,7 +21,7 @@ const REQUESTS_PER_OUTLIER: u32 = 200;
 const USUAL_FIRST: Duration = Duration::from_millis(5);
 
 /// An outlier raises the usual latency by this factor. The requests between two outliers together undo that.
-const USUAL_STEP: f64 = 1.1;
+const USUAL_FACTOR: f64 = 1.1;
 
 /// A request is late if it takes this many times the usual latency. Under a light load a single late request doubles
 /// the slowdown, so the limit is higher there.
@@ -111,9 +111,9 @@ impl ClientLatency {
 
     fn learn_usual(&mut self, took_s: f64) {
         if took_s > self.usual_s {
-            self.usual_s = (self.usual_s * USUAL_STEP).max(LATE_MIN.as_secs_f64() / 2.0);
+            self.usual_s = (self.usual_s * USUAL_FACTOR).max(LATE_MIN.as_secs_f64() / 2.0);
         } else {
-            self.usual_s *= 1.0 - (USUAL_STEP - 1.0) / f64::from(REQUESTS_PER_OUTLIER);
+            self.usual_s *= 1.0 - (USUAL_FACTOR - 1.0) / f64::from(REQUESTS_PER_OUTLIER);
         }
     }
 

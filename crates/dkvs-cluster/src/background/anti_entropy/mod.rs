@@ -164,7 +164,7 @@ impl AntiEntropyRound<'_> {
             Ok(answer)
         };
         for _ in 0..VISIT_TRIES {
-            match self.patiently(asked).await? {
+            match self.with_retries(asked).await? {
                 Some(RepairAnswer::Busy) => {
                     sleep(CAPACITY_PAUSE).await;
                     self.owners.peers.pace(self.server).await;

@@ -150,7 +150,7 @@ impl AntiEntropyRound<'_> {
             self.anti_entropy.pace.spend(len).await;
             self.transfer(len, send).await
         };
-        self.patiently(attempt).await
+        self.with_retries(attempt).await
     }
 
     fn count_moved(&self, entries: usize) {

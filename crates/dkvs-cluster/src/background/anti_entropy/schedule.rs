@@ -25,7 +25,7 @@ const RETRY: Duration = Duration::from_secs(1);
 const AFTER_REPAIR: Duration = Duration::from_millis(100);
 
 /// The spacing between the first rounds with successive peers. It spreads the load when all servers start at once.
-const FIRST_ROUND_STEP: Duration = Duration::from_millis(100);
+const FIRST_ROUND_SPACING: Duration = Duration::from_millis(100);
 
 /// The rounds for one kind of record with one peer.
 pub(crate) struct AntiEntropySchedule {
@@ -69,8 +69,11 @@ impl AntiEntropySchedule {
         let until_visit = || peers.until_visit(server, anti_entropy.interval.max(RETRY / 10));
         let mut needs_extra_round = is_partner || !extra_round.is_done.get() || self.is_lag_unknown();
         if !is_partner && peers.is_large() {
-            let pause =
-                if needs_extra_round { FIRST_ROUND_STEP * peers.steps_to(server) } else { until_visit() };
+            let pause = if needs_extra_round {
+                FIRST_ROUND_SPACING * peers.positions_ahead(server)
+            } else {
+                until_visit()
+            };
             needs_extra_round |= timeout(pause, extra_round.requested.notified()).await.is_ok();
         }
         let mut memory = RoundMemory::default();

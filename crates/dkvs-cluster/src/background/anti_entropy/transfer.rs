@@ -71,7 +71,7 @@ impl AntiEntropyRound<'_> {
             let (entries, len) = replica.fetch_many(batch).await?;
             self.note_lengths(&entries);
             self.anti_entropy.pace.spend(cost(&entries)).await;
-            let merged = self.patiently(|| self.merge_many(&entries)).await?;
+            let merged = self.with_retries(|| self.merge_many(&entries)).await?;
             drop((permits, in_use));
             match merged {
                 Some(()) => self.pair.moved.set(self.pair.moved.get() + entries.len() as u64),
@@ -118,7 +118,7 @@ impl AntiEntropyRound<'_> {
                 self.exchanges.permits.acquire_many(PERMITS_PER_BATCH).await.map_err(|_| Halt::Over)?;
             let asked = self.next_batch(rest_of_keys);
             let in_use: Vec<_> = asked.iter().map(|key| self.owners.replica.in_use().begin(key)).collect();
-            let Some((entries, len)) = self.patiently(|| self.fetch_many(asked)).await? else {
+            let Some((entries, len)) = self.with_retries(|| self.fetch_many(asked)).await? else {
                 self.has_left_out.set(true);
                 return Ok(());
             };
@@ -216,7 +216,7 @@ impl AntiEntropyRound<'_> {
         let is_incomplete = ours.is_incomplete();
         let fingerprint = ours.fingerprint();
         let ours = ours.entry().record;
-        let Some(theirs) = self.patiently(|| self.fetch(&key, (fingerprint, &ours))).await? else {
+        let Some(theirs) = self.with_retries(|| self.fetch(&key, (fingerprint, &ours))).await? else {
             self.has_left_out.set(true);
             return Ok(());
         };
@@ -243,7 +243,7 @@ impl AntiEntropyRound<'_> {
         }
         self.anti_entropy.pace.spend(RECORD_LEN + all.value_len()).await;
         let bytes = Bytes::from(record::to_vec(&all));
-        match self.patiently(|| self.merge(&key, &bytes)).await? {
+        match self.with_retries(|| self.merge(&key, &bytes)).await? {
             Some(()) => self.pair.moved.set(self.pair.moved.get() + 1),
             None => {
                 self.has_left_out.set(true);
@@ -302,7 +302,7 @@ impl AntiEntropyRound<'_> {
     }
 
     /// Retries while the peer is overloaded, and serializes later transfers. `None` means a permanent refusal.
-    pub(super) async fn patiently<A, F>(&self, attempt: impl Fn() -> F) -> Result<Option<A>, Halt>
+    pub(super) async fn with_retries<A, F>(&self, attempt: impl Fn() -> F) -> Result<Option<A>, Halt>
     where
         F: Future<Output = Result<A, OwnerAnswer>>,
     {

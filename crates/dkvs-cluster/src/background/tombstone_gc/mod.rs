@@ -68,8 +68,8 @@ const WATCHED_KEYS_MIN: usize = 16_384;
 const WATCHED_BYTES_MIN: usize = (1 << 20) - KEY_LEN_MAX;
 
 /// A phase is retried while the server is up, so that one slow reply does not waste a round.
-const STEP_TRIES: u32 = 5;
-const STEP_PAUSE: Duration = Duration::from_millis(100);
+const PHASE_TRIES: u32 = 5;
+const PHASE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// For each key of a batch, whether it has passed a phase on one server.
 type Passed = Vec<bool>;
@@ -156,8 +156,8 @@ impl GcRound<'_> {
             let mut keys = keys.unpack();
             // Confirm runs twice, because an older value may reach a server after that server has confirmed, but before
             // all have.
-            for step in [ForgetStep::Confirm, ForgetStep::Confirm] {
-                keys = self.pass(step, &everybody, keys).await?;
+            for phase in [ForgetStep::Confirm, ForgetStep::Confirm] {
+                keys = self.pass(phase, &everybody, keys).await?;
             }
             Ok::<_, GcHalt>(PackedKeys::new(&keys))
         };
@@ -174,7 +174,7 @@ impl GcRound<'_> {
         // This server forgets each batch right after its peers. Otherwise anti-entropy would copy the tombstones back.
         let forget = async |keys: PackedKeys| {
             let mut forgotten = 0;
-            for keys in self.portions(keys.unpack()) {
+            for keys in self.chunks_of(keys.unpack()) {
                 let keys = self.pass(ForgetStep::Forget, &others, keys).await?;
                 forgotten += self.pass(ForgetStep::Forget, &[me], keys).await?.len();
             }
@@ -204,7 +204,7 @@ impl GcRound<'_> {
         let fence = async |(keys, end): (Vec<ReapKey>, Option<Bytes>)| {
             let asked = (keys.len(), key_bytes(&keys));
             let mut watched = Vec::new();
-            for keys in self.portions(keys) {
+            for keys in self.chunks_of(keys) {
                 watched.extend(self.pass(ForgetStep::Watch, everybody, keys).await?);
             }
             let keys = self.pass(ForgetStep::Fence, everybody, watched).await?;
@@ -253,7 +253,7 @@ impl GcRound<'_> {
 
     /// Splits a batch into chunks for a phase that reads records, if background work is currently slowing clients down.
     /// A server has to answer each message promptly, so it can throttle the work only if the messages are short.
-    fn portions(&self, keys: Vec<ReapKey>) -> Vec<Vec<ReapKey>> {
+    fn chunks_of(&self, keys: Vec<ReapKey>) -> Vec<Vec<ReapKey>> {
         if !self.owners.replica.pieces.is_slowed_down() {
             return vec![keys];
         }
@@ -263,16 +263,16 @@ impl GcRound<'_> {
     /// Runs one phase on `servers`. Returns the keys that pass on all of them.
     async fn pass(
         &self,
-        step: ForgetStep,
+        phase: ForgetStep,
         servers: &[ServerIndex],
         keys: Vec<ReapKey>,
     ) -> Result<Vec<ReapKey>, GcHalt> {
         if keys.is_empty() {
             return Ok(keys);
         }
-        let asks = stream::iter(servers).map(|&server| self.ask_patiently(server, step, &keys));
+        let asks = stream::iter(servers).map(|&server| self.ask_with_retries(server, phase, &keys));
         let answers: Vec<Passed> = asks.buffered(CALLS_AT_ONCE).try_collect().await?;
-        if step == ForgetStep::Watch {
+        if phase == ForgetStep::Watch {
             self.update_extra_copies(&keys, servers.iter().copied().zip(&answers)).await;
         }
         let at_all = |(index, _): &(usize, ReapKey)| answers.iter().all(|passed| passed[*index]);
@@ -310,31 +310,31 @@ impl GcRound<'_> {
     }
 
     /// Retries a phase while the server is merely slow. Phases are idempotent.
-    async fn ask_patiently(
+    async fn ask_with_retries(
         &self,
         server: ServerIndex,
-        step: ForgetStep,
+        phase: ForgetStep,
         keys: &[ReapKey],
     ) -> Result<Passed, GcHalt> {
-        for _ in 1..STEP_TRIES {
-            match self.ask(server, step, keys).await {
+        for _ in 1..PHASE_TRIES {
+            match self.ask(server, phase, keys).await {
                 Err(GcHalt::Local(ReplicaError::Refused(Refusal::Overloaded))) => {}
                 Err(GcHalt::NotAnswered(..)) if self.owners.peers.is_up(server) => {}
                 answer => return answer,
             }
-            sleep(STEP_PAUSE).await;
+            sleep(PHASE_RETRY_PAUSE).await;
         }
-        self.ask(server, step, keys).await
+        self.ask(server, phase, keys).await
     }
 
     /// Runs one phase on one server.
-    async fn ask(&self, server: ServerIndex, step: ForgetStep, keys: &[ReapKey]) -> Result<Passed, GcHalt> {
+    async fn ask(&self, server: ServerIndex, phase: ForgetStep, keys: &[ReapKey]) -> Result<Passed, GcHalt> {
         let round = self.number;
         let indices = if server == self.owners.peers.me {
-            take_step(self.owners, server, round, step, keys, &Lease::unlimited()).await?
+            run_phase(self.owners, server, round, phase, keys, &Lease::unlimited()).await?
         } else {
             let halt = |(server, reason)| GcHalt::NotAnswered(server, reason);
-            let ask = Ask::Reap { round, step, keys: keys.to_vec() };
+            let ask = Ask::Reap { round, step: phase, keys: keys.to_vec() };
             let answer = rollback_detection::ask(self.owners, server, ask).await.map_err(halt)?;
             let ReplicaAnswer::Reap(indices) = answer else { return Err(halt((server, another_question()))) };
             indices
@@ -352,11 +352,11 @@ impl GcRound<'_> {
 
 /// Runs a phase of the round that `from` leads on the local replica. Returns the indices of the keys that pass, after
 /// pending writes are committed and, for `Confirm`, synced.
-pub(crate) async fn take_step(
+pub(crate) async fn run_phase(
     owners: &Owners,
     from: ServerIndex,
     round: u64,
-    step: ForgetStep,
+    phase: ForgetStep,
     keys: &[ReapKey],
     lease: &Lease,
 ) -> Result<Vec<u32>, ReplicaError> {
@@ -365,7 +365,7 @@ pub(crate) async fn take_step(
         peers.check().map_err(ReplicaError::Refused)?;
         if lease.holds() { Ok(()) } else { Err(ReplicaError::Refused(Refusal::Overloaded)) }
     };
-    let passed = replica.gc_step(from, round, step, keys, check).await?;
-    replica.all_done(step == ForgetStep::Confirm).await?;
+    let passed = replica.gc_step(from, round, phase, keys, check).await?;
+    replica.all_done(phase == ForgetStep::Confirm).await?;
     Ok(passed)
 }

@@ -23,7 +23,7 @@ use dkvs_proto::record;
 use dkvs_replica::{RecordKind, ReplicaError, Stored};
 
 use super::{Dispatcher, answer};
-use crate::background::tombstone_gc::take_step;
+use crate::background::tombstone_gc::run_phase;
 use crate::requests::client_reply::ClientReply;
 use crate::requests::key::check_key;
 
@@ -97,18 +97,18 @@ impl Dispatcher {
     }
 
     /// Runs one phase of a peer's tombstone GC round.
-    pub(super) fn gc_step(
+    pub(super) fn gc_phase(
         self: &Rc<Self>,
         from: ServerIndex,
         round: u64,
-        step: ForgetStep,
+        phase: ForgetStep,
         keys: Vec<ReapKey>,
         lease: Lease,
         reply: Responder,
     ) {
         self.later(reply, async move |dispatcher| {
             keys.iter().try_for_each(|asked| check_key(&asked.key))?;
-            let passed = take_step(&dispatcher.owners, from, round, step, &keys, &lease).await;
+            let passed = run_phase(&dispatcher.owners, from, round, phase, &keys, &lease).await;
             passed.map(ReplicaAnswer::Reap).map_err(ReplicaError::refusal)
         });
     }

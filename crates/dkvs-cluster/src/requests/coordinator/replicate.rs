@@ -57,7 +57,7 @@ pub(super) struct Replication {
     ready: VecDeque<PutIndex>,
     /// The pending action for which a put has split off. It is kept here, because the state machine returns each action
     /// only once.
-    first_step: Option<WriteStep>,
+    first_action: Option<WriteStep>,
     /// The records that wait to be sent, packed into messages by owner.
     merges: Packer<ServerIndex, PutIndex>,
     message_capacity: Capacity,
@@ -106,7 +106,7 @@ impl Replication {
             coordinator,
             puts: Vec::new(),
             ready: VecDeque::new(),
-            first_step: None,
+            first_action: None,
             merges: Packer::default(),
             message_capacity: Capacity { long_bytes: LONG_RECORDS_LEN_MAX, ..capacity },
             under_way: FuturesUnordered::new(),
@@ -125,7 +125,7 @@ impl Replication {
         let mut timer = pin!(sleep_until(self.next_due()));
         loop {
             while let Some(index) = self.ready.pop_front() {
-                self.run_steps(index).await;
+                self.run_actions(index).await;
             }
             if self.puts.iter().all(Option::is_none) {
                 return;
@@ -148,19 +148,20 @@ impl Replication {
     // ------------------------------------------------------------------------------------------------ actions
 
     /// Performs the actions of one put until it has to wait for a reply or a timer.
-    async fn run_steps(&mut self, index: PutIndex) {
+    async fn run_actions(&mut self, index: PutIndex) {
         let Some(mut put) = self.puts[index].take() else { return };
         let is_in_batch = self.puts.len() > 1;
         loop {
             let peers = &self.coordinator.owners.peers;
-            let step = self.first_step.take().unwrap_or_else(|| put.write.next(|server| peers.is_up(server)));
-            match step {
+            let action =
+                self.first_action.take().unwrap_or_else(|| put.write.next(|server| peers.is_up(server)));
+            match action {
                 WriteStep::Merge(owner) => self.queue_merge(index, &put, owner),
                 WriteStep::Relay(owner) => self.send_to_relay(index, &put, owner),
                 WriteStep::StandIn { owner, server } => self.send_to_stand_in(index, &put, owner, server),
                 WriteStep::Answer if self.coordinator.try_answer(&mut put) => {}
                 WriteStep::Answer | WriteStep::SecondEvent(_) if is_in_batch => {
-                    return self.split_off(put, Some(step));
+                    return self.split_off(put, Some(action));
                 }
                 // These two futures are boxed, so that rare actions do not enlarge the task of every put.
                 WriteStep::Answer => Box::pin(self.coordinator.answer_after_hints(&mut put)).await,
@@ -213,9 +214,9 @@ impl Replication {
 
     /// Moves a put out of its batch, into a task of its own. Replies to shared messages still arrive at the batch, so
     /// the put resends its record to the owners that it awaits.
-    fn split_off(&self, put: Box<ActivePut>, first_step: Option<WriteStep>) {
+    fn split_off(&self, put: Box<ActivePut>, first_action: Option<WriteStep>) {
         let mut alone = Self::empty(self.coordinator.clone());
-        alone.first_step = first_step;
+        alone.first_action = first_action;
         alone.await_own_copies(put.commit);
         for owner in put.write.awaited() {
             alone.queue_merge(0, &put, owner);

@@ -42,7 +42,7 @@ use super::ballot_box::BallotBox;
 use super::queue::{Job, QueuedCommand};
 use super::reservation::Released;
 use super::votes::accept_phase;
-use crate::shared::deadline::OVERTIME_STEP;
+use crate::shared::deadline::OVERTIME_INCREMENT;
 
 /// How long a proposer that seems cut off from a quorum keeps trying. It is short, so that its clients have time to try
 /// another proposer.
@@ -169,15 +169,15 @@ impl Registers {
 
         // A pause of this process is detected by a timer that fires late. A pause that ends near the deadline would go
         // unnoticed without an earlier timer.
-        let first_due = if is_cut_off { deadline } else { deadline.min(Instant::now() + OVERTIME_STEP) };
+        let first_due = if is_cut_off { deadline } else { deadline.min(Instant::now() + OVERTIME_INCREMENT) };
         let mut timer = pin!(sleep_until(first_due));
         let mut votes = None;
         let mut refusals = Vec::new();
         let mut run = AppliedBatch::default();
         let mut settled = None;
         loop {
-            let step = proposer.next(&mut self.rounds.borrow_mut());
-            match step {
+            let action = proposer.next(&mut self.rounds.borrow_mut());
+            match action {
                 ProposerStep::Prepare { known } => {
                     if is_cut_off {
                         timer.as_mut().reset(deadline.min(Instant::now() + CUT_OFF_MAX));

@@ -72,13 +72,13 @@ impl Peers {
             return interval;
         }
         let period = (interval * self.intervals_per_cycle()).as_millis().max(1);
-        let phase = period * u128::from(self.steps_to(server)) / self.ring.servers().len() as u128;
+        let phase = period * u128::from(self.positions_ahead(server)) / self.ring.servers().len() as u128;
         let left = period - (self.now().as_millis() + period - phase) % period;
         Duration::from_millis(u64::try_from(left).unwrap_or(u64::MAX))
     }
 
     /// How many positions a peer lies ahead of this server in the list, which wraps around.
-    pub(crate) fn steps_to(&self, server: ServerIndex) -> u32 {
+    pub(crate) fn positions_ahead(&self, server: ServerIndex) -> u32 {
         let servers = u32::try_from(self.ring.servers().len()).expect("servers are counted in 16 bits");
         (u32::from(server.number()) + servers - u32::from(self.me.number())) % servers
     }

@@ -52,7 +52,7 @@ impl Peers {
     /// Regularly triggers a ping to the next server that is up, until dropped. All of that server's neighbors may be
     /// down, which would leave it unmonitored.
     pub(crate) async fn watch_successor(self: Rc<Self>) {
-        while self.has_distant_peers() {
+        while self.has_non_neighbors() {
             sleep(self.ping_interval).await;
             if let Some(next) = self.successors().find(|&server| self.is_up(server)) {
                 self.pings(next).ping_now.notify_one();
@@ -82,7 +82,7 @@ impl Peers {
         &self.work(server).pings
     }
 
-    fn has_distant_peers(&self) -> bool {
+    fn has_non_neighbors(&self) -> bool {
         self.others().nth(self.neighbors.len()).is_some()
     }
 
@@ -92,7 +92,7 @@ impl Peers {
 
     async fn tell_suspects(&self, neighbor: ServerIndex) {
         let mut told = Vec::new();
-        while self.has_distant_peers() && self.ring.features().speaks(NEIGHBORS_PROTOCOL) {
+        while self.has_non_neighbors() && self.ring.features().speaks(NEIGHBORS_PROTOCOL) {
             let suspects = self.suspects();
             let next = Instant::now() + self.ping_interval;
             if suspects == told || !self.is_up(neighbor) {

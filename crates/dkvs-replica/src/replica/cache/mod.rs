@@ -26,10 +26,10 @@ use super::cache::table::{Key, Row, Table};
 use crate::kind::RecordKind;
 
 /// Memory per entry beyond its key and value: its row, the hash table, the queue and reference counts.
-const CELL_LEN: usize = 144;
+const ENTRY_OVERHEAD: usize = 144;
 
 /// A larger cache could have more entries than its table has row numbers.
-const LEN_MAX: u64 = (CELL_LEN as u64) << 31;
+const LEN_MAX: u64 = (ENTRY_OVERHEAD as u64) << 31;
 
 /// The most second chances per eviction pass.
 const SPARED_MAX: usize = 16;
@@ -74,7 +74,7 @@ impl CacheEntry {
     }
 
     fn len(&self, key: &[u8]) -> usize {
-        CELL_LEN + key.len() + self.committed.len()
+        ENTRY_OVERHEAD + key.len() + self.committed.len()
     }
 }
 
@@ -153,7 +153,7 @@ impl Cache {
     /// Bytes of clean, unpinned entries.
     pub(crate) fn len(&self) -> usize {
         let awaited = self.awaited.keys().filter_map(|key| Some(&self.cache[self.cache.find(key)?]));
-        let awaited = awaited.filter(|(_, cell)| cell.is_settled()).map(|(key, cell)| cell.len(key));
+        let awaited = awaited.filter(|(_, cached)| cached.is_settled()).map(|(key, cached)| cached.len(key));
         self.len - awaited.sum::<usize>()
     }
 
@@ -172,17 +172,17 @@ impl Cache {
 
     /// The newest version of a [cached](Self::has) key. Writes build on it.
     pub(crate) fn newest(&mut self, key: &[u8]) -> Bytes {
-        self.used(key).map(|cell| cell.newest().clone()).unwrap_or_default()
+        self.used(key).map(|cached| cached.newest().clone()).unwrap_or_default()
     }
 
     /// The committed version of a [cached](Self::has) key.
     pub(crate) fn committed(&mut self, key: &[u8]) -> Bytes {
-        self.used(key).map(|cell| cell.committed.clone()).unwrap_or_default()
+        self.used(key).map(|cached| cached.committed.clone()).unwrap_or_default()
     }
 
     /// The committed version, if the key is [cached](Self::has).
     pub(crate) fn committed_if_here(&mut self, key: &[u8]) -> Option<Bytes> {
-        let committed = self.used(key).map(|cell| cell.committed.clone());
+        let committed = self.used(key).map(|cached| cached.committed.clone());
         if committed.is_none() && self.is_complete {
             // The store does not have the key either.
             return Some(Bytes::new());
@@ -195,9 +195,9 @@ impl Cache {
         let rows = self.rows_of(keys);
         let committed = |row: Option<Row>| match row {
             Some(row) => {
-                let (_, cell) = &mut self.cache[row];
-                cell.is_used = true;
-                Some(cell.committed.clone())
+                let (_, cached) = &mut self.cache[row];
+                cached.is_used = true;
+                Some(cached.committed.clone())
             }
             None if self.is_complete => Some(Bytes::new()),
             None => None,
@@ -236,9 +236,9 @@ impl Cache {
 
     fn used(&mut self, key: &[u8]) -> Option<&mut CacheEntry> {
         let row = self.cache.find(key)?;
-        let (_, cell) = &mut self.cache[row];
-        cell.is_used = true;
-        Some(cell)
+        let (_, cached) = &mut self.cache[row];
+        cached.is_used = true;
+        Some(cached)
     }
 
     /// Pins a key, even before it is loaded, until a matching [`Cache::release`].
@@ -255,8 +255,8 @@ impl Cache {
         }
         self.awaited.remove(key);
         let Some(row) = self.cache.find(key) else { return };
-        let (_, cell) = &mut self.cache[row];
-        if cell.is_settled() && !std::mem::replace(&mut cell.is_queued, true) {
+        let (_, cached) = &mut self.cache[row];
+        if cached.is_settled() && !std::mem::replace(&mut cached.is_queued, true) {
             self.queue.push_back(row);
         }
     }
@@ -284,23 +284,23 @@ impl Cache {
     /// Replaces a [clean](Self::is_clean) entry with what a second read of the store has found.
     pub(crate) fn correct(&mut self, key: &Bytes, committed: Bytes) {
         let Some(row) = self.cache.find(key) else { return };
-        let (_, cell) = &mut self.cache[row];
-        self.len -= cell.len(key);
-        cell.committed = committed;
-        self.len += cell.len(key);
+        let (_, cached) = &mut self.cache[row];
+        self.len -= cached.len(key);
+        cached.committed = committed;
+        self.len += cached.len(key);
     }
 
     /// Stages a write to a [cached](Self::has) key for `commit`.
     pub(crate) fn stage(&mut self, key: &Bytes, entry: Bytes, commit: u64) {
         let found = self.cache.find(key);
         let row = found.unwrap_or_else(|| self.add(key, Bytes::new()));
-        let (_, cell) = &mut self.cache[row];
-        if cell.is_settled() && found.is_some() {
-            self.len -= cell.len(key);
+        let (_, cached) = &mut self.cache[row];
+        if cached.is_settled() && found.is_some() {
+            self.len -= cached.len(key);
         }
-        cell.commit = commit;
-        cell.is_used = true;
-        if cell.uncommitted.get_or_insert_default().staged.replace(entry).is_none() {
+        cached.commit = commit;
+        cached.is_used = true;
+        if cached.uncommitted.get_or_insert_default().staged.replace(entry).is_none() {
             self.staged.push(row);
         }
     }
@@ -311,20 +311,20 @@ impl Cache {
         if self.cache.find(key).is_some() {
             return None;
         }
-        let cell = CacheEntry { committed, partition: Some(partition), ..CacheEntry::default() };
-        self.len += cell.len(key);
-        Some(self.cache.add(key, cell))
+        let cached = CacheEntry { committed, partition: Some(partition), ..CacheEntry::default() };
+        self.len += cached.len(key);
+        Some(self.cache.add(key, cached))
     }
 
     /// Removes an entry that was lent. An entry that has been written is removed when its commit ends.
     pub(crate) fn take_back(&mut self, row: Row) {
-        let (key, cell) = &mut self.cache[row];
-        if cell.is_settled() {
-            self.len -= cell.len(key);
+        let (key, cached) = &mut self.cache[row];
+        if cached.is_settled() {
+            self.len -= cached.len(key);
             self.cache.remove(row);
         } else {
-            cell.is_passing = true;
-            cell.is_used = false;
+            cached.is_passing = true;
+            cached.is_used = false;
         }
     }
 
@@ -339,12 +339,12 @@ impl Cache {
         self.under_way = std::mem::replace(&mut self.staged, next);
         let mut changes = Vec::with_capacity(self.under_way.len());
         for &row in &self.under_way {
-            let (key, cell) = &mut self.cache[row];
-            let uncommitted = cell.uncommitted.as_mut().expect("a staged row has a version");
+            let (key, cached) = &mut self.cache[row];
+            let uncommitted = cached.uncommitted.as_mut().expect("a staged row has a version");
             uncommitted.under_way = uncommitted.staged.take();
             let after = uncommitted.under_way.clone().unwrap_or_default();
-            let partition = *cell.partition.get_or_insert_with(|| self.partitions.of(key));
-            let before = cell.committed.clone();
+            let partition = *cached.partition.get_or_insert_with(|| self.partitions.of(key));
+            let before = cached.committed.clone();
             changes.push(Change { key: Key::from_slice(key), partition, before, after });
         }
         changes
@@ -353,16 +353,19 @@ impl Cache {
     /// Makes the finished commit visible to readers.
     pub(crate) fn finish_commit(&mut self) {
         for row in std::mem::take(&mut self.under_way) {
-            let (key, cell) = &mut self.cache[row];
-            if std::mem::take(&mut cell.is_passing) && !cell.is_used && !self.awaited.contains_key(&key[..]) {
+            let (key, cached) = &mut self.cache[row];
+            if std::mem::take(&mut cached.is_passing)
+                && !cached.is_used
+                && !self.awaited.contains_key(&key[..])
+            {
                 self.is_complete = false;
                 self.cache.remove(row);
                 continue;
             }
-            if let Some(entry) = cell.uncommitted.as_mut().and_then(|it| it.under_way.take()) {
-                cell.committed = entry;
+            if let Some(entry) = cached.uncommitted.as_mut().and_then(|it| it.under_way.take()) {
+                cached.committed = entry;
             }
-            cell.uncommitted.take_if(|it| it.staged.is_none());
+            cached.uncommitted.take_if(|it| it.staged.is_none());
             self.settled(row);
         }
         self.evict();
@@ -373,8 +376,8 @@ impl Cache {
         let under_way = std::mem::take(&mut self.under_way);
         let staged = std::mem::take(&mut self.staged);
         for row in under_way.into_iter().chain(staged) {
-            let (_, cell) = &mut self.cache[row];
-            if cell.uncommitted.take().is_some() {
+            let (_, cached) = &mut self.cache[row];
+            if cached.uncommitted.take().is_some() {
                 self.settled(row);
             }
         }
@@ -383,10 +386,10 @@ impl Cache {
 
     /// Counts and enqueues an entry if it is clean.
     fn settled(&mut self, row: Row) {
-        let (key, cell) = &mut self.cache[row];
-        if cell.is_settled() {
-            self.len += cell.len(key);
-            if !std::mem::replace(&mut cell.is_queued, true) {
+        let (key, cached) = &mut self.cache[row];
+        if cached.is_settled() {
+            self.len += cached.len(key);
+            if !std::mem::replace(&mut cached.is_queued, true) {
                 self.queue.push_back(row);
             }
         }
@@ -398,15 +401,15 @@ impl Cache {
         while (self.len > self.len_max || self.len as u64 > LEN_MAX)
             && let Some(row) = self.queue.pop_front()
         {
-            let (key, cell) = &mut self.cache[row];
-            if !cell.is_settled() || self.awaited.contains_key(&key[..]) {
-                cell.is_queued = false;
-            } else if spared < SPARED_MAX && std::mem::take(&mut cell.is_used) {
+            let (key, cached) = &mut self.cache[row];
+            if !cached.is_settled() || self.awaited.contains_key(&key[..]) {
+                cached.is_queued = false;
+            } else if spared < SPARED_MAX && std::mem::take(&mut cached.is_used) {
                 spared += 1;
                 self.queue.push_back(row);
             } else {
-                self.len -= cell.len(key);
-                self.is_complete &= cell.committed.is_empty();
+                self.len -= cached.len(key);
+                self.is_complete &= cached.committed.is_empty();
                 self.cache.remove(row);
             }
         }
@@ -443,7 +446,7 @@ mod tests {
 
     #[test]
     fn entries_leave_when_there_are_too_many_but_not_changed_ones_nor_those_in_use() {
-        let capacity = 20 * (CELL_LEN + 4);
+        let capacity = 20 * (ENTRY_OVERHEAD + 4);
         let mut cache = Cache::new(capacity, false, Partition::of_key);
         let key = |number: usize| bytes(&format!("{number:04}"));
         cache.stage(&key(0), Bytes::new(), 1);
@@ -459,7 +462,7 @@ mod tests {
         cache.finish_commit();
         (1_000..1_100).for_each(|number| cache.insert(&key(number), Bytes::new()));
         assert!(!cache.has(&key(0)));
-        let left = cache.cache.iter().map(|(key, cell)| cell.len(key));
+        let left = cache.cache.iter().map(|(key, cached)| cached.len(key));
         assert_eq!((cache.queue.len(), cache.len), (left.clone().count(), left.sum()));
     }
 
@@ -513,7 +516,7 @@ mod tests {
 
     #[test]
     fn every_key_is_known_until_the_first_entry_leaves() {
-        let mut cache = Cache::new(2 * CELL_LEN, true, Partition::of_key);
+        let mut cache = Cache::new(2 * ENTRY_OVERHEAD, true, Partition::of_key);
         assert!(cache.has(b"new"));
         (0..9).for_each(|number| cache.insert(&bytes(&number.to_string()), Bytes::new()));
         assert!(cache.has(b"new"), "those that left were nothing");

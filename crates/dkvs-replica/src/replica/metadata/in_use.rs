@@ -82,11 +82,11 @@ impl InUse {
     }
 
     /// Runs a GC phase for a key; see [`Watches::step`].
-    pub(crate) fn step(&self, from: ServerIndex, round: u64, step: ForgetStep, key: &Bytes) -> bool {
+    pub(crate) fn run_phase(&self, from: ServerIndex, round: u64, phase: ForgetStep, key: &Bytes) -> bool {
         let watches = &mut *self.watches.borrow_mut();
-        let passes = watches.step(from, round, step, key, self.now());
+        let passes = watches.step(from, round, phase, key, self.now());
         self.gauge.set(watches.watched());
-        if step == ForgetStep::Watch && !passes && self.gauge.is_full() {
+        if phase == ForgetStep::Watch && !passes && self.gauge.is_full() {
             self.gauge.was_full();
         }
         passes

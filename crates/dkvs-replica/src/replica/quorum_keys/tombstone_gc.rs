@@ -79,13 +79,13 @@ impl<T: Store> Replica<T> {
         self: &Rc<Self>,
         from: ServerIndex,
         round: u64,
-        step: ForgetStep,
+        phase: ForgetStep,
         keys: &[ReapKey],
         check: impl Fn() -> Result<(), ReplicaError>,
     ) -> Result<Vec<u32>, ReplicaError> {
         let latest = Instant::now() + SPACED_MAX;
         let mut passes = vec![false; keys.len()];
-        match step {
+        match phase {
             // These phases need no read: a key that is still watched has the same record and hints as when its watch
             // began.
             ForgetStep::Fence | ForgetStep::Confirm => {
@@ -94,7 +94,7 @@ impl<T: Store> Replica<T> {
                     let piece = async {
                         check()?;
                         for (asked, passes) in keys.iter().zip(passes) {
-                            *passes = self.in_use.step(from, round, step, &asked.key);
+                            *passes = self.in_use.run_phase(from, round, phase, &asked.key);
                         }
                         Ok::<_, ReplicaError>(())
                     };
@@ -104,12 +104,12 @@ impl<T: Store> Replica<T> {
             ForgetStep::Watch | ForgetStep::Forget => {
                 let long_ago = self.clock.long_ago();
                 let passes = Cell::from_mut(&mut passes[..]).as_slice_of_cells();
-                let take_step = |index: usize| {
+                let run_phase = |index: usize| {
                     check()?;
-                    passes[index].set(self.forget_step(from, round, step, &keys[index], long_ago));
+                    passes[index].set(self.forget_step(from, round, phase, &keys[index], long_ago));
                     Ok(())
                 };
-                self.visit_with_hints(keys, latest, &take_step).await?;
+                self.visit_with_hints(keys, latest, &run_phase).await?;
             }
         }
         Ok((0..).zip(passes).filter(|(_, passes)| *passes).map(|(index, _)| index).collect())
@@ -145,7 +145,7 @@ impl<T: Store> Replica<T> {
         &self,
         from: ServerIndex,
         round: u64,
-        step: ForgetStep,
+        phase: ForgetStep,
         ReapKey { key, hash }: &ReapKey,
         long_ago: WallMs,
     ) -> bool {
@@ -156,10 +156,10 @@ impl<T: Store> Replica<T> {
         if !(stored.is_nothing() || is_same) || state.hints.has(key) {
             return false;
         }
-        if !self.in_use.step(from, round, step, key) {
+        if !self.in_use.run_phase(from, round, phase, key) {
             return false;
         }
-        if step == ForgetStep::Forget && is_same {
+        if phase == ForgetStep::Forget && is_same {
             self.stage(state, key, &mut Entry::default());
         }
         true

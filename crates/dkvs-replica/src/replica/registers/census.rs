@@ -216,11 +216,11 @@ mod tests {
                 census.count(&storage_key, if is_added { 1 } else { -1 });
             }
         };
-        for step in 0.. {
-            let elsewhere = (step == 4).then(|| start_of(Partition::new(1)));
+        for page_number in 0.. {
+            let elsewhere = (page_number == 4).then(|| start_of(Partition::new(1)));
             let Some(after) = elsewhere.or(census.position()) else { break };
             census.begin_page(RecordKind::Register, &after);
-            let read = (step != 2).then(|| page(&store, &after));
+            let read = (page_number != 2).then(|| page(&store, &after));
             commit(&mut store, &mut census);
             census.end_page(read.as_ref());
             assert!(store.iter().all(|storage_key| has_slot(&mut census, storage_key)));

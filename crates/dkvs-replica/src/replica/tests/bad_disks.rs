@@ -10,7 +10,7 @@ use super::*;
 use crate::disk::partition_at;
 
 const SEEDS: u64 = 100;
-const STEPS: u64 = 120;
+const OPERATIONS: u64 = 120;
 const KEYS: u64 = 4;
 
 /// The values that a key may have.
@@ -149,7 +149,7 @@ impl BadDiskRun {
         self.life = Self::open(&self.disk, self.durability, self.table_bytes_max).await;
     }
 
-    async fn step(&mut self) {
+    async fn random_operation(&mut self) {
         match self.random.random_range(0..20) {
             0 => self.end().await,
             1 => {
@@ -178,8 +178,8 @@ fn acknowledged_writes_are_read_back_or_reported_as_damaged() {
         let mut corrupt = 0;
         for seed in 0..SEEDS {
             let mut run = BadDiskRun::start(seed).await;
-            for _ in 0..STEPS {
-                run.step().await;
+            for _ in 0..OPERATIONS {
+                run.random_operation().await;
             }
             run.end().await;
             run.check().await;

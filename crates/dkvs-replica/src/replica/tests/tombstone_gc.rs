@@ -8,10 +8,10 @@ use super::*;
 
 impl Life {
     /// Whether the key passes a GC phase, if the first owner holds this record of it.
-    async fn passes(&self, step: ForgetStep, held: &Record) -> bool {
+    async fn passes(&self, phase: ForgetStep, held: &Record) -> bool {
         let key = ReapKey { key: KEY, hash: EntryHash::of(&KEY, held) };
-        let passes = self.gc_step(ServerIndex::new(0), 1, step, &[key], || Ok(())).await.unwrap() == [0];
-        self.all_done(step == Confirm).await.unwrap();
+        let passes = self.gc_step(ServerIndex::new(0), 1, phase, &[key], || Ok(())).await.unwrap() == [0];
+        self.all_done(phase == Confirm).await.unwrap();
         passes
     }
 }
@@ -30,8 +30,8 @@ fn a_key_passes_if_this_server_has_the_same_record_or_nothing_and_no_hint() {
 
         let (commit, _) = life.keep_hint(target(1), &KEY, alive.clone(), PUT.durability).unwrap();
         life.done(commit).await.unwrap();
-        for step in [Watch, Fence, Forget] {
-            assert!(!life.passes(step, &held).await, "{step:?}: it keeps a hint");
+        for phase in [Watch, Fence, Forget] {
+            assert!(!life.passes(phase, &held).await, "{phase:?}: it keeps a hint");
         }
         let delivered = Some(EntryHash::of(&KEY, &alive));
         let commit = life.hint_delivered(target(1), &KEY, delivered, PUT.durability).unwrap();
@@ -93,16 +93,16 @@ fn an_entry_stays_in_memory_while_its_hints_are_read() {
 }
 
 #[test]
-fn under_a_light_load_a_step_queues_with_other_background_work() {
+fn under_a_light_load_a_gc_phase_queues_with_other_background_work() {
     play(async {
         let life = open(&Disk::new(1)).await;
         life.pieces.client_asked();
         let start = tokio::time::Instant::now();
-        let step = async {
+        let work = async {
             assert!(life.passes(Watch, &from_elsewhere(1, Body::Tombstone)).await);
             start.elapsed()
         };
-        let ((), took) = tokio::join!(life.pieces.next(sleep(A_WHILE)), step);
+        let ((), took) = tokio::join!(life.pieces.next(sleep(A_WHILE)), work);
         assert!(took >= 2 * A_WHILE, "{took:?}");
     });
 }
@@ -115,8 +115,8 @@ fn the_tombstones_that_the_scrub_writes_again_earn_no_credit() {
         (0..1_000).for_each(|_| life.pieces.client_asked());
         (0..100).for_each(|_| life.reclaim(&KEY).unwrap());
         let start = tokio::time::Instant::now();
-        let steps = life.keep_up(200, None, async { start.elapsed() });
-        let ((), took) = tokio::join!(life.pieces.next(sleep(A_WHILE)), steps);
+        let work = life.keep_up(200, None, async { start.elapsed() });
+        let ((), took) = tokio::join!(life.pieces.next(sleep(A_WHILE)), work);
         assert!(took >= A_WHILE, "{took:?}");
     });
 }
@@ -129,8 +129,8 @@ fn only_writes_that_leave_a_tombstone_let_gc_skip_the_queue() {
             life.has_put(1, body).await;
             (0..1_000).for_each(|_| life.pieces.client_asked());
             let start = tokio::time::Instant::now();
-            let step = life.keep_up(1, None, async { start.elapsed() });
-            let ((), took) = tokio::join!(life.pieces.next(sleep(A_WHILE)), step);
+            let work = life.keep_up(1, None, async { start.elapsed() });
+            let ((), took) = tokio::join!(life.pieces.next(sleep(A_WHILE)), work);
             assert_eq!(took >= A_WHILE, waits, "{took:?}");
         }
     });

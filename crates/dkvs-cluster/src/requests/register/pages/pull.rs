@@ -39,9 +39,9 @@ impl Registers {
         let mut walk = Walk::new(pin.root());
         let mut commit = 0;
         let mut began = Instant::now();
-        while let Some(step) = walk.step() {
+        while let Some(action) = walk.step() {
             self.check().map_err(ReplicaError::Refused)?;
-            match step {
+            match action {
                 WalkStep::Fetch(mut ids) => {
                     began = Instant::now();
                     walk.fetch_more(&mut ids, RUNS_AT_ONCE * RUN_IDS);

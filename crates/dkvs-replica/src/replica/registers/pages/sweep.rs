@@ -31,7 +31,7 @@ use crate::disk::collection::{PageKeys, UNSWEPT, unswept_row, verified};
 use crate::replica::{Replica, ReplicaError};
 
 /// Pages in one read, and so deletions in one commit.
-const SCAN_STEP: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 1 << 20 };
+const SCAN_BATCH: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 1 << 20 };
 
 /// The bytes of long pages in one read.
 const READ_LEN_MAX: usize = 2 << 20;
@@ -175,8 +175,9 @@ impl<T: Store> Replica<T> {
         self.pages_committed().await?;
         let start = [&unswept_row(after)[..], &[0]].concat().into();
         let range = KeyRange { start, end: vec![UNSWEPT + 1].into(), is_reverse: false };
-        let rows =
-            self.read(move |contents| contents.scan_range(Keyspace::RegistersDue, &range, SCAN_STEP)).await?;
+        let rows = self
+            .read(move |contents| contents.scan_range(Keyspace::RegistersDue, &range, SCAN_BATCH))
+            .await?;
         Ok(rows.iter().map(|(row, _)| Bytes::copy_from_slice(&row[1..])).collect())
     }
 
@@ -268,7 +269,7 @@ impl<T: Store> Replica<T> {
         // A page that is only pinned may be absent from the disk, and then its children are not needed.
         let is_on_disk = |id| sweep.marks.borrow().reason(id) == Some(KeptAs::Reachable);
         let cached = |id| if sweep.must_read(id) && is_on_disk(id) { cache.peek(id) } else { None };
-        let ids = ids.take(SCAN_STEP.entries_max).take_while(|id| Some(id.level()) == level);
+        let ids = ids.take(SCAN_BATCH.entries_max).take_while(|id| Some(id.level()) == level);
         ids.map(|id| (id, cached(id).map_or(Found::Unread, Found::Intact))).collect()
     }
 
@@ -303,7 +304,7 @@ impl<T: Store> Replica<T> {
     /// Yields to clients, unless the sweep has to keep up with their changes. A fruitless sweep pauses much longer.
     /// Such a sweep frees little of a large tree, and is typically caused by a restart, an upload or the scrub.
     async fn pace_sweep(&self, sweep: &Sweep, began: Instant) {
-        let is_short = sweep.kept_count + sweep.deleted_count <= SCAN_STEP.entries_max;
+        let is_short = sweep.kept_count + sweep.deleted_count <= SCAN_BATCH.entries_max;
         if is_short || sweep.marks.borrow().is_overtaken || self.was_full.get() {
             return;
         }
@@ -324,7 +325,7 @@ impl<T: Store> Replica<T> {
         };
         self.read_for_sweep(move |contents| {
             Ok(contents
-                .scan_range(Keyspace::Pages, &range, SCAN_STEP)?
+                .scan_range(Keyspace::Pages, &range, SCAN_BATCH)?
                 .into_iter()
                 .filter_map(find)
                 .collect())
