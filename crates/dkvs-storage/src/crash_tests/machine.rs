@@ -1,4 +1,4 @@
-//! A machine from its boot to a power cut: one file system, and the processes that open the store on it in turn.
+//! A machine from its boot to a power cut: one file system, and the processes that open the store on it one at a time.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -44,7 +44,7 @@ impl Machine {
         }
     }
 
-    /// A copy that would go on as this machine does. It counts its operations and events from zero.
+    /// A copy that would continue as this machine does. It counts its operations and events from zero.
     pub(super) fn fork(&self) -> Self {
         let model = self.model.rebased(self.fs.event_count());
         let copy = Self::boot(self.fs.disk(), model, self.random.clone(), self.story());
@@ -74,7 +74,7 @@ impl Machine {
         }
     }
 
-    /// The store has said that this batch is durable.
+    /// Records that the store has acknowledged this batch as durable.
     pub(super) fn promise(&mut self, batch: usize) {
         self.model.promise(batch, self.fs.event_count());
     }

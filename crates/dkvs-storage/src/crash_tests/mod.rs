@@ -23,16 +23,16 @@ use self::machine::{Machine, Unsynced};
 use self::process::{CONFIG, STORE};
 use crate::{Batch, DiskStore, Durability, Keyspace, Store, disk_store};
 
-/// A workload has this many processes, which each take so many steps.
+/// The number of processes in a workload, and the number of actions of each.
 const PROCESSES: usize = 5;
 const STEPS: usize = 40;
 
-/// The steps of a process that shows that the store works again.
+/// The actions of the process that runs after a fault, to show that the store works again.
 const STEPS_AFTERWARDS: usize = 10;
 
 const ALL_CUTS: &[Unsynced] = &[Unsynced::Lost, Unsynced::Torn, Unsynced::Torn];
 
-/// What the workloads must reach. A parameter that drifts must not turn the tests into easy ones.
+/// What the workloads must reach, so that a change of parameters cannot silently make the tests easy.
 const PATHS: [&str; 9] = [
     "WAL rotation",
     "flush",
@@ -119,7 +119,7 @@ fn an_io_error_at_any_operation_loses_nothing_that_was_acknowledged() {
     fail_each_operation(Errno::IO, |_| true);
 }
 
-/// Background work is tried again. For an open it stands in for a lack of descriptors.
+/// Background work is retried. A failed `open` also stands in for a lack of descriptors.
 #[test]
 fn a_lack_of_space_at_any_operation_loses_nothing_that_was_acknowledged() {
     fail_each_operation(Errno::NOSPC, |verb| ["open", "mkdir", "write", "sync", "rename"].contains(&verb));
@@ -159,7 +159,7 @@ fn run_through_failure(mut machine: Machine) {
     machine.cut_power(|events| if ends.contains(&events) { &[Unsynced::Lost] } else { &[] }, recover);
 }
 
-/// The other tests take the workers' steps themselves. Here the threads do, so the seed does not fix their order.
+/// The other tests drive the workers themselves. Here the threads do, so the seed does not fix their order.
 #[tokio::test]
 async fn the_threads_keep_the_order_that_a_power_cut_needs() {
     for seed in seeds(1) {
@@ -174,7 +174,7 @@ async fn the_threads_keep_the_order_that_a_power_cut_needs() {
             if durability == Durability::Fsync {
                 machine.promise(machine.model.latest);
             }
-            // It also keeps the follower close, so that backpressure makes later commits wait for flushes.
+            // The read also keeps the follower up to date, so that backpressure makes later commits wait for flushes.
             let found = store.read(model::read_all).await.unwrap();
             assert_eq!(machine.model.identify(&found), Ok(machine.model.latest));
         }

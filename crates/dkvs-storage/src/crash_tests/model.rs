@@ -27,7 +27,7 @@ pub(super) struct Model {
     promises: Vec<Promise>,
 }
 
-/// The store has said that a batch is durable, after so many events of its file system.
+/// The store's acknowledgement that a batch is durable, with the number of file system events at that moment.
 #[derive(Clone, Copy)]
 struct Promise {
     batch: usize,
@@ -63,7 +63,7 @@ impl Model {
         batch
     }
 
-    /// The store has said that nothing of this batch was written.
+    /// Records that the store has reported this batch as not written.
     pub(super) fn refuse(&mut self, batch: usize) {
         self.states[batch] = None;
     }
@@ -72,13 +72,13 @@ impl Model {
         self.promises.push(Promise { batch, events });
     }
 
-    /// The last batch that must survive a power cut after so many events.
+    /// The last batch that must survive a power cut after the given number of events.
     fn durable_after(&self, events: usize) -> usize {
         let made = self.promises.iter().filter(|promise| promise.events <= events);
         made.map(|promise| promise.batch).max().unwrap_or(0)
     }
 
-    /// The model for a new file system, which begins with the disk after so many events.
+    /// The model for a new file system, which begins with the disk after the given number of events.
     pub(super) fn rebased(&self, events: usize) -> Self {
         let batch = self.durable_after(events);
         Self { states: self.states.clone(), latest: batch, promises: vec![Promise { batch, events: 0 }] }

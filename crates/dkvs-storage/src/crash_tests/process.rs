@@ -1,4 +1,4 @@
-//! An open store without threads. The seed decides which of its workers takes the next step.
+//! An open store without threads. The seed decides which of its workers acts next.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,12 +31,12 @@ pub(super) struct Process<'a> {
     workers: Workers,
     /// Commits that wait for their answer, oldest first.
     unanswered: VecDeque<(Commit, oneshot::Receiver<Result<(), StoreError>>)>,
-    /// Oldest first.
+    /// The full segments that wait for their flush, oldest first.
     unflushed: VecDeque<FullSegment>,
 }
 
 struct Commit {
-    /// The writer's number for it.
+    /// The writer's number for the commit.
     number: u64,
     /// The model's latest batch. It is an earlier one if this commit is empty.
     batch: usize,
@@ -199,7 +199,7 @@ impl<'a> Process<'a> {
 }
 
 impl Machine {
-    /// Opens the store, checks its contents, takes so many steps, and ends the process.
+    /// Opens the store, checks its contents, runs `actions` random actions, and ends the process.
     pub(super) fn run_process(&mut self, steps: usize) {
         let mut process = Process::start(self);
         for _ in 0..steps {
