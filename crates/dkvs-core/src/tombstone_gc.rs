@@ -97,7 +97,7 @@ pub struct Watches {
 struct WatchedRound {
     number: u64,
     began: Duration,
-    last_step: Duration,
+    last_request: Duration,
     /// The keys that have not changed since they were watched.
     shards: Vec<HashTable<Watch>>,
     len: usize,
@@ -190,7 +190,7 @@ impl Watches {
     /// Drops abandoned rounds, to free their capacity.
     pub fn expire(&mut self, now: Duration) {
         let life = ABANDONED_AFTER.max(4 * self.message_life);
-        self.rounds.retain(|_, round| now <= round.last_step + life);
+        self.rounds.retain(|_, round| now <= round.last_request + life);
         self.watched = self.rounds.values().map(|round| round.len).sum();
     }
 
@@ -200,7 +200,7 @@ impl Watches {
         &mut self,
         from: ServerIndex,
         round: u64,
-        step: ForgetStep,
+        phase: ForgetStep,
         key: &Bytes,
         now: Duration,
     ) -> bool {
@@ -208,16 +208,16 @@ impl Watches {
             return false;
         }
         if self.rounds.get(&from).is_none_or(|known| known.number != round) {
-            if step != ForgetStep::Watch {
-                return step == ForgetStep::Forget;
+            if phase != ForgetStep::Watch {
+                return phase == ForgetStep::Forget;
             }
             self.rounds.insert(from, WatchedRound::new(round, now));
             self.expire(now);
         }
         let Some(round) = self.rounds.get_mut(&from) else { return false };
-        round.last_step = now;
+        round.last_request = now;
         let digest = self.digester.digest(key);
-        match step {
+        match phase {
             ForgetStep::Watch => {
                 self.watched -= usize::from(round.remove(digest));
                 let fits = self.watched < self.watched_max;
@@ -254,7 +254,7 @@ impl Watches {
 impl WatchedRound {
     fn new(number: u64, now: Duration) -> Self {
         let shards = vec![HashTable::new(); SHARDS];
-        Self { number, began: now, last_step: now, shards, len: 0, draining: BTreeMap::new() }
+        Self { number, began: now, last_request: now, shards, len: 0, draining: BTreeMap::new() }
     }
 
     fn get(&mut self, key: KeyDigest) -> Option<&mut Watch> {

@@ -38,7 +38,7 @@ async fn main() -> Outcome<()> {
         env::args().skip(1).find(|word| word != "--bench").ok_or("give the number of keys")?.parse()?;
     let dir = tempfile::tempdir()?;
     let store = DiskStore::open(dir.path(), &DiskConfig::default())?;
-    let any = |salt: u32| move |step: u32| hash(step ^ salt) % u64::from(keys);
+    let any = |salt: u32| move |index: u32| hash(index ^ salt) % u64::from(keys);
     measure("fillrandom", keys, write(&store, keys, u64::from)).await?;
     measure("overwrite", keys, write(&store, keys, any(1 << 30))).await?;
     measure("readrandom", READS, read(&store, any(1 << 31))).await?;
@@ -58,8 +58,8 @@ fn key(number: u64) -> Vec<u8> {
 async fn write(store: &DiskStore, count: u32, number: impl Fn(u32) -> u64) -> Outcome<()> {
     for first in (0..count).step_by(BATCH_LEN as usize) {
         let mut batch = Batch::new();
-        for step in first..count.min(first + BATCH_LEN) {
-            batch.put(Keyspace::Records, key(number(step)), hash(step).to_be_bytes().repeat(VALUE_LEN / 8));
+        for index in first..count.min(first + BATCH_LEN) {
+            batch.put(Keyspace::Records, key(number(index)), hash(index).to_be_bytes().repeat(VALUE_LEN / 8));
         }
         store.commit(batch, Durability::Interval).await?;
     }
@@ -86,7 +86,7 @@ async fn write_and_sweep(store: &DiskStore) -> Outcome<()> {
 
 async fn read(store: &DiskStore, number: impl Fn(u32) -> u64) -> Outcome<()> {
     for first in (0..READS).step_by(BATCH_LEN as usize) {
-        let keys: Vec<_> = (first..first + BATCH_LEN).map(|step| key(number(step))).collect();
+        let keys: Vec<_> = (first..first + BATCH_LEN).map(|index| key(number(index))).collect();
         let found = store.read(move |contents| {
             keys.iter().map(|key| contents.get(Keyspace::Records, key)).collect::<Result<Option<Vec<_>>, _>>()
         });

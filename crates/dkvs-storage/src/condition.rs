@@ -49,23 +49,23 @@ impl Condition {
     }
 
     /// Like [`Self::guarded`], for retryable work. A failed read does not poison the store, nor does running out of
-    /// space or descriptors. `is_told` limits the log to one line for a series of such failures. Returns `None` after
+    /// space or descriptors. `is_logged` limits the log to one line for a series of such failures. Returns `None` after
     /// any failure.
     pub(crate) fn attempt<A>(
         &self,
         what: &str,
-        is_told: &mut bool,
+        is_logged: &mut bool,
         work: impl FnOnce() -> Result<A, StoreError>,
     ) -> Option<A> {
         let attempt = || match work() {
             Err(error) if error.is_shortage() || error.unreadable_file().is_some() => {
-                if !std::mem::replace(is_told, true) {
+                if !std::mem::replace(is_logged, true) {
                     tracing::warn!(%error, "{what} has to wait, and will be tried again");
                 }
                 Ok(None)
             }
             done => {
-                *is_told = false;
+                *is_logged = false;
                 done.map(Some)
             }
         };
@@ -76,10 +76,10 @@ impl Condition {
     pub(crate) fn attempt_for_wal<A>(
         &self,
         what: &str,
-        is_told: &mut bool,
+        is_logged: &mut bool,
         work: impl FnOnce() -> Result<A, StoreError>,
     ) -> Option<A> {
-        self.attempt(what, is_told, || {
+        self.attempt(what, is_logged, || {
             let result = work();
             *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = result.as_ref().err().cloned();
             result

@@ -310,15 +310,15 @@ mod tests {
         let mut answered = [0, 0];
         for life in 0..4 {
             let store = DiskStore::open(dir.path(), &config).unwrap();
-            for step in life * 70..(life + 1) * 70 {
+            for commit in life * 70..(life + 1) * 70 {
                 (0..200).for_each(|_| store.engine.upgrade().unwrap().hit_rate.saw_hit());
                 for (key, expected) in (0_u8..).zip(&model) {
                     let Some(found) = store.get_now(Keyspace::Records, &[key]) else { continue };
-                    assert_eq!(found, *expected, "key {key} at step {step}");
+                    assert_eq!(found, *expected, "key {key} at commit {commit}");
                     answered[usize::from(found.is_some())] += 1;
                 }
-                let key = u8::try_from(step * 7 % 100).unwrap();
-                let value = (step % 9 > 0).then(|| Bytes::from(format!("{step:100}")));
+                let key = u8::try_from(commit * 7 % 100).unwrap();
+                let value = (commit % 9 > 0).then(|| Bytes::from(format!("{commit:100}")));
                 let mut batch = Batch::new();
                 match value.clone() {
                     Some(value) => batch.put(Keyspace::Records, vec![key], value),

@@ -14,16 +14,16 @@ use rustix::io::Errno;
 use crate::StoreError;
 use crate::condition::{Condition, RETRY_PAUSE};
 use crate::engine::Engine;
-use crate::engine::blob_gc::{BlobGc, STEP_BYTES};
+use crate::engine::blob_gc::{BlobGc, SLICE_BYTES};
 use crate::engine::budget::{GarbageBudget, Planner};
-use crate::follower::{FollowerStep, FullSegment};
+use crate::follower::{FollowerAction, FullSegment};
 use crate::memtable::Memtable;
 use crate::wal::Segment;
 use crate::wal::mark::SyncMark;
 
-/// The most slices of garbage collection for each [`STEP_BYTES`] that are flushed. Once garbage exceeds the budget of a
-/// busy store, a slice frees at least half as much as it copies.
-const STEPS_PER_FLUSH: u64 = 3;
+/// The most slices of garbage collection for each [`SLICE_BYTES`] that are flushed. Once garbage exceeds the budget of
+/// a busy store, a slice frees at least half as much as it copies.
+const SLICES_PER_FLUSH: u64 = 3;
 
 /// How often the thread checks whether syncs or compactions have caught up.
 const POLL: Duration = Duration::from_millis(2);
@@ -35,7 +35,7 @@ pub(crate) struct Flusher<'a> {
     pub(crate) condition: &'a Condition,
     pub(crate) gc: BlobGc,
     /// Whether the current shortage has been logged.
-    pub(crate) is_told: bool,
+    pub(crate) is_logged: bool,
 }
 
 impl Flusher<'_> {
@@ -78,11 +78,11 @@ impl Flusher<'_> {
             }
         }
         drop((segment, memtable));
-        let _ = flushed.send(vec![FollowerStep::Flushed]);
+        let _ = flushed.send(vec![FollowerAction::Flushed]);
         condition.wal_bytes.fetch_sub(len, Ordering::Relaxed);
         self.planner.has_flushed();
         condition.wake();
-        for _ in 0..STEPS_PER_FLUSH * len.div_ceil(STEP_BYTES) {
+        for _ in 0..SLICES_PER_FLUSH * len.div_ceil(SLICE_BYTES) {
             if !self.collect() {
                 break;
             }
@@ -99,8 +99,8 @@ impl Flusher<'_> {
 
     pub(crate) fn try_flush(&mut self, segment: &Segment, memtable: &Memtable) -> Option<()> {
         let free_bytes = self.budget().free_bytes;
-        let Self { engine, is_told, .. } = self;
-        self.condition.attempt_for_wal("a flush of the log", is_told, || {
+        let Self { engine, is_logged, .. } = self;
+        self.condition.attempt_for_wal("a flush of the log", is_logged, || {
             if segment.len() > free_bytes {
                 return Err(StoreError::io("flush", &segment.path, Errno::NOSPC.into()));
             }
@@ -118,10 +118,10 @@ impl Flusher<'_> {
         }
         let budget = self.budget();
         let Self { engine, gc, .. } = self;
-        let mut is_told = self.is_told;
-        let step = || gc.step(engine, budget);
-        let has_collected = self.condition.attempt("garbage collection", &mut is_told, step) == Some(true);
-        self.is_told |= is_told;
+        let mut is_logged = self.is_logged;
+        let slice = || gc.run_slice(engine, budget);
+        let has_collected = self.condition.attempt("garbage collection", &mut is_logged, slice) == Some(true);
+        self.is_logged |= is_logged;
         if has_collected {
             self.condition.wake();
         }

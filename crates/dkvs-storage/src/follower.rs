@@ -21,7 +21,7 @@ use crate::{Batch, StoreError};
 pub(crate) type SnapshotRead = Box<dyn FnOnce(&DiskContents) + Send>;
 
 /// An action for the follower, which carries them out in the order in which they were sent.
-pub(crate) enum FollowerStep {
+pub(crate) enum FollowerAction {
     /// Read the active segment up to this length.
     Follow(u64),
     /// Apply the segment's next commit, which ends at byte `end`, without reading it back. The memtable shares its
@@ -34,7 +34,7 @@ pub(crate) enum FollowerStep {
     /// The segment is full, and commits go to the next one.
     Next {
         segment: Arc<Segment>,
-        flushed: mpsc::Sender<Vec<FollowerStep>>,
+        flushed: mpsc::Sender<Vec<FollowerAction>>,
     },
     /// The engine has the writes of the oldest full segment.
     Flushed,
@@ -49,7 +49,7 @@ pub(crate) struct FullSegment {
     /// segment's later commits, so the engine must not show those commits until then.
     pub(crate) early_reads: mpsc::Receiver<Infallible>,
     /// Notifies the follower when the flush is done.
-    pub(crate) flushed: mpsc::Sender<Vec<FollowerStep>>,
+    pub(crate) flushed: mpsc::Sender<Vec<FollowerAction>>,
 }
 
 pub(crate) struct Follower {
@@ -80,26 +80,26 @@ impl Follower {
     }
 
     /// Carries out actions until the store closes.
-    pub(crate) fn run(mut self, steps: mpsc::Receiver<Vec<FollowerStep>>) {
-        for step in steps.into_iter().flatten() {
-            self.take(step);
+    pub(crate) fn run(mut self, actions: mpsc::Receiver<Vec<FollowerAction>>) {
+        for action in actions.into_iter().flatten() {
+            self.take(action);
         }
     }
 
-    pub(crate) fn take(&mut self, step: FollowerStep) {
-        match step {
-            FollowerStep::Apply { batch, end, .. } => {
+    pub(crate) fn take(&mut self, action: FollowerAction) {
+        match action {
+            FollowerAction::Apply { batch, end, .. } => {
                 self.contents.active.apply(batch);
                 self.at = end;
             }
-            FollowerStep::Follow(len) if len == self.at => {}
-            FollowerStep::Follow(len) => match self.segment.read(replace(&mut self.at, len), len) {
+            FollowerAction::Follow(len) if len == self.at => {}
+            FollowerAction::Follow(len) => match self.segment.read(replace(&mut self.at, len), len) {
                 Ok(batches) => batches.into_iter().for_each(|batch| self.contents.active.apply(batch)),
                 Err(error) => self.fail(error),
             },
-            FollowerStep::Next { segment, flushed } => self.end_segment(segment, flushed),
-            FollowerStep::Flushed => drop(self.contents.full.pop_front()),
-            FollowerStep::Read(reading) => {
+            FollowerAction::Next { segment, flushed } => self.end_segment(segment, flushed),
+            FollowerAction::Flushed => drop(self.contents.full.pop_front()),
+            FollowerAction::Read(reading) => {
                 let snapshot = self.contents.clone();
                 let under_way = self.early_read.clone();
                 self.pool.run(move || {
@@ -110,7 +110,7 @@ impl Follower {
         }
     }
 
-    fn end_segment(&mut self, next: Arc<Segment>, flushed: mpsc::Sender<Vec<FollowerStep>>) {
+    fn end_segment(&mut self, next: Arc<Segment>, flushed: mpsc::Sender<Vec<FollowerAction>>) {
         let segment = replace(&mut self.segment, next);
         self.at = EMPTY_LEN;
         // After a failure the segment stays for the next start.

@@ -25,7 +25,7 @@ pub(crate) fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Res
 ///
 /// Compactions take hundreds of milliseconds of CPU time. Servers that hold the same keys begin them together, and at
 /// normal priority they would make requests wait for a core.
-pub(crate) fn give_way() {
+pub(crate) fn lower_priority() {
     // The lowest priority is 19, and that of requests is 0. Outside Linux the call would affect the whole process.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::setpriority_process(None, 10);

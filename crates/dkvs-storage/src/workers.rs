@@ -18,9 +18,9 @@ use crate::engine::manifest::Manifest;
 use crate::file_system::{Access, File};
 use crate::files::Dir;
 use crate::flush::Flusher;
-use crate::follower::{Follower, FollowerStep, FullSegment};
+use crate::follower::{Follower, FollowerAction, FullSegment};
 use crate::memtable::LayeredMemtable;
-use crate::threads::{give_way, spawn};
+use crate::threads::{lower_priority, spawn};
 use crate::throttle::Throttle;
 use crate::unflushed::UnflushedKeys;
 use crate::wal::mark::SyncMark;
@@ -36,7 +36,7 @@ pub(crate) struct Workers {
     pub(crate) syncer: Syncer,
     pub(crate) sync_requests: mpsc::Receiver<Sync>,
     pub(crate) follower: Follower,
-    pub(crate) steps: mpsc::Receiver<Vec<FollowerStep>>,
+    pub(crate) actions: mpsc::Receiver<Vec<FollowerAction>>,
     pub(crate) full_segments: mpsc::Receiver<FullSegment>,
     run_throttle: Box<dyn FnOnce() + Send>,
 }
@@ -76,7 +76,7 @@ impl Workers {
     /// Queues the full segments for their flush, and opens the store for commits.
     fn connect(shared: Arc<Shared>, wal_dir: Dir, wal: Wal, config: &DiskConfig) -> Result<Self, StoreError> {
         let Shared { engine, mark, condition, .. } = &*shared;
-        let (readings, steps) = mpsc::channel();
+        let (readings, actions) = mpsc::channel();
         let (flushes, full_segments) = mpsc::channel();
         let (syncs, sync_requests) = mpsc::channel();
         let Wal { full, active: Recovered { segment: active, memtable } } = wal;
@@ -122,22 +122,22 @@ impl Workers {
             throttle,
         ));
         let run_throttle = Box::new(run_throttle);
-        Ok(Self { shared, syncer, sync_requests, follower, steps, full_segments, run_throttle })
+        Ok(Self { shared, syncer, sync_requests, follower, actions, full_segments, run_throttle })
     }
 
     /// Gives each worker a thread. They end once the writer is dropped and the condition is closed.
     pub(crate) fn spawn(self) -> io::Result<Vec<JoinHandle<()>>> {
-        let Self { shared, syncer, sync_requests, follower, steps, full_segments, run_throttle } = self;
+        let Self { shared, syncer, sync_requests, follower, actions, full_segments, run_throttle } = self;
         Ok(vec![
             spawn("dkvs-sync", move || syncer.run(&sync_requests))?,
             spawn("dkvs-throttle", run_throttle)?,
-            spawn("dkvs-follow", move || follower.run(steps))?,
+            spawn("dkvs-follow", move || follower.run(actions))?,
             shared.spawn("dkvs-flush", move |shared| {
-                give_way();
+                lower_priority();
                 shared.flusher(BlobGc::default()).run(&full_segments);
             })?,
             shared.spawn("dkvs-compact", |shared| {
-                give_way();
+                lower_priority();
                 shared.compactor().run();
             })?,
             shared.spawn("dkvs-watchdog", |shared| shared.watchdog().run())?,
@@ -148,7 +148,7 @@ impl Workers {
 impl Shared {
     pub(crate) fn flusher(&self, gc: BlobGc) -> Flusher<'_> {
         let Self { engine, planner, mark, condition, .. } = self;
-        Flusher { engine, planner, mark, condition, gc, is_told: false }
+        Flusher { engine, planner, mark, condition, gc, is_logged: false }
     }
 
     pub(crate) fn compactor(&self) -> Compactor<'_> {

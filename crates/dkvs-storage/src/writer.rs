@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use crate::condition::Condition;
 use crate::files::Dir;
-use crate::follower::{FollowerStep, SnapshotRead};
+use crate::follower::{FollowerAction, SnapshotRead};
 use crate::throttle::{CommitNotice, Throttle};
 use crate::unflushed::UnflushedKeys;
 use crate::wal::sync::Sync;
@@ -18,7 +18,7 @@ use crate::wal::{EMPTY_LEN, PREALLOCATED_LEN, Segment, frame};
 use crate::{Batch, Durability, StoreError};
 
 /// The follower reads the WAL in chunks of this size. Each chunk wakes it, and takes about a millisecond.
-const PORTION_BYTES: u64 = 256 * 1024;
+const FOLLOW_CHUNK_BYTES: u64 = 256 * 1024;
 
 /// Synced commits up to this length overwrite preallocated zeros. For longer ones, writing twice costs more than it
 /// saves.
@@ -76,12 +76,12 @@ pub(crate) struct Writer {
     asked: u64,
     done: u64,
     /// Actions for the follower, each held back until the commit with its number is done.
-    waiting: VecDeque<(u64, FollowerStep)>,
+    waiting: VecDeque<(u64, FollowerAction)>,
     /// Actions that may be sent to the follower now.
-    ready: Vec<FollowerStep>,
+    ready: Vec<FollowerAction>,
     /// The length up to which the follower has been asked to read the segment.
     followed: u64,
-    to_follower: mpsc::Sender<Vec<FollowerStep>>,
+    to_follower: mpsc::Sender<Vec<FollowerAction>>,
     pub(crate) syncs: mpsc::Sender<Sync>,
     throttle: Throttle,
 }
@@ -98,7 +98,7 @@ impl Writer {
         segment_len_max: u64,
         unflushed: UnflushedKeys,
         condition: Arc<Condition>,
-        to_follower: mpsc::Sender<Vec<FollowerStep>>,
+        to_follower: mpsc::Sender<Vec<FollowerAction>>,
         syncs: mpsc::Sender<Sync>,
         throttle: Throttle,
     ) -> Self {
@@ -147,10 +147,10 @@ impl Writer {
         if (len > HANDED_LEN_MIN * batch.len() || self.begun <= self.handed_until)
             && let Some(permit) = self.handed_bytes.try_take(len)
         {
-            self.waiting.push_back((self.begun, FollowerStep::Follow(start)));
-            self.waiting.push_back((self.begun, FollowerStep::Apply { batch, end, _permit: permit }));
+            self.waiting.push_back((self.begun, FollowerAction::Follow(start)));
+            self.waiting.push_back((self.begun, FollowerAction::Apply { batch, end, _permit: permit }));
         }
-        self.waiting.push_back((self.begun, FollowerStep::Follow(end)));
+        self.waiting.push_back((self.begun, FollowerAction::Follow(end)));
         if durability == Durability::Interval && !self.condition.is_unsynced.swap(true, Ordering::SeqCst) {
             let _ = self.syncs.send(Sync::Soon);
         }
@@ -223,7 +223,7 @@ impl Writer {
         self.condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
         self.unflushed.end_segment(first);
         let _ = self.syncs.send(Sync::Next(Arc::clone(&segment)));
-        let next = FollowerStep::Next { segment: Arc::clone(&segment), flushed: self.to_follower.clone() };
+        let next = FollowerAction::Next { segment: Arc::clone(&segment), flushed: self.to_follower.clone() };
         self.waiting.push_back((self.begun, next));
         self.segment = segment;
         self.first_commit = None;
@@ -235,33 +235,34 @@ impl Writer {
     pub(crate) fn end(&mut self, commit: u64) {
         self.done = self.done.max(commit);
         let done = self.waiting.partition_point(|(commit, _)| *commit <= self.done);
-        for (_, step) in self.waiting.drain(..done) {
-            match (&step, self.ready.last_mut()) {
-                (FollowerStep::Follow(len), Some(FollowerStep::Follow(last))) => *last = *len,
-                _ => self.ready.push(step),
+        for (_, action) in self.waiting.drain(..done) {
+            match (&action, self.ready.last_mut()) {
+                (FollowerAction::Follow(len), Some(FollowerAction::Follow(last))) => *last = *len,
+                _ => self.ready.push(action),
             }
         }
-        let is_one_segment = || !self.ready.iter().any(|step| matches!(step, FollowerStep::Next { .. }));
+        let is_one_segment =
+            || !self.ready.iter().any(|action| matches!(action, FollowerAction::Next { .. }));
         let can_wait = match self.ready.last() {
             None => true,
-            Some(FollowerStep::Follow(len)) => is_one_segment() && len - self.followed < PORTION_BYTES,
+            Some(FollowerAction::Follow(len)) => is_one_segment() && len - self.followed < FOLLOW_CHUNK_BYTES,
             Some(_) => false,
         };
         if !can_wait {
-            let _ = self.take_steps(None);
+            let _ = self.send_actions(None);
         }
     }
 
     /// Begins a read of all commits that are done.
     pub(crate) fn read(&mut self, reading: SnapshotRead) -> Result<(), StoreError> {
         self.handed_until = self.begun + HANDED_AFTER_READ;
-        self.take_steps(Some(FollowerStep::Read(reading)))
+        self.send_actions(Some(FollowerAction::Read(reading)))
     }
 
     /// Sends the ready actions to the follower, followed by `last`.
-    fn take_steps(&mut self, last: Option<FollowerStep>) -> Result<(), StoreError> {
+    fn send_actions(&mut self, last: Option<FollowerAction>) -> Result<(), StoreError> {
         match self.ready.last() {
-            Some(FollowerStep::Follow(len)) => self.followed = *len,
+            Some(FollowerAction::Follow(len)) => self.followed = *len,
             // The next segment has not been read at all.
             Some(_) => self.followed = 0,
             None => {}

@@ -257,11 +257,11 @@ impl<'a> Editor<'a> {
 
     fn remove_elements(&mut self, is_removed: impl Fn(&Element) -> bool) {
         self.record.remove_parts(|part| part.element().is_some_and(&is_removed));
-        self.remove_void_shares();
+        self.remove_orphaned_shares();
     }
 
     /// Removes the shares whose element is gone.
-    pub(super) fn remove_void_shares(&mut self) {
+    pub(super) fn remove_orphaned_shares(&mut self) {
         let shared = self.record.parts().iter().filter_map(Part::share).map(|share| share.element);
         let gone: BTreeSet<Dot> = shared.filter(|element| !self.record.holds(*element)).collect();
         self.record.remove_parts(|part| part.share().is_some_and(|share| gone.contains(&share.element)));

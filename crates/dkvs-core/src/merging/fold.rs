@@ -66,7 +66,7 @@ impl Editor<'_> {
         }
         let sealed: BTreeSet<Dot> = folds.iter().flat_map(|fold| &fold.sealed).copied().collect();
         self.record.remove_parts(|part| sealed.contains(&part.dot));
-        self.remove_void_shares();
+        self.remove_orphaned_shares();
         for Fold { sealed, newest, start } in folds {
             let shares = sealed.iter().filter_map(|element| added.get(element)).copied();
             self.add_to_share(newest, shares.fold(start.into(), i128::saturating_add));

@@ -187,16 +187,16 @@ impl<E> Read<E> {
     /// The next action. `is_up` says which servers seem to answer.
     pub fn next(&mut self, is_up: impl Fn(ServerIndex) -> bool) -> ReadStep {
         if self.progress() == Progress::Pending
-            && let Some(step) = self.next_to_ask().or_else(|| self.next_stand_in(is_up))
+            && let Some(action) = self.next_to_ask().or_else(|| self.next_stand_in(is_up))
         {
-            return step;
+            return action;
         }
         if self.progress() == Progress::Pending { ReadStep::Wait } else { ReadStep::Answer }
     }
 
     fn next_to_ask(&mut self) -> Option<ReadStep> {
         self.owners.iter_mut().filter(|(_, owner)| !owner.is_asked).find_map(|(&server, owner)| {
-            let step = match owner.reply {
+            let action = match owner.reply {
                 OwnerReply::Waiting => ReadStep::Fetch(server),
                 OwnerReply::Stale => ReadStep::Repair(server),
                 OwnerReply::Replied(_)
@@ -205,7 +205,7 @@ impl<E> Read<E> {
                 | OwnerReply::RepairFailed(_) => return None,
             };
             owner.is_asked = true;
-            Some(step)
+            Some(action)
         })
     }
 

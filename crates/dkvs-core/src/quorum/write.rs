@@ -256,8 +256,8 @@ impl<E> Write<E> {
 
     /// The next action. `is_up` says which servers seem to answer.
     pub fn next(&mut self, is_up: impl Fn(ServerIndex) -> bool) -> WriteStep {
-        if let Some(step) = self.next_to_ask(&is_up) {
-            return step;
+        if let Some(action) = self.next_to_ask(&is_up) {
+            return action;
         }
         if self.told.is_none() {
             if let Some(owner) = self.next_past_relay() {

@@ -56,9 +56,9 @@ const HALF_OPEN_MAX: usize = 1_024;
 /// A datagram that belongs to a channel or a handshake.
 #[derive(Debug)]
 pub(crate) enum Arrival<'a> {
-    /// Messages. `is_new_way` is set if this datagram has opened a new channel for calls to the
+    /// Messages. `is_new_channel` is set if this datagram has opened a new channel for calls to the
     /// sender.
-    Sealed { sender: Sender, contents: &'a [u8], is_new_way: bool },
+    Sealed { sender: Sender, contents: &'a [u8], is_new_channel: bool },
     /// A caller begins a handshake. This answer goes back to it.
     Hello(Vec<u8>),
     /// A server has answered our hello, and can be called. The field is the time since the hello was first sent.
@@ -317,12 +317,12 @@ impl Channels {
         window.take(header.counter);
         let sender = *sender;
         let opened = half_open.take();
-        let is_new_way = opened.is_some_and(|opened| {
+        let is_new_channel = opened.is_some_and(|opened| {
             self.half_open.retain(|answered| answered.index != header.receiver);
             self.half_open_gauge.set(self.half_open.len());
             self.open(from, Outgoing { opened: now, ..opened })
         });
-        Ok(Arrival::Sealed { sender, contents, is_new_way })
+        Ok(Arrival::Sealed { sender, contents, is_new_channel })
     }
 
     /// Makes this the outgoing channel. Returns false instead if it may belong to an older process than the current

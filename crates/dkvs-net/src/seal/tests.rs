@@ -154,9 +154,9 @@ async fn both_sides_hear_each_other_and_know_the_sender() {
     let answer = server.seal(&client, b"answer");
     assert_eq!(client.open(&server, &answer), Ok((8, b"answer".to_vec())));
     let now = Instant::now();
-    let way = client.channels.info(server.address, now).unwrap();
-    assert_eq!((way.session, way.is_old), (8, false));
-    assert_eq!(way.clock.lower_bound_at(now), ExpiryClock::new(8 << 40).reading(now));
+    let channel = client.channels.info(server.address, now).unwrap();
+    assert_eq!((channel.session, channel.is_old), (8, false));
+    assert_eq!(channel.clock.lower_bound_at(now), ExpiryClock::new(8 << 40).reading(now));
     assert!(server.channels.info(client.address, now).is_none(), "a client takes no requests");
 }
 
@@ -346,7 +346,7 @@ async fn repeated_hellos_cost_little_and_push_out_no_open_channel() {
 async fn a_channel_is_replaced_in_time_and_works_a_little_longer() {
     let (mut client, mut server) = connected();
     let is_old = |client: &Port, server: &Port| {
-        client.channels.info(server.address, Instant::now()).map(|way| way.is_old)
+        client.channels.info(server.address, Instant::now()).map(|channel| channel.is_old)
     };
     tokio::time::advance(29 * SECOND).await;
     assert_eq!(is_old(&client, &server), Some(false));

@@ -77,10 +77,10 @@ mod tests {
     proptest! {
         #[test]
         fn it_takes_what_a_set_of_all_counters_would(
-            steps in prop::collection::vec((0..4_u64, 0..2_100_u64), 1..300),
+            moves in prop::collection::vec((0..4_u64, 0..2_100_u64), 1..300),
         ) {
             let (mut window, mut taken, mut next) = (Window::new(), BTreeSet::new(), 0_u64);
-            for (forward, back) in steps {
+            for (forward, back) in moves {
                 let counter = (next + forward * forward * 400).saturating_sub(back);
                 let is_new = !taken.contains(&counter) && counter + WINDOW_LEN >= next;
                 prop_assert_eq!(window.is_new(counter), is_new, "{} of {}", counter, next);

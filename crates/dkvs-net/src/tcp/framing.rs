@@ -14,7 +14,7 @@ use dkvs_proto::frame::{EXPIRY_LEN, FRAME_HEADER_LEN, Frame, FrameHeader, OLDEST
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// A long body is read and budgeted in chunks of this size. Its claimed length reserves nothing before the first chunk.
-pub(crate) const STEP_LEN: usize = 256 * 1024;
+pub(crate) const BODY_CHUNK_LEN: usize = 256 * 1024;
 
 pub(crate) fn malformed(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
@@ -62,7 +62,7 @@ pub(crate) async fn read_head<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<
 
 /// Reads an answer's body, allocating only as its bytes arrive.
 pub(crate) async fn read_answer_body<R: AsyncRead + Unpin>(from: &mut R, len: usize) -> io::Result<Bytes> {
-    let mut body = Vec::with_capacity(len.min(STEP_LEN));
+    let mut body = Vec::with_capacity(len.min(BODY_CHUNK_LEN));
     from.take(len as u64).read_to_end(&mut body).await?;
     if body.len() == len { Ok(body.into()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }

@@ -82,8 +82,8 @@ impl Datagrams {
                 self.joined(now, from, local);
                 return Ok(Taken::Requests(None));
             }
-            Arrival::Sealed { sender, contents, is_new_way } => {
-                if is_new_way {
+            Arrival::Sealed { sender, contents, is_new_channel } => {
+                if is_new_channel {
                     self.joined(now, from, local);
                 }
                 (sender, contents)
@@ -110,8 +110,8 @@ impl Datagrams {
     /// Handles a new channel with the process at this address.
     fn joined(&mut self, now: Instant, to: SocketAddr, local: Option<IpAddr>) {
         self.channels.set_local(to, local);
-        if let Some(way) = self.channels.info(to, now) {
-            self.peers.joined(now, to, way, &mut self.outbox);
+        if let Some(channel) = self.channels.info(to, now) {
+            self.peers.joined(now, to, channel, &mut self.outbox);
         }
     }
 

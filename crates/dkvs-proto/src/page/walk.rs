@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Page, PageId};
 
 /// Most child pages in one fetch.
-const STEP_LEN: usize = 256;
+const FETCH_IDS_MAX: usize = 256;
 
 /// Fetches a tree from the top down, and stores it from the bottom up. It holds one batch of pages for each level.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ impl Walk {
     #[doc(hidden)]
     pub fn fetch_more(&mut self, ids: &mut Vec<PageId>, count: usize) {
         while ids.len() < count
-            && let Some(WalkStep::Fetch(more)) = self.0.pop_if(|step| matches!(step, WalkStep::Fetch(_)))
+            && let Some(WalkStep::Fetch(more)) = self.0.pop_if(|action| matches!(action, WalkStep::Fetch(_)))
         {
             ids.extend(more);
         }
@@ -53,7 +53,7 @@ impl Walk {
         }
         let children: Vec<_> = pages.iter().flat_map(Page::children).map(|child| child.id).collect();
         self.0.push(WalkStep::Store(pages));
-        self.0.extend(children.rchunks(STEP_LEN).map(|ids| WalkStep::Fetch(ids.to_vec())));
+        self.0.extend(children.rchunks(FETCH_IDS_MAX).map(|ids| WalkStep::Fetch(ids.to_vec())));
     }
 }
 

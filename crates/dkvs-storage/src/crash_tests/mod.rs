@@ -25,10 +25,10 @@ use crate::{Batch, DiskStore, Durability, Keyspace, Store, disk_store};
 
 /// The number of processes in a workload, and the number of actions of each.
 const PROCESSES: usize = 5;
-const STEPS: usize = 40;
+const ACTIONS: usize = 40;
 
 /// The actions of the process that runs after a fault, to show that the store works again.
-const STEPS_AFTERWARDS: usize = 10;
+const ACTIONS_AFTERWARDS: usize = 10;
 
 const ALL_CUTS: &[Unsynced] = &[Unsynced::Lost, Unsynced::Torn, Unsynced::Torn];
 
@@ -51,7 +51,7 @@ fn seeds(default: u64) -> Range<u64> {
 
 fn run_workload(seed: u64) -> Machine {
     let mut machine = Machine::new(seed);
-    (0..PROCESSES).for_each(|_| machine.run_process(STEPS));
+    (0..PROCESSES).for_each(|_| machine.run_process(ACTIONS));
     machine
 }
 
@@ -104,7 +104,7 @@ fn a_second_power_cut_during_recovery_or_soon_after_it_loses_nothing_either() {
         run_workload(seed).cut_power(some_cuts, |mut machine| {
             machine.run_process(0);
             reached.extend(paths_reached(&machine));
-            machine.run_process(STEPS_AFTERWARDS);
+            machine.run_process(ACTIONS_AFTERWARDS);
             machine.cut_power(|_| &[Unsynced::Torn], recover);
         });
     }
@@ -132,7 +132,7 @@ fn fail_each_operation(error: Errno, can_fail: fn(&str) -> bool) {
         for process in 0..PROCESSES {
             let before = faultless.fork();
             let earlier_operations = faultless.fs.operations().len();
-            faultless.run_process(STEPS);
+            faultless.run_process(ACTIONS);
             let verbs = faultless.fs.operations().split_off(earlier_operations);
             for operation in (0..verbs.len()).filter(|operation| can_fail(verbs[*operation])) {
                 let mut machine = before.fork();
@@ -149,12 +149,12 @@ fn fail_each_operation(error: Errno, can_fail: fn(&str) -> bool) {
 /// Runs the process that meets the failure, and one more. What the failure has left unsynced only shows at a power cut,
 /// so there is one after each of the two.
 fn run_through_failure(mut machine: Machine) {
-    machine.run_process(STEPS);
+    machine.run_process(ACTIONS);
     if machine.fs.failure().is_none() {
         machine.fail("the process has not repeated the faultless one");
     }
     let first_end = machine.fs.event_count();
-    machine.run_process(STEPS_AFTERWARDS);
+    machine.run_process(ACTIONS_AFTERWARDS);
     let ends = [first_end, machine.fs.event_count()];
     machine.cut_power(|events| if ends.contains(&events) { &[Unsynced::Lost] } else { &[] }, recover);
 }

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use super::machine::Machine;
 use super::model::{any_key, read_all};
 use crate::engine::blob_gc::BlobGc;
-use crate::follower::{FollowerStep, FullSegment};
+use crate::follower::{FollowerAction, FullSegment};
 use crate::workers::Workers;
 use crate::{Batch, Contents, DiskConfig, Durability, StoreError, disk_store};
 
@@ -62,7 +62,7 @@ impl<'a> Process<'a> {
         process
     }
 
-    pub(super) fn step(&mut self) {
+    pub(super) fn run_action(&mut self) {
         match self.machine.random.below(20) {
             0..5 => self.commit(),
             5..9 => self.serve_sync_requests(),
@@ -142,10 +142,10 @@ impl<'a> Process<'a> {
     }
 
     fn follow(&mut self) {
-        for step in self.workers.steps.try_iter().flatten() {
+        for action in self.workers.actions.try_iter().flatten() {
             // A read would start a thread.
-            if !matches!(step, FollowerStep::Read(_)) {
-                self.workers.follower.take(step);
+            if !matches!(action, FollowerAction::Read(_)) {
+                self.workers.follower.take(action);
             }
         }
         for full in self.workers.full_segments.try_iter() {
@@ -160,7 +160,7 @@ impl<'a> Process<'a> {
         let mut flusher = self.workers.shared.flusher(BlobGc::default());
         if flusher.is_synced(segment) && flusher.try_flush(segment, memtable).is_some() {
             self.unflushed.pop_front();
-            self.workers.follower.take(FollowerStep::Flushed);
+            self.workers.follower.take(FollowerAction::Flushed);
             self.count("flush");
         }
     }
@@ -200,10 +200,10 @@ impl<'a> Process<'a> {
 
 impl Machine {
     /// Opens the store, checks its contents, runs `actions` random actions, and ends the process.
-    pub(super) fn run_process(&mut self, steps: usize) {
+    pub(super) fn run_process(&mut self, actions: usize) {
         let mut process = Process::start(self);
-        for _ in 0..steps {
-            process.step();
+        for _ in 0..actions {
+            process.run_action();
         }
         process.end();
     }

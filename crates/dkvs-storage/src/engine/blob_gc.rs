@@ -17,8 +17,8 @@ use crate::StoreError;
 use crate::table::file::Wait;
 
 /// The most live bytes that a slice copies, unless its first file has more.
-pub(crate) const STEP_BYTES: u64 = 16 << 20;
-const STEP_FILES_MAX: usize = 64;
+pub(crate) const SLICE_BYTES: u64 = 16 << 20;
+const SLICE_FILES_MAX: usize = 64;
 
 /// Each file counts as this much garbage, so that many small ones are merged.
 const FILE_COST: u64 = 64 << 10;
@@ -49,7 +49,7 @@ impl BlobGc {
     }
 
     /// Runs one slice if there is too much garbage. Returns whether it did.
-    pub(crate) fn step(&mut self, engine: &Engine, budget: GarbageBudget) -> Result<bool, StoreError> {
+    pub(crate) fn run_slice(&mut self, engine: &Engine, budget: GarbageBudget) -> Result<bool, StoreError> {
         // An earlier slice whose save has failed has not freed its files yet.
         engine.save()?;
         self.stuck.retain(|_, since| since.elapsed() < STUCK_PAUSE);
@@ -90,9 +90,9 @@ fn choose(files: &BTreeMap<u64, BlobFile>, gc: &BlobGc, budget: GarbageBudget) -
     files.sort_by_key(|(_, file)| (file.live << 10) / (file.len + FILE_COST));
     let mut chosen = Vec::new();
     let mut copied = 0;
-    for (id, file) in files.into_iter().take(STEP_FILES_MAX) {
+    for (id, file) in files.into_iter().take(SLICE_FILES_MAX) {
         copied += file.live;
-        if copied > budget.free_bytes || copied > STEP_BYTES && !chosen.is_empty() {
+        if copied > budget.free_bytes || copied > SLICE_BYTES && !chosen.is_empty() {
             break;
         }
         chosen.push((id, file));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_keeps_no_garbage_and_a_step_fits_what_is_free() {
+    fn a_full_disk_keeps_no_garbage_and_a_slice_fits_what_is_free() {
         let full = GarbageBudget { capacity: 0, ..ROOMY };
         assert_eq!(chosen(&[16, 16, 16, 11, 16], full), [3]);
         assert_eq!(chosen(&[2, 0, 2], GarbageBudget { free_bytes: MIB, ..full }), [1]);

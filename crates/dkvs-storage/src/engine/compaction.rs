@@ -45,7 +45,7 @@ const DEFERRED_GARBAGE_MAX: u64 = 64 << 20;
 const SKIPS_PER_MERGE: u64 = 2;
 
 /// A merge reads this many bytes between two checks of the free space and of the other trees.
-const STEP_BYTES: u64 = 1 << 20;
+const SLICE_BYTES: u64 = 1 << 20;
 
 /// A merge pauses for other merges that are at least this many times shorter.
 const SHORTER: u64 = 4;
@@ -87,9 +87,9 @@ pub(crate) struct Compactor<'a> {
     taken: [usize; TREES],
     postponed: [Option<Postponed>; TREES],
     /// Whether a tree's shortage has been logged.
-    is_told: [bool; TREES],
+    is_logged: [bool; TREES],
     /// Whether a shortage during a save of the manifest has been logged.
-    is_save_told: bool,
+    is_save_logged: bool,
 }
 
 impl<'a> Compactor<'a> {
@@ -100,8 +100,8 @@ impl<'a> Compactor<'a> {
             condition,
             taken: [0; TREES],
             postponed: Default::default(),
-            is_told: [false; TREES],
-            is_save_told: false,
+            is_logged: [false; TREES],
+            is_save_logged: false,
         }
     }
 
@@ -120,7 +120,7 @@ impl<'a> Compactor<'a> {
 
     /// Lists the merged tables in the manifest, which frees those that they replace.
     pub(crate) fn save(&mut self) {
-        self.condition.attempt("a compaction", &mut self.is_save_told, || self.engine.save());
+        self.condition.attempt("a compaction", &mut self.is_save_logged, || self.engine.save());
     }
 
     /// Runs a merge of at most `bytes_max` in each tree that needs one. Returns whether it has finished any.
@@ -139,11 +139,11 @@ impl<'a> Compactor<'a> {
                 continue;
             };
             self.taken[tree] = version.tables.len() - inputs.start;
-            let mut is_told = self.is_told[tree];
+            let mut is_logged = self.is_logged[tree];
             let merged =
-                self.condition.attempt("a compaction", &mut is_told, || self.merge(tree, version, inputs));
+                self.condition.attempt("a compaction", &mut is_logged, || self.merge(tree, version, inputs));
             has_merged |= merged == Some(true);
-            self.is_told[tree] = is_told;
+            self.is_logged[tree] = is_logged;
             self.taken[tree] = taken;
             budget = self.budget();
         }
@@ -218,7 +218,7 @@ impl<'a> Compactor<'a> {
                     return Err(Value::lost_in(table.path()));
                 }
             }
-            if cursor.bytes_read < STEP_BYTES {
+            if cursor.bytes_read < SLICE_BYTES {
                 continue;
             }
             self.engine.debt.pay(std::mem::take(&mut cursor.bytes_read));

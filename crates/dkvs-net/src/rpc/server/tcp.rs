@@ -25,7 +25,7 @@ use crate::seal::channels::{Greeted, Sender};
 use crate::seal::stream::{SealedStream, read_hello};
 use crate::socket::Socket;
 use crate::tcp::connections::{Awaited, StreamPermit};
-use crate::tcp::framing::{FramePrefix, STEP_LEN, malformed, read_head, write_answer};
+use crate::tcp::framing::{BODY_CHUNK_LEN, FramePrefix, malformed, read_head, write_answer};
 use crate::udp::datagrams::Datagrams;
 
 /// Answers up to this length bypass the budget. Answers to puts are far shorter, so an executed put is never reported
@@ -176,8 +176,8 @@ impl Serving {
         let mut left = head.frame.body_len;
         let mut has_capacity = true;
         while left > 0 {
-            let step = left.min(STEP_LEN);
-            if has_capacity && !self.take_capacity(permit, step) {
+            let chunk_len = left.min(BODY_CHUNK_LEN);
+            if has_capacity && !self.take_capacity(permit, chunk_len) {
                 has_capacity = false;
                 permit.release();
             }
@@ -190,9 +190,9 @@ impl Serving {
                 // behind. Untouched capacity takes no memory.
                 body.try_reserve_exact(left)?;
             }
-            body.resize(start + step, 0);
+            body.resize(start + chunk_len, 0);
             stream_permit.wait(Awaited::Rest, stream.read_exact(&mut body[start..])).await?;
-            left -= step;
+            left -= chunk_len;
         }
         if has_capacity { Ok(Some(body)) } else { Ok(None) }
     }

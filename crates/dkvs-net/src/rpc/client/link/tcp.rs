@@ -100,7 +100,7 @@ impl Shared {
                 heard_len: 0,
             };
             while !task.is_open {
-                poll_fn(|cx| task.poll_step(cx)).await?;
+                poll_fn(|cx| task.poll_io(cx)).await?;
             }
             Ok(task)
         };
@@ -117,7 +117,7 @@ impl ClientLinkTask<'_> {
     /// Carries calls until the link has transferred `bytes_max` bytes.
     async fn carry(&mut self, bytes_max: u64) -> io::Result<()> {
         while self.wire.carried < bytes_max {
-            poll_fn(|cx| self.poll_step(cx)).await?;
+            poll_fn(|cx| self.poll_io(cx)).await?;
             // Yielding lets callers use their answers while these are still in the CPU's cache.
             others_first().await;
         }
@@ -136,7 +136,7 @@ impl ClientLinkTask<'_> {
     }
 
     /// Writes all that the kernel accepts, and reads once. Ready if bytes have arrived.
-    fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             let is_flushed = self.wire.poll_flush(cx)?.is_ready();
             let (leaving, oldest, channel) = self.shared.with(|Datagrams { peers, channels, .. }| {

@@ -68,7 +68,7 @@ impl Serving {
         };
         loop {
             let awaited = if task.wire.is_within_record() { Awaited::Rest } else { Awaited::Request };
-            permit.wait(awaited, poll_fn(|cx| task.poll_step(cx))).await?;
+            permit.wait(awaited, poll_fn(|cx| task.poll_io(cx))).await?;
             // A busy link must not hold up the event loop.
             others_first().await;
         }
@@ -77,7 +77,7 @@ impl Serving {
 
 impl<V: Service> ServerLinkTask<'_, V> {
     /// Writes a record, and reads once. Ready if either has made progress.
-    fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_io(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let was_flushed = self.wire.is_flushed();
         let mut has_moved = self.wire.poll_flush(cx)?.is_ready() && !was_flushed;
         if self.wire.is_flushed() {
