@@ -435,7 +435,7 @@ fn survivors<T: Dotted>(
             Some(same) if same.is_over() => keep(same.clone()),
             Some(_) => keep(own),
             None if !their_vv.covers(own.dot()) => keep(own),
-            // The other side covers this dot and no longer holds it, so a write has replaced it.
+            // They know its dot and no longer have it, so a write has replaced it.
             None => {}
         }
     }
