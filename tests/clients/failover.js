@@ -1,4 +1,4 @@
-// Counts with ioredis or node-redis until SIGTERM. tests/full/redis_failover.rs describes the arguments and the output.
+// Counts with ioredis or node-redis until SIGTERM. tests/features/redis_clients/failover_tier2.rs describes the arguments and the output.
 const { setTimeout: sleep } = require('node:timers/promises');
 
 async function ioredis(servers, credential) {

@@ -1,5 +1,5 @@
 <?php
-// Counts with Predis until SIGTERM. tests/full/redis_failover.rs describes the arguments and the output.
+// Counts with Predis until SIGTERM. tests/features/redis_clients/failover_tier2.rs describes the arguments and the output.
 ini_set('display_errors', 'stderr');
 error_reporting(E_ALL & ~E_DEPRECATED);
 require 'Predis/Autoloader.php';

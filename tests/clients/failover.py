@@ -1,4 +1,4 @@
-"""Counts with redis-py until SIGTERM. tests/full/redis_failover.rs describes the arguments and the output."""
+"""Counts with redis-py until SIGTERM. tests/features/redis_clients/failover_tier2.rs describes the arguments and the output."""
 
 import json
 import signal

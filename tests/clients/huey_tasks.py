@@ -1,4 +1,4 @@
-"""Huey's consumers, on a list and on a sorted set. tests/full/redis_queues.rs describes the steps."""
+"""Huey's consumers, on a list and on a sorted set. tests/features/job_queues/tier2.rs describes the steps."""
 
 import signal
 import sys

@@ -1,4 +1,4 @@
-// The workers and producers of JavaScript's job queues. tests/full/redis_outages.rs describes the arguments.
+// The workers and producers of JavaScript's job queues. tests/features/job_queues/outages_tier2.rs describes the arguments.
 const fs = require('node:fs');
 const { setTimeout: sleep } = require('node:timers/promises');
 

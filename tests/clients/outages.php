@@ -1,5 +1,5 @@
 <?php
-// The workers of Laravel's queue and its producer. tests/full/redis_outages.rs describes the arguments.
+// The workers of Laravel's queue and its producer. tests/features/job_queues/outages_tier2.rs describes the arguments.
 ini_set('display_errors', 'stderr');
 error_reporting(E_ALL & ~E_DEPRECATED);
 require_once 'Predis/autoload.php';

@@ -1,4 +1,4 @@
-"""The workers and producers of Python's job queues. tests/full/redis_outages.rs describes the arguments."""
+"""The workers and producers of Python's job queues. tests/features/job_queues/outages_tier2.rs describes the arguments."""
 
 import logging
 import os

@@ -1,4 +1,4 @@
-# Sidekiq's workers and its producer. tests/full/redis_outages.rs describes the arguments.
+# Sidekiq's workers and its producer. tests/features/job_queues/outages_tier2.rs describes the arguments.
 require "sidekiq"
 
 JOB_S = 0.5

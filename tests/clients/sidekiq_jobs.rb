@@ -1,4 +1,4 @@
-# Sidekiq's own server, with a thread that gives it jobs. tests/full/redis_queues.rs describes the steps.
+# Sidekiq's own server, with a thread that gives it jobs. tests/features/job_queues/tier2.rs describes the steps.
 require "sidekiq/cli"
 require "sidekiq/api"
 require "tempfile"

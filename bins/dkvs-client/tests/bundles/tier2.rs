@@ -1,0 +1,243 @@
+//! Backups, restores and imports of the databases 16 to 31.
+
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use dkvs::register::Db0;
+use dkvs_tests::Plan;
+use dkvs_tests::redis::RedisFrontEnd;
+
+use crate::bundles::helpers::{file, lone_server, string};
+use crate::helpers::cluster::{Cluster, client};
+use crate::redis_import::tier2::{DEADLINE, Redis};
+
+#[test]
+fn a_restore_replaces_whole_bundles_and_only_with_consent() {
+    let cluster = lone_server();
+    cluster.redis(&["SET k1 quorum", "SELECT 16", "MSET k1 old k2 old k3 old"]);
+    cluster.run_all(&["backup saved"]);
+    cluster.redis(&["SELECT 16", "MSET k1 new k4 new", "DEL k2", "SELECT 17", "SET since 1"]);
+    cluster.run("restore saved").says(4, "this would add 1, replace 1 and delete 2 keys");
+    cluster.run("import saved").says(4, "database 16 was not imported: it has other keys");
+    cluster.run("restore --yes --prefix k saved").says(0, "--prefix leaves out the databases 16 to 31");
+    cluster.run("restore --prefix k --db 16 saved").is_usage_error("only as a whole");
+    cluster.file("older", file(&[]).as_bytes());
+    cluster.run("restore --yes older").says(0, "the databases 16 to 31 stay as they are");
+    cluster.check_redis(&[("SELECT 16", "OK"), ("MGET k1 k2 k3 k4", "[new, nil, old, new]")]);
+
+    cluster.run_all(&["restore --yes --db 16 saved"]);
+    cluster.check_redis(&[("SELECT 16", "OK"), ("MGET k1 k2 k3 k4", "[old, old, old, nil]")]);
+    assert_eq!(cluster.run("restore --yes --json saved").json()["deleted"]["keys"], 1);
+    cluster.check_redis(&[("SELECT 17", "OK"), ("DBSIZE", "0")]);
+}
+
+#[test]
+fn placeholders_and_expired_keys_are_left_out_and_only_keys_raise_the_format() {
+    let cluster = lone_server();
+    cluster.redis(&["SELECT 16", "WATCH absent"]);
+    assert!(cluster.run("export -").text().starts_with(r#"{"dkvs_export":1,"#));
+    cluster.redis(&["SELECT 16", "SET brief 1 EX 30", "SET lasting 1"]);
+    cluster.advance_clocks(40_000);
+    let export = cluster.run("export -");
+    let lines: Vec<_> = export.text().lines().collect();
+    assert!(lines.len() == 3 && lines[0].starts_with(r#"{"dkvs_export":5,"#), "{lines:?}");
+    assert!(lines[1].starts_with(r#"{"db":16,"key":"lasting","type":"string","value":"1""#), "{lines:?}");
+}
+
+#[test]
+fn an_export_has_one_version_also_if_it_stalls_or_resumes() {
+    let cluster = lone_server();
+    let keys =
+        |value: &str| Vec::from_iter((0..200).map(|key| string(16, &key.to_string(), &value.repeat(2_000))));
+    cluster.file("old", file(&keys("old")).as_bytes());
+    cluster.file("new", file(&keys("new")).as_bytes());
+    cluster.run_all(&["import old", "put quorum key"]);
+
+    let mut export = client(cluster.directory.path());
+    let mut export = export.args(["--timeout", "60s", "export", "-"]).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(export.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let head: Vec<_> = lines.by_ref().take(12).collect();
+    cluster.run_all(&["restore --yes --db 16 new"]);
+    assert_eq!(lines.filter(|line| line.contains("oldold")).count(), 190);
+    assert!(export.wait().unwrap().success());
+
+    cluster.file("resumed.partial", head.join("\n").as_bytes());
+    cluster.run("export resumed").says(0, "going on with");
+    assert_eq!(cluster.run("restore --json --dry-run resumed").json()["unchanged"], 201);
+}
+
+#[test]
+fn a_faulty_file_stores_no_part_of_a_bundle() {
+    let cluster = lone_server();
+    let a = || string(16, "a", "1");
+    for (text, reason) in [
+        (file(&[a()]).replace("{\"dkvs_export_end\":true}\n", ""), "cut off"),
+        (file(&[a(), string(16, "b", "1"), a()]), "database 16 has the key a twice"),
+        (file(&[a(), string(17, "a", "1"), string(16, "b", "1")]), "line 4: database 16 is a bundle"),
+        (file(&[a(), string(16, "b", &"x".repeat((64 << 20) + 1))]), "line 3: b has more than"),
+        (file(&[a(), string(16, &"k".repeat(70_000), "1")]), "line 3: "),
+    ] {
+        cluster.file("faulty", text.as_bytes());
+        cluster.run("verify faulty").says(4, reason);
+        let refused = cluster.run("import faulty");
+        refused.says(4, reason);
+        if reason == "cut off" {
+            refused.says(4, "no line of the databases 16 to 31 was imported");
+        }
+    }
+    cluster.check_redis(&[("SELECT 16", "OK"), ("DBSIZE", "0")]);
+}
+
+#[test]
+fn an_import_from_redis_changes_a_bundle_in_use_only_with_consent() {
+    // Its threads run the front end while this one waits for the client.
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let source = runtime.block_on(dkvs_tests::Cluster::start(Plan::of(1)));
+    let front_end = runtime.block_on(RedisFrontEnd::open(&source));
+    let send = |commands| runtime.block_on(async { front_end.select(1).await.last(commands).await });
+    send("RPUSH waiting 1; HSET job:1 data x; SET lock me EXAT 4102444800");
+
+    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| config.redis_db0 = Some(Db0::Bundle));
+    cluster.redis(&["SELECT 16", "WATCH absent"]);
+    let import = format!("import --db 0 redis://{}/1", front_end.address());
+    assert_eq!(cluster.run(&format!("{import} --json")).json()["written"], 3);
+    assert_eq!(cluster.run("explain --json --db 0 waiting").json()["db"], 16);
+
+    cluster.check_redis(&[("SELECT 16", "OK"), ("DEL waiting", "1")]);
+    cluster.run(&import).says(4, "That would add 1 key, such as \"waiting\". Add --yes");
+    cluster.check_redis(&[("SELECT 16", "OK"), ("RPUSH waiting 1 2", "2")]);
+    cluster.run(&import).says(4, "That would overwrite 1 key, such as \"waiting\". Add --yes");
+    cluster.check_redis(&[("SELECT 16", "OK"), ("LLEN waiting", "2")]);
+    assert_eq!(cluster.run(&format!("{import} --json --yes")).json()["written"], 1);
+
+    send("LPOP waiting; RPUSH done 1");
+    cluster.run(&import).says(4, "That would delete 1 key, such as \"waiting\", and add 1 key");
+    cluster.check_redis(&[("SELECT 16", "OK"), ("LLEN waiting", "1"), ("LLEN done", "0")]);
+    assert_eq!(cluster.run(&format!("{import} --json --yes")).json()["deleted"], 1);
+    cluster.check_redis(&[
+        ("SELECT 16", "OK"),
+        ("LLEN waiting", "0"),
+        ("LLEN done", "1"),
+        ("PERSIST lock", "1"),
+    ]);
+}
+
+#[test]
+fn a_bundle_stays_if_redis_is_empty_or_a_key_would_be_left_out() {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let source = runtime.block_on(dkvs_tests::Cluster::start(Plan::of(1)));
+    let front_end = runtime.block_on(RedisFrontEnd::open(&source));
+    // In this protocol, a string in a bundle is shorter than one in the source.
+    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| config.protocol = 16);
+    let import = format!("import --db 16 redis://{}", front_end.address());
+    let forced = format!("{import} --yes");
+    cluster.run_all(&[&import]);
+    cluster.file("lines", file(&[string(16, "long", "old")]).as_bytes());
+    cluster.run("import lines").says(0, "with SELECT 16");
+    cluster.run(&forced).says(4, "the database in Redis is empty, and database 16 here has 1 key");
+
+    runtime.block_on(async {
+        let mut redis = front_end.select(0).await;
+        let long = "x".repeat((1 << 20) + 1);
+        redis.send(format!("*3\r\n$3\r\nSET\r\n$4\r\nlong\r\n${}\r\n{long}\r\n", long.len())).await;
+        assert_eq!(redis.reply().await, redis.last("SET short 1").await);
+    });
+    for command in [import, forced] {
+        let refused = cluster.run(&command);
+        refused.says(4, "nothing was imported: database 16 is a bundle, which takes all keys or none");
+        refused.says(4, ": long\n");
+    }
+    cluster.check_redis(&[("SELECT 16", "OK"), ("MGET long short", "[old, nil]")]);
+}
+
+#[test]
+fn a_cluster_without_bundles_is_saved_and_takes_no_key_of_a_backup_with_them() {
+    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| config.protocol = 13);
+    cluster.run_all(&["register set k v", "backup saved", "restore saved"]);
+    assert!(!cluster.run("export -").text().contains("with_bundles"));
+    cluster.file("newer", file(&[string(16, "a", "1")]).as_bytes());
+    // The client waits for the protocol until its timeout.
+    cluster.run("--timeout 1s restore --yes newer").says(3, "cannot reach the databases 16 to 31");
+    cluster.run("register get k").is(0, "OK v\n", "");
+}
+
+#[test]
+fn an_export_needs_no_temporary_file_and_shows_one_moment_after_a_long_pause_and_a_failover() {
+    /// Longer than a pin lasts, and than the sweep after that takes to begin.
+    const PAUSE: Duration = Duration::from_secs(16);
+    let mut cluster = Cluster::start();
+    let value = "x".repeat(3_000);
+    let lines = Vec::from_iter((0..3_000).map(|number| string(16, &format!("job:{number}"), &value)));
+    cluster.file("lines", file(&lines).as_bytes());
+    cluster.run_all(&["import lines"]);
+
+    let mut export = client(cluster.directory.path());
+    export.args(["export", "-"]).env("TMPDIR", "/nonexistent").stdout(Stdio::piped());
+    let mut export = export.spawn().expect("the client to start");
+    let lines = BufReader::new(export.stdout.take().expect("its stdout")).lines().map_while(Result::ok);
+    let mut keys = lines.filter(|line| line.contains(&value));
+    assert!(keys.next().is_some());
+    let delete_all = "EVAL \"for i = 0, 2999 do redis.call('DEL', 'job:' .. i) end return 1\" 0";
+    cluster.redis(&["SELECT 16", delete_all]);
+    sleep(PAUSE);
+    let first_owner = cluster.run("status --json").json()["bundles"][0]["owners"][0].clone();
+    cluster.stop(cluster.names.iter().position(|name| first_owner == name.to_string()).unwrap_or(0));
+    assert_eq!(keys.count(), 2_999);
+    assert!(export.wait().expect("the client to end").success());
+}
+
+#[test]
+fn an_import_that_was_killed_goes_on_without_reading_its_first_keys_again() {
+    let Some(redis) = Redis::start(&[]) else { return };
+    redis.eval("for i=1,20000 do redis.call('SET','key:'..i,i) redis.call('RPUSH','list',('x'):rep(60)) end");
+    redis.ask("SETRANGE long 99999 x");
+    let cluster = lone_server();
+    let progress = cluster.directory.path().join("progress");
+    let import = format!("import --db 16 --resume {} {}", progress.display(), redis.url(0));
+    // This one refuses the bundle, so a run leaves its progress even if it ends before it is killed.
+    let small =
+        Cluster::start_configured(1, 1, Vec::new(), |config| config.page_limits.collection_len_max = 1_000);
+    let interrupt = || {
+        let mut run =
+            client(small.directory.path()).args(import.split(' ')).spawn().expect("the client to start");
+        let deadline = Instant::now() + DEADLINE;
+        while !std::fs::read_to_string(progress.join("progress.json"))
+            .is_ok_and(|text| text.contains("\"start\""))
+        {
+            assert!(Instant::now() < deadline, "the import saves no progress");
+            sleep(Duration::from_millis(1));
+        }
+        run.kill().and_then(|()| run.wait()).expect("the client to end");
+    };
+
+    interrupt();
+    cluster.run(&import.replace("--db 16", "--db 17")).says(4, "an import from database 0 into 16");
+    cluster.run(&import).says(0, "going on with");
+    assert!(!progress.exists());
+    let table = [
+        ("SELECT 16; DBSIZE", "20002"),
+        ("LLEN list", "20000"),
+        ("STRLEN long", "100000"),
+        ("DEL key:1", "1"),
+    ];
+    cluster.check_redis(&table);
+
+    interrupt();
+    cluster.run(&import).says(4, "That would add 1 key, such as \"key:1\". Add --yes");
+    redis.ask("SET key:1 changed");
+    cluster.run_all(&[&format!("{import} --yes")]);
+    cluster.check_redis(&[("SELECT 16; GET key:1", "changed")]);
+
+    interrupt();
+    let mut keys = std::fs::read(progress.join("keys")).unwrap();
+    keys[20] ^= 1;
+    std::fs::write(progress.join("keys"), keys).unwrap();
+    cluster.run(&import).says(0, "its files cannot be used");
+
+    interrupt();
+    redis.ask("FLUSHDB");
+    cluster.run(&format!("{import} --yes")).says(4, "the database in Redis is empty");
+    cluster.run(&import.replace("--db 16", "--db 1")).is_usage_error("--resume is for a bundle");
+}

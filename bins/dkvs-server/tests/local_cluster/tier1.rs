@@ -1,0 +1,45 @@
+//! A local cluster in the hands of a newcomer: start, write, stop, and start again.
+
+use crate::helpers::server::up;
+use crate::local_cluster::helpers::{client, restart};
+
+#[tokio::test]
+async fn what_was_acknowledged_outlives_a_clean_stop_and_a_kill() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = up(directory.path(), &["--base-port", "0"]);
+    let base_port = first.base_port();
+    assert!(first.banner.starts_with("DKVS "), "{}", first.banner);
+    assert!(first.banner.contains("a local cluster of 3 servers"), "{}", first.banner);
+    assert_eq!(first.banner.matches("(new)").count(), 3, "{}", first.banner);
+    assert!(first.banner.contains("on disk before a write is acknowledged"), "{}", first.banner);
+    let connect = format!("\n  dkvs-client --connect 127.0.0.1:{base_port} put color green\n");
+    assert!(first.banner.contains(&connect), "{}", first.banner);
+    for port in base_port..base_port + 3 {
+        let row = format!("\n  127.0.0.1:{port}  ./dkvs-data/local/127.0.0.1-{port}  (new)\n");
+        assert!(first.banner.contains(&row), "{}", first.banner);
+    }
+    client(&first).await.put("a", "1").w(3).await.unwrap();
+    let ended = first.end_with("TERM");
+    assert_eq!(ended.status, Some(0), "{ended:?}");
+    assert_eq!(ended.stdout, "Stopped cleanly: all acknowledged writes are on disk.\n");
+    assert_eq!(ended.stderr, "", "a server that works logs nothing");
+
+    let second = restart(directory.path(), base_port);
+    assert!(!second.banner.contains("(new)") && !second.banner.contains("cleanly"), "{}", second.banner);
+    assert_eq!(client(&second).await.get("a").r(3).await.unwrap().value().unwrap().unwrap(), "1");
+    client(&second).await.put("b", "2").await.unwrap();
+    let ended = second.end_with("KILL");
+    assert_eq!(ended.stderr.matches("start=Clean").count(), 9, "each server logs it thrice: {ended:?}");
+
+    let third = restart(directory.path(), base_port);
+    assert_eq!(third.banner.matches("(was not stopped cleanly; recovered)").count(), 3, "{}", third.banner);
+    let client = client(&third).await;
+    assert_eq!(client.get("a").await.unwrap().value().unwrap().unwrap(), "1");
+    assert_eq!(client.get("b").await.unwrap().value().unwrap().unwrap(), "2");
+    let ended = third.end_with("INT");
+    assert_eq!(ended.status, Some(0), "{ended:?}");
+    assert_eq!(ended.stderr.matches("start=Unclean").count(), 6, "{ended:?}");
+    let tells_what_is_there =
+        |line: &&str| ["WARN", "incarnation=", "keys=", "bytes="].iter().all(|part| line.contains(part));
+    assert_eq!(ended.stderr.lines().filter(tells_what_is_there).count(), 3, "{ended:?}");
+}

@@ -1,0 +1,122 @@
+//! Front ends remove the expired keys of a bundle as fast as they come.
+
+use std::time::Duration;
+
+use dkvs::Client;
+use dkvs_cluster::ServerConfig;
+use dkvs_commands::tree::PageLimits;
+use dkvs_testkit::network::Port;
+use tokio::time::sleep;
+
+use crate::helpers::redis_stage::Redis;
+use crate::helpers::register_stage::play;
+use crate::helpers::stage::{Stage, layout, name, play_with};
+
+/// Enough time for a short TTL and its grace, or for some purges. It is too little for a patrol.
+const SECOND: Duration = Duration::from_secs(1);
+
+const BUNDLE_LEN_MAX: usize = 128 << 10;
+const FULL: &str = "-OOM this database is full";
+
+async fn open_bundle(client: &Client<Port>) -> Redis {
+    let limits = PageLimits { collection_len_max: BUNDLE_LEN_MAX, ..PageLimits::default() };
+    let mut redis = Redis::with_page_limits(client, limits).await;
+    assert_eq!(redis.ask("SELECT 16").await, "+OK");
+    redis
+}
+
+/// One step that sets so many keys.
+fn set_keys(prefix: &str, count: usize, len: usize, ttl_ms: u64) -> String {
+    let set = format!("redis.call('SET', '{prefix}' .. i, string.rep('x', {len}), 'PX', {ttl_ms})");
+    format!("EVAL \"for i = 1, {count} do {set} end return 1\" 0")
+}
+
+/// Also the keys that have expired. Asking for them purges none.
+async fn stored_keys(client: &Client<Port>) -> u64 {
+    client.bundle_key_count(client.bundle_owners(16)[0], 16).await.unwrap()
+}
+
+fn play_with_small_bundles(story: impl AsyncFnOnce(&Stage)) {
+    let small = |config: &mut ServerConfig| config.page_limits.collection_len_max = BUNDLE_LEN_MAX;
+    play_with(layout(1, "A"), small, story);
+}
+
+#[test]
+fn a_write_removes_twice_as_many_expired_keys_or_bytes_as_it_adds() {
+    for (count, len) in [(700, 1), (4, 300_000)] {
+        play(layout(1, "A"), async |_, client| {
+            let mut redis = Redis::start(&client).await;
+            redis.ask("SELECT 16").await;
+            assert_eq!(redis.ask(&set_keys("old", 2 * count, len, 100)).await, ":1");
+            sleep(SECOND).await;
+            assert_eq!(redis.ask(&set_keys("new", count, len, 60_000)).await, ":1");
+            sleep(SECOND).await;
+            assert_eq!(stored_keys(&client).await, count as u64);
+        });
+    }
+}
+
+#[test]
+fn only_live_keys_make_the_proposer_refuse_a_write() {
+    play_with_small_bundles(async |stage| {
+        let mut redis = open_bundle(&stage.register_client()).await;
+        assert_eq!(redis.ask(&set_keys("old", 2_000, 1, 100)).await, ":1");
+        sleep(SECOND).await;
+        assert_eq!(redis.ask("SETRANGE long 125000 x").await, ":125001");
+        let refused = redis.ask("SETRANGE other 10000 x").await;
+        assert!(refused.starts_with(FULL), "{refused}");
+    });
+}
+
+#[test]
+fn a_push_into_the_reserve_waits_for_a_purge_and_keeps_its_place_in_the_pipeline() {
+    play_with_small_bundles(async |stage| {
+        let mut redis = open_bundle(&stage.register_client()).await;
+        assert_eq!(redis.ask(&set_keys("old", 1, 125_000, 100)).await, ":1");
+        let refused = redis.ask("RPUSH list a").await;
+        assert!(refused.starts_with(FULL), "{refused}");
+        sleep(SECOND).await;
+        let commands = ["LLEN list", "RPUSH list a", "LLEN list", "RPUSH list b"].map(String::from);
+        assert_eq!(redis.ask_each(&commands).await, [":0", ":1", ":1", ":2"]);
+    });
+}
+
+#[test]
+fn a_refusal_stands_if_the_disk_is_too_full_for_a_purge() {
+    play_with_small_bundles(async |stage| {
+        let client = stage.register_client();
+        let mut redis = open_bundle(&client).await;
+        assert_eq!(redis.ask(&set_keys("old", 1_200, 48, 100)).await, ":1");
+        stage.disk('A').set_free_bytes(0);
+        sleep(2 * SECOND).await;
+        let replies = redis.ask_each(&["RPUSH list a", "EXISTS old1"].map(String::from)).await;
+        assert!(replies[0].starts_with(FULL) && replies[1] == ":0", "{replies:?}");
+        assert_eq!(stored_keys(&client).await, 1_200);
+    });
+}
+
+#[test]
+fn the_first_owner_purges_an_untouched_bundle_within_seconds_and_the_others_take_turns() {
+    for (is_first_owner, patience) in [(true, 6 * SECOND), (false, 125 * SECOND)] {
+        play(layout(2, "AB"), async |stage, writer| {
+            let mut redis = Redis::start(&writer).await;
+            redis.ask("SELECT 16").await;
+            assert_eq!(redis.ask(&set_keys("old", 1_100, 1, 100)).await, ":1");
+            assert_eq!(redis.ask("SET lasting v").await, "+OK");
+            stage.restart('A').await;
+            stage.restart('B').await;
+
+            let client = stage.register_client();
+            let is_a_first = client.ring().servers()[client.bundle_owners(16)[0]].name == name('A');
+            let server = if is_a_first == is_first_owner { 'A' } else { 'B' };
+            client.link_locally(vec![(name(server), stage.server(server).local())]).await;
+            let _unused = Redis::start(&client).await;
+            if !is_first_owner {
+                sleep(30 * SECOND).await;
+                assert_eq!(stored_keys(&client).await, 1_101);
+            }
+            sleep(patience).await;
+            assert_eq!(stored_keys(&client).await, 1);
+        });
+    }
+}

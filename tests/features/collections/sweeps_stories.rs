@@ -1,0 +1,77 @@
+//! Sweeps of a large collection that changes all the time.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dkvs::register::{Collection, Command};
+use dkvs_cluster::ServerConfig;
+use dkvs_commands::pages::PageLimits;
+use dkvs_metrics::{Source, Value};
+use dkvs_proto::page::Page;
+use dkvs_storage::Keyspace;
+use tokio::time::sleep;
+
+use crate::helpers::redis_stage::Redis;
+use crate::helpers::register_stage::play;
+use crate::helpers::stage::{LONG, Stage, layout, play_with};
+
+/// Counts the stored pages, each of which must have all its children.
+pub(crate) fn count_whole_pages(stage: &Stage, server: char) -> usize {
+    let entries = stage.disk(server).entries(Keyspace::Pages);
+    let pages = Vec::from_iter(entries.into_iter().map(|(_, bytes)| Page::read(bytes).unwrap()));
+    let ids: BTreeSet<_> = pages.iter().map(Page::id).collect();
+    assert!(pages.iter().flat_map(Page::children).all(|child| ids.contains(&child.id)));
+    pages.len()
+}
+
+#[test]
+fn sweeps_that_follow_each_other_overlook_no_page() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let register = client.register(1, "k");
+        let element = |number: usize| Bytes::from(format!("{number:0900}"));
+        register.set_collection(&Collection::List((0..20).map(element).collect())).await.unwrap();
+        for number in 0..400 {
+            let words = [(number % 20).to_string().into(), element(20 + number)];
+            register.run(&Command::parse(b"LSET", &words).unwrap()).await.unwrap();
+            sleep(Duration::from_millis(50)).await;
+            if number % 20 == 0 {
+                // Each change replaces two pages, which may stay for two sweeps of up to three seconds.
+                let count = count_whole_pages(stage, 'A');
+                assert!(count <= 21 + 2 * 120, "{count} pages after {number} changes");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_sweep_with_few_marks_keeps_exactly_the_tree_of_a_bundle_that_changes_meanwhile() {
+    // Such pages give a sweep four marks for each level.
+    const TINY: PageLimits =
+        PageLimits { flat_len_max: 0, entries_max: 2, collection_len_max: 1 << 30, sweeps_always: true };
+    let tiny_pages = |config: &mut ServerConfig| config.page_limits = TINY;
+    play_with(layout(3, "ABC"), tiny_pages, async |stage| {
+        let mut redis = Redis::with_page_limits(&stage.register_client(), TINY).await;
+        assert_eq!(redis.ask("SELECT 16").await, "+OK");
+        for number in 0..240 {
+            let pushed = redis.ask(&format!("RPUSH list:{} a b c", number * 7 % 40)).await;
+            assert_eq!(pushed, format!(":{}", number / 40 * 3 + 3));
+            sleep(Duration::from_millis(50)).await;
+            if number % 20 == 0 {
+                count_whole_pages(stage, 'A');
+            }
+        }
+        sleep(LONG).await;
+        for server in "ABC".chars() {
+            let pages = stage.disk(server).entries(Keyspace::Pages);
+            let links: usize =
+                pages.into_iter().map(|(_, page)| Page::read(page).unwrap().children().count()).sum();
+            assert!(links > 40 * 9);
+            assert_eq!(count_whole_pages(stage, server), links + 1, "one tree has one page more than links");
+        }
+        // A page that was deleted by mistake would have been pulled again.
+        let metrics = stage.server('A').metrics().metrics();
+        let pulled = metrics.iter().find(|metric| metric.name == "collection_pulled_bytes").unwrap();
+        assert!(matches!(pulled.value, Value::Counter(0.0)), "{pulled:?}");
+    });
+}

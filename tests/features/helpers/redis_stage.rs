@@ -1,0 +1,175 @@
+//! A Redis front end for a story, and connections to it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs::register::PageMemory;
+use dkvs::{Client, ClientConfig, WallMs};
+use dkvs_commands::tree::{PageLimits, StepLimits};
+use dkvs_core::eviction::Eviction;
+use dkvs_core::register::bundle::bundle_key;
+use dkvs_core::register::{name_of, partition_of};
+use dkvs_redis::Config;
+use dkvs_redis::testing::{ByteStream, Machine, serve};
+use futures::{StreamExt, stream};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+use tokio::task::spawn_local;
+use tokio_util::sync::CancellationToken;
+
+use crate::helpers::register_stage::wall_ms;
+use crate::helpers::stage::{CALLER, CLIENT, Stage, address, index, name};
+use dkvs_testkit::network::Port;
+
+const REPLY_LEN_MAX: usize = 1 << 16;
+const PAGE_CACHE_LEN: usize = 1 << 20;
+
+pub(crate) struct Redis {
+    stream: DuplexStream,
+    /// Takes the front end's ends of further connections.
+    listener: UnboundedSender<DuplexStream>,
+}
+
+#[derive(Default)]
+struct StoryMachine {
+    work_time: Duration,
+    step_limits: StepLimits,
+    page_memory: Option<PageMemory>,
+    connections_max: Option<usize>,
+}
+
+impl Redis {
+    pub(crate) async fn start(client: &Client<Port>) -> Self {
+        Self::with_work_time(client, Duration::ZERO).await
+    }
+
+    /// Each script takes so long.
+    pub(crate) async fn with_work_time(client: &Client<Port>, work_time: Duration) -> Self {
+        Self::with_step_limits(client, work_time, StepLimits::default()).await
+    }
+
+    /// A long step takes `work_time` before each of its requests.
+    pub(crate) async fn with_step_limits(
+        client: &Client<Port>,
+        work_time: Duration,
+        step_limits: StepLimits,
+    ) -> Self {
+        Self::on(client, StoryMachine { work_time, step_limits, ..StoryMachine::default() }).await
+    }
+
+    pub(crate) async fn with_page_limits(client: &Client<Port>, limits: PageLimits) -> Self {
+        let page_memory = Some(PageMemory::new(PAGE_CACHE_LEN, limits));
+        Self::on(client, StoryMachine { page_memory, ..StoryMachine::default() }).await
+    }
+
+    /// Each page that it looks at shows as traffic.
+    pub(crate) async fn without_page_cache(client: &Client<Port>) -> Self {
+        let page_memory = Some(PageMemory::new(0, PageLimits::default()));
+        Self::on(client, StoryMachine { page_memory, ..StoryMachine::default() }).await
+    }
+
+    pub(crate) async fn with_connections_max(client: &Client<Port>, work_time: Duration, max: usize) -> Self {
+        Self::on(client, StoryMachine { work_time, connections_max: Some(max), ..StoryMachine::default() })
+            .await
+    }
+
+    /// The front end in the process of a server. Its client has the letter in lower case.
+    pub(crate) async fn at(stage: &Stage, server: char, eviction: Eviction, limits: PageLimits) -> Self {
+        let client = stage.client_at(server.to_ascii_lowercase(), ClientConfig::default());
+        client.set_wall_clock(Arc::new(wall_ms));
+        client.link_locally(vec![(name(server), stage.server(server).local())]).await;
+        let config = Config { eviction, ..Config::default() };
+        config.inbox.watch(vec![stage.server(server).metrics()]);
+        let page_memory = Some(PageMemory::new(PAGE_CACHE_LEN, limits));
+        Self::with_config(&client, StoryMachine { page_memory, ..StoryMachine::default() }, config).await
+    }
+
+    async fn on(client: &Client<Port>, machine: StoryMachine) -> Self {
+        Self::with_config(client, machine, Config { flush: true, ..Config::default() }).await
+    }
+
+    async fn with_config(client: &Client<Port>, machine: StoryMachine, mut config: Config) -> Self {
+        client.refresh().await.unwrap();
+        let (listener, mut accepted) = unbounded_channel();
+        let connections = stream::poll_fn(move |cx| accepted.poll_recv(cx))
+            .map(|theirs| Ok((Box::new(theirs) as Box<dyn ByteStream>, address(CALLER))))
+            .boxed();
+        config.connections_max = machine.connections_max.unwrap_or(config.connections_max);
+        let stop = CancellationToken::new();
+        spawn_local(serve(Arc::new(machine), address(CLIENT), connections, client.clone(), config, stop));
+        Self::connect(listener)
+    }
+
+    fn connect(listener: UnboundedSender<DuplexStream>) -> Self {
+        let (stream, theirs) = duplex(REPLY_LEN_MAX);
+        listener.send(theirs).unwrap();
+        Self { stream, listener }
+    }
+
+    /// Another connection to the same front end.
+    pub(crate) fn another(&self) -> Self {
+        Self::connect(self.listener.clone())
+    }
+
+    /// Sends commands, and waits for no reply.
+    pub(crate) async fn send(&mut self, commands: &str) {
+        self.stream.write_all(format!("{commands}\r\n").as_bytes()).await.unwrap();
+    }
+
+    /// Closes the sending side, and reads all that still comes.
+    pub(crate) async fn last_replies(mut self) -> String {
+        self.stream.shutdown().await.unwrap();
+        let mut replies = String::new();
+        self.stream.read_to_string(&mut replies).await.unwrap();
+        replies.trim_end().replace("\r\n", " ")
+    }
+
+    /// The lines of a short reply, joined by spaces.
+    pub(crate) async fn ask(&mut self, command: &str) -> String {
+        self.send(command).await;
+        let mut reply = Vec::with_capacity(REPLY_LEN_MAX);
+        self.stream.read_buf(&mut reply).await.unwrap();
+        String::from_utf8_lossy(&reply).trim_end().replace("\r\n", " ")
+    }
+
+    /// Sends commands as one pipeline. Each reply must have one line.
+    pub(crate) async fn ask_each(&mut self, commands: &[String]) -> Vec<String> {
+        self.stream.write_all((commands.join("\r\n") + "\r\n").as_bytes()).await.unwrap();
+        let mut lines = BufReader::new(&mut self.stream).lines();
+        let mut replies = Vec::new();
+        for _ in commands {
+            replies.push(lines.next_line().await.unwrap().unwrap());
+        }
+        replies
+    }
+}
+
+/// Their letters, with the proposer first.
+pub(crate) fn bundle_owners(client: &Client<Port>, db: u8) -> String {
+    let ring = client.ring();
+    let group = ring.group(partition_of(&name_of(db, &bundle_key(db))));
+    let letter = |owner: &_| ('A'..).find(|server| index(&ring, *server) == *owner).unwrap();
+    group.owners.iter().map(letter).collect()
+}
+
+impl Machine for StoryMachine {
+    fn wall_ms(&self) -> WallMs {
+        wall_ms()
+    }
+
+    fn random(&self) -> u64 {
+        0
+    }
+
+    fn work_time(&self) -> Duration {
+        self.work_time
+    }
+
+    fn step_limits(&self) -> StepLimits {
+        self.step_limits
+    }
+
+    fn page_memory(&self) -> Option<PageMemory> {
+        self.page_memory.clone()
+    }
+}

@@ -1,0 +1,201 @@
+//! The live page in a real browser, headless.
+
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use dkvs::ClientConfig;
+use dkvs_tests::http::{fleet_with_front_ends, http};
+use dkvs_tests::processes::Process;
+use dkvs_tests::tls::write_certificate;
+use dkvs_tests::tools::has_tool;
+use dkvs_tests::{eventually, free_ports};
+
+use super::browser::{Page, has_browser};
+
+/// A killed server must be red within this time.
+const RED_MAX: Duration = Duration::from_secs(3);
+
+/// Another program may take the processors just then. So this many kills may be looked at.
+const TRIES: usize = 5;
+
+#[tokio::test]
+async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
+    if !has_browser() {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let client = fleet.client(ClientConfig::default()).await;
+    client.put("color", "green").w(3).await.unwrap();
+
+    let mut page = Page::open(&format!("http://{}/", front_ends[0]));
+    page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
+    page.wait_for_text("#servers", "free on disk");
+    page.wait_for_text("#servers", concat!("release ", env!("CARGO_PKG_VERSION")));
+
+    page.find("keys", "color");
+    page.wait_for("document.querySelectorAll('#owners li').length === 3");
+    let ring = client.ring();
+    let owners = ring.owners_of_key(b"color", 3).iter().map(|owner| ring.servers()[*owner].name.to_string());
+    let shown = page.value("[...document.querySelectorAll('#owners h3')].map(name => name.textContent)");
+    assert_eq!(shown, serde_json::json!(owners.collect::<Vec<_>>()));
+    page.wait_for(
+        "document.getElementById('verdict').textContent.startsWith('All owners hold the same record.')",
+    );
+
+    client.register(3, "color").timeout(dkvs_tests::PATIENCE).set("blue").await.unwrap();
+    page.find("3", "color");
+    page.wait_for("document.getElementById('owners').textContent.includes('string of 4')");
+    assert_eq!(page.value("location.search + location.hash"), "?db=3#color");
+    page.wait_for("/3 of 3 servers.*[23] values/.test(document.getElementById('registers').textContent)");
+
+    // While the page's rounds hang, only the poll of the opened key can bring the new value.
+    page.value(
+        "{ const real = fetch; fetch = (path, options) => !path.includes('status') ? real(path, options) \
+         : new Promise(go => window.resume = () => go((fetch = real)(path))); 0 }",
+    );
+    page.wait_for("window.resume");
+    client.register(3, "color").timeout(dkvs_tests::PATIENCE).set("magenta").await.unwrap();
+    page.wait_for_text("#value", "magenta");
+    page.wait_for_text("#owners", "string of 7");
+    page.value("resume()");
+
+    let killed = fleet.address(2);
+    let row = format!(
+        "[...document.querySelectorAll('.servers li')].find(row => row.textContent.includes('{killed}'))"
+    );
+    let mut times = Vec::new();
+    loop {
+        let start = Instant::now();
+        fleet.kill(&[2]);
+        page.wait_for(&format!("{row}.className === 'bad'"));
+        times.push(start.elapsed());
+        let color = page.value(&format!("getComputedStyle({row}.querySelector('.state')).color"));
+        assert_eq!(color, "rgb(194, 47, 27)", "it is red");
+        if start.elapsed() <= RED_MAX {
+            break;
+        }
+        assert!(times.len() < TRIES, "a killed server was red after {times:?}");
+        fleet.start(&[2]);
+        page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
+    }
+    assert_eq!(page.value("document.querySelector('h1').textContent"), "1 of 3 servers is down");
+    page.wait_for("document.querySelector('#registers .busy')?.textContent.includes('2 of 3 servers')");
+    page.assert_no_script_errors();
+
+    // The page outlives the server that it came from.
+    fleet.kill(&[0]);
+    page.wait_for("document.querySelector('h1').textContent === 'The server of this page does not answer'");
+    fleet.start(&[0, 2]);
+    page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
+}
+
+/// With the lines for nginx in docs/guides/http.md, and the script in docs/guides/watches.md.
+#[tokio::test]
+async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() {
+    if !has_browser() || !has_tool("nginx", &["-v"]) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let ports = free_ports(2);
+    let proxy = format!("127.0.0.1:{}", ports[0]);
+    let paths =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path t;"));
+    // The browser trusts no certificate of a test, so it gets a port without TLS.
+    let guide = include_str!("../../../docs/guides/http.md");
+    let below_a_path = block(guide.split_once("```nginx").unwrap().1, "nginx");
+    let mut config = block(guide, "nginx")
+        .replace("location / {", &format!("{below_a_path} location / {{"))
+        .replace("listen 443 ssl;", &format!("listen 127.0.0.1:{} ssl; listen {proxy};", ports[1]))
+        .replace(
+            "http {",
+            &format!("daemon off; master_process off; pid pid; http {{ access_log off; {}", paths.concat()),
+        );
+    for host in ["kv1", "kv2", "kv3"] {
+        config = config.replace(&format!("{host}:8080"), &front_ends[0].to_string());
+    }
+    write_certificate(directory.path());
+    std::fs::write(directory.path().join("nginx.conf"), config).unwrap();
+    let mut nginx = Command::new("nginx");
+    let _nginx = Process::spawn(
+        nginx.arg("-p").arg(directory.path()).args(["-c", "nginx.conf", "-e", "stderr"]),
+        Stdio::null(),
+    );
+    eventually("nginx to listen", async || TcpStream::connect(&proxy).ok()).await;
+
+    let mut page = Page::open(&format!("http://{proxy}/"));
+    let script = block(include_str!("../../../docs/guides/watches.md"), "js").replace('\n', " ");
+    page.value(&format!("{{ window.show = state => window.shown = state.values[0]?.value; {script} 0 }}"));
+    let put =
+        "fetch('/v2/keys/color?overwrite', { method: 'PUT', body: 'red' }).then(answer => answer.status)";
+    assert_eq!(page.value(put), 204);
+    page.wait_for("window.shown === 'red'");
+
+    fleet.kill(&[0]);
+    let client =
+        fleet.client(ClientConfig { timeout: dkvs_tests::PATIENCE, ..ClientConfig::default() }).await;
+    client.put("color", "green").await.unwrap();
+    // The proxy's error makes a browser give up, unless the script opens the stream again.
+    page.value(
+        "{ const Real = EventSource; EventSource = class extends Real { \
+         constructor(url) { super(url); window.reopened = true } }; 0 }",
+    );
+    page.wait_for("window.reopened");
+    fleet.start(&[0]);
+    page.wait_for("window.shown === 'green'");
+    client.put("color", "blue").await.unwrap();
+    page.wait_for("window.shown === 'blue'");
+
+    page.value(&format!("!open http://{proxy}/dkvs/#color"));
+    page.wait_for_text("#value", "blue");
+    page.wait_for_text("#owners", "Owner 3");
+    let stays_below = "performance.getEntriesByType('resource').every(({ name }) => name.includes('/dkvs/'))";
+    assert_eq!(page.value(stays_below), true);
+}
+
+/// The first block of a page in this language.
+fn block<'p>(page: &'p str, language: &str) -> &'p str {
+    page.split_once(&format!("```{language}\n")).unwrap().1.split_once("```").unwrap().0
+}
+
+#[test]
+fn the_live_page_shows_a_health_state_with_its_cure() {
+    if !has_browser() {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    assert!(fleet.terminate(2).success());
+    fleet.configure(2, "disk_free_bytes_min = 1000000000000000000");
+    fleet.start(&[2]);
+    let mut page = Page::open(&format!("http://{}/", front_ends[0]));
+    page.wait_for(&format!("document.querySelector('h1').textContent === '{}: disk full'", fleet.address(2)));
+    page.wait_for("document.getElementById('sub').textContent.endsWith('Make space on the disk.')");
+    page.assert_no_script_errors();
+}
+
+#[test]
+fn the_live_page_tells_of_siblings_and_of_stopped_registers() {
+    if !has_browser() {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let web = format!("127.{}.0.1:8080", 1 + free_ports(1)[0] % 250);
+    let arguments = ["--datacenters", "--memory", "--base-port", "0", "--redis", "off", "--http", &web];
+    let servers = Process::server(directory.path(), &arguments);
+    for value in ["milk", "tea"] {
+        let put =
+            || http(web.parse().unwrap(), "PUT /v2/keys/cart", &[("dkvs-context", "none")], value.as_bytes());
+        while put().status != 204 {}
+    }
+    let mut page = Page::open(&format!("http://{web}/#cart"));
+    page.wait_for("/has \\d+ siblings/.test(document.getElementById('verdict').textContent)");
+    page.wait_for("/in eu.*in us|in us.*in eu/.test(document.getElementById('owners').textContent)");
+    servers.signal("USR1");
+    page.wait_for(
+        "document.querySelector('h1').textContent === 'us cannot be reached, and registers have stopped'",
+    );
+    page.assert_no_script_errors();
+}

@@ -1,0 +1,94 @@
+//! Strings above 8 MiB and elements above 1 MiB travel as pages, and wait for their protocol.
+
+use bytes::Bytes;
+use dkvs::register::{Collection, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs_cluster::ServerConfig;
+use dkvs_core::membership::features::LONG_VALUES_PROTOCOL;
+use futures::TryStreamExt;
+
+use crate::helpers::redis_stage::Redis;
+use crate::helpers::register_stage::play;
+use crate::helpers::stage::{layout, play_with};
+
+/// A command as an array, since an inline one has only 64 KiB. Sending it adds the last line break.
+fn array(words: &[&str]) -> String {
+    let words = Vec::from_iter(words.iter().map(|word| format!("${}\r\n{word}", word.len())));
+    format!("*{}\r\n{}", words.len(), words.join("\r\n"))
+}
+
+#[test]
+fn a_long_element_and_a_long_string_are_written_and_read() {
+    play(layout(1, "A"), async |_, client| {
+        let element = "e".repeat(VALUE_LEN_MAX + 1);
+        let mut redis = Redis::start(&client).await;
+        for select in ["SELECT 1", "SELECT 16"] {
+            for (command, reply) in [
+                (select, "+OK"),
+                (&array(&["RPUSH", "list", &element]), ":1"),
+                (&array(&["LPOS", "list", &element]), ":0"),
+                ("EVAL \"return #redis.call('LPOP', KEYS[1])\" 1 list", ":1048577"),
+                (&array(&["XADD", "log", "1-1", "f", &element]), "$3 1-1"),
+                ("SETRANGE text 8388608 x", ":8388609"),
+                ("APPEND text y", ":8388610"),
+                ("GETRANGE text -2 -1", "$2 xy"),
+                ("INCR text", "-ERR value is not an integer or out of range"),
+            ] {
+                assert_eq!(redis.ask(command).await, reply, "{command:.40}");
+            }
+        }
+    });
+}
+
+#[test]
+fn the_library_sets_watches_updates_and_gets_a_long_string() {
+    play(layout(1, "A"), async |_, client| {
+        let register = client.register(1, "result");
+        register.set("short").await.unwrap();
+        let mut watch = register.watch();
+        watch.try_next().await.unwrap();
+
+        let long = Bytes::from("seven b".repeat(SHORT_STRING_LEN_MAX / 7 + 1));
+        register.set(long.clone()).await.unwrap();
+        assert!(watch.try_next().await.unwrap().unwrap().unwrap().value == long);
+        drop(watch);
+
+        register.update(|before| Some([before?, &b"!"[..]].concat().into())).await.unwrap();
+        assert!(register.get().await.unwrap().unwrap().value.strip_suffix(b"!") == Some(&long[..]));
+    });
+}
+
+#[test]
+fn the_lower_limits_hold_while_one_server_is_too_old() {
+    let one_is_older = |config: &mut ServerConfig| {
+        if config.me.as_usize() == 2 {
+            config.protocol = LONG_VALUES_PROTOCOL - 1;
+        }
+    };
+    play_with(layout(3, "ABC"), one_is_older, async |stage| {
+        let client = stage.register_client();
+        let element = "e".repeat(VALUE_LEN_MAX + 1);
+        let string = "s".repeat(SHORT_STRING_LEN_MAX + 1);
+        let register = client.register(1, "a");
+        let list = Collection::List(vec![element.clone().into()]);
+        for change in [register.set(string.clone()), register.set_collection(&list)] {
+            let refusal = change.await.unwrap_err().to_string();
+            assert!(refusal.contains("upgrade the others"), "{refusal}");
+        }
+
+        let mut redis = Redis::start(&client).await;
+        for select in ["SELECT 1", "SELECT 16"] {
+            redis.ask(select).await;
+            for command in [
+                &array(&["RPUSH", "a", &element]),
+                &array(&["XADD", "a", "*", "f", &element]),
+                &array(&["HSET", "a", "f", &element[1..]]),
+                &array(&["MSET", "a", "1", "b", &string]),
+                "SETRANGE a 8388608 x",
+            ] {
+                let refusal = redis.ask(command).await;
+                assert!(refusal.contains("until all servers speak protocol 18"), "{command:.40}: {refusal}");
+            }
+            assert_eq!(redis.ask("EXISTS a b").await, ":0");
+        }
+    });
+}

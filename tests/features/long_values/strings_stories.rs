@@ -1,0 +1,95 @@
+//! A string with pages is a string to all its readers and writers, and waits for its protocol.
+
+use bytes::Bytes;
+use dkvs::browse::{Contents, KeyKind, Space};
+use dkvs::register::{CommandError, Kind, RegisterError, VALUE_LEN_MAX};
+use dkvs_cluster::ServerConfig;
+use dkvs_core::membership::features::PAGED_STRINGS_PROTOCOL;
+use dkvs_storage::Keyspace;
+use futures::TryStreamExt;
+use tokio::time::sleep;
+
+use crate::helpers::redis_stage::Redis;
+use crate::helpers::register_stage::play;
+use crate::helpers::stage::{LONG, layout, play_with};
+
+async fn check(redis: &mut Redis, table: &[(&str, &str)]) {
+    for (command, reply) in table {
+        assert_eq!(redis.ask(command).await, *reply, "{command}");
+    }
+}
+
+#[test]
+fn redis_clients_and_browsers_see_a_string_and_its_pages_go_with_it() {
+    play(layout(3, "ABCD"), async |stage, client| {
+        let mut redis = Redis::start(&client).await;
+        for db in [1, 16] {
+            let table = [
+                (&*format!("SELECT {db}"), "+OK"),
+                ("SETRANGE a 1099999 x", ":1100000"),
+                ("EVAL \"return redis.call('APPEND', KEYS[1], 'yz')\" 1 a", ":1100002"),
+                ("COPY a b", ":1"),
+                ("SETBIT a 9 1", ":0"),
+                ("RENAME a c", "+OK"),
+                ("EXPIRE c 9999", ":1"),
+                ("BITCOUNT c", ":15"),
+                ("GETBIT b 9", ":0"),
+                ("GETRANGE b -3 -1", "$3 xyz"),
+                ("TYPE c", "+string"),
+                ("LLEN c", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
+                ("SET b short", "+OK"),
+            ];
+            check(&mut redis, &table).await;
+            let scanned = redis.ask("SCAN 0 MATCH c TYPE string COUNT 99").await;
+            assert!(scanned.ends_with("*1 $1 c"), "{scanned}");
+            let page = client.browse(Space::Database(db)).open("c".into(), None, 1).await.unwrap().unwrap();
+            assert_eq!((page.summary.kind, page.summary.bytes), (KeyKind::String, Some(1_100_002)));
+            let Contents::Values(values) = page.contents else { panic!("a string has a value") };
+            assert!(values[0].value.as_ref().unwrap().ends_with(b"\0xyz"));
+            assert_eq!(redis.ask("DEL b c").await, ":2");
+        }
+        sleep(LONG).await;
+        assert!("ABCD".chars().all(|server| stage.disk(server).entries(Keyspace::Pages).is_empty()));
+    });
+}
+
+#[test]
+fn the_library_gets_watches_and_updates_it_whole() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let register = client.register(1, "result");
+        let long = Bytes::from_iter((0..=250).cycle().take(VALUE_LEN_MAX + 1));
+        register.set(long.clone()).await.unwrap();
+        assert!(!stage.disk('A').entries(Keyspace::Pages).is_empty());
+        let mut watch = register.watch();
+        let watched = watch.try_next().await.unwrap().unwrap().unwrap();
+        assert!(watched.kind == Kind::STRING && watched.value == long);
+
+        register.update(|before| Some([before?, &b"!"[..]].concat().into())).await.unwrap();
+        let got = register.get().await.unwrap().unwrap();
+        assert!(got.kind == Kind::STRING && got.value.strip_suffix(b"!") == Some(&long[..]));
+        assert!(watch.try_next().await.unwrap() == Some(Some(got)));
+    });
+}
+
+#[test]
+fn no_string_gets_pages_while_one_server_is_too_old() {
+    let one_is_older = |config: &mut ServerConfig| {
+        if config.me.as_usize() == 2 {
+            config.protocol = PAGED_STRINGS_PROTOCOL - 1;
+        }
+    };
+    play_with(layout(3, "ABC"), one_is_older, async |stage| {
+        let client = stage.register_client();
+        let refused = client.register(1, "a").set(vec![0; VALUE_LEN_MAX + 1]).await;
+        assert!(matches!(refused, Err(RegisterError::Rejected(CommandError::TooLong))));
+        let mut redis = Redis::start(&client).await;
+        for select in ["SELECT 1", "SELECT 16"] {
+            let too_long = "-ERR string exceeds maximum allowed size (64 MiB, or 8 MiB until all servers speak protocol 18)";
+            let table =
+                [(select, "+OK"), ("SETRANGE a 1048576 x", too_long), ("SETRANGE a 99999 x", ":100000")];
+            check(&mut redis, &table).await;
+        }
+        // The directory has one leaf, with the whole string.
+        assert_eq!(stage.disk('A').entries(Keyspace::Pages).len(), 1);
+    });
+}

@@ -1,0 +1,214 @@
+//! Clients that cache are told of each change of the keys that they have read.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dkvs::ClientConfig;
+use dkvs_cluster::ServerConfig;
+use dkvs_commands::tree::PageLimits;
+use dkvs_core::eviction::Eviction;
+use dkvs_core::membership::features::Db0;
+use dkvs_testkit::network::Link;
+use tokio::time::sleep;
+
+use crate::helpers::redis_stage::Redis;
+use crate::helpers::register_stage::{play, wall_ms};
+use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, Stage, layout, play_with};
+
+async fn select(front_end: &Redis, db: u8) -> Redis {
+    let mut redis = front_end.another();
+    assert_eq!(redis.ask(&format!("SELECT {db}")).await, "+OK");
+    redis
+}
+
+async fn another_front_end(stage: &Stage) -> Redis {
+    let client = stage.client_at('w', ClientConfig::default());
+    client.set_wall_clock(Arc::new(wall_ms));
+    Redis::start(&client).await
+}
+
+async fn tracker(front_end: &Redis, db: u8, options: &str) -> Redis {
+    let mut redis = select(front_end, db).await;
+    redis.ask("HELLO 3").await;
+    assert_eq!(redis.ask(&format!("CLIENT TRACKING ON {options}")).await, "+OK");
+    redis
+}
+
+/// All that has come once these commands have their replies. An invalidation is `!` and its key.
+async fn talk(redis: &mut Redis, commands: &str) -> String {
+    let mut all = redis.ask(&format!("{}\r\nECHO end", commands.replace("; ", "\r\n"))).await;
+    while !all.contains("$3 end") {
+        let more = redis.ask("").await;
+        assert!(!more.is_empty(), "the connection has ended after {all:?}");
+        all = format!("{all} {more}");
+    }
+    let all = all.replace("$3 end", "").replace(">2 $10 invalidate *1 $1 ", "!").replace("+QUEUED", "");
+    Vec::from_iter(all.split_whitespace().filter(|word| !word.starts_with('$'))).join(" ")
+}
+
+/// What has come within some time.
+async fn news(redis: &mut Redis, time: Duration) -> String {
+    sleep(time).await;
+    talk(redis, "").await
+}
+
+#[test]
+fn a_key_of_a_bundle_stays_cached_until_it_changes_through_any_front_end() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let mut reader = tracker(&Redis::start(&client).await, 16, "").await;
+        let mut writer = select(&another_front_end(stage).await, 16).await;
+        writer.ask("MSET a 1 b 1 c 1").await;
+        assert_eq!(talk(&mut reader, "GET a; MGET b x; EXISTS y").await, "1 *2 1 _ :0");
+        assert_eq!(talk(&mut writer, "INCR c; WATCH x; UNWATCH").await, ":2 +OK +OK");
+        assert_eq!(news(&mut reader, LONG).await, "");
+
+        for (write, expected) in [("INCR a", "!a"), ("INCR a", ""), ("DEL b", "!b"), ("RPUSH x 1", "!x")] {
+            writer.ask(write).await;
+            assert_eq!(news(&mut reader, A_MOMENT).await, expected, "{write}");
+        }
+        talk(&mut reader, "GET a").await;
+        writer.ask("FLUSHDB").await;
+        assert_eq!(news(&mut reader, A_MOMENT).await, "!a");
+    });
+}
+
+#[test]
+fn a_key_that_has_just_changed_is_not_invalidated_for_that_change() {
+    play(layout(3, "ABC"), async |stage, client| {
+        stage.link(CLIENT, "AB", Link::Far(Duration::from_millis(10)));
+        let mut reader = tracker(&Redis::start(&client).await, 16, "").await;
+        talk(&mut reader, "GET x").await;
+        for key in 'a'..='j' {
+            assert_eq!(talk(&mut reader, &format!("SET {key} 1; GET {key}")).await, "+OK 1");
+        }
+        assert_eq!(news(&mut reader, LONG).await, "");
+    });
+}
+
+#[test]
+fn an_invalidation_comes_after_the_read_and_before_the_reply_to_the_clients_own_write() {
+    play(layout(3, "ABC"), async |_, client| {
+        let front_end = Redis::start(&client).await;
+        for db in [0, 1, 16] {
+            let mut redis = tracker(&front_end, db, "").await;
+            assert_eq!(talk(&mut redis, "GET a; SET a 1; GET a; DEL a").await, "_ !a +OK 1 !a :1", "{db}");
+            assert_eq!(talk(&mut redis, "GET a; MULTI; SET a 2; SET a 3; EXEC").await, "_ +OK !a *2 +OK +OK");
+            assert_eq!(talk(&mut redis, "GET a; FLUSHDB").await, "3 !a +OK", "{db}");
+            let read_and_write = talk(&mut redis, "MULTI; GET a; SET a 4; EXEC").await
+                + " "
+                + &news(&mut redis, A_MOMENT / 10).await;
+            assert_eq!(read_and_write.trim(), "+OK *2 _ +OK !a", "{db}");
+        }
+    });
+}
+
+#[test]
+fn a_script_is_tracked_by_the_keys_that_it_reads_and_invalidates_undeclared_ones() {
+    play(layout(3, "ABC"), async |_, client| {
+        let mut redis = tracker(&Redis::start(&client).await, 16, "").await;
+        talk(&mut redis, "EVAL \"redis.call('SET', 'w', 1) return redis.call('GET', 'r')\" 1 d").await;
+        assert_eq!(talk(&mut redis, "MSET w 2 d 2").await, "+OK");
+        assert_eq!(talk(&mut redis, "EVAL \"return redis.call('INCR', 'r')\" 0").await, "!r :1");
+    });
+}
+
+#[test]
+fn outside_a_bundle_a_key_is_cached_for_a_tenth_of_a_second_and_never_with_a_redirect() {
+    play(layout(3, "ABC"), async |_, client| {
+        let front_end = Redis::start(&client).await;
+        let mut redis = tracker(&front_end, 1, "").await;
+        talk(&mut redis, "GET a").await;
+        assert_eq!(news(&mut redis, Duration::from_millis(90)).await, "");
+        assert_eq!(news(&mut redis, Duration::from_millis(20)).await, "!a");
+
+        let gone = talk(&mut redis, "CLIENT TRACKING ON REDIRECT 99999").await;
+        assert!(gone.contains("does not exist"), "{gone}");
+        let own = redis.ask("CLIENT ID").await;
+        let refused = talk(&mut redis, &format!("CLIENT TRACKING ON REDIRECT {}; GET a", &own[1..])).await;
+        assert!(refused.contains("use database 16"), "{refused}");
+    });
+}
+
+#[test]
+fn optin_and_optout_choose_a_command_or_a_whole_transaction() {
+    play(layout(3, "ABC"), async |_, client| {
+        let front_end = Redis::start(&client).await;
+        for (mode, answer, expected) in [("OPTIN", "YES", "!b !d !e"), ("OPTOUT", "NO", "!a !c !f")] {
+            let mut redis = tracker(&front_end, 16, mode).await;
+            let exception = format!("CLIENT CACHING {answer}");
+            let reads =
+                format!("GET a; {exception}; GET b; GET c; {exception}; MULTI; PTTL d; GET e; EXEC; GET f");
+            talk(&mut redis, &reads).await;
+            select(&front_end, 16).await.ask("MSET a 1 b 1 c 1 d 1 e 1 f 1").await;
+            assert_eq!(news(&mut redis, A_MOMENT).await, expected);
+        }
+    });
+}
+
+#[test]
+fn a_redirect_reaches_a_subscriber_and_its_end_is_told() {
+    play(layout(3, "ABC"), async |_, client| {
+        let front_end = Redis::start(&client).await;
+        let mut target = front_end.another();
+        let id = target.ask("CLIENT ID").await[1..].to_owned();
+        target.ask("SUBSCRIBE __redis__:invalidate").await;
+        let mut redis = tracker(&front_end, 16, &format!("REDIRECT {id}")).await;
+        assert_eq!(talk(&mut redis, "GET a; GET b; SET a 1").await, "_ _ +OK");
+        assert_eq!(target.ask("").await, "*3 $7 message $20 __redis__:invalidate *1 $1 a");
+        drop(target);
+        sleep(A_MOMENT).await;
+        assert_eq!(talk(&mut redis, "SET b 1").await, format!(">2 tracking-redir-broken :{id} +OK"));
+    });
+}
+
+#[test]
+fn an_expiry_invalidates_its_key_also_for_a_blocked_client() {
+    play(layout(3, "ABC"), async |_, client| {
+        let mut redis = tracker(&Redis::start(&client).await, 16, "").await;
+        talk(&mut redis, "SET a 1 PX 1000; GET a").await;
+        assert_eq!(news(&mut redis, Duration::from_millis(900)).await, "");
+        assert_eq!(redis.ask("BLPOP q 1").await, ">2 $10 invalidate *1 $1 a");
+    });
+}
+
+#[test]
+fn a_front_end_that_is_cut_off_invalidates_all_keys() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let mut redis = tracker(&Redis::start(&client).await, 16, "").await;
+        talk(&mut redis, "GET a").await;
+        sleep(A_MOMENT).await;
+        stage.link(CLIENT, "ABC", Link::Cut);
+        let cut = tokio::time::Instant::now();
+        assert_eq!(redis.ask("").await, ">2 $10 invalidate *1 $1 a");
+        assert!(cut.elapsed() < Duration::from_secs(15), "{:?}", cut.elapsed());
+    });
+}
+
+#[test]
+fn the_keys_of_a_connection_leave_the_table_with_it() {
+    play(layout(3, "ABC"), async |_, client| {
+        let mut front_end = Redis::start(&client).await;
+        let mut redis = tracker(&front_end, 16, "").await;
+        talk(&mut redis, "MGET a b c; GET a").await;
+        assert!(front_end.ask("INFO stats").await.contains("tracking_total_items:3 "));
+        drop(redis);
+        sleep(A_MOMENT).await;
+        let info = front_end.ask("INFO clients stats").await;
+        assert!(info.contains("tracking_total_items:0 ") && info.contains("tracking_clients:0 "), "{info}");
+    });
+}
+
+#[test]
+fn a_bundle_with_two_names_shows_its_flags_only_under_the_name_that_its_channels_have() {
+    let settings = |config: &mut ServerConfig| config.redis_db0 = Some(Db0::Bundle);
+    play_with(layout(3, "ABC"), settings, async |stage| {
+        sleep(LONG).await;
+        let mut redis = Redis::at(stage, 'A', Eviction::default(), PageLimits::default()).await;
+        for (named, other) in [(0, 16), (16, 0)] {
+            talk(&mut redis, &format!("SELECT {named}; CONFIG SET notify-keyspace-events Ex")).await;
+            let shown =
+                talk(&mut redis, &format!("CONFIG GET notify-*; SELECT {other}; CONFIG GET notify-*")).await;
+            assert_eq!(shown, "*2 notify-keyspace-events xE +OK *2 notify-keyspace-events");
+        }
+    });
+}
