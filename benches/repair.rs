@@ -1,17 +1,14 @@
-//! Measures the cost of comparisons between servers:
+//! Measures the cost of anti-entropy:
 //!
 //! - the bytes of a comparison between two equal servers;
 //! - the bytes if a hundred keys differ;
 //! - the latency of gets while a server with an empty disk gets its records back. Some of these gets read
 //!   keys that all owners hold. Others read keys that the server may lack, and must fetch before its answer.
 //!
-//! ```sh
-//! unshare --net sh -c 'ip link set lo up; cargo bench -p dkvs-tests --bench repair'
-//! ```
 //! Bytes are counted on the loopback interface, with headers of IP, UDP and TCP. Other programs must not use
-//! the interface meanwhile, hence the network namespace. `KEYS=100000` makes the benchmark shorter. It fails
-//! if comparisons need more bytes than allowed. It only prints the latencies, because they depend on other
-//! work on the machine.
+//! the interface meanwhile, so `benches/run repair` makes a network namespace, for which it needs `unshare` and `ip`.
+//! `KEYS=100000` makes the benchmark shorter. It fails if anti-entropy needs more bytes than allowed. It only prints
+//! the latencies, because they depend on other work on the machine.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
