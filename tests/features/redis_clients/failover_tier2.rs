@@ -14,6 +14,8 @@ use std::time::Duration;
 
 use dkvs::{Client, ClientConfig, EndpointConfig};
 use dkvs_auth::{Keys, Role};
+use dkvs_core::register::bundle::bundle_key;
+use dkvs_core::register::{name_of, partition_of};
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::many::key;
@@ -40,6 +42,9 @@ const CLIENTS: [(&str, &str, &str); 5] = [
 
 /// Each test runs a dozen clients with short timeouts. Two such tests at once starve a small machine.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
+
+/// The database of the manual's connection lines.
+const BUNDLE: u8 = 16;
 
 /// The group of the server that is cut off.
 const GROUP: u32 = 4_242;
@@ -72,8 +77,16 @@ impl Servers {
         let directory = tempfile::tempdir().unwrap();
         write_key(directory.path(), &secrets());
         let count = if fault == Fault::Removed { 4 } else { 3 };
-        let mut fleet =
-            Fleet::new(&binary("dkvs-server"), directory.path(), count, "cluster_key = \"cluster.key\"");
+        // The worst case: clients begin at the first server, which also is the proposer of their bundle.
+        // The ring follows from the ports, so this takes a few tries.
+        let partition = partition_of(&name_of(BUNDLE, &bundle_key(BUNDLE)));
+        let mut fleet = loop {
+            let fleet =
+                Fleet::new(&binary("dkvs-server"), directory.path(), count, "cluster_key = \"cluster.key\"");
+            if fleet.ring().group(partition).owners[0].as_usize() == 0 {
+                break fleet;
+            }
+        };
         let front_ends = fleet.configure_redis();
         if fault == Fault::CutOff {
             fleet.mark(0, GROUP);
@@ -107,9 +120,7 @@ impl Servers {
 
     /// Starts the clients that this machine has. Without timeouts, none would leave a frozen server.
     fn counters(&self, fault: Fault, proxy: Option<SocketAddr>) -> Vec<Counter> {
-        // The worst case: clients begin at the first server, which also is the proposer of their keys.
-        let mut keys =
-            (0..).map(key).filter(|key| self.client.register_owners(key.as_bytes())[0].as_usize() == 0);
+        let mut keys = (0..).map(key);
         let mut start = |mode: String, program, module, addresses: &[SocketAddr]| {
             let (mut program, key) = (client_program(program, &[module])?, keys.next()?);
             program
@@ -162,8 +173,12 @@ impl Servers {
         let report: Value = serde_json::from_str(&ended.stdout).unwrap();
         let sums: Vec<u64> = serde_json::from_value(report["sums"].clone()).unwrap();
         let count = async || {
-            let found = self.client.register(1, key.clone()).get().await.ok()??;
-            str::from_utf8(&found.value).ok()?.parse::<u64>().ok()
+            let mut client = RawClient::connect(self.front_ends[1]).await;
+            client.last(&format!("AUTH {}; SELECT {BUNDLE}", credential(Role::Read))).await;
+            client.send(format!("GET {key}\r\n")).await;
+            // In an outage, a bundle closes the connection in place of a reply.
+            let reply = String::from_utf8(client.reply_bytes().await).ok()?;
+            reply.lines().nth(1)?.parse::<u64>().ok()
         };
         let end = eventually("the counter", count).await;
         let is_whole = sums.is_sorted_by(|one, next| one < next) && *sums.last().unwrap() <= end;
