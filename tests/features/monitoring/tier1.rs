@@ -127,13 +127,20 @@ async fn a_server_counts_each_redis_command_once_in_any_kind_of_database() {
     for db in [0, 1, 16] {
         assert_eq!(client.last(&format!("SELECT {db}; SET a 1")).await, "OK");
         for (command, operations) in [("SET a 2", ["put", "delete"]), ("GET a", ["get", "read"])] {
-            let before = counted(operations);
-            for _ in 0..20 {
-                client.ask(command).await;
+            // A read is repeated while late copies of the writes still reach an owner, so only a quiet round is exact.
+            let start = std::time::Instant::now();
+            loop {
+                let before = counted(operations);
+                for _ in 0..20 {
+                    client.ask(command).await;
+                }
+                let count = counted(operations) - before;
+                if count == 20.0 {
+                    break;
+                }
+                let may_settle = count > 20.0 && start.elapsed() < dkvs_tests::PATIENCE;
+                assert!(may_settle, "{command} in database {db} counts {count} times");
             }
-            // A read is repeated if its cached value turns out to be outdated.
-            let count = counted(operations) - before;
-            assert!((20.0..=21.0).contains(&count), "{command} in database {db} counts {count} times");
         }
     }
 }
