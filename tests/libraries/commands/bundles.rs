@@ -202,7 +202,7 @@ fn a_change_among_many_keys_reads_and_writes_one_path() {
 }
 
 #[test]
-fn expired_keys_go_in_portions_and_leave_nothing() {
+fn expired_keys_go_in_chunks_and_leave_nothing() {
     let mut database = Database::default();
     database.fill(600, "SET value PX 5");
     database.now = 1_000;

@@ -111,4 +111,4 @@ pub use crate::collections::bundle::entry::KeyRecord;
 #[doc(hidden)]
 pub use crate::collections::bundle::entry::order as key_order;
 #[doc(hidden)]
-pub use crate::collections::bundle::eviction::{ExpiryRun, expiry_runs, portions_added};
+pub use crate::collections::bundle::eviction::{ExpiryRun, chunks_added, expiry_runs};

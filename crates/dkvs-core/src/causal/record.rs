@@ -435,7 +435,7 @@ fn survivors<T: Dotted>(
             Some(same) if same.is_over() => keep(same.clone()),
             Some(_) => keep(own),
             None if !their_vv.covers(own.dot()) => keep(own),
-            // They know its dot and no longer have it, so a write has replaced it.
+            // The other copy has seen this sibling and lacks it, so a write has replaced it.
             None => {}
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! [`Share::mib`] gives each share at a few sizes of memory, and is interpolated linearly between them. Fixed fractions
 //! would not do: a small server needs most of its memory for single requests, and a large one for its caches.
-//! docs/reference/sizing.md has the same table.
+//! docs/reference/sizing.md lists the shares that users set or meet.
 
 const MIB: u64 = 1 << 20;
 
@@ -194,7 +194,6 @@ mod tests {
     use super::Share::*;
     use super::*;
 
-    /// In the order of the table in sizing.md.
     #[rustfmt::skip]
     const ALL: [Share; StepValue as usize + 1] = [
         Records, Indexes, Unflushed, Uncommitted, Copies, Streams, Gets, Backlog, Watches, TombstoneGc, ShortCommands,

@@ -12,7 +12,7 @@
 //!
 //! A new command also needs a line in `docs/reference/redis-commands.md`. The second tier of tests then names the
 //! records and lists of commands that lack it: `dkvs-commands/src/support.txt`, `tests/interface/served.txt` and those
-//! in `tests/full`.
+//! in `tests/features`.
 
 pub(crate) mod lookup;
 

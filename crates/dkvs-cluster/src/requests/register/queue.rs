@@ -259,7 +259,7 @@ impl Registers {
         let now = now.ok_or(Outcome::Refused(Refusal::NoVote))?;
         let change = |command: Bytes, condition, stamp: Stamp, has_own_time, effect| {
             let ahead_ms = stamp.sent_ms.saturating_sub(now);
-            // Servers that agree on the time may still differ by the grace, and so may their front ends.
+            // Servers that agree on the time may still differ by `EXPIRY_GRACE_MS`, and so may their front ends.
             if ahead_ms > self.config.clock_skew_ms_max.max(EXPIRY_GRACE_MS) {
                 let ahead_s = ahead_ms / 1_000;
                 let reason = format!("the client's clock is {ahead_s} s ahead of the servers': set it right");

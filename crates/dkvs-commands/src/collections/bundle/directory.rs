@@ -16,8 +16,8 @@ use crate::error::CommandError;
 use crate::tree::{PageLimits, Pager, Splice, Tree, build_from};
 
 /// Expired keys are removed in *chunks*, because removing them reads them. A chunk has as many keys as a page may have
-/// entries, or this many bytes. `portions` in the code counts these chunks.
-pub(super) const PORTION_LEN: usize = 1 << 20;
+/// entries, or this many bytes.
+pub(super) const CHUNK_LEN: usize = 1 << 20;
 
 pub(crate) struct Directory<'a> {
     pub(crate) tree: Tree<'a>,
@@ -86,12 +86,12 @@ impl<'a> Directory<'a> {
     }
 
     /// The first chunks of the keys on a timeline that expire before `time`.
-    pub(crate) fn first_due(&self, timeline: Timeline, time: WallMs, portions: usize) -> DueKeys {
+    pub(crate) fn first_due(&self, timeline: Timeline, time: WallMs, chunks: usize) -> DueKeys {
         let due = self.due(timeline, time);
         if self.tree.pager.has_fault() {
             return DueKeys::default();
         }
-        let count = due.len().min(portions * self.tree.pager.limits.entries_max);
+        let count = due.len().min(chunks * self.tree.pager.limits.entries_max);
         let mut names = Vec::new();
         let mut len = 0;
         for entry in self.tree.entries(&(due.start..due.start + count)) {
@@ -99,7 +99,7 @@ impl<'a> Directory<'a> {
             names.push(Bytes::copy_from_slice(name));
             let position = self.seek(order(name));
             len += self.tree.len_of(&(position..position + 1));
-            if len > portions * PORTION_LEN {
+            if len > chunks * CHUNK_LEN {
                 break;
             }
         }
@@ -120,8 +120,8 @@ impl<'a> Directory<'a> {
 }
 
 /// The number of chunks that `count` keys with `len` bytes in total fill.
-pub(crate) fn portions_of(count: usize, len: usize, limits: PageLimits) -> usize {
-    count.div_ceil(limits.entries_max).max(len.div_ceil(PORTION_LEN))
+pub(crate) fn chunks_of(count: usize, len: usize, limits: PageLimits) -> usize {
+    count.div_ceil(limits.entries_max).max(len.div_ceil(CHUNK_LEN))
 }
 
 /// Writes the changed keys to the directory, and returns its new root. `None` if no entry is left.

@@ -10,7 +10,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_proto::page::{Child, Descriptor, PageIds, key_of};
 
-use super::directory::{Directory, DueKeys, PORTION_LEN, portions_of};
+use super::directory::{CHUNK_LEN, Directory, DueKeys, chunks_of};
 use super::entry::{KeyRecord, Timeline, order};
 use crate::tree::{PageLimits, PageSource, Pager};
 
@@ -58,24 +58,24 @@ pub fn expiry_runs(bundle: Descriptor, len: u64, source: &dyn PageSource) -> Opt
 /// be of average length, however long the commit's own keys are.
 #[doc(hidden)]
 #[must_use]
-pub fn portions_added(before: Option<Descriptor>, after: Descriptor, limits: PageLimits) -> usize {
+pub fn chunks_added(before: Option<Descriptor>, after: Descriptor, limits: PageLimits) -> usize {
     let len = after.root.len.saturating_sub(before.map_or(0, |before| before.root.len));
     let count = after.key_count().saturating_sub(before.map_or(0, |before| before.key_count()));
     let average_len = (after.root.len as u64 / after.key_count().max(1)).max(1);
     let count = count.max(len as u64 / average_len);
-    portions_of(usize::try_from(count).unwrap_or(usize::MAX), len, limits)
+    chunks_of(usize::try_from(count).unwrap_or(usize::MAX), len, limits)
 }
 
 impl Directory<'_> {
     /// The first chunks of the keys that must be evicted to meet any of these goals.
-    pub(crate) fn first_to_evict(&self, goals: &[EvictionGoal], portions: usize) -> DueKeys {
+    pub(crate) fn first_to_evict(&self, goals: &[EvictionGoal], chunks: usize) -> DueKeys {
         let Child { len, count, .. } = self.tree.root;
         let timeline = self.expiries();
         let mut due = DueKeys::default();
         if self.tree.pager.has_fault() {
             return due;
         }
-        let count_max = portions * self.tree.pager.limits.entries_max;
+        let count_max = chunks * self.tree.pager.limits.entries_max;
         let mut freed_len = 0;
         // One extra entry shows whether more keys must be evicted.
         for expiry in self.tree.entries(&(timeline.start..timeline.end.min(timeline.start + count_max + 1))) {
@@ -83,7 +83,7 @@ impl Directory<'_> {
             if !goals.iter().any(|goal| goal.evicts(left_len, expiry_in(expiry))) {
                 break;
             }
-            if due.names.len() == count_max || freed_len > (portions * PORTION_LEN) as u64 {
+            if due.names.len() == count_max || freed_len > (chunks * CHUNK_LEN) as u64 {
                 due.has_more = true;
                 break;
             }

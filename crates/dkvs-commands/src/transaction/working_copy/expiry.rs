@@ -7,7 +7,7 @@ use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_proto::page::Descriptor;
 
 use super::WorkingCopy;
-use crate::collections::bundle::directory::{Directory, portions_of};
+use crate::collections::bundle::directory::{Directory, chunks_of};
 use crate::collections::bundle::entry::{KeyRecord, Timeline};
 use crate::error::CommandError;
 use crate::events::Event;
@@ -62,16 +62,16 @@ impl WorkingCopy<'_> {
     /// # Errors
     /// If the directory is malformed.
     pub fn purge(&mut self) -> Result<(), CommandError> {
-        self.purge_portions(1).map(drop)
+        self.purge_chunks(1).map(drop)
     }
 
-    /// Like [`purge`](Self::purge), for `portions` chunks. Returns whether another purge would probably delete more.
+    /// Like [`purge`](Self::purge), for the given number of `chunks`. Returns whether another purge would probably delete more.
     #[doc(hidden)]
-    pub fn purge_portions(&mut self, portions: usize) -> Result<bool, CommandError> {
+    pub fn purge_chunks(&mut self, chunks: usize) -> Result<bool, CommandError> {
         let earliest = self.clock.earliest;
         let both = |directory: &Directory<'_>| {
             Ok([Timeline::Values, Timeline::Placeholders]
-                .map(|timeline| directory.first_due(timeline, earliest, portions)))
+                .map(|timeline| directory.first_due(timeline, earliest, chunks)))
         };
         let Some(timelines) = self.search(both)? else {
             self.prefetch.offer_due(earliest);
@@ -88,15 +88,15 @@ impl WorkingCopy<'_> {
         Ok(has_more)
     }
 
-    /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most `portions` chunks. It reads
+    /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most the given number of `chunks`. It reads
     /// only the directory, so nothing but a purge may precede it in a run.
     #[doc(hidden)]
-    pub fn evict(&mut self, goals: &[EvictionGoal], portions: usize) -> Result<Evicted, CommandError> {
+    pub fn evict(&mut self, goals: &[EvictionGoal], chunks: usize) -> Result<Evicted, CommandError> {
         let len = self.contents.root.map_or(0, |root| root.len) as u64;
         if goals.iter().all(|goal| len <= goal.len_max) {
             return Ok(Evicted::default());
         }
-        let due = self.search(|directory| Ok(directory.first_to_evict(goals, portions)))?.unwrap_or_default();
+        let due = self.search(|directory| Ok(directory.first_to_evict(goals, chunks)))?.unwrap_or_default();
         let mut count = 0;
         for name in &due.names {
             if self.record(name)?.is_some() {
@@ -111,12 +111,12 @@ impl WorkingCopy<'_> {
     /// The number of chunks of expired keys to purge after this run, beside its own, to keep pace with its writes.
     #[doc(hidden)]
     #[must_use]
-    pub fn portions_owed(&self) -> usize {
+    pub fn chunks_owed(&self) -> usize {
         let PurgeDebt { limits, count, len, is_caught_up } = self.purge_debt;
         if !self.is_bundle || is_caught_up {
             return 0;
         }
-        portions_of(DEBT_FACTOR * count, DEBT_FACTOR * len, limits).saturating_sub(1)
+        chunks_of(DEBT_FACTOR * count, DEBT_FACTOR * len, limits).saturating_sub(1)
     }
 
     /// How many keys the run has deleted because they had expired.

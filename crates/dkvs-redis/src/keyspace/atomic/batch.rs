@@ -71,8 +71,8 @@ pub(super) struct Ran {
     pub(super) has_only_read: bool,
     /// See [`WorkingCopy::has_fresh_expiry`].
     pub(super) has_fresh_expiry: bool,
-    /// See [`WorkingCopy::portions_owed`].
-    pub(super) portions_owed: usize,
+    /// See [`WorkingCopy::chunks_owed`].
+    pub(super) chunks_owed: usize,
     /// See [`WorkingCopy::expired_count`].
     pub(super) expired_count: u64,
     /// What to [announce](super::notifications) once the batch is committed.
@@ -146,7 +146,7 @@ impl Batch {
             }
         }
         let has_fresh_expiry = copy.has_fresh_expiry();
-        let portions_owed = copy.portions_owed();
+        let chunks_owed = copy.chunks_owed();
         let expired_count = copy.expired_count();
         let notes = copy.take_notes();
         let is_purge = self.transactions.first().is_some_and(|first| first.is_purge());
@@ -164,7 +164,7 @@ impl Batch {
                 has_used_time,
                 has_only_read,
                 has_fresh_expiry,
-                portions_owed,
+                chunks_owed,
                 expired_count,
                 notes,
             }
@@ -181,7 +181,7 @@ impl Batch {
             has_used_time: false,
             has_only_read: false,
             has_fresh_expiry: false,
-            portions_owed: 0,
+            chunks_owed: 0,
             expired_count: 0,
             notes: Vec::new(),
         }

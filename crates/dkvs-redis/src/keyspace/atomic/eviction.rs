@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use dkvs::register::{BUNDLES, Db0};
-use dkvs_commands::transaction::portions_added;
+use dkvs_commands::transaction::chunks_added;
 use dkvs_core::eviction::{Cache, Eviction, EvictionGoal};
 use dkvs_proto::page::Descriptor;
 use futures::future::join_all;
@@ -152,12 +152,12 @@ impl Registers {
             return 0;
         }
         self.bundle_sizes.state(name.db).grown_len = Some(len);
-        let portions = portions_added(before, after, self.page_memory.limits());
+        let chunks = chunks_added(before, after, self.page_memory.limits());
         // A small batch need not wait, because each background purge frees more than such a batch adds.
-        if portions <= 1 || self.eviction_goals(name).iter().all(|goal| len <= goal.len_max) {
+        if chunks <= 1 || self.eviction_goals(name).iter().all(|goal| len <= goal.len_max) {
             return 0;
         }
-        DEBT_FACTOR * portions
+        DEBT_FACTOR * chunks
     }
 
     async fn keep_evicting(self: &Arc<Self>, db: u8) {

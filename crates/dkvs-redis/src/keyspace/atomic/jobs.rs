@@ -20,7 +20,7 @@ use crate::reply_budget::values_len_max;
 use crate::tracking::TrackedRead;
 
 /// The most chunks that one [`Job::Purge`] deletes. More would save syncs, but keep clients waiting longer.
-pub(super) const PURGE_PORTIONS_MAX: usize = 4;
+pub(super) const PURGE_CHUNKS_MAX: usize = 4;
 
 /// Jobs that run in one step.
 pub(super) struct Transaction {
@@ -86,7 +86,7 @@ pub(crate) enum Job {
     Flush,
     /// Deletes this many chunks of a bundle's expired keys, and of the keys that the goals evict.
     Purge {
-        portions: usize,
+        chunks: usize,
         goals: Vec<EvictionGoal>,
     },
 }
@@ -133,7 +133,7 @@ pub(crate) struct Returned {
 
 /// What a transaction's client loses if it never learns the outcome of the commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stake {
+pub(super) enum Risk {
     /// The transaction has written nothing, so it can simply be repeated.
     Nothing,
     /// The knowledge of whether its write has happened.
@@ -276,16 +276,16 @@ impl Transaction {
     }
 
     /// What the client loses if a run with this outcome is committed and the commit's result stays unknown.
-    pub(super) fn stake(&self, outcome: &Outcome) -> Stake {
+    pub(super) fn risk(&self, outcome: &Outcome) -> Risk {
         let Ok(Applied { results: Some(results), effect: Some(_), .. }) = outcome else {
-            return Stake::Nothing;
+            return Risk::Nothing;
         };
         if !self.jobs.iter().zip(results).any(|(job, done)| job.may_have_written(done)) {
-            Stake::Nothing
+            Risk::Nothing
         } else if self.must_be_known || results.iter().any(Done::has_data) {
-            Stake::Data
+            Risk::Data
         } else {
-            Stake::Write
+            Risk::Write
         }
     }
 
@@ -366,9 +366,9 @@ impl Job {
                 copy.flush();
                 Ok((Done::Command(Reply::Ok), 0))
             }
-            Self::Purge { portions, goals } => {
-                let has_more_expired = copy.purge_portions(*portions)?;
-                let evicted = copy.evict(goals, *portions)?;
+            Self::Purge { chunks, goals } => {
+                let has_more_expired = copy.purge_chunks(*chunks)?;
+                let evicted = copy.evict(goals, *chunks)?;
                 let has_more = has_more_expired || evicted.has_more;
                 Ok((Done::Purged { has_more, evicted_count: evicted.count }, 0))
             }

@@ -44,7 +44,7 @@ pub(super) struct Attempt {
     /// Whether the step has used up its slow attempts, so that other writers would outpace another attempt too.
     pub(super) is_outpaced: bool,
     /// How many chunks to purge before a full bundle refuses the transaction. `None` if purging would not help.
-    pub(super) purge_portions: Option<usize>,
+    pub(super) purge_chunks: Option<usize>,
     /// Whether the server is stopping, so that nobody should wait.
     pub(super) is_stopping: bool,
 }
@@ -57,7 +57,7 @@ pub(super) enum Ended {
     Decided {
         outcomes: Vec<Outcome>,
         /// How many chunks to purge afterwards, to keep pace with what the batch has written.
-        portions_owed: usize,
+        chunks_owed: usize,
     },
     /// Another writer has changed the register since the snapshot, or the snapshot was a guess that lacked pages.
     Outdated { count: usize },
@@ -78,8 +78,8 @@ pub(super) enum Ended {
 /// What the register's task does next.
 #[derive(Debug, PartialEq)]
 pub(super) enum Next {
-    /// Give the first transactions these outcomes, and then purge `portions_owed` chunks.
-    Reply { outcomes: Vec<Outcome>, portions_owed: usize },
+    /// Give the first transactions these outcomes, and then purge `chunks_owed` chunks.
+    Reply { outcomes: Vec<Outcome>, chunks_owed: usize },
     /// Make another attempt in the same step, which now reserves the register.
     Reread,
     /// Run each of the first transactions in a batch of its own, so that it gets only its own error.
@@ -87,7 +87,7 @@ pub(super) enum Next {
     /// Run the first transaction as a [long step](super::long_steps).
     BecomeLong,
     /// Purge this many chunks, and then run the first transaction again.
-    Purge { portions: usize },
+    Purge { chunks: usize },
     /// Pause, and then run the first transaction again.
     Wait(WaitFor),
     /// Begin a new step with the transactions that are left.
@@ -104,7 +104,7 @@ pub(super) enum WaitFor {
 
 pub(super) fn next(attempt: &Attempt, ended: Ended) -> Next {
     match ended {
-        Ended::Decided { outcomes, portions_owed } => attempt.reply(outcomes, portions_owed),
+        Ended::Decided { outcomes, chunks_owed } => attempt.reply(outcomes, chunks_owed),
 
         Ended::Outdated { .. } if !attempt.is_outpaced => Next::Reread,
         Ended::Outdated { count: 1 } if attempt.can_become_long => Next::BecomeLong,
@@ -135,7 +135,7 @@ pub(super) fn is_oversized(failure: &Failure) -> bool {
 impl Next {
     /// Fails the first `count` transactions.
     pub(super) fn failure(count: usize, failure: Failure) -> Self {
-        Self::Reply { outcomes: vec![Err(failure); count], portions_owed: 0 }
+        Self::Reply { outcomes: vec![Err(failure); count], chunks_owed: 0 }
     }
 }
 
@@ -145,7 +145,7 @@ impl Attempt {
     }
 
     /// Replies, unless the first outcome is an error that waiting or purging may cure.
-    fn reply(&self, outcomes: Vec<Outcome>, portions_owed: usize) -> Next {
+    fn reply(&self, outcomes: Vec<Outcome>, chunks_owed: usize) -> Next {
         let first_error = outcomes.first().and_then(|outcome| outcome.as_ref().err()).map(Failure::kind);
         if first_error == Some(FailureKind::Held) && !self.is_stopping {
             return Next::Wait(WaitFor::LongStep);
@@ -154,11 +154,11 @@ impl Attempt {
         // them.
         if first_error == Some(FailureKind::BundleFull)
             && outcomes.len() == 1
-            && let Some(portions) = self.purge_portions
+            && let Some(chunks) = self.purge_chunks
         {
-            return Next::Purge { portions };
+            return Next::Purge { chunks };
         }
-        Next::Reply { outcomes, portions_owed }
+        Next::Reply { outcomes, chunks_owed }
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
         can_become_long: true,
         may_purge: false,
         is_outpaced: false,
-        purge_portions: Some(4),
+        purge_chunks: Some(4),
         is_stopping: false,
     };
     const LONG: Attempt = Attempt { can_become_long: false, ..SHORT };
@@ -190,7 +190,7 @@ mod tests {
     }
 
     fn decided(outcomes: &[Outcome]) -> Ended {
-        Ended::Decided { outcomes: outcomes.to_vec(), portions_owed: 0 }
+        Ended::Decided { outcomes: outcomes.to_vec(), chunks_owed: 0 }
     }
 
     fn refused(count: usize, failure: Failure) -> Ended {
@@ -202,14 +202,14 @@ mod tests {
     }
 
     fn reply(outcomes: &[Outcome]) -> Next {
-        Next::Reply { outcomes: outcomes.to_vec(), portions_owed: 0 }
+        Next::Reply { outcomes: outcomes.to_vec(), chunks_owed: 0 }
     }
 
     #[test]
     fn a_commit_replies_and_leaves_its_debt_of_purges() {
         let outcomes = vec![DONE, Err(Failure::SYNTAX)];
-        let ended = Ended::Decided { outcomes: outcomes.clone(), portions_owed: 3 };
-        assert_eq!(next(&outpaced(SHORT), ended), Next::Reply { outcomes, portions_owed: 3 });
+        let ended = Ended::Decided { outcomes: outcomes.clone(), chunks_owed: 3 };
+        assert_eq!(next(&outpaced(SHORT), ended), Next::Reply { outcomes, chunks_owed: 3 });
     }
 
     #[test]
@@ -280,9 +280,9 @@ mod tests {
     #[test]
     fn a_full_bundle_is_purged_before_it_refuses_a_transaction() {
         let full = [Err(BUNDLE_FULL)];
-        assert_eq!(next(&SHORT, decided(&full)), Next::Purge { portions: 4 });
-        assert_eq!(next(&LONG, refused(1, BUNDLE_FULL)), Next::Purge { portions: 4 });
-        assert_eq!(next(&Attempt { purge_portions: None, ..SHORT }, decided(&full)), reply(&full));
+        assert_eq!(next(&SHORT, decided(&full)), Next::Purge { chunks: 4 });
+        assert_eq!(next(&LONG, refused(1, BUNDLE_FULL)), Next::Purge { chunks: 4 });
+        assert_eq!(next(&Attempt { purge_chunks: None, ..SHORT }, decided(&full)), reply(&full));
 
         let with_another = [Err(BUNDLE_FULL), DONE];
         assert_eq!(next(&SHORT, decided(&with_another)), reply(&with_another));

@@ -1,6 +1,6 @@
 //! Removes the expired keys of bundles that batches leave behind.
 //!
-//! Each shared batch deletes one *chunk* of expired keys in passing (`portions` in the code counts chunks). A *purge*
+//! Each shared batch deletes one *chunk* of expired keys in passing. A *purge*
 //! is a transaction of the front end's own that removes more:
 //!
 //! | when | how much | clients |
@@ -26,7 +26,7 @@ use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::sleep;
 
-use super::jobs::{Done, Job, PURGE_PORTIONS_MAX, QueuedTransaction, Results, StepSize, Transaction};
+use super::jobs::{Done, Job, PURGE_CHUNKS_MAX, QueuedTransaction, Results, StepSize, Transaction};
 use super::queue::Queue;
 use super::{Charged, Registers};
 use crate::failure::Failure;
@@ -43,24 +43,24 @@ type Purged = Result<Charged<Results>, Failure>;
 
 impl Registers {
     /// Purges up to the number of chunks that a commit has left owing.
-    pub(super) async fn pay_debt(&self, queue: &mut Queue<'_>, portions: usize) {
-        if portions > 0 {
+    pub(super) async fn pay_debt(&self, queue: &mut Queue<'_>, chunks: usize) {
+        if chunks > 0 {
             let goals = self.eviction_goals(&queue.name);
-            self.purge_ahead(queue, portions, &goals).await;
+            self.purge_ahead(queue, chunks, &goals).await;
         }
     }
 
     /// Purges up to this many chunks for a transaction that does not fit. Returns whether more can be purged.
-    pub(super) async fn make_room(&self, queue: &mut Queue<'_>, portions: usize) -> bool {
+    pub(super) async fn make_room(&self, queue: &mut Queue<'_>, chunks: usize) -> bool {
         // The space that the transaction needs is unknown, so a cache evicts whole chunks.
         let goal = self.evicts_from(&queue.name).then_some(EvictionGoal::of_len(0));
-        self.purge_ahead(queue, portions, goal.as_slice()).await
+        self.purge_ahead(queue, chunks, goal.as_slice()).await
     }
 
     /// Purges ahead of all transactions in `queue`. Returns whether more can be purged.
-    async fn purge_ahead(&self, queue: &mut Queue<'_>, portions: usize, goals: &[EvictionGoal]) -> bool {
-        for done in (0..portions).step_by(PURGE_PORTIONS_MAX) {
-            let (purge, mut answer) = new_purge(PURGE_PORTIONS_MAX.min(portions - done), goals.to_vec());
+    async fn purge_ahead(&self, queue: &mut Queue<'_>, chunks: usize, goals: &[EvictionGoal]) -> bool {
+        for done in (0..chunks).step_by(PURGE_CHUNKS_MAX) {
+            let (purge, mut answer) = new_purge(PURGE_CHUNKS_MAX.min(chunks - done), goals.to_vec());
             queue.waiting.push_front(purge);
             let mut purged = answer.try_recv();
             while matches!(purged, Err(TryRecvError::Empty)) {
@@ -97,7 +97,7 @@ impl Registers {
 
     /// Runs one purge behind the transactions that wait. Returns whether more can be purged.
     pub(super) async fn purge_behind(self: &Arc<Self>, bundle: &RegisterName) -> bool {
-        let (purge, answer) = new_purge(PURGE_PORTIONS_MAX, self.eviction_goals(bundle));
+        let (purge, answer) = new_purge(PURGE_CHUNKS_MAX, self.eviction_goals(bundle));
         self.push(bundle.clone(), purge);
         answer.await.is_ok_and(|purged| self.finish_purge(purged))
     }
@@ -142,8 +142,8 @@ impl Registers {
     }
 }
 
-fn new_purge(portions: usize, goals: Vec<EvictionGoal>) -> (QueuedTransaction, oneshot::Receiver<Purged>) {
-    let transaction = Transaction::of(vec![Job::Purge { portions, goals }]);
+fn new_purge(chunks: usize, goals: Vec<EvictionGoal>) -> (QueuedTransaction, oneshot::Receiver<Purged>) {
+    let transaction = Transaction::of(vec![Job::Purge { chunks, goals }]);
     let (caller, answer) = oneshot::channel();
     (
         QueuedTransaction {

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use dkvs_core::key_queue::KeyQueue;
 use tokio::time::sleep;
 
-use super::jobs::{PURGE_PORTIONS_MAX, QueuedTransaction, StepSize};
+use super::jobs::{PURGE_CHUNKS_MAX, QueuedTransaction, StepSize};
 use super::long_steps::TICK;
 use crate::keyspace::RegisterName;
 use crate::lock;
@@ -63,7 +63,7 @@ impl<'a> Queue<'a> {
     }
 
     /// The purge budget of the first transaction. A purge has none, so that it starts no further purge.
-    pub(super) fn purge_portions(&self) -> Option<usize> {
+    pub(super) fn purge_chunks(&self) -> Option<usize> {
         let is_purge = self.waiting.front().is_some_and(|first| first.transaction.is_purge());
         self.purge_budget.0.filter(|_| !is_purge)
     }
@@ -86,11 +86,11 @@ impl<'a> Queue<'a> {
 }
 
 impl PurgeBudget {
-    pub(super) const FRESH: Self = Self(Some(PURGE_PORTIONS_MAX));
+    pub(super) const FRESH: Self = Self(Some(PURGE_CHUNKS_MAX));
 
     /// The budget doubles with each purge, so that the transaction runs only a few times.
-    pub(super) fn after(portions: usize, has_more: bool) -> Self {
-        Self(has_more.then(|| portions.saturating_mul(2)))
+    pub(super) fn after(chunks: usize, has_more: bool) -> Self {
+        Self(has_more.then(|| chunks.saturating_mul(2)))
     }
 }
 

@@ -125,7 +125,7 @@ impl<'a> Step<'a> {
             can_become_long: rules.can_become_long,
             may_purge: self.may_purge,
             is_outpaced: self.slow_attempts >= rules.slow_attempts_max,
-            purge_portions: queue.purge_portions(),
+            purge_chunks: queue.purge_chunks(),
             is_stopping: self.registers.long_steps.is_stopping(),
         }
     }
@@ -228,7 +228,7 @@ impl<'a> Step<'a> {
                     let before = batch.snapshot.slot.value.as_ref().and_then(Descriptor::of);
                     self.registers.note_growth(&queue.name, before, after)
                 });
-                Ended::Decided { outcomes, portions_owed: ran.portions_owed.max(evictions_owed) }
+                Ended::Decided { outcomes, chunks_owed: ran.chunks_owed.max(evictions_owed) }
             }
         }
     }

@@ -138,17 +138,17 @@ impl Registers {
             return;
         }
         match self.run_step(queue).await {
-            Next::Reply { outcomes, portions_owed } => {
+            Next::Reply { outcomes, chunks_owed } => {
                 self.answer(queue, outcomes);
-                self.pay_debt(queue, portions_owed).await;
+                self.pay_debt(queue, chunks_owed).await;
             }
             // The next step begins with a read.
             Next::Reread | Next::Restart => {}
             Next::Separate { count } => queue.set_size(count, StepSize::Alone),
             Next::BecomeLong => queue.set_size(1, StepSize::Long),
-            Next::Purge { portions } => {
-                let has_more = self.make_room(queue, portions).await;
-                queue.purge_budget = PurgeBudget::after(portions, has_more);
+            Next::Purge { chunks } => {
+                let has_more = self.make_room(queue, chunks).await;
+                queue.purge_budget = PurgeBudget::after(chunks, has_more);
             }
             Next::Wait(WaitFor::LongStep) => {
                 // The next step then begins by requesting a reservation, which is cheaper than a commit.

@@ -1,6 +1,6 @@
 //! Decides who waits when the outcome of a commit is unknown.
 //!
-//! The transactions of a batch share one commit, but their clients differ in [what they lose](Stake) if its outcome
+//! The transactions of a batch share one commit, but their clients differ in [what they lose](Risk) if its outcome
 //! stays unknown. A client that waits cannot fail over, so it waits only if an error would cost it more. Then its whole
 //! pipeline waits: many libraries discard all replies of a pipeline if one is an error. The transactions of other
 //! clients fail meanwhile.
@@ -13,7 +13,7 @@ use dkvs::{Error, QuorumReport};
 use tokio::time::{Instant, sleep};
 
 use super::RETRY_PAUSE;
-use super::jobs::{Outcome, QueuedTransaction, Stake};
+use super::jobs::{Outcome, QueuedTransaction, Risk};
 use super::queue::Queue;
 use crate::failure::{Failure, FailureKind};
 
@@ -67,7 +67,7 @@ impl Undecided<'_> {
     fn fail_those_not_waiting(&self, queue: &mut VecDeque<QueuedTransaction>, outcomes: &mut Vec<Outcome>) {
         let behind = queue.split_off(outcomes.len());
         let waits = |queued: &QueuedTransaction, outcome: &Outcome| {
-            self.is_worth_waiting(queued.transaction.stake(outcome)) && !queued.is_withdrawn()
+            self.is_worth_waiting(queued.transaction.risk(outcome)) && !queued.is_withdrawn()
         };
         let waiting = queue.iter().zip(&*outcomes).filter(|(queued, outcome)| waits(queued, outcome));
         let waiting_pipelines: BTreeSet<u64> = waiting.filter_map(|(queued, _)| queued.pipeline).collect();
@@ -79,7 +79,7 @@ impl Undecided<'_> {
                 queue.push_back(queued);
                 outcomes.push(outcome);
             } else {
-                let failure = self.failure(queued.transaction.stake(&outcome));
+                let failure = self.failure(queued.transaction.risk(&outcome));
                 drop(queued.caller.send(Err(failure)));
             }
         }
@@ -92,23 +92,23 @@ impl Undecided<'_> {
         }
     }
 
-    fn is_worth_waiting(&self, stake: Stake) -> bool {
+    fn is_worth_waiting(&self, risk: Risk) -> bool {
         self.can_be_learned
-            && match stake {
-                Stake::Nothing => false,
-                Stake::Write => self.age < self.write_wait_max,
-                Stake::Data => true,
+            && match risk {
+                Risk::Nothing => false,
+                Risk::Write => self.age < self.write_wait_max,
+                Risk::Data => true,
             }
     }
 
-    fn failure(&self, stake: Stake) -> Failure {
-        match stake {
+    fn failure(&self, risk: Risk) -> Failure {
+        match risk {
             // The transaction's reply may show writes of the batch that never take effect.
-            Stake::Nothing => Failure::new(
+            Risk::Nothing => Failure::new(
                 FailureKind::Unavailable,
                 format!("TRYAGAIN the command has shared its step with a write, and {}", self.report),
             ),
-            Stake::Write | Stake::Data => Error::Unknown(self.report.clone()).into(),
+            Risk::Write | Risk::Data => Error::Unknown(self.report.clone()).into(),
         }
     }
 }
