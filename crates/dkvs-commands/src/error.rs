@@ -55,7 +55,7 @@ pub enum CommandError {
     ReplyTooLong,
     /// The command would block its thread for too long.
     #[error(
-        "ERR the command takes too much work (about 8 million steps for a pattern, 32 MiB of sets outside a bundle, or \
+        "ERR the command takes too much work (about 8 million comparisons for a pattern, 32 MiB of sets outside a bundle, or \
          about 43,000 operations of BITFIELD): use a simpler pattern, or fewer arguments"
     )]
     TooMuchWork,

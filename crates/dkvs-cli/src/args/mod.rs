@@ -208,7 +208,7 @@ pub(crate) enum InspectOp {
     ///
     /// KEYS and BYTES leave out registers and bundles. HINTS are writes that a server keeps for others. EQUAL is the
     /// time since anti-entropy last found its copies equal to theirs, DIFFERING the partitions that are not, and COPIED
-    /// the records that it has repaired. TICK is the longest step of its event loop, during which requests wait.
+    /// the records that it has repaired. TICK is the longest iteration of its event loop, during which requests wait.
     ///
     /// Below the servers are the slowest Redis commands of the last two minutes, and the busiest keys of the last
     /// seconds. With --json, it prints these two lists once.

@@ -217,7 +217,7 @@ impl<'a, S: Clone> Proposer<'a, S> {
                 let is_decided = self.tally.has_decided(self.group, self.newest_ballot());
                 self.apply(if is_decided { Standing::Decided } else { Standing::Newest })
             }
-            Stage::Applying(_) => panic!("the caller reports its run before the next step"),
+            Stage::Applying(_) => panic!("the caller reports its run before the next action"),
             Stage::MustAccept => {
                 let is_prepared = self.tally.is_won(self.group);
                 assert!(is_prepared || self.has_proposed_before(), "a proposal needs a quorum's promises");

@@ -132,7 +132,7 @@ impl Verdict {
         }
         if self.redis_db0 == Some(Db0::Bundle.name()) {
             self.caveats.push(
-                "database 0 needs a bundle, and there are two ways. The steps below leave the application as it is, \
+                "database 0 needs a bundle, and there are two ways. The commands below leave the application as it is, \
                  but hide quorum keys from Redis clients. Or start the servers without --redis-db0, import it with \
                  --db 16, and select database 16 in the application"
                     .into(),

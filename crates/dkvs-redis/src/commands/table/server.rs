@@ -129,7 +129,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     row("client|list", "[TYPE type|ID id ...]", ADMIN, NONE, Session(connection::list),
         "Describes the connections with this credential, or all for an admin").role(Role::Read),
     row("client|no-evict", "ON|OFF", ADMIN, NONE, Session(connection::switch),
-        "Does nothing, because no connection is evicted"),
+        "Does nothing, and is accepted for the sake of client libraries"),
     row("client|no-touch", "ON|OFF", TALK, NONE, Session(connection::switch),
         "Does nothing, because reads are not remembered"),
     row("client|reply", "ON|OFF|SKIP", TALK, NONE, Session(connection::reply), "Chooses which commands get a reply"),
