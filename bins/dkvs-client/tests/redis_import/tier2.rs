@@ -65,7 +65,7 @@ fn strings_come_with_their_expiries_and_other_types_are_named() {
     assert!(first.code == 0 && first.text().starts_with("OK 3,002 keys in "), "{first:?}");
     assert!(first.stderr.contains("left out 2 keys, which have the type hash: "), "{first:?}");
     assert!(first.stderr.contains("left out 1 keys, which have the type list: jobs\n"), "{first:?}");
-    assert!(first.stderr.contains("to copy them too, add --db 1\n"), "{first:?}");
+    assert!(first.stderr.contains("to copy them too, add --db 16\n"), "{first:?}");
     cluster.run("keys --count").is(0, "3002\n", "");
     cluster.run("get color").is(0, "OK green\n", "");
 

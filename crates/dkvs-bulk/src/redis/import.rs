@@ -89,9 +89,9 @@ pub async fn import_redis(
     }
     imported.note_left_out();
     if imported.needs_registers {
-        let db = if into.cluster.client.redis_db0() == Db0::Quorum { 1 } else { 0 };
+        let db = if into.cluster.client.redis_db0() == Db0::Quorum { 16 } else { 0 };
         note(&format!(
-            "hashes, lists, sets, sorted sets and streams need registers: to copy them too, add --db {db}"
+            "hashes, lists, sets, sorted sets and streams cannot be quorum keys: to copy them too, add --db {db}"
         ));
     }
     if into.bundle().is_none() {

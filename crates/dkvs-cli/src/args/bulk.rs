@@ -95,7 +95,7 @@ Examples:
   dkvs-client import all.jsonl.gz
   zstd -dc all.jsonl.zst | dkvs-client import -
   dkvs-client import redis://127.0.0.1:6379 --check
-  dkvs-client import redis://127.0.0.1:6379/0 --db 1
+  dkvs-client import redis://127.0.0.1:6379/0 --db 16
   dkvs-client import rediss://:PASSWORD@HOST:6379 --cacert ca.pem";
 
 /// Operations on all keys.

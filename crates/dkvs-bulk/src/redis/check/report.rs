@@ -89,7 +89,7 @@ fn command_lines(Classes { work, atomic, one_key, refused }: &Classes<'_>) -> Ve
     }
     let classes = [
         ("work", work),
-        ("need registers: database 1 to 15, or 0 with --redis-db0 atomic", atomic),
+        ("need atomic keys: database 1 to 31, or 0 with --redis-db0 atomic or bundle", atomic),
         ("need a bundle for several keys: database 16 to 31, or 0 with --redis-db0 bundle", one_key),
     ];
     let classes = classes.into_iter().map(|(title, class)| (title.to_owned(), class.iter().collect()));

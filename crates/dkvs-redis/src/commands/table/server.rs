@@ -112,7 +112,7 @@ pub(super) const CONNECTION: &[Spec] = &[
     row("reset", "", TALK, NONE, Session(connection::reset),
         "Brings this connection into its first state").before_auth().while_listening().never_queued(),
     row("select", "number", TALK, NONE, Session(connection::select),
-        "Chooses a database: 0 has quorum keys by default, and 1 to 15 are atomic"),
+        "Chooses a database: 16 to 31 are bundles, 1 to 15 have registers, and 0 has quorum keys by default"),
 ];
 
 #[rustfmt::skip]
