@@ -1,4 +1,5 @@
-//! The first tier's tests on real sockets: clusters in this process, and one test with the real programs for each feature.
+//! The first tier's tests on real sockets: clusters in this process, and one test with the real programs for each
+//! feature.
 //!
 //! Each folder here has the tests of one feature, and the end of a file's name marks its tier. This program has the
 //! files that end in `tier1`. `cargo test --workspace --test tests health::` runs those of one feature.

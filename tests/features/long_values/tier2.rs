@@ -142,7 +142,8 @@ async fn a_front_end_takes_values_from_its_own_server_and_digests_from_another()
     assert!(redis.ask("GET 7").await.contains("CLUSTERDOWN"));
 }
 
-/// Like [`RawClient::check`], where `@` stands for `long` as a word, and in a reply. A tab stands for a space in a word.
+/// Like [`RawClient::check`], where `@` stands for `long` as a word, and in a reply. A tab stands for a space in a
+/// word.
 async fn check_long(redis: &mut RawClient, long: &str, table: &[(&str, &str)]) {
     for (commands, expected) in table {
         let mut reply = String::new();

@@ -65,7 +65,8 @@ impl WorkingCopy<'_> {
         self.purge_chunks(1).map(drop)
     }
 
-    /// Like [`purge`](Self::purge), for the given number of `chunks`. Returns whether another purge would probably delete more.
+    /// Like [`purge`](Self::purge), for the given number of `chunks`. Returns whether another purge would probably
+    /// delete more.
     #[doc(hidden)]
     pub fn purge_chunks(&mut self, chunks: usize) -> Result<bool, CommandError> {
         let earliest = self.clock.earliest;
@@ -88,8 +89,8 @@ impl WorkingCopy<'_> {
         Ok(has_more)
     }
 
-    /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most the given number of `chunks`. It reads
-    /// only the directory, so nothing but a purge may precede it in a run.
+    /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most the given number of
+    /// `chunks`. It reads only the directory, so nothing but a purge may precede it in a run.
     #[doc(hidden)]
     pub fn evict(&mut self, goals: &[EvictionGoal], chunks: usize) -> Result<Evicted, CommandError> {
         let len = self.contents.root.map_or(0, |root| root.len) as u64;
