@@ -52,8 +52,9 @@ impl Eviction {
         self.caches.iter().map(|cache| cache.resolved(db0)).collect()
     }
 
-    /// Like [`resolved`](Self::resolved), for a server whose `redis_db0` is `setting`. While a new setting is rolled
-    /// out, database 0 is left out, because it still holds keys that the operator did not mean as a cache.
+    /// Like [`resolved`](Self::resolved), for a server whose `redis_db0` is `setting`, while the cluster's mode is
+    /// `db0`. If the two differ, a new setting is being rolled out. Then database 0 is left out, because it still holds
+    /// keys that the operator did not mean as a cache.
     #[doc(hidden)]
     #[must_use]
     pub fn in_effect(&self, db0: Db0, setting: Option<Db0>) -> Vec<Cache> {

@@ -17,8 +17,9 @@ pub const TTL_MS_MAX: u64 = 100 * 365 * 24 * 60 * 60 * 1_000;
 /// Latest expiry time, in milliseconds since 1970: the largest that fits a timestamp, in the year 10889.
 pub const EXPIRES_MAX: u64 = (1 << 48) - 1;
 
-/// Most entries in a version vector, including one from a context or a message. Each entry is one incarnation or epoch
-/// of one server; a healthy key has a handful.
+/// Most entries in a version vector, including one from a context or a message. Each entry is one
+/// [actor](crate::causal::version::Actor), and a server may become a new actor after a crash; a healthy key has a
+/// handful.
 pub const VERSION_VECTOR_LEN_MAX: usize = 4_096;
 
 /// Most siblings in a record.

@@ -6,6 +6,7 @@
 //! hash is the XOR of their leaves, computed on demand.
 //!
 //! ```text
+//!   LEVEL     PREFIX      PARTITIONS
 //!   level 0   root        all 65,536 partitions
 //!         1   d           those that begin with the hexadecimal digit d
 //!         2   db
@@ -19,7 +20,8 @@
 //! # Invariants
 //! - Equal entries give equal sums. Different entries collide with probability 2^-128. Choosing keys cannot raise that,
 //!   because an entry's hash depends on the random incarnations in its dots.
-//! - A sum over an unknown leaf is unknown: [`Leaves::sum`] returns `None`.
+//! - A leaf is *unknown* until a scan of the partition's records has computed it. A sum over an unknown leaf is unknown
+//!   too: [`Leaves::sum`] returns `None`.
 //!
 //! # Limits
 //! Values are not hashed. A dot names only one value, so the vector and the dots identify a record. Checksums detect

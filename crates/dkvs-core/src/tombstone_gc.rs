@@ -2,9 +2,11 @@
 //!
 //! Removing a tombstone while an older value survives anywhere resurrects that value. So the key's first owner leads a
 //! *round* in which *all* servers of the ring prove that none is left. Each phase begins once all servers have passed
-//! the previous one. A server answers from its [`Watches`]:
+//! the previous one. A server *watches* a key to notice any change of it. Its *fence* separates the operations that are
+//! in flight on the key from later ones. It answers from its [`Watches`]:
 //!
 //! ```text
+//!   PHASE     WHAT A SERVER THAT PASSES IT PROMISES
 //!   Watch     I hold only these tombstones, or nothing, and no hint. I shall notice every change.
 //!   Fence     Nothing has changed. Operations in flight here may still hold an older value.
 //!   (pause, longer than any message lives)
@@ -25,8 +27,9 @@
 //! - A proof stays true: once no older value is left, none can appear. So a round may end at any point, and the last
 //!   phase may come late or twice.
 //!
-//! A disk restored from an older backup is left to rollback detection. Tombstones of initial pairs (the keys and values
-//! on a server's command line) are never removed, because the next start would resurrect the values.
+//! The proof does not cover a disk that is restored from an older backup: rollback detection handles that. Tombstones
+//! of initial pairs (the keys and values on a server's command line) are never removed, because the next start would
+//! resurrect the values.
 
 mod keys;
 
@@ -50,7 +53,8 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 /// Lower bound of a message's lifetime, however short the request timeouts are.
 const MESSAGE_LIFE_MIN: Duration = Duration::from_secs(1);
 
-/// Allows for clock drift of one part in 512, twice what sender and receiver may have.
+/// A message's lifetime is extended by one part in this many, for clock drift. That is twice the drift that sender and
+/// receiver may have.
 const DRIFT: u32 = 512;
 
 /// How long a message can be delayed and still be executed, if no request timeout exceeds `timeout_max`.

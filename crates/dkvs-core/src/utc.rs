@@ -1,6 +1,7 @@
 //! Dates of the Gregorian calendar, in UTC.
 //!
-//! Days are counted from 0000-03-01. Then a leap day is always the last day of its year.
+//! Days are counted from 0000-03-01. Then a leap day is always the last day of its year. An *era* is the calendar's
+//! cycle of 400 years, or 146,097 days. Five months from March on have 153 days.
 
 use crate::causal::hlc::WallMs;
 

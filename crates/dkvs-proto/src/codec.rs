@@ -58,7 +58,7 @@ pub(crate) fn encode_part<T: Serialize>(message: &T, part: Range<usize>, into: &
 /// The number of bytes that [`encode`] appends.
 ///
 /// # Panics
-/// As [`encode`].
+/// In the same case as [`encode`].
 #[must_use]
 pub fn encoded_len<T: Serialize>(message: &T) -> usize {
     let mut counter = SizeWriter::default();

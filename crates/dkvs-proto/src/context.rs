@@ -27,7 +27,7 @@ use crate::record::{DOT_LEN, read_vector};
 const PLAIN: u8 = 2;
 /// The version of a token whose vector could not cover its put, so that the put's dot follows.
 const WITH_PUT: u8 = 3;
-/// Like `WITH_PUT`, for a put that only stand-ins have acknowledged.
+/// Like `WITH_PUT`, for a put that only stand-ins have acknowledged, as hints in place of its owners.
 const WITH_HINTED_PUT: u8 = 4;
 const HEAD_LEN: usize = 3;
 const CHECKSUM_LEN: usize = 8;
@@ -40,7 +40,7 @@ pub const CONTEXT_KEY_LEN: usize = 16;
 #[error("the context is corrupt, too old, or of another key: read the key again for a fresh one")]
 pub struct ContextError;
 
-/// The events that the holder of a context knows of.
+/// The writes that the holder of a context knows of.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Known {

@@ -1,11 +1,11 @@
-//! The UDP datagram: a plaintext header and sealed contents.
+//! The UDP datagram: a plaintext header and *sealed* (encrypted and authenticated) contents.
 //!
 //! ```text
 //!    0      2         3      4          8         16       24
 //!   | "DK" | version | kind | receiver | counter | oldest | frames ... | 0 padding ... | tag |
 //!   └────────────────── header ──────────────────┘└─────────────── sealed ─────────────┘
 //! ```
-//! Integers are big-endian. The tag covers the header, too.
+//! The numbers are byte offsets. Integers are big-endian. The authentication tag covers the header, too.
 //!
 //! - `receiver` selects the session keys. The receiver chose the number in the handshake. It is 0 in a hello.
 //! - `counter` counts the datagrams sealed with one key. It is the nonce, and reveals replays. It is 0 in a handshake.
@@ -26,7 +26,7 @@ pub const TAG_LEN: usize = 16;
 /// Overhead of a sealed datagram beyond its frames, in bytes.
 pub const ENVELOPE_LEN: usize = HEADER_LEN + OLDEST_LEN + TAG_LEN;
 
-/// The version of the protocol.
+/// The version of the datagram format. It is unrelated to [`crate::PROTOCOL`], which numbers the sets of messages.
 pub const VERSION: u8 = 2;
 
 const MAGIC: [u8; 2] = *b"DK";

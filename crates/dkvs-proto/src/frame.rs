@@ -5,7 +5,7 @@
 //!   | kind | request id (u64) | length (u32) | expiry (u64)    | body ...      a request
 //!   | kind | request id (u64) | length (u32) | body ...                        an answer or a notice
 //! ```
-//! Integers are big-endian; the length is the body's.
+//! The numbers above the fields are byte offsets. Integers are big-endian; the length is the body's.
 //!
 //! The receiver must not begin a request after its *expiry*, because the caller may have failed over by then. The
 //! expiry is on the receiver's clock, which the caller learns in the handshake, so clocks need not be synchronised. 0
@@ -22,7 +22,8 @@ pub const FRAME_HEADER_LEN: usize = 13;
 /// Bytes of the expiry, which follows the header in a request.
 pub const EXPIRY_LEN: usize = 8;
 
-/// Bytes of the field `oldest`. Over TCP it follows the expiry; in a datagram it precedes all frames.
+/// Bytes of the field `oldest`, the caller's lowest request id that still awaits an answer. Over TCP it follows the
+/// expiry; in a datagram it precedes all frames.
 pub const OLDEST_LEN: usize = 8;
 
 /// The body of [`Kind::UseStream`] from a server that accepts *links*: connections that many calls share.
@@ -149,10 +150,10 @@ impl<'a> Frame<'a> {
         into.extend_from_slice(self.body);
     }
 
-    /// Appends all bytes before the body.
+    /// Appends the frame's *head*: all bytes before the body.
     ///
     /// # Panics
-    /// As [`Frame::write`].
+    /// In the same case as [`Frame::write`].
     pub fn write_head(&self, into: &mut Vec<u8>) {
         write_head_of(self.kind, self.id, self.expires, self.body.len(), into);
     }
@@ -161,7 +162,7 @@ impl<'a> Frame<'a> {
 /// Appends the head of a frame whose body of `body_len` bytes follows.
 ///
 /// # Panics
-/// As [`Frame::write`].
+/// In the same case as [`Frame::write`].
 pub fn write_head_of(kind: Kind, id: u64, expires: u64, body_len: usize, into: &mut Vec<u8>) {
     assert!(body_len <= BODY_LEN_MAX, "a body of {body_len} bytes cannot be sent");
     let len = u32::try_from(body_len).expect("BODY_LEN_MAX fits 32 bits");

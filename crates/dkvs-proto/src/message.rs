@@ -104,7 +104,7 @@ impl Request {
         }
     }
 
-    /// The kind of the frame it travels in.
+    /// The kind of the frame that the request travels in.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
@@ -263,7 +263,7 @@ impl Answer {
         (self.kind(), body)
     }
 
-    /// The kind of the frame it travels in.
+    /// The kind of the frame that the answer travels in.
     #[must_use]
     pub fn kind(&self) -> Kind {
         match self {
@@ -335,7 +335,7 @@ pub enum Refusal {
     BadContext,
     /// Something is longer than the server accepts.
     TooLong {
-        /// `key`, `value` or `record`.
+        /// What is too long: `key`, `value` or `record`.
         #[serde(with = "wire::text")]
         what: String,
         /// The length, in bytes.
@@ -383,8 +383,8 @@ pub enum Durability {
     /// Handed to the kernel, so it survives a process crash. The weakest level: it defers to the server's own.
     #[default]
     Memory,
-    /// As `Memory`, and flushed to disk within the server's flush interval.
+    /// Like `Memory`, and also synced to disk within the server's flush interval.
     Interval,
-    /// On disk.
+    /// Synced to disk before the acknowledgement.
     Fsync,
 }

@@ -1,7 +1,9 @@
 //! The encoding of a record's [parts](dkvs_core::causal::part), which hold a CRDT. Each part begins with its dot and a
-//! tag.
+//! tag. A *head* has the type and the expiry, and is *marked* once it has long expired. An *element* is a member, a
+//! field, or a counter's start value. A *share* is the sum of one actor's increments to an element.
 //!
 //! ```text
+//!   TAG           PART      FIELDS
 //!   tag 0, 1, 2   head      u8 kind  u64 created  u64 written  u64 expiry set
 //!                           u64 expiry in ms since 1970               only with tag 1, or 2 if it is marked
 //!   tag 3, 4      element   u8 kind  u64 created, of its head  u64 written  u64 position  u32 length, then the name

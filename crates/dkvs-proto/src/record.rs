@@ -13,7 +13,8 @@
 //!   u16  parts, then each part by dot                         only in layout 2; see `part.rs`
 //!   u32  CRC-32 of everything before it
 //! ```
-//! Integers are big-endian. There is exactly one encoding of a record: a decoder refuses any other order.
+//! *Parts* hold a counter, set or hash that merges. Integers are big-endian. There is exactly one encoding of a record:
+//! a decoder refuses any other order.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::Hlc;
@@ -166,10 +167,10 @@ pub fn decode(bytes: &Bytes) -> Result<Record, RecordError> {
     decode_trusted(bytes)
 }
 
-/// [`decode`] without the checksum, for bytes that have stayed in memory since they were verified or encoded.
+/// Like [`decode`], but without the checksum, for bytes that have stayed in memory since they were verified or encoded.
 ///
 /// # Errors
-/// As for [`decode`].
+/// The errors of [`decode`], except for a wrong checksum.
 pub fn decode_trusted(bytes: &Bytes) -> Result<Record, RecordError> {
     let (body, _) = bytes.split_last_chunk::<CRC_LEN>().ok_or(RecordError::Malformed)?;
     let mut reader = Reader(body);

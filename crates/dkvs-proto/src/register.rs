@@ -9,7 +9,9 @@
 //!          the value
 //!          u32 CRC-32 of the body
 //! ```
-//! Integers are big-endian. The head has a checksum of its own, so listings and anti-entropy need not read long values.
+//! The *changes* are the last commands with their replies, kept to answer retries, and the *timekeeper* is the server
+//! whose clock has set the expiry. Integers are big-endian. The head has a checksum of its own, so listings and
+//! anti-entropy need not read long values.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -40,9 +42,9 @@ pub struct Accepted(Bytes);
 pub struct Head {
     /// The ballot under which the state was accepted.
     pub ballot: Ballot,
-    /// As in [`State`].
+    /// The time of the value's last change or deletion: [`State::version`].
     pub version: u64,
-    /// As in [`State`].
+    /// The latest time issued for the key: [`State::time`].
     pub time: u64,
     /// The type of the value; `None` for a tombstone.
     pub kind: Option<Kind>,
@@ -171,8 +173,8 @@ impl Accepted {
         Self::descriptor_in(&self.0)
     }
 
-    /// Like [`Self::descriptor`], for bytes that came from an [`Accepted`] or are empty. A flat string costs only one
-    /// comparison.
+    /// Like [`Self::descriptor`], for bytes that came from an [`Accepted`] or are empty. A string without pages costs
+    /// only one comparison.
     #[must_use]
     #[inline]
     pub fn descriptor_in(bytes: &Bytes) -> Option<Descriptor> {

@@ -1,14 +1,16 @@
 //! Anti-entropy (DeCandia et al. 2007, §4.7): the state per peer, and the responder's side of a Merkle exchange.
 //!
 //! ```text
+//!   REQUEST  ABOUT                            ANSWER            MEANING
 //!   Hashes   root                         ──> Differing []      equal: the usual end
 //!   Hashes   children of differing nodes  ──> Differing [...]   down to partitions
 //!   Keys     entries of some partitions   ──> Keys              the keys that differ; then their records
 //!   Sum      of the next 1,024 entries    ──> Same              skips the equal parts of a large partition
 //!   Done                                  ──> Done              all is on disk; the next peer may begin
 //! ```
-//! Two peers that own a partition together with this server never descend the tree at the same time, or both would send
-//! its records. Any peer may compare the root at any time. Peers in other datacenters stagger their own rounds.
+//! A *round* is one such exchange, which each server periodically begins with each peer. Two peers that own a partition
+//! together with this server never descend the tree at the same time, or both would send its records. Any peer may
+//! compare the root at any time. Peers in other datacenters stagger their own rounds.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,9 +48,10 @@ pub struct Pair {
     pub differing: Cell<usize>,
     /// Records sent or received since startup.
     pub moved: Cell<u64>,
-    /// Whether a full round has completed on this ring. If so, the peer has all earlier data of this server on disk.
+    /// Whether a full round has completed on this ring. If so, the peer has synced all earlier data of this server.
     pub is_settled: Cell<bool>,
-    /// Whether the peer is in another datacenter, and this kind is relayed there. Always false for registers.
+    /// Whether the peer is in another datacenter, and records of this kind are sent to only one owner there, which
+    /// forwards them. Always false for registers.
     pub is_far: bool,
 }
 

@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use crate::kind::RecordKind;
 use crate::replica::{Replica, ReplicaError};
 
-/// The pause between pages, which leaves the disk to client requests.
+/// The pause between the pages of the scan, which leaves the disk to client requests.
 const PAGE_PAUSE: Duration = Duration::from_millis(5);
 
 const RETRY: Duration = Duration::from_secs(5);

@@ -32,7 +32,8 @@ pub fn own_copy(
     }
 }
 
-/// A copy without values and context.
+/// A copy without values and context. It says whether this server has dropped expired values, because the digest does
+/// not show that.
 pub(crate) fn digest_copy(fingerprint: EntryHash, record: &Record) -> OwnCopy {
     let has_dropped =
         record.siblings().iter().any(Sibling::is_dropped) || record.heads().any(|head| head.is_marked);

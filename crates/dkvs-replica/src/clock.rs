@@ -21,7 +21,7 @@ pub struct Clock {
     skew_ms_max: u64,
     hybrid: RefCell<HybridClock>,
     skew_ms_seen: Cell<u64>,
-    /// The last time that a peer reported.
+    /// The last wall time that a peer reported. It confirms this server's clock before expired values are dropped.
     witnessed: Cell<WallMs>,
     /// The peers that were already logged. The set is bounded, because any sender that reaches the port can add to it.
     reported: RefCell<BTreeSet<SocketAddr>>,

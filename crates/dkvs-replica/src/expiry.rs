@@ -2,11 +2,11 @@
 //!
 //! Readers hide a value once it expires. Its bytes stay until it has expired on every server within the allowed clock
 //! skew. This task then finds it in the expiry index (`disk::expiry`). Dropping is irreversible and spreads to the
-//! other replicas, so a peer's clock must agree first.
+//! other replicas, so the clock of a peer, the *witness*, must agree first.
 //!
-//! Values that expire together have the same order in the index as on disk, so they are processed as a run
-//! (`replica::runs`). The task keeps up with clients' writes (`replica::keep_up`). A backlog is processed only as fast
-//! as client latency allows.
+//! Values that expire together have the same order in the index as on disk, so they are processed as a *run*, with one
+//! scan instead of a lookup each (`replica::runs`). The task keeps up with clients' writes (`replica::keep_up`). A
+//! backlog is processed only as fast as client latency allows.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -36,7 +36,7 @@ const PIECE_BYTES_MAX: usize = 4 << 20;
 /// a write of their own, and wait for tombstone GC.
 const REMOVED_LEN_MIN: usize = 1 << 10;
 
-/// [`run_with`] for a server that leaves all expired parts to tombstone GC.
+/// Like [`run_with`], but for a server that leaves all expired parts to tombstone GC.
 pub async fn run<T: Store, F: Future<Output = Option<WallMs>>>(
     replica: Rc<Replica<T>>,
     clock: Rc<Clock>,

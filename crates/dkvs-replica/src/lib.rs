@@ -10,7 +10,8 @@
 //! - `kind`: what differs between quorum keys and registers, for the code that serves both.
 //! - `disk`: the on-disk formats. A record's *storage key* is its partition and then its key.
 //! - [`anti_entropy`] answers a peer's Merkle exchange; [`merkle_rebuild`] recomputes unknown leaves.
-//! - [`registers`] has the types of the acceptor, which keeps votes and states in the same cache and commits.
+//! - [`registers`] has the types of the Paxos acceptor, which keeps the votes and states of registers in the same cache
+//!   and commits.
 //! - [`scrub`] scans all records for corruption.
 //! - [`expiry`] frees the space of expired values.
 //! - [`membership`] persists the view and this server's Paxos votes on the next one.

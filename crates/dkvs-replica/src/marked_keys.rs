@@ -1,6 +1,7 @@
 //! Searches a store from before format 5 for keys that begin with the [`MARK`] of items.
 //!
-//! Such a key would now be looked up in another partition, and so be lost. The search costs one seek per partition.
+//! Such a key would now be taken for an item, be looked up in another partition, and so be lost. The search costs one
+//! seek per partition.
 
 use bytes::Bytes;
 use dkvs_core::item::MARK;

@@ -1,12 +1,15 @@
 //! Durable membership state: the current view, this server's Paxos votes on the next one, and its disk ID.
 //!
 //! ```text
+//!   KEY            VALUE                                 REMARK
 //!   meta/"view"    the view                              absent in epoch 0, where `servers.txt` applies
 //!   meta/"votes"   the view's epoch, and the votes in it
 //!   meta/"disk"    the disk ID                           drawn at the first start
 //!   meta/"counts"  each disk's tombstone GC count        for rollback detection
 //!   meta/"reached" for each other datacenter, a time     it has this server's earlier writes
 //! ```
+//! Each of these entries is a *note*. A disk's *GC count* says how often it has taken part in tombstone GC. Other
+//! servers store it too, so a disk that was restored from a backup shows by its lower count.
 //! [`dkvs_core::membership::view`] and [`dkvs_core::membership::paxos`] have the rules. [`Replica::note`] syncs each
 //! note before any message reports it. Otherwise a restarted server could vote twice, or resume an obsolete layout.
 
@@ -41,9 +44,9 @@ type VotesKept = (u64, Ballot, Option<(Ballot, ViewReport)>);
 /// The membership state that was stored before this start.
 #[derive(Debug, Default)]
 pub struct Notes {
-    /// `None` in epoch 0.
+    /// The stored view; `None` in epoch 0.
     pub view: Option<View>,
-    /// See [`Views::note_reached`].
+    /// For each other datacenter, a time before which it has all writes of this server.
     pub reached: Vec<(String, WallMs)>,
     votes: Option<(u64, Votes)>,
     disk: Option<DiskId>,
@@ -230,8 +233,8 @@ impl<T: Store> Views<T> {
             if view.epoch > state.written.0 {
                 state.written = (view.epoch, self.replica.note(VIEW, &ViewReport::from(&view))?);
             }
-            // The task that wrote the view may have been cancelled with the previous ring, so every caller waits for
-            // the commit.
+            // The task that wrote the view may have been cancelled when the server left the previous ring, so every
+            // caller waits for the commit.
             state.written.1
         };
         self.replica.done(commit).await?;

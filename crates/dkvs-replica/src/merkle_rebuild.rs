@@ -14,7 +14,7 @@ use crate::replica::Replica;
 /// The pause between pages, which leaves the disk to client requests.
 const PAGE_PAUSE: Duration = Duration::from_millis(2);
 
-/// The number of records in a page; see [`Replica::read_tree_page`].
+/// The number of records in a page of the scan; see [`Replica::read_tree_page`].
 const PAGE_ENTRIES: u64 = 256;
 
 const ERROR_PAUSE: Duration = Duration::from_secs(1);

@@ -1,7 +1,8 @@
 //! Migrates a store of format 1 by copying it into a new store.
 //!
-//! The copy has all records, hints and notes. Totals and the tombstone and expiry indexes are rebuilt. If both
-//! [layouts](LegacyStore) have a key, their records merge like two replicas: concurrent values become siblings.
+//! The copy has all records, hints and server metadata. Totals and the tombstone and expiry indexes are rebuilt. Format
+//! 1 had two on-disk [layouts](LegacyStore), the *first* and the *second*, and a store may contain both. If both have a
+//! key, their records merge like two replicas: concurrent values become siblings.
 //!
 //! The old store is unchanged. [`DataDir`](dkvs_storage::DataDir) swaps the two when the copy is complete.
 

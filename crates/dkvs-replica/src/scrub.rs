@@ -2,9 +2,11 @@
 //!
 //! A copy that nobody reads can rot unnoticed until the other copies are gone too. The scrub bypasses the cache and
 //! verifies checksums while a repair is still possible. It also finds expired values and tombstones that are missing
-//! from their indexes. The pages of a large collection are verified by a sweep, which the scrub asks for.
+//! from their indexes. The B-tree of a large collection is verified by a *sweep* (its garbage collection), which the
+//! scrub asks for.
 //!
-//! A pass over a large disk takes weeks, so a restart resumes from the saved position.
+//! A pass over a large disk takes weeks, so a restart resumes from the saved position. It reads the entries in batches,
+//! which this file calls *pages*.
 //!
 //! If the engine has lost even the key of a record, anti-entropy compares the whole partition.
 
@@ -67,7 +69,7 @@ struct ScrubbedPage {
     corrupt_keys: Vec<Bytes>,
     /// The storage keys of the entries with [`Scrubbed::Reclaim`].
     reclaimable: Vec<Bytes>,
-    /// The storage keys of the entries with [`Scrubbed::Sweep`], and the bytes of their pages.
+    /// The storage keys of the entries with [`Scrubbed::Sweep`], and the size of each one's B-tree.
     paged: Vec<(Bytes, usize)>,
 }
 
@@ -140,7 +142,7 @@ async fn pass<T: Store>(
     let entry_len_min =
         usize::try_from(bytes_per_s / ENTRIES_PER_S_MIN).unwrap_or(usize::MAX).min(ENTRY_LEN_MIN);
     let mut saved_at = Instant::now();
-    // A run of unreadable partitions is logged once.
+    // Consecutive unreadable partitions are logged once.
     let mut is_logged = false;
     loop {
         replica.note_at_close(NOTE, note::encode(&position));

@@ -1,7 +1,8 @@
 //! Throttles background work, so that clients' latency stays low.
 //!
-//! While clients are active, each chunk of work is followed by a pause. The pause grows with the rate of client
-//! requests, and grows further for as long as their latency is above normal (`latency`).
+//! While clients are active, each chunk of work (a *piece*, in names) is followed by a pause. The pause grows with the
+//! rate of client requests, and grows further for as long as their latency is above normal (`latency`). [`Pieces`] is
+//! that throttle. [`Pace`] limits bytes per second instead, and [`rest`] pauses after slow work.
 
 mod latency;
 
@@ -14,10 +15,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use self::latency::ClientLatency;
 
-/// Work this fast indicates idle servers, and needs no pause.
+/// [`rest`] makes no pause after work this fast, which indicates idle servers.
 const QUICK: Duration = Duration::from_millis(2);
 
-/// Slower work is followed by a pause this many times as long. It is capped, as the measured time includes waiting.
+/// After slower work, [`rest`] pauses this many times as long. The pause is capped, as the measured time includes
+/// waiting.
 const REST: u32 = 15;
 const REST_MAX: Duration = Duration::from_millis(100);
 
@@ -51,7 +53,7 @@ const IDLE_PIECE_LEN: usize = 1_024;
 /// Records per chunk of a bulk transfer while clients are active. Their requests may have to wait for one such chunk.
 const BUSY_PIECE_LEN: usize = 256;
 
-/// Runs large background tasks one small chunk at a time, and serves clients between the chunks.
+/// The throttle: runs large background tasks one small chunk at a time, and serves clients between the chunks.
 #[derive(Debug)]
 pub struct Pieces {
     queue: Mutex<()>,

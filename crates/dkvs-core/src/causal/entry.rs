@@ -86,7 +86,7 @@ impl Entry {
     ) -> Result<Event, Refused> {
         let record = &self.record;
         // A failed coordinator may have applied this put already. If the put has a context, that attempt replaced all
-        // that it had to. A blind put replaced only the values that the failed coordinator held.
+        // that it had to. A put without a context replaced only the values that the failed coordinator held.
         let nothing_to_replace =
             || record.parts().is_empty() && record.siblings().iter().all(|sibling| sibling.write.op == op);
         let begun = record.written_by(op);
@@ -110,7 +110,8 @@ impl Entry {
         Ok(Event { dot, write, seen: self.record.seen_after(&context, dot) })
     }
 
-    /// The second round of a blind put: a new event that replaces the first one and all values that it missed.
+    /// Makes the second event of a *blind* put, which is a put without a context. It replaces the `first` event, and
+    /// the values in `missed`, which other owners held and the coordinator had not seen.
     ///
     /// The event is made even if another put has replaced the first one meanwhile. That put may never be acknowledged,
     /// and the missed values would then survive.
@@ -119,7 +120,7 @@ impl Entry {
     /// first event's timestamp, an older sibling that had lost to such a write would be the latest again.
     ///
     /// # Errors
-    /// As [`Entry::put`].
+    /// The same errors as [`Entry::put`].
     pub fn supersede_at(
         &mut self,
         now: Hlc,
@@ -138,7 +139,7 @@ impl Entry {
     /// [`Entry::supersede_at`] with the timestamp of the first event.
     ///
     /// # Errors
-    /// As [`Entry::put`].
+    /// The same errors as [`Entry::put`].
     #[deprecated(note = "use `supersede_at`: an old timestamp can make an older sibling the latest")]
     pub fn supersede(
         &mut self,
@@ -167,7 +168,7 @@ impl Entry {
     /// Completes an entry after corruption. `theirs` is the merge of all other owners' records.
     ///
     /// # Errors
-    /// As [`Entry::merge`].
+    /// The same errors as [`Entry::merge`].
     pub fn repair(&mut self, theirs: &Record) -> Result<(), Refused> {
         self.merge(theirs)?;
         self.is_incomplete = false;
@@ -235,7 +236,7 @@ impl Entry {
     }
 }
 
-/// Whether a sibling survives a put with this context. Initial values never do.
+/// Whether a sibling survives a put with this context. Initial values, from a server's command line, never do.
 fn stays(sibling: &Sibling, context: &VersionVector) -> bool {
     !sibling.dot.actor.is_initial() && !context.covers(sibling.dot)
 }

@@ -19,7 +19,8 @@ pub struct Part {
 /// The three kinds of parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PartBody {
-    /// A type and an expiry. Each edit rewrites the head, so that it survives wherever that edit's elements do.
+    /// The *head*: the type and the expiry of some elements. Each edit rewrites the head, so that it survives wherever
+    /// that edit's elements do.
     Head(CrdtHeader),
     /// A member, a field, or a counter's start value. An element is never rewritten.
     Element(Element),

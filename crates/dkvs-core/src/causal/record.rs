@@ -24,8 +24,10 @@
 //! [`Record::drop_expired`] turns the value into a tombstone with the same dot, which wins over it in every merge.
 //!
 //! # Parts
-//! A counter or a set has [parts](crate::causal::part) beside its ordinary, *plain* siblings. Parts have dots too, and
-//! merge by the same rule. An [edit](crate::merging::Editor) is a write that replaces only some of them.
+//! A counter or a set has [parts](crate::causal::part) beside its ordinary, *plain* siblings. One kind of part is the
+//! *head*, which has the type and the expiry; the others are *elements* (members, fields, start values) and shares.
+//! Parts have dots too, and merge by the same rule. An [edit](crate::merging::Editor) is a write that replaces only
+//! some of them.
 //!
 //! A record never drops a tombstone by itself: see [`crate::tombstone_gc`].
 
@@ -254,7 +256,8 @@ impl Record {
 
     /// Drops the bytes of values that expired before `long_ago`, and returns whether any did. The digest is unchanged.
     ///
-    /// Expired heads are only marked. Their elements stay, because another owner may have extended the expiry.
+    /// Expired heads are only marked as expired for good. Their elements stay, because another owner may have extended
+    /// the expiry.
     pub fn drop_expired(&mut self, long_ago: WallMs) -> bool {
         let mut dropped = false;
         for Sibling { write, .. } in &mut self.siblings {
@@ -312,7 +315,8 @@ impl Record {
         self.dots().filter(|&dot| !vv.covers(dot)).collect()
     }
 
-    /// The dots that an owner reports to a coordinator that sent it `sent`. A blind put covers them in a second event.
+    /// The dots that an owner reports to a coordinator that sent it `sent`. A put without a context covers them in a
+    /// second event.
     ///
     /// They are the local siblings that `sent` does not cover. If there are any, the uncovered entries of the local
     /// vector are added, because a third owner may still hold values that those siblings replaced.
@@ -390,7 +394,7 @@ impl Record {
 trait Dotted: Clone {
     fn dot(&self) -> Dot;
 
-    /// Whether a server has found it long expired, and has dropped its bytes or marked it.
+    /// Whether a server has found that this item expired long ago, and has dropped a sibling's bytes or marked a head.
     fn is_over(&self) -> bool;
 }
 

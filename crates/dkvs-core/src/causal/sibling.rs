@@ -90,9 +90,9 @@ pub struct Sibling {
 impl Sibling {
     /// The sort key by which concurrent siblings are shown, latest first.
     ///
-    /// A change of the expiry keeps the timestamp of its value, so concurrent changes of it tie. The later expiry wins
-    /// then, or a session would end although it was renewed. The dot breaks the remaining ties, so that all replicas
-    /// agree.
+    /// A change of the expiry keeps the timestamp of its value, so concurrent changes of the expiry tie. The later
+    /// expiry wins then, or a session would end although it was renewed. The dot breaks the remaining ties, so that all
+    /// replicas agree.
     pub(crate) fn recency(&self) -> (Hlc, WallMs, Dot) {
         (self.write.hlc, self.write.expires.unwrap_or(WallMs::MAX), self.dot)
     }

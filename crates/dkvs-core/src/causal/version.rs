@@ -14,7 +14,8 @@
 //! A server can lose its counter: through a lost disk, a restored backup, tombstone GC or a torn WAL. If it then reused
 //! a number, two values would share a dot and one would silently vanish (Riak's bug kv679). So a server becomes a new
 //! actor whenever it cannot prove that it knows its last dot. Each start after an unclean stop draws a random
-//! [`Actor::incarnation`]. Within that, each key whose last dot may be lost gets a new [`Actor::epoch`].
+//! [`Actor::incarnation`]. Within that, each key whose last dot may be lost gets a new [`Actor::epoch`], which is
+//! unrelated to the epochs of membership.
 //!
 //! # Initial values
 //! Pairs given on a server's command line must be older than any put, and equal on all servers. Their actor is a hash

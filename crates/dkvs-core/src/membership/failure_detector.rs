@@ -110,7 +110,7 @@ pub enum News {
     Down(Reason),
 }
 
-/// This server's view of another one.
+/// What this server believes about one peer. It is unrelated to a membership view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct View {
     /// Whether the peer is up, suspect or down.

@@ -1,10 +1,12 @@
 //! The cluster-wide settings that a view holds beside its servers.
 //!
-//! [`ClusterSettings`] has the settings as fields. Encoded, they share the 16 bits of the view's `protocol`. A view
-//! cannot get new fields: they would break released programs, both on the wire and in their source. But those programs
-//! accept any number in `protocol`.
+//! One setting is the *protocol*: the version of the messages that all servers know. [`ClusterSettings`] has the
+//! settings as fields. Encoded, they share the 16 bits of the view's `protocol`. A view cannot get new fields: they
+//! would break released programs, both on the wire and in their source. But those programs accept any number in
+//! `protocol`.
 //!
 //! ```text
+//!   BITS           MEANING
 //!   bits 0 to 6    the protocol
 //!        7         Redis database 0 is a bundle
 //!        8 to 13   how often registers were recovered
@@ -25,7 +27,7 @@ pub const FIRST_PROTOCOL: u16 = 1;
 pub const REGISTERS_PROTOCOL: u16 = 2;
 
 /// The protocol in which transactions run on the proposer's clock. It also adds register counts to reports, and lets a
-/// proposal state its purpose, by which a full disk decides whether to accept it.
+/// proposal state its *purpose* (such as deleting a value), by which a nearly full disk decides whether to accept it.
 pub const REGISTER_CLOCKS_PROTOCOL: u16 = 3;
 
 /// The protocol in which servers report failures to their neighbors, and front ends exchange their subscriptions.
@@ -49,7 +51,8 @@ pub const PAGES_PROTOCOL: u16 = 9;
 /// The protocol with counters and collections that merge.
 pub const MERGING_PROTOCOL: u16 = 10;
 
-/// The protocol in which an increment goes to the newest element of its name, so that older shares can be folded.
+/// The protocol in which an increment goes to the newest element of its name, so that older shares can be summed into
+/// one.
 pub const FOLDING_PROTOCOL: u16 = 11;
 
 /// The protocol in which a transaction on a large collection commits its pages.
@@ -164,8 +167,8 @@ impl Db0 {
 pub struct ClusterSettings {
     /// The newest protocol that all servers speak.
     pub protocol: u16,
-    /// The number of register recoveries. In each, an operator lets all servers vote with the registers that they hold,
-    /// even after a rollback or corruption.
+    /// The number of register *recoveries*. In a recovery, an operator lets all servers vote with the registers that
+    /// they hold, even after a rollback or corruption.
     pub recoveries: u16,
     /// The mode of Redis database 0.
     pub redis_db0: Db0,
@@ -265,7 +268,8 @@ impl Features {
     }
 }
 
-/// The protocol and the mode of database 0 that a server wants the view to have, or that all servers agree on.
+/// A server's own protocol and setting: the protocol and the mode of database 0 that a server wants the view to have,
+/// or that all servers agree on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wish {
     /// The newest protocol spoken.

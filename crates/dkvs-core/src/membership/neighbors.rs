@@ -15,7 +15,8 @@
 /// The most neighbors of a server.
 pub const NEIGHBORS_MAX: usize = 4;
 
-/// Whether two positions in a list of `servers` are neighbors.
+/// Whether two positions in a list of `servers` are neighbors. The far neighbors are 0.382 of the list away, which is
+/// its golden section.
 #[must_use]
 pub fn are_neighbors(one: usize, other: usize, servers: usize) -> bool {
     let distance = one.abs_diff(other);

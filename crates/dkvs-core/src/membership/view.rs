@@ -12,7 +12,8 @@
 //! of the change at different times. The old layout ends once every server has confirmed that it is in the view and has
 //! copied its data to the new owners.
 //!
-//! A majority of the old servers decides each next view ([`crate::membership::paxos`]).
+//! A majority of the old servers decides each next view ([`crate::membership::paxos`]). If too few are left for that,
+//! an operator can force a *recovery*, in which the rest go on without a vote.
 //!
 //! # Disks
 //! A server is identified by its name and its *disk*, a random id created with the data directory. A server on another
@@ -52,7 +53,7 @@ impl DiskId {
         Self(bits)
     }
 
-    /// Its 64 bits.
+    /// The id's 64 bits.
     #[must_use]
     pub const fn bits(self) -> u64 {
         self.0
@@ -239,7 +240,7 @@ impl View {
     }
 
     /// Whether the server `name` would skip a whole membership change by moving from this view to `later`. A change
-    /// ends only when every server has confirmed it, so that server's disk must have been rolled back.
+    /// ends only when every server has confirmed it, so if it would, that server's disk must have been rolled back.
     #[must_use]
     pub fn skips_a_change(&self, later: &Self, name: &ServerName) -> bool {
         later.is_settled(name) && later.old.servers.iter().any(|entry| !self.lists(&entry.name))
@@ -256,8 +257,8 @@ impl View {
     ///
     /// A decision needs a majority, with two exceptions:
     /// - In epoch 0 a voter may have lost its votes unnoticed, so all servers not declared lost must agree.
-    /// - If a majority needs every voter, the other voters alone may decide that one server has a new disk. That is
-    ///   safe, because every majority includes them.
+    /// - If the voters that are left are a bare majority, and one of them comes back on a new disk, the others may
+    ///   decide that alone. That is safe, because every majority includes them.
     #[must_use]
     pub fn is_decided_by(&self, votes: usize, proposed: &Self) -> bool {
         let servers = self.old.servers.len();

@@ -1,8 +1,9 @@
 //! Rollback detection for registers: decides when enough servers have confirmed that a disk still has all its votes.
 //!
-//! Every other server is a *witness*: it stores the highest vote counter that it has received from the disk's server.
-//! One witness with a higher counter than the disk's proves a rollback. No number of witnesses proves the opposite, so
-//! the rule is a compromise between safety and availability:
+//! Every other server is a *witness*: it stores the highest *vote counter* that it has received from the disk's server.
+//! That counter is stored on the disk, and grows as the server votes in Paxos. One witness with a higher counter than
+//! the disk's proves a rollback. No number of witnesses proves the opposite, so the rule is a compromise between safety
+//! and availability:
 //!
 //! - Every witness that is up must answer, because the first answers may come from those that know least.
 //! - The server and its confirming witnesses must be a majority of all servers.

@@ -1,7 +1,8 @@
 //! Edits: writes that replace only some parts of a record.
 //!
 //! Each edit first removes the parts that can never be visible again, then changes elements or shares, and then
-//! rewrites the heads. The caller has checked that the edit fits the key's type.
+//! rewrites the heads. The caller has checked that the edit fits the key's type. The [parent module](super) defines
+//! heads, elements, shares and plain siblings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +29,8 @@ pub struct Editor<'a> {
     pub(super) actor: Option<Actor>,
     /// Parts that expired before this time have *ended*: no owner can have extended them, so edits may remove them.
     pub(super) ended_before: WallMs,
-    /// The most shares that a number may have before an increment prepares to fold them.
+    /// The most shares that a number may have before an increment prepares to *fold* them, that is, to sum them into
+    /// one.
     pub(super) shares_max: usize,
 }
 

@@ -1,8 +1,9 @@
 //! Decides when an edit may remove expired parts, and when it must keep them.
 //!
 //! A server cannot be sure that a key has expired: its clock may be wrong, or it may have missed an extension of the
-//! expiry. So an edit of such a key makes a new head, and keeps the expired one *in doubt*. If the old head proves to
-//! be alive, the elements of both are combined, like those of concurrent creators.
+//! expiry. So an edit of such a key makes a new *head* (the part with the type and the expiry of some elements), and
+//! keeps the expired one *in doubt*. If the old head proves to be alive, the elements of both are combined, like those
+//! of concurrent creators.
 //!
 //! A head has *ended* when the cluster's time is well past its expiry, and a majority of each datacenter has shown no
 //! extension. Only then are its elements removed.
@@ -50,7 +51,8 @@ impl Editor<'_> {
         }
     }
 
-    /// The expired heads that an edit of a live key keeps.
+    /// The expired heads that an edit of a live key keeps. If they hide a plain value, all of them stay, or that value
+    /// would reappear.
     pub(super) fn expired_heads_to_keep(&self, kind: Kind) -> Vec<CrdtHeader> {
         let expired = self.expired_heads(kind);
         let hides_plain =

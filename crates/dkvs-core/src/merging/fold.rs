@@ -1,5 +1,6 @@
-//! Folds the shares of a number into one. Each crash of a coordinator creates a new actor, so without folding a record
-//! would collect shares without bound.
+//! Folds the shares of a number into one. A *share* is the sum of one actor's increments to an *element*, which holds
+//! the number's start value. Each crash of a coordinator creates a new actor, so without folding a record would collect
+//! shares without bound.
 //!
 //! A share cannot simply be added to another. Its actor may have written a later total that has not arrived yet, which
 //! would then count twice. So the fold removes the share's element too, which invalidates any total that arrives late:
@@ -17,8 +18,8 @@
 //!   lack is on no owner, so it was never acknowledged.
 //! - Only the actor of the newest element folds. If it dies, the next actor seals that element too, and so invalidates
 //!   a fold that arrives late.
-//! - A put with an old context cannot remove the folded sum. So a later plain sibling invalidates a counter's *seals*,
-//!   the elements that seal older ones.
+//! - A put with an old context cannot remove the folded sum. So a later plain sibling (the result of a put or delete)
+//!   invalidates a counter's *seals*, the elements that seal older ones.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,12 +1,13 @@
-//! Computes the value that a reader sees from the parts of a record. It depends only on the record and the time.
+//! Computes the value that a reader sees from the parts of a record. It depends only on the record and the time. The
+//! [parent module](super) defines the kinds of parts (heads, elements and shares) and plain siblings.
 //!
 //! 1. The latest string or head decides the type, even if it has expired. Tombstones hide no parts.
 //! 2. An element is visible while its head has not expired. The elements of concurrent creators are combined.
 //! 3. A name's value is that of its latest element, plus the shares of all its elements.
 //! 4. In a counter, the latest plain sibling competes with the elements. A deleted or expired one is zero.
 //! 5. A counter to which nobody has added is only a number with an expiry. A later plain sibling hides it.
-//! 6. A later plain sibling also invalidates a counter's seals (see `fold.rs`). A seal may hold the sum of an element
-//!    that the sibling's context has covered.
+//! 6. A later plain sibling also invalidates a counter's *seals*, the elements that close older ones to further
+//!    increments (see `fold.rs`). A seal may hold the sum of an element that the sibling's context has covered.
 
 use std::cmp::Reverse;
 
@@ -27,7 +28,7 @@ pub struct MergedValue<'a> {
     latest: CrdtHeader,
     /// The unexpired heads of the value's type, longest-lived first.
     pub(super) heads: Vec<CrdtHeader>,
-    /// The plain sibling that is later than all elements of a counter.
+    /// The counter's *base*: the plain sibling that is later than all its elements, and so replaces their start value.
     base: Option<&'a Sibling>,
 }
 

@@ -5,8 +5,8 @@
 //! [parts](crate::causal::part) of a record, which a [`MergedValue`] combines and an [`Editor`] changes.
 //!
 //! There are three kinds of parts. A *head* has the type and the expiry. An *element* is a member, a field, or the
-//! start value of a counter. A *share* is the sum of one actor's increments to an element. A *plain* sibling is no
-//! part, but the ordinary result of a put or delete. Here a counter starts at 10:
+//! start value of a counter. A *share* is the sum of one actor's (roughly, one server's) increments to an element. A
+//! *plain* sibling is no part, but the ordinary result of a put or delete. Here a counter starts at 10:
 //!
 //! ```text
 //!   datacenter A: add 2         datacenter B: add 5         merged
@@ -19,8 +19,8 @@
 //! - An increment is in one share, and only the share's actor changes that. So no merge counts it twice.
 //! - A share counts only while its element does. So a reset also discards concurrent increments to the elements that it
 //!   has seen.
-//! - An edit keeps all plain siblings, or replaces the whole record. Otherwise it could remove the first event of a
-//!   blind put, whose second event would then not replace the parts.
+//! - An edit keeps all plain siblings, or replaces the whole record. Otherwise it could remove the first event of a put
+//!   without a context, whose second event would then not replace the parts.
 //! - No clock alone removes an element. A quorum must have shown that nobody has extended its expiry (`expired.rs`).
 //! - The shares of dead actors are *folded*, or summed into one, only together with the removal of their element
 //!   (`fold.rs`).

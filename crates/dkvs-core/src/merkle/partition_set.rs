@@ -1,6 +1,7 @@
 //! A set of partitions, as a bitmap that leaves out its empty blocks.
 //!
-//! A server has a set for each peer. In a large cluster two servers share few partitions, so most blocks are empty.
+//! A server has a set for each peer. In a large cluster two servers share few partitions, so most blocks are empty. A
+//! *run* is a range of consecutive partitions.
 
 use std::fmt;
 use std::ops::RangeInclusive;

@@ -89,7 +89,7 @@ impl Quorum {
     /// Fills in the defaults for a ring of `servers`: N is 3, capped at `servers`, and R and W are majorities of N.
     ///
     /// # Errors
-    /// As [`Quorum::new`], and when `n` exceeds the number of servers.
+    /// The errors of [`Quorum::new`], and one when `n` exceeds the number of servers.
     pub fn with_defaults(
         servers: usize,
         n: Option<usize>,

@@ -5,6 +5,7 @@
 //! value first, and then the old one.
 //!
 //! ```text
+//!            REPLIES             ACTIONS                                 THEN
 //!   R = 2    B: {1}  C: {2}      target {1, 2}, Repair(B), Repair(C)     both acknowledge: Answer
 //!            B: {1}  C: {1, 2}   target {1, 2}, Repair(B)                B acknowledges:   Answer
 //! ```
@@ -160,7 +161,8 @@ impl<E> Read<E> {
         self.is_time_up = true;
     }
 
-    /// Fixes the target once R slots have replied, and marks each owner that replied as current or stale.
+    /// Fixes the target once R owners or their stand-ins have replied, and marks each owner that replied as current or
+    /// stale.
     fn compare(&mut self) {
         let has_replied = |owner| match self.owners[&owner].reply {
             OwnerReply::Replied(_) => Answer::Ok,
@@ -233,7 +235,7 @@ impl<E> Read<E> {
         if progress == Progress::Pending && self.is_time_up { Progress::Unreachable } else { progress }
     }
 
-    /// The record that the client gets if R is reached; `None` until R slots have replied.
+    /// The record that the client gets if R is reached; `None` until R owners or their stand-ins have replied.
     #[must_use]
     pub fn target(&self) -> Option<&Record> {
         if self.has_target { Some(&self.merged) } else { None }
@@ -244,7 +246,7 @@ impl<E> Read<E> {
         self.owners.iter().map(|(&server, owner)| (server, owner.reply.answer()))
     }
 
-    /// The slots that only a stand-in has filled, as pairs of the owner and its stand-in.
+    /// The owners for which only a stand-in has replied, each with that stand-in.
     pub fn stand_ins(&self) -> impl Iterator<Item = (ServerIndex, ServerIndex)> {
         let silent = self.answers().filter(|(_, answer)| !matches!(answer, Answer::Ok));
         silent.filter_map(|(owner, _)| Some((owner, self.slots.stand_in(owner)?)))

@@ -6,10 +6,10 @@
 //!   each          two of these   and two of these
 //!   global        └──────── four of all ───────┘
 //! ```
-//! Each of these conditions is a [`Count`]. During a membership change a request must meet the counts of both layouts.
-//! A layout that lacks the client's datacenter uses its [substitute](crate::ring::datacenters::substitute) instead. So
-//! while a datacenter is added or removed, its clients need quorums in two datacenters, and never switch to one that
-//! lacks their own writes.
+//! Each of these conditions, such as "two of A, B and C", is a [`Count`]. During a membership change a request must
+//! meet the counts of both layouts. A layout that lacks the client's datacenter uses its
+//! [substitute](crate::ring::datacenters::substitute) instead. So while a datacenter is added or removed, its clients
+//! need quorums in two datacenters, and never switch to one that lacks their own writes.
 //!
 //! All owners get every write. Owners outside the scope get it after the answer, and do not count towards W.
 
@@ -48,7 +48,7 @@ pub struct ScopeError;
 pub struct Scoped {
     /// The scope.
     pub scope: Scope,
-    /// The [number](Ring::datacenters) of the client's datacenter; `None` if the ring does not have it.
+    /// The [number](Ring::datacenters) of the client's datacenter, its *home*; `None` if the ring does not have it.
     pub home: Option<u8>,
 }
 

@@ -13,7 +13,8 @@
 //! in for the first owner ([`Slots::take_over`]).
 //!
 //! With datacenters, only the owners in the request's [scope](super::scope) have slots. A stand-in comes from the
-//! owner's datacenter if possible. Otherwise it comes from another datacenter, where it may be an owner of the key.
+//! owner's datacenter if possible. Otherwise it comes from another datacenter, where it may be an owner of the key. A
+//! *count* is one quorum that the request must reach: that of one layout, or of one datacenter in it.
 //!
 //! # Invariants
 //! - A slot counts once, and a server fills at most one slot.
@@ -80,7 +81,8 @@ pub struct Slots {
     slots: SmallVec<[Slot; 3]>,
     /// The servers that may still stand in, in the order in which they are asked.
     spare: Vec<Located>,
-    /// The coordinator's datacenter, if owners in other datacenters are reached through a relay.
+    /// The coordinator's datacenter, if owners in other datacenters are reached through a *relay*: one owner in each,
+    /// which forwards the write to the others there.
     near: Option<u8>,
 }
 
@@ -137,7 +139,7 @@ impl Slots {
         Self::of(ring, partition, &Quorums::of_layouts(ring, quorums), sloppy)
     }
 
-    /// As [`Slots::on`], in any scope.
+    /// Like [`Slots::on`], but for a request in any scope.
     #[must_use]
     pub fn of(ring: &Ring, partition: Partition, quorums: &Quorums, sloppy: Option<ServerIndex>) -> Self {
         let stand_in = if sloppy.is_some() { StandIn::Possible } else { StandIn::Nobody };

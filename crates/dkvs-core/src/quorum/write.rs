@@ -1,7 +1,8 @@
 //! The coordinator's state machine for a put, with hinted handoff (DeCandia et al. 2007, §4.5 and §4.6).
 //!
 //! The coordinator applies the put locally and replicates the resulting record to every owner. It answers the client
-//! once W owners hold it. [`Write`] decides each action. The caller carries out the actions and reports the results:
+//! once W owners hold it. Each owner has a *slot* in the quorum, which in a sloppy put another server may fill as its
+//! *stand-in*. [`Write`] decides each action. The caller carries out the actions and reports the results:
 //!
 //! ```text
 //!   caller                              Write
@@ -16,7 +17,7 @@
 //! A put without a context is *blind*: it replaces every value acknowledged before it. An owner may hold such a value
 //! that the coordinator has never seen. That owner keeps it as a sibling, and reports its dot in the acknowledgement.
 //! Once W owners hold the record, the coordinator makes a second event, which replaces the first one and all reported
-//! values. A second round replicates the new record, and only then is the client answered.
+//! values. A second *round* of replication sends the new record, and only then is the client answered.
 //!
 //! # Other datacenters
 //! The record is sent once to each other datacenter of the put's scope. One owner there, the *relay*, forwards it to
@@ -84,7 +85,7 @@ pub struct Write<E> {
     is_own_copy_over: bool,
     is_impatient: bool,
     is_time_up: bool,
-    /// The answer that the client got.
+    /// The answer that the client got; `None` until it is answered.
     told: Option<Progress>,
 }
 

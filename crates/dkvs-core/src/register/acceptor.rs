@@ -1,12 +1,12 @@
 //! The acceptor's rules: what one server has promised, for all its registers.
 //!
-//! A promise covers a whole [group](crate::ring::groups), so a proposer's first phase seldom needs a sync. Two more
-//! numbers summarize the keys that tombstone GC has removed:
+//! A promise covers a whole [group](crate::ring::groups), which is all registers with the same owners. So a proposer's
+//! first phase seldom needs a sync. Two more numbers summarize the keys that tombstone GC has removed:
 //!
 //! - The *fence* is the highest ballot of a removed key. A key without a state accepts only higher ballots, or a late
 //!   datagram could resurrect the value.
-//! - The *floor* is the latest time of a removed key. New keys begin at that time, so versions grow across deletions,
-//!   and a late retry is recognized.
+//! - The *floor* is the latest [time](super::state::State::time) of a removed key, from which its versions were drawn.
+//!   New keys begin at that time, so versions grow across deletions, and a late retry is recognized.
 //!
 //! It is always safe for an acceptor to refuse more than it has to. So only the [`Highest`] numbers are persisted, and
 //! after a restart or in a new view every group begins with them.
@@ -19,7 +19,7 @@ use super::{Ballot, Round};
 use crate::membership::paxos::TooLate;
 use crate::ring::groups::GroupId;
 
-/// The highest numbers of any group. They must be on disk before a vote is sent.
+/// The highest numbers of any group. They must be synced to disk before a vote is sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Highest {
     /// The highest round promised.
@@ -75,7 +75,8 @@ impl Promises {
     /// # Errors
     /// When a higher round was promised.
     pub fn prepare(&mut self, group: GroupId, round: Round, held: Option<Ballot>) -> Result<(), TooLate> {
-        // A state can be newer than the promise, but only after a recovery.
+        // A state can be newer than the promise, but only after a *recovery*, in which an operator lets servers vote
+        // despite a rollback or corruption.
         held.unwrap_or_default().round.raise(round)?;
         self.group(group).round.raise(round)?;
         self.highest.promise = self.highest.promise.max(round);
@@ -97,7 +98,7 @@ impl Promises {
     }
 
     /// Admits the copy of a decided state that is newer than the key's own. After `Ok` the caller stores it. No promise
-    /// forbids that, because every later proposal builds on a decided state.
+    /// forbids the copy, because every later proposal builds on a decided state.
     ///
     /// # Errors
     /// When the key's tombstone may have been collected since.
@@ -120,7 +121,7 @@ impl Promises {
         self.highest.floor = self.highest.floor.max(time);
     }
 
-    /// A state was lost to corruption. Ends all rounds, so that the next proposal for the key is built without it.
+    /// Ends all rounds after a state was lost to corruption, so that the next proposal for the key is built without it.
     pub fn lose_state(&mut self) {
         self.highest.promise = self.highest.promise.next(0);
         self.regroup();

@@ -63,7 +63,8 @@ pub struct Clocks<W> {
 struct ClockSample<W> {
     witness: W,
     heard: Duration,
-    /// The witness's wall time at the moment when this server's monotonic clock showed 0.
+    /// The witness's wall time at the moment when this server's monotonic clock showed 0. A sample keeps this offset,
+    /// because it stays the same as time passes.
     origin: Bounds,
 }
 

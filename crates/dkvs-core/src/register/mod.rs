@@ -9,20 +9,22 @@
 //!                      ──accept, state 42──> A B C   computed from the newest state that a quorum has reported
 //!          <──42─────┘                               a quorum has synced it: the state is decided
 //! ```
-//! There is no election. Two proposers at once are slow, but safe. A proposer keeps its *round* for many proposals,
-//! until it is outbid. Within its round it knows its last proposal for a key, and skips the first phase. A client reads
+//! There is no election. Two proposers at once are slow, but safe. A proposer keeps its *round*, the number that the
+//! acceptors have promised, for many proposals, until it is outbid. Each proposal has a *ballot*: that round and a
+//! sequence number. Within its round it knows its last proposal for a key, and skips the first phase. A client reads
 //! from a quorum itself, and is done if all replies have the same ballot.
 //!
 //! - [`state`] applies commands to a state, each of them once.
 //! - [`acceptor`] keeps promises, and [`proposer`] runs the two phases.
 //! - [`clocks`] outvotes a wrong clock.
-//! - [`crate::ring::groups`] has the quorums.
+//! - [`crate::ring::groups`] has the quorums. A *group* is all partitions with the same owners.
 //!
 //! # Invariants
-//! 1. A vote is on disk before any message reveals it. An acceptor accepts nothing older than its promise or its state.
+//! 1. A vote is synced to disk before any message reveals it. An acceptor accepts nothing older than its promise or its
+//!    state.
 //! 2. A ballot names one state. Within a round, each proposal for a key builds on the one before, decided or not.
 //! 3. An answer comes from a state that a quorum holds under one ballot.
-//! 4. A repeated command takes effect once, or ends as unknown.
+//! 4. A command that its client retries takes effect once, or ends as unknown.
 //! 5. Tombstone GC removes a key only when all owners hold its tombstone, and no other server holds anything.
 //! 6. States spread only by proposals. Anti-entropy finds differences, and copies nothing.
 //! 7. An acceptor that may have lost votes casts no more.
@@ -94,16 +96,16 @@ impl Features {
     }
 }
 
-/// Largest hash, list, set or sorted set, in bytes of its flat encoding.
+/// Largest hash, list, set or sorted set, in bytes of its *flat* encoding, as one value without pages.
 pub const COLLECTION_LEN_MAX: usize = 1 << 30;
 
-/// Longest answer that a state keeps for a repeated command, in bytes.
+/// Longest answer that a state keeps for retries of the command, in bytes.
 pub const ANSWER_LEN_MAX: usize = 32;
 
 /// Identifies and orders the proposals for a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
-    /// The round. Its random part is unique, so a round belongs to one proposer, and to one run of that server's
+    /// The round. Its random part is unique, so a round belongs to one proposer, and to one lifetime of that server's
     /// process.
     pub round: Round,
     /// The proposal's sequence number. The proposer has one sequence for all keys, so the numbers of one key have gaps.

@@ -1,5 +1,6 @@
 //! The proposer's state machine: one attempt to decide some commands for one register, in one round.
 //!
+//! A *round* is the number that the acceptors promise, and a proposal's *ballot* is its round plus a sequence number.
 //! [`Proposer`] decides each action. The caller carries out the actions and reports the results:
 //!
 //! ```text
@@ -64,7 +65,7 @@ pub enum Base<S> {
     Held(S),
     /// No acceptor holds a state: see [`State::absent`](super::state::State::absent).
     Absent {
-        /// The highest floor that an acceptor has reported.
+        /// The highest [floor](Promise::floor) that an acceptor has reported. The key's versions begin above it.
         floor: u64,
     },
 }
@@ -76,7 +77,7 @@ pub struct Promise<S> {
     pub ballot: Option<Ballot>,
     /// The acceptor's state. It is omitted if the proposer already has one that is as new.
     pub state: Option<S>,
-    /// The acceptor's floor: the latest time of a key that its tombstone GC has removed.
+    /// The acceptor's *floor*: the latest time of any key that tombstone GC has removed from this acceptor.
     pub floor: u64,
 }
 
@@ -146,7 +147,7 @@ impl<'a, S: Clone> Proposer<'a, S> {
 
     // ----------------------------------------------------------------------------------------------- reports
 
-    /// Reports that `owner` has its promise on disk. A promise that omits a state which the proposer needs counts as a
+    /// Reports that `owner` has synced its promise. A promise that omits a state which the proposer needs counts as a
     /// failure.
     pub fn promised(&mut self, owner: ServerIndex, Promise { ballot, state, floor }: Promise<S>) {
         if self.stage != Stage::Preparing || !self.awaits(owner) {
@@ -173,7 +174,7 @@ impl<'a, S: Clone> Proposer<'a, S> {
         };
     }
 
-    /// `owner` has the proposal on disk.
+    /// Reports that `owner` has synced the proposal.
     pub fn accepted(&mut self, owner: ServerIndex) {
         if let Stage::Accepting(ballot) = self.stage
             && self.awaits(owner)
@@ -182,7 +183,7 @@ impl<'a, S: Clone> Proposer<'a, S> {
         }
     }
 
-    /// `owner` will not vote in this phase.
+    /// Reports that `owner` will not vote in this phase.
     pub fn failed(&mut self, owner: ServerIndex) {
         if self.awaits(owner) {
             self.tally.fail(owner);
@@ -236,8 +237,9 @@ impl<'a, S: Clone> Proposer<'a, S> {
         &self.tally
     }
 
-    /// Whether the attempt may begin with the second phase. Without a quorum, a first phase ends as "nothing done", but
-    /// a second one as "unknown". So a proposer that seems cut off begins with the first.
+    /// Whether the attempt may begin with the second phase. If no quorum answers, the client learns "nothing done"
+    /// after a first phase, but only "unknown" after a second phase. So a proposer that seems cut off begins with the
+    /// first phase.
     fn may_skip_first_phase(&self) -> bool {
         self.has_proposed_before() && !self.is_cut_off
     }

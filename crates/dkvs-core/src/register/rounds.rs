@@ -1,9 +1,10 @@
-//! Chooses a proposer's rounds, and backs off when proposers duel.
+//! Chooses a proposer's rounds, and backs off when proposers duel. A *round* is the number that a proposer asks the
+//! acceptors to promise. It covers a *group*: all registers with the same owners.
 //!
-//! A proposer keeps its round in a group until an acceptor reports a higher one. Then it pauses for a random time,
-//! whose bound doubles with each refusal until the proposer has decided something. From the second refusal on, the
-//! pause is long enough for the rival's two phases, however far away the acceptors are. So one of two dueling proposers
-//! soon wins.
+//! A proposer keeps its round in a group until an acceptor reports a higher one. After such a *refusal* it pauses for a
+//! random time, whose bound doubles with each refusal until the proposer has decided something. From the second refusal
+//! on, the pause is long enough for the rival's two phases, however far away the acceptors are. So one of two dueling
+//! proposers soon wins.
 //!
 //! Times are durations since an origin that the caller chooses.
 

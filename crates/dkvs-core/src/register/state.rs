@@ -1,22 +1,24 @@
 //! The state of a register, and how commands change it.
 //!
-//! A client that gets no reply repeats its command, at the same proposer or another. So the state lists its last
-//! changes with their answers, and a listed command is answered again instead of applied again. As in RIFL (Lee et al.
-//! 2015), each command carries the sequence number below which its client needs no more answers, and those entries are
-//! removed. So most lists are short.
+//! A client that gets no reply retries its command, at the same proposer or another. So the state has a *list* of its
+//! last changes with their answers, and a listed command is answered again instead of applied again. As in RIFL (Lee et
+//! al. 2015), each command carries the sequence number below which its client needs no more answers. That
+//! *acknowledges* the earlier commands, and their entries are removed. So most lists are short. A list that reaches
+//! [`CHANGES_MAX`] entries is *full*, and drops an old entry for each new one.
 //!
 //! ```text
-//!   a command that is listed                                        gets its answer again
-//!   its client has acknowledged it, or                              is unknown: it may have been applied
-//!     it is a repetition, and its entry may have left the full list
-//!   otherwise                                                       is applied, and listed if it changes the value
+//!   THE COMMAND                                           WHAT HAPPENS
+//!   is listed                                             it gets its answer again
+//!   is not listed, and its client has acknowledged it     its outcome is unknown: it may have been applied
+//!   is a retry, and its entry may have been dropped       its outcome is unknown, too
+//!   is none of these                                      it is applied, and listed if it changes the value
 //! ```
-//! A repetition is listed even if it changes nothing. Otherwise its client could get the answer "not set", and a
-//! delayed first copy of the command could still set the key.
+//! A retry is listed even if it changes nothing. Otherwise its client could get the answer "not set", and the original
+//! request could arrive late and still set the key.
 //!
-//! A full list drops the commits of transactions last. A commit may be a pop, whose elements are lost unless its client
-//! learns that it was applied. And a client that was cut off for a few seconds may retry after thousands of other
-//! changes.
+//! When a full list must drop an entry, it spares the *commits*, the commands that store the result of a transaction. A
+//! commit may be a pop, whose elements are lost unless its client learns that it was applied. And a client that was cut
+//! off for a few seconds may retry after thousands of other changes.
 //!
 //! Times and versions are hybrid: microseconds since 1970, but always above the state's last time and above the time at
 //! which the command was first sent. They stay below 2^53, so JSON and Lua keep them exactly.
@@ -43,7 +45,8 @@ pub const COMMIT_FLAG: u64 = 1 << 62;
 /// A proposer waits this much longer for an expiry that another server's clock has set. So a lock ends late, not early.
 pub const EXPIRY_GRACE_MS: u64 = 500;
 
-/// Marks an expiry that was not set by any one server's own clock. Every proposer adds [`EXPIRY_GRACE_MS`] to it.
+/// Marks an expiry that has no *timekeeper*: it was not set by any one server's own clock. Every proposer adds
+/// [`EXPIRY_GRACE_MS`] to it.
 pub const NO_TIMEKEEPER: u64 = 0;
 
 /// The hybrid time at the start of a millisecond.
@@ -65,13 +68,14 @@ pub struct State {
     pub timekeeper: u64,
     /// The last changes, oldest first.
     pub changes: VecDeque<Change>,
-    /// The time of the newest change that fell off the list.
+    /// The time of the newest change that was dropped from the list unacknowledged, because the list was full or the
+    /// change too old.
     pub forgotten: u64,
 }
 
 impl State {
-    /// The state of a key that no acceptor holds. `floor` is the latest time of any key that their tombstone GC has
-    /// removed.
+    /// The state of a key that no acceptor holds. `floor` is the latest time of any key that tombstone GC has removed
+    /// from the acceptors. This key may have been among those, so its versions continue from there.
     #[must_use]
     pub fn absent(floor: u64) -> Self {
         Self { time: floor, forgotten: floor, ..Self::default() }
@@ -86,8 +90,9 @@ impl State {
         if !stamp.is_repeated || time_at(stamp.sent_ms) > self.forgotten {
             return false;
         }
-        // A commit removes the entries that it acknowledges. So if such an entry from before the transaction's read is
-        // still listed, the commit was never applied.
+        // The command's entry may have been dropped, but for a commit there is one more test. Applying the commit would
+        // have removed all entries that it acknowledges. If one of them is still listed, and was there already at the
+        // version that the transaction read, the commit was never applied.
         let Condition::Unchanged(read) = condition else { return true };
         !of_client().any(|change| {
             change.op.sequence < stamp.acknowledged && (1..=read).contains(&change.answer.version)
@@ -95,14 +100,14 @@ impl State {
     }
 
     /// Drops the oldest change that is not a commit, or the oldest commit if the older half of the list has only
-    /// commits. The newer half always stays.
+    /// commits. The newer half always stays, because it may belong to the present proposal.
     fn forget_one(&mut self) {
         let mut older_half = self.changes.iter().take(CHANGES_MAX - COMMANDS_MAX);
         let index = older_half.position(|change| change.op.sequence & COMMIT_FLAG == 0).unwrap_or(0);
         let Some(dropped) = self.changes.remove(index) else { return };
         self.forgotten = dropped.time;
-        // The skipped commits take the dropped change's time, so that dropping them later cannot lower `forgotten`,
-        // even on a server of an earlier release.
+        // The older commits that were spared take the dropped change's time, so that dropping them later cannot lower
+        // `forgotten`, even on a server of an earlier release.
         for commit in self.changes.iter_mut().take(index) {
             commit.time = dropped.time;
         }
@@ -118,7 +123,7 @@ pub struct Change {
     pub acknowledged: u64,
     /// When the command was applied. If a later change has left the list first, this is the time of that change.
     pub time: u64,
-    /// The command's answer, which a repetition gets again.
+    /// The command's answer, which a retry gets again.
     pub answer: Answer,
 }
 
@@ -131,7 +136,7 @@ pub struct Answer {
     pub reply: SmallVec<[u8; ANSWER_LEN_MAX]>,
 }
 
-/// Identifies a command across its retries, each of which is a *copy* of it.
+/// Identifies a command across its retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// The command's client and sequence number.
@@ -140,7 +145,7 @@ pub struct Stamp {
     pub acknowledged: u64,
     /// When the command was first sent, by the client's clock.
     pub sent_ms: WallMs,
-    /// Whether another copy may have been applied, or may be later.
+    /// Whether the command is a retry: another transmission of it may have been applied, or may be applied later.
     pub is_repeated: bool,
 }
 
@@ -189,11 +194,11 @@ pub enum Applied {
     Listed(Answer),
     /// The command leaves no trace: it changes nothing, or was listed before.
     Answered(Answer),
-    /// Another copy may have been applied, and its answer is gone.
+    /// An earlier transmission of the command may have been applied, and its answer is gone.
     Forgotten,
 }
 
-/// A proposer's time.
+/// The time settings with which a proposer applies commands. To check an expiry, it builds a [`Reading`] from them.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
     /// The time that commands see.
@@ -204,7 +209,8 @@ pub struct Now {
     pub listed_ms_max: u64,
 }
 
-/// A server's time, as far as expiries depend on it.
+/// A reading of a server's clock, for setting and checking expiries. Unlike [`Now`], it is a range, because the clock
+/// may be uncertain.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reading {
@@ -264,7 +270,7 @@ impl Proposal {
         proposal
     }
 
-    /// Applies a command, unless another copy of it was applied. Its answer is valid once the proposal is decided.
+    /// Applies a command, unless it was applied before. Its answer is valid once the proposal is decided.
     pub fn apply(
         &mut self,
         stamp: Stamp,
@@ -308,7 +314,7 @@ impl Proposal {
         self.list(stamp, Answer { version, reply })
     }
 
-    /// Sets or deletes the value, with a version above `above`. Nothing is listed, so the change must not be repeated.
+    /// Sets or deletes the value, with a version above `above`. Nothing is listed, so the change must not be retried.
     #[doc(hidden)]
     pub fn replace(&mut self, value: Option<Value>, above: u64) {
         self.state.version = self.tick(above.div_ceil(1_000));

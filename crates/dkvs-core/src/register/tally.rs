@@ -1,4 +1,4 @@
-//! Counts the acceptors' votes.
+//! Counts the acceptors' votes. A [`Group`] has the acceptors of a register, and says which of them are a quorum.
 
 use smallvec::SmallVec;
 

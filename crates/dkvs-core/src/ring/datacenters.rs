@@ -1,7 +1,8 @@
 //! Placement in several datacenters (DeCandia et al. 2007, §4.6).
 //!
-//! Each datacenter has its own number of copies. A key's owners there are the first of its servers that the walk meets.
-//! So naming the datacenter of a cluster moves no key, and neither does adding another one.
+//! Each datacenter has its own number of copies. A key's owners there are the first of its servers in the key's *walk*,
+//! which visits the virtual nodes clockwise from its hash. So naming the datacenter of a cluster moves no key, and
+//! neither does adding another one.
 //!
 //! ```text
 //!   the walk meets    us1 eu1 us2 eu2 us3 eu3 eu4         copies: eu=3 us=2

@@ -65,8 +65,8 @@ impl Group {
     }
 }
 
-/// For each run of partitions with the same owners, its last partition and its group. A server uses few of the
-/// thousands of groups, so each is built at its first use.
+/// For each *run* (range of consecutive partitions) with the same owners, its last partition and its group. A server
+/// uses few of the thousands of groups, so each is built at its first use.
 pub(super) type Groups = Box<[(u16, OnceLock<Box<Group>>)]>;
 
 impl Ring {

@@ -28,7 +28,7 @@ impl RingId {
         Self(bits)
     }
 
-    /// Its 64 bits.
+    /// The id's 64 bits.
     #[must_use]
     pub const fn bits(self) -> u64 {
         self.0

@@ -92,9 +92,9 @@ const _: () =
 /// A virtual node. Nodes sort by token, and by server index in the improbable case of a tie.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Node {
-    /// Its position on the ring.
+    /// The node's position on the ring.
     pub token: Position,
-    /// Its server.
+    /// The server that the node belongs to.
     pub server: ServerIndex,
 }
 
@@ -113,7 +113,7 @@ pub struct Ring {
     /// The number of each server's datacenter. Empty without datacenters.
     datacenter_of: Vec<Option<u8>>,
     features: Features,
-    /// The groups of registers, computed at the first use.
+    /// The *groups* of registers, one for each distinct list of owners, computed at the first use.
     groups: OnceLock<Groups>,
 }
 
@@ -205,7 +205,7 @@ impl Ring {
     /// The same as [`Ring::of`], but quicker for a view that follows this ring's: only new tokens are hashed.
     ///
     /// # Errors
-    /// As [`Ring::of`].
+    /// The same errors as [`Ring::of`].
     pub fn next(&self, view: &View) -> Result<Self, ServersError> {
         let has_hashed_tokens = self.epoch > 0 || self.first_id() == Some(self.id);
         if !has_hashed_tokens {
@@ -343,7 +343,7 @@ impl Ring {
         self.layouts.len() > 1
     }
 
-    /// As [`View::is_first_layout`]: no key has had other owners yet.
+    /// Whether no key has had other owners yet, like [`View::is_first_layout`].
     #[must_use]
     pub fn is_first_layout(&self) -> bool {
         (self.epoch <= 1 || self.features.decode().has_first_layout) && !self.is_changing()
@@ -370,7 +370,7 @@ impl Ring {
         self.owns_partition(server, || Partition::of_key(key))
     }
 
-    /// [`Ring::owns`] for a caller that has a cheaper way to the key's partition.
+    /// Like [`Ring::owns`], but for a caller that has a cheaper way to the key's partition.
     pub fn owns_partition(&self, server: ServerIndex, partition: impl FnOnce() -> Partition) -> bool {
         // Servers of a small cluster own all keys, and need no hash.
         let owns_all = |layout: &Placed| layout.copies >= layout.servers() && layout.has(server);
@@ -392,7 +392,8 @@ impl Ring {
         owners
     }
 
-    /// Maximal ranges of partitions with one preference list, in order, each with its owners in all layouts.
+    /// The ring's *runs*: maximal ranges of partitions with one preference list, in order, each with its owners in all
+    /// layouts.
     pub fn runs(&self) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
         self.ranges().map(|run| (run.clone(), self.all_owners(Partition::new(*run.start()))))
     }

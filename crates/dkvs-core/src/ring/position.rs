@@ -90,7 +90,7 @@ impl Partition {
         Position::of_key(key).partition()
     }
 
-    /// Its number, 0..=65,535: the top 16 bits of every position in it.
+    /// The partition's number, 0..=65,535: the top 16 bits of every position in it.
     #[must_use]
     pub const fn number(self) -> u16 {
         self.0

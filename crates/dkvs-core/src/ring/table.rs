@@ -1,4 +1,5 @@
-//! The precomputed preference lists of all partitions.
+//! The precomputed preference lists of all partitions. A partition's *walk* visits the virtual nodes clockwise from it,
+//! and its list has the servers in that order, rearranged by zones and datacenters.
 
 use std::cmp::Reverse;
 use std::sync::OnceLock;
@@ -19,7 +20,7 @@ pub(super) struct Table {
     zones: Zones,
     /// The row of each partition.
     rows: Box<[u16]>,
-    /// The first servers of each row.
+    /// The *head* of each row: its first `head_len` servers.
     heads: Box<[ServerIndex]>,
     head_len: usize,
     /// All servers of each row, computed at the first use.

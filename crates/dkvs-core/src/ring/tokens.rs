@@ -1,4 +1,4 @@
-//! The tokens of a layout's virtual nodes.
+//! The tokens of a layout's virtual nodes. A *token* is a node's position on the ring.
 
 use std::fmt::Write as _;
 

@@ -37,12 +37,12 @@ pub struct SlowCommand {
     pub time_ms: WallMs,
     /// How long the command took, in microseconds.
     pub duration_us: u64,
-    /// The database that its client had selected.
+    /// The database that the command's client had selected.
     pub db: u8,
     /// The command's name and arguments, shortened and without secrets.
     #[serde(with = "wire::keys")]
     pub words: Vec<Bytes>,
-    /// The first line of text in the script that it ran, or empty.
+    /// The first line of text in the script that the command ran, or empty.
     #[serde(with = "wire::bytes")]
     pub script: Bytes,
     /// The client's IP address and port.
@@ -63,11 +63,11 @@ pub struct KeyTraffic {
     pub key: Bytes,
     /// The hash of the whole key, if `key` was truncated. It distinguishes keys with the same start.
     pub cut_hash: Option<u64>,
-    /// Redis commands and HTTP requests that named it.
+    /// Redis commands and HTTP requests that named the key.
     pub commands: u64,
-    /// Native requests that read its value, including those of front ends.
+    /// Native requests that read the key's value, including those of front ends.
     pub reads: u64,
-    /// Native requests that wrote it, including those of front ends.
+    /// Native requests that wrote the key, including those of front ends.
     pub writes: u64,
 }
 

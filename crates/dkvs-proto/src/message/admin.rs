@@ -36,7 +36,7 @@ pub enum AdminRequest {
     Explain {
         /// The ring the client knows.
         ring: RingId,
-        /// Up to 32,768 bytes.
+        /// The key, up to 32,768 bytes.
         #[serde(with = "wire::bytes")]
         key: Bytes,
     },
@@ -62,7 +62,7 @@ pub enum AdminRequest {
         #[serde(with = "wire::bytes")]
         name: Bytes,
     },
-    /// Let all servers vote with the registers that they hold.
+    /// Let all servers vote with the registers that they hold, even those whose disks have lost votes.
     RecoverRegisters {
         /// The epoch that the operator has seen.
         epoch: u64,
@@ -91,11 +91,11 @@ pub enum AdminRequest {
 pub enum AboutView {
     /// [`AdminRequest::Ring`], answered with [`AdminAnswer::ScopedRing`].
     Ring,
-    /// [`AdminRequest::Cluster`].
+    /// The same as [`AdminRequest::Cluster`].
     Cluster,
-    /// [`AdminRequest::Change`].
+    /// The same as [`AdminRequest::Change`].
     Change(Change),
-    /// [`AdminRequest::Recover`].
+    /// The same as [`AdminRequest::Recover`].
     Recover {
         /// The epoch that the operator has seen.
         epoch: u64,
@@ -318,14 +318,14 @@ pub enum MemberState {
     },
     /// The server has not learned of the view yet.
     Behind {
-        /// The epoch of its own view.
+        /// The epoch of the server's own view.
         epoch: u64,
     },
     /// The server's disk is not the one that the view lists.
     OtherDisk,
     /// The server does not answer.
     Silent {
-        /// How long it has been silent, in milliseconds.
+        /// How long the server has been silent, in milliseconds.
         since_ms: u64,
     },
 }
@@ -333,12 +333,12 @@ pub enum MemberState {
 /// The state of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusReport {
-    /// The release it runs, followed by `+` and the commit if that is known.
+    /// The release that the server runs, followed by `+` and the commit if that is known.
     #[serde(with = "wire::text")]
     pub version: String,
-    /// The ring it is on.
+    /// The ring that the server is on.
     pub ring: RingId,
-    /// Milliseconds since it started.
+    /// Milliseconds since the server started.
     pub uptime_ms: u64,
     /// Keys with a value. An expired value is included until its bytes are dropped.
     pub keys: u64,
@@ -406,7 +406,7 @@ pub struct RequestsReport {
     pub unavailable: u64,
     /// Requests that the server refused. Nothing was done.
     pub refused: u64,
-    /// The sum of their latencies, in microseconds.
+    /// The sum of the latencies of all these requests, in microseconds.
     pub total_us: u64,
     /// Latency histogram, with buckets up to 100 µs, 200 µs, 500 µs, 1 ms and so on to 10 s, and one for the rest.
     #[serde(with = "wire::list")]

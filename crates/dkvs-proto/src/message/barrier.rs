@@ -1,7 +1,7 @@
 //! Read barriers: a front end asks an owner which keys have changed. They need protocol 13.
 //!
-//! An owner that has not changed a key would answer a direct read as it did before. So one barrier confirms all answers
-//! that the front end has cached from this owner, except those that it lists.
+//! An owner that has not changed a key would answer a read of its own copy as it did before. So one barrier confirms
+//! all answers that the front end has cached from this owner, except those that it lists.
 
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::RingId;

@@ -32,14 +32,14 @@ pub enum ClientRequest {
     Get(Get),
     /// Read one owner's copy, without asking others.
     Read(Read),
-    /// List the plain keys that one owner holds.
+    /// List the quorum keys, other than items, that one owner holds.
     List(List),
     /// Batch read of one owner's copies.
     ReadMany(ReadMany),
     /// Read one owner's states of registers.
     ReadRegisters(ReadRegisters),
-    /// Have an owner propose commands on registers. Executed at most once if the request has the first copy of a
-    /// change.
+    /// Have an owner propose commands on registers. Executed at most once if the request has a change that is sent for
+    /// the first time.
     Propose(Propose),
     /// List the registers that one owner holds. The cursors are names.
     ListRegisters {
@@ -77,12 +77,12 @@ pub enum ClientRequest {
     /// Change a counter or a collection that merges. Executed at most once. Needs protocol 10.
     Edit(Edit),
     /// Ask for the outcomes so far of a `Propose` that is not answered yet. The id is that of its earliest change that
-    /// is a first copy. Needs protocol 12.
+    /// is not a retry. Needs protocol 12.
     OutcomesSoFar(OpId),
     /// Ask one owner which keys have changed. Needs protocol 13.
     Barrier(Barrier),
-    /// Like `WritePages`, for a long step. Its effect decides whether a nearly full disk accepts the pages. Needs
-    /// protocol 17.
+    /// Like `WritePages`, for a long step. The step's effect on disk usage decides whether a nearly full disk accepts
+    /// the pages. Needs protocol 17.
     WritePagesFor(WritePages, Effect),
     /// Read one owner's copies of a range of partitions, or the XOR of their digests. Needs protocol 18.
     #[doc(hidden)]
@@ -119,7 +119,7 @@ pub struct Read {
     pub ring: RingId,
     /// The owner that is asked. Another server may have taken over its address since, and must refuse.
     pub owner: ServerIndex,
-    /// 1..=32,768 bytes.
+    /// The key, 1..=32,768 bytes.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
     /// Whether to return the values as well as the digest.
@@ -145,7 +145,7 @@ pub struct ReadMany {
 pub struct Put {
     /// The ring the client knows.
     pub ring: RingId,
-    /// 1..=32,768 bytes.
+    /// The key, 1..=32,768 bytes.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
     /// The value, or a deletion.
@@ -167,7 +167,7 @@ pub struct Put {
     pub durability: Durability,
     /// When the value expires. `None` for never, and for a deletion.
     pub expires: Option<Expiry>,
-    /// Whether the quorum is sloppy: stand-ins count for owners that do not answer.
+    /// Whether the quorum is sloppy: other servers, the *stand-ins*, count for owners that do not answer.
     pub sloppy: bool,
     /// The original timestamp of a value that this put rewrites, for example to change its expiry. Keeping it stops the
     /// value from sorting ahead of a later sibling. `None` for a new value, which the coordinator timestamps.
@@ -188,7 +188,7 @@ pub enum Expiry {
 pub struct Get {
     /// The ring the client knows.
     pub ring: RingId,
-    /// 1..=32,768 bytes.
+    /// The key, 1..=32,768 bytes.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
     /// The number of copies.
@@ -220,7 +220,7 @@ pub enum ClientAnswer {
     /// One owner's states of a prefix of the requested registers. `None` marks a register that only the proposer can
     /// read.
     Held(#[serde(with = "wire::list")] Vec<Option<Held>>),
-    /// The outcome of each order.
+    /// The outcome of each action in a `Propose`.
     Proposed(#[serde(with = "wire::list")] Vec<Outcome>),
     /// The answer of the server's Redis front end.
     FrontEnd(FrontEndAnswer),
@@ -246,7 +246,7 @@ pub enum ClientAnswer {
     /// The XOR of one owner's digests. `None` if the owner cannot determine all of them.
     #[doc(hidden)]
     RunSum(Option<EntryHash>),
-    /// The outcome of each write of a run.
+    /// The outcome of each write of a `WriteRun`.
     #[doc(hidden)]
     RunWritten(#[serde(with = "wire::list")] Vec<RunOutcome>),
 }

@@ -16,7 +16,7 @@ pub const COMMANDS_MAX: usize = 256;
 pub struct Edit {
     /// The ring the client knows.
     pub ring: RingId,
-    /// 1..=32,768 bytes.
+    /// The key, 1..=32,768 bytes.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
     /// The commands, in the same encoding as commands on registers.
@@ -32,7 +32,7 @@ pub struct Edit {
     pub w: u16,
     /// The scope of R and W, on a ring with datacenters.
     pub scoped: Option<Scoped>,
-    /// As in a put.
+    /// The minimum durability at each owner before it acknowledges.
     pub durability: Durability,
     /// How long the coordinator may take, in milliseconds.
     pub timeout_ms: u32,

@@ -40,7 +40,7 @@ pub struct SiblingReport {
     pub op: OpId,
     /// When the value was written, by its coordinator's clock.
     pub hlc: Hlc,
-    /// Its expiry time.
+    /// The value's expiry time.
     pub expires: Option<WallMs>,
     /// Whether the sibling is a value, a deletion, or an expired value without its bytes.
     pub state: SiblingState,

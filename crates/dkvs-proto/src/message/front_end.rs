@@ -27,7 +27,7 @@ pub enum FrontEndAsk {
     Interest(#[serde(with = "wire::text")] String),
     /// The front end of the named server has a new topic, so its answer to [`FrontEndAsk::Interest`] no longer holds.
     Subscribed(#[serde(with = "wire::text")] String),
-    /// [`FrontEndAsk::Publish`] for all front ends of the receiver's datacenter.
+    /// Like [`FrontEndAsk::Publish`], but for all front ends of the receiver's datacenter.
     Spread(#[serde(with = "wire::list")] Vec<Published>),
     /// Asks for the front end's slowest commands and busiest keys. Only its own server sends this. Needs protocol 16.
     Activity,
@@ -106,7 +106,8 @@ impl LongStepReport {
     }
 }
 
-/// News of a write whose client has timed out and closed its connection.
+/// News of a write whose client has timed out and closed its connection. The client may *resend* the write, and the one
+/// that it sent first is then the *original*.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbandonedWrite {
@@ -120,20 +121,20 @@ pub struct AbandonedWrite {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AbandonedEvent {
-    /// The client has timed out, on the first copy or on a resend.
+    /// The client has timed out, on the original or on a resend.
     TimedOut,
-    /// The first copy is still waiting to run.
+    /// The original is still waiting to run.
     Waits,
-    /// The first copy has run.
+    /// The original has run.
     Done,
-    /// The first copy has failed because of an outage.
+    /// The original has failed because of an outage.
     Failed,
 }
 
 /// A pub/sub message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
-    /// Its channel.
+    /// The message's channel.
     pub topic: Topic,
     /// Any bytes.
     #[serde(with = "wire::bytes")]

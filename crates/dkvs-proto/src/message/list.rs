@@ -15,7 +15,7 @@ use crate::wire;
 pub struct List {
     /// The ring the client knows.
     pub ring: RingId,
-    /// The owner that is asked, as in [`Read`](super::client::Read).
+    /// The owner that is asked. Another server may have taken over its address, and must refuse.
     pub owner: ServerIndex,
     /// The first partition.
     pub from: Partition,
@@ -44,6 +44,6 @@ pub struct ListedKey {
     /// The key.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
-    /// The record's digest, as in [`OwnCopy`](super::value::OwnCopy).
+    /// The record's digest, which is equal at two owners exactly when their copies are.
     pub fingerprint: EntryHash,
 }

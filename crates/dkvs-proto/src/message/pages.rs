@@ -37,14 +37,14 @@ pub struct ReadPages {
     pub prefetch: Bytes,
 }
 
-/// Uploads a part of a tree. Once a majority has its root, a change may store its descriptor.
+/// Uploads a part of a tree. Once a majority has the tree's root, a change may store a descriptor that names it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WritePages {
     /// The register.
     #[serde(with = "wire::bytes")]
     pub name: Bytes,
-    /// The root of the whole tree, which identifies the upload's pin. Until the root itself is sent, any unused id may
-    /// stand in.
+    /// The root of the whole tree, which identifies the upload, so that the server keeps its pages meanwhile. Until the
+    /// root itself is sent, any unused id may stand in.
     pub root: PageId,
     /// Pages whose children came in earlier requests.
     #[serde(with = "wire::list")]

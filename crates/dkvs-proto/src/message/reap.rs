@@ -4,7 +4,9 @@
 //! ```text
 //!   Watch ──> Fence ──> (a pause longer than any message lives) ──> Confirm ──> Confirm ──> Forget
 //! ```
-//! A phase begins once all servers have answered the previous one. Only keys that passed on every server continue.
+//! From Watch on, a server notices any change of the key. Fence notes the operations in flight, Confirm checks that
+//! they and their messages have ended, and Forget removes the record. A phase begins once all servers have answered the
+//! previous one. Only keys that passed on every server continue.
 
 use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;

@@ -2,6 +2,7 @@
 //! that one of them missed, even to keys that no client reads.
 //!
 //! ```text
+//!   REQUEST  ABOUT                             ANSWER             MEANING
 //!   Hashes   root                          ──> Differing []       equal: the usual end
 //!   Hashes   children of differing nodes   ──> Differing [...]    down to partitions
 //!   Keys     entries of some partitions    ──> Keys               the keys that differ; their records follow

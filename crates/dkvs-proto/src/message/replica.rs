@@ -43,7 +43,7 @@ pub enum Ask {
         record: Bytes,
         /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// Decides whether a nearly full disk refuses it.
+        /// Why the record is sent, which decides whether a nearly full disk refuses it.
         cause: Cause,
     },
     /// Conditional fetch: answered with `Same` if the digests match, or else with the record.
@@ -69,10 +69,10 @@ pub enum Ask {
         owner: ServerIndex,
         /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// Decides whether a nearly full disk refuses it.
+        /// Why the record is sent, which decides whether a nearly full disk refuses it.
         cause: Cause,
     },
-    /// Sloppy read from a stand-in: return the merge of all hints for this key.
+    /// Sloppy read from a server that stands in for an owner: return the merge of all hints for this key.
     FetchHints {
         /// The key.
         #[serde(with = "wire::bytes")]
@@ -82,7 +82,7 @@ pub enum Ask {
     Repair(Compare),
     /// A phase of tombstone GC.
     Reap {
-        /// The number of the sender's round. It starts at a random number and counts up.
+        /// The number of the sender's *round*, one pass through all phases. It starts at a random number and counts up.
         round: u64,
         /// The phase.
         step: ForgetStep,
@@ -97,7 +97,7 @@ pub enum Ask {
         entries: Vec<Entry>,
         /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// Decides whether a nearly full disk refuses it.
+        /// Why the records are sent, which decides whether a nearly full disk refuses them.
         cause: Cause,
     },
     /// Batch fetch. If the records are large, the answer covers only a prefix of the keys.
@@ -125,14 +125,14 @@ pub enum Ask {
     Counts(#[serde(with = "wire::list")] Vec<(DiskId, u64)>),
     /// Rollback detection: return the counter known for this disk. A starting server answers it before it serves.
     CountOf(DiskId),
-    /// `MergeMany` for keys with more copies than the cluster's N.
+    /// Like `MergeMany`, but for keys with more copies than the cluster's N.
     MergeExtra {
         /// The records.
         #[serde(with = "wire::list")]
         entries: Vec<Entry>,
         /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// Decides whether a nearly full disk refuses it.
+        /// Why the records are sent, which decides whether a nearly full disk refuses them.
         cause: Cause,
         /// The keys' N, to be stored with each record.
         copies: u16,
@@ -142,30 +142,32 @@ pub enum Ask {
     /// The servers that the sender does not see as up. The receiver pings those about which it disagrees. Needs
     /// protocol 4.
     Suspects(#[serde(with = "wire::list")] Vec<ServerIndex>),
-    /// Merge these records, and forward them to the other owners in the receiver's datacenter.
+    /// Merge these records, and forward them to the other owners in the receiver's datacenter. The receiver is then
+    /// called the *relay*.
     Relay {
         /// The records.
         #[serde(with = "wire::list")]
         entries: Vec<Entry>,
         /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// Decides whether a nearly full disk refuses it.
+        /// Why the records are sent, which decides whether a nearly full disk refuses them.
         cause: Cause,
-        /// As in [`Ask::MergeExtra`]; 0 without extra copies.
+        /// The keys' N if that exceeds the cluster's; otherwise 0.
         copies: u16,
     },
-    /// Asks how long ago the receiver was last catching up. Anti-entropy between datacenters waits for that to end.
+    /// Asks how long ago the receiver was last *catching up*: receiving missed writes by hints or anti-entropy.
+    /// Anti-entropy between datacenters waits for that to end.
     Quiet,
-    /// `MergeExtra` for records with their digests. It needs protocol 7.
+    /// Like `MergeExtra`, but for records with their digests. It needs protocol 7.
     MergeDigested {
         /// The records.
         #[serde(with = "wire::list")]
         entries: Vec<DigestedEntry>,
         /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// Decides whether a nearly full disk refuses it.
+        /// Why the records are sent, which decides whether a nearly full disk refuses them.
         cause: Cause,
-        /// As in [`Ask::MergeExtra`]; 0 without extra copies.
+        /// The keys' N if that exceeds the cluster's; otherwise 0.
         copies: u16,
     },
     /// The quorum read before edits: return the digests of these keys' newest records, committed or not. Needs protocol
@@ -175,8 +177,8 @@ pub enum Ask {
     /// protocol 18.
     #[doc(hidden)]
     MergeRun(#[serde(with = "wire::list")] Vec<DigestedEntry>),
-    /// Like `Digests`, for the keys of a client's run, but reads from the disk if necessary. This request and the next
-    /// need protocol 18.
+    /// Like `Digests`, for the keys of a client's *run* (a bulk write), but reads from the disk if necessary. This
+    /// request and the next need protocol 18.
     #[doc(hidden)]
     DigestRun {
         /// The keys.
@@ -191,9 +193,9 @@ pub enum Ask {
         /// The records.
         #[serde(with = "wire::list")]
         entries: Vec<DigestedEntry>,
-        /// As in `Merge`.
+        /// The minimum durability before the acknowledgement.
         durability: Durability,
-        /// As in `Merge`.
+        /// Why the records are sent, which decides whether a nearly full disk refuses them.
         cause: Cause,
     },
 }
@@ -321,7 +323,7 @@ pub enum ReplicaAnswer {
         /// The servers that have acknowledged all their records so far, the relay included.
         #[serde(with = "wire::list")]
         holders: Vec<ServerIndex>,
-        /// As in [`ReplicaAnswer::Merged`], combined over all holders.
+        /// The dots that the sent records missed, combined over all holders.
         #[serde(with = "wire::list")]
         missed: Vec<Dot>,
     },

@@ -3,10 +3,12 @@
 //! A backup reads the keys of a range of partitions with their values:
 //!
 //! ```text
+//!   TO             REQUEST             ANSWER
 //!   one owner      ReadRun, Values ──> a page of a listing, with the content of each key
 //!   other owners   ReadRun, Sum    ──> the XOR of the digests that they would list up to the same key
 //! ```
-//! If the sums are equal, a quorum agrees on each key of the page, just as in a direct read.
+//! If the sums are equal, a quorum agrees on each key of the page, just as if the client had read that key from each
+//! owner.
 //!
 //! A restore, an import and `FLUSHDB` send a [`WriteRun`] to the first owner of its keys.
 
@@ -97,7 +99,7 @@ pub struct WriteRun {
     pub owner: ServerIndex,
     /// Whether the keys are the names of registers.
     pub are_registers: bool,
-    /// As in a put.
+    /// The minimum durability at each owner before it acknowledges.
     pub durability: Durability,
     /// The writes, preferably in storage order.
     #[serde(with = "wire::list")]
@@ -110,7 +112,7 @@ pub struct RunWrite {
     /// The quorum key, or the register's name.
     #[serde(with = "wire::bytes")]
     pub key: Bytes,
-    /// The operation id, as in a put. Registers ignore it.
+    /// The operation id, which is the same in every retry. Registers ignore it.
     pub op: OpId,
     /// The new value; `None` deletes the key.
     pub value: Option<NewValue>,

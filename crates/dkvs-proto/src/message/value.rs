@@ -49,10 +49,10 @@ pub struct OwnCopy {
     pub fingerprint: EntryHash,
     /// Whether the bytes of an expired value were dropped here: another owner may still show them.
     pub has_dropped: bool,
-    /// As in [`GetDone`](super::client::GetDone); empty for a digest read.
+    /// All values that no other has replaced, latest first; empty for a digest read.
     #[serde(with = "wire::list")]
     pub values: Vec<Found>,
-    /// As in [`GetDone`](super::client::GetDone); `None` for a digest read.
+    /// The context that covers these values; `None` for a digest read, or if the key was never written.
     pub context: Option<Token>,
 }
 

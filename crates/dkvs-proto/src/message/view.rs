@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire;
 
-/// A [`View`].
+/// The wire form of a [`View`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ViewReport {
     /// Increases with each view.
@@ -26,7 +26,7 @@ pub struct ViewReport {
     pub protocol: u16,
 }
 
-/// A [`Layout`].
+/// The wire form of a [`Layout`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LayoutReport {
     /// The default N.
@@ -44,7 +44,7 @@ pub struct RingServer {
     pub host: String,
     /// UDP and TCP port.
     pub port: u16,
-    /// Its number of virtual nodes.
+    /// The server's number of virtual nodes.
     pub nodes: u32,
     /// The server's zone; empty if it has none. If its datacenter has its own number of copies, the zone carries that
     /// too: `us=2/rack-1`.
@@ -58,7 +58,7 @@ pub struct DiskReport {
     /// `HOST:PORT`.
     #[serde(with = "wire::text")]
     pub server: String,
-    /// Its disk.
+    /// The id of the server's data directory.
     pub disk: DiskId,
 }
 

@@ -6,8 +6,9 @@
 //!          ── revision 1, heard 40 ──────────> parked until a key changes, or for PARKED_MAX
 //!          <─ notices 41: key 7 is "green" ───
 //! ```
-//! A client has one *session* at an owner for all its keys, and one request under way. A notice carries a key's current
-//! copy, not an event. So notices that the client has not received are simply generated again.
+//! A client has one *session* at an owner for all its keys, and one request under way. The *revision* counts the
+//! changes of that set of keys. A request is *parked* while the owner holds its answer back. A *notice* carries a key's
+//! current copy, not an event. So notices that the client has not received are simply generated again.
 
 use std::time::Duration;
 

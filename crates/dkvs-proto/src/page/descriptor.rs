@@ -5,7 +5,8 @@
 //!         | u64 insertions | u32 garbage | u32 generation
 //! ```
 //! The leading 0 distinguishes a descriptor from a *flat* collection, one without pages, which begins with its nonzero
-//! number of elements. With a wide root, the version is 2, and the flat length and the garbage are u64.
+//! number of elements. With a *wide* root, one of 4 GiB or more, the version is 2, and the flat length and the garbage
+//! are u64.
 
 use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};
@@ -30,12 +31,14 @@ pub struct Descriptor {
     pub root: Child,
     /// The bytes that the collection would have as one flat value. Limits and totals use this size.
     pub flat_len: usize,
-    /// How many fields a hash has ever gained. Each field keeps its number, which orders the replies. A bundle
-    /// stores its number of keys and its flags for events in these bytes, and a string the length of its chunks.
+    /// How many fields a hash has ever gained. Each field keeps the count at its insertion as its number, which orders
+    /// the replies. A bundle stores its number of keys and its flags for events in these bytes, and a string the length
+    /// of its chunks.
     pub insertions: u64,
     /// About how many bytes of pages were replaced in this generation.
     pub garbage: usize,
-    /// Changes whenever there is enough garbage. An owner that sees it change sweeps the register's pages.
+    /// A counter that changes whenever enough pages were replaced. An owner that sees it change *sweeps* the register:
+    /// it deletes the unused pages.
     pub generation: u32,
 }
 

@@ -11,8 +11,9 @@
 //! A child with 4 GiB or more is *wide*: it has a u64 for its bytes. Only bundles grow so large, from protocol 18 on.
 //!
 //! The leaves of a bundle's directory have level 64, above any collection. An entry there whose ninth byte has
-//! [`LINK_FLAG`] ends in a descriptor, and that descriptor's tree is a child of the leaf. So the code that copies, pins
-//! or sweeps pages sees a bundle as one tree. Otherwise this module does not know what the entries of leaves mean.
+//! [`LINK_FLAG`] ends in a descriptor, and that descriptor's tree is a child of the leaf. So the code that copies,
+//! protects or deletes pages sees a bundle as one tree. Otherwise this module does not know what the entries of leaves
+//! mean.
 
 mod descriptor;
 mod walk;

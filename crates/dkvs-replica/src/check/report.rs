@@ -50,7 +50,8 @@ pub struct Summary {
     pub register_tombstones: u64,
     /// Hints for other servers.
     pub hints: u64,
-    /// The incarnation, and the first unused epoch at the last clean shutdown; `None` if missing or corrupt.
+    /// The source of the server's dots: its incarnation, and the first unused epoch at the last clean shutdown; `None`
+    /// if missing or corrupt.
     pub identity: Option<(u64, u32)>,
     /// The number of problems.
     pub findings: u64,
@@ -63,7 +64,7 @@ pub enum Finding {
     Damaged {
         /// The key, as far as it is known.
         key: Bytes,
-        /// Its partition.
+        /// The key's partition.
         partition: u16,
         /// A description of the corruption.
         reason: String,
@@ -72,7 +73,7 @@ pub enum Finding {
     Incomplete {
         /// The key.
         key: Bytes,
-        /// Its partition.
+        /// The key's partition.
         partition: u16,
     },
     /// A key is stored in the wrong partition.
@@ -88,7 +89,7 @@ pub enum Finding {
     DamagedHint {
         /// The key.
         key: Bytes,
-        /// Its partition.
+        /// The key's partition.
         partition: u16,
     },
     /// An entry in the hints keyspace has a malformed storage key.
@@ -111,7 +112,8 @@ pub enum Finding {
         /// A description of the corruption.
         reason: String,
     },
-    /// A range of the expiry index is unreadable. Only the scrub frees the space of these values.
+    /// A range of the expiry index is unreadable. Only the scrub, the slow scan of all records, frees the space of
+    /// these values.
     ExpiriesUnreadable {
         /// A description of the corruption.
         reason: String,
@@ -132,9 +134,9 @@ pub enum Finding {
     NoPromises,
     /// A range of records is unreadable.
     Unreadable {
-        /// The partition in which it begins. Some of its records may have been read.
+        /// The partition in which the range begins. Some of its records may have been read.
         first: u16,
-        /// The partition in which it ends.
+        /// The partition in which the range ends.
         last: u16,
         /// A description of the corruption.
         reason: String,

@@ -1,11 +1,13 @@
 //! Large collections on disk.
 //!
 //! ```text
+//!   KEYSPACE        KEY                                             VALUE
 //!   pages/          16 bytes of the name's SHA-256, page id     ->  the page, as in `dkvs_proto::page`
 //!   registers-due/  u8 3, name                                  ->  empty: its pages need a sweep
 //!                   u8 4, u8 size class, name                   ->  empty: lists collections, the largest first
 //! ```
-//! The rows of the index change in the same commits as the pages and the states.
+//! `registers-due/` is the *index*. A *sweep* deletes the pages that are no longer in use. The rows of the index change
+//! in the same commits as the pages and the states.
 
 use bytes::Bytes;
 use dkvs_proto::page::{Descriptor, Page, PageId};
@@ -46,7 +48,7 @@ impl PageKeys {
         }
     }
 
-    /// The range of one level's pages after `after`, or of the whole level if that is `None`.
+    /// The range of the pages at one level of the B-tree, after `after`, or of the whole level if that is `None`.
     pub(crate) fn in_level(self, level: u8, after: Option<PageId>) -> KeyRange {
         let first = [&self.0[..], &[!level]].concat();
         KeyRange {

@@ -1,4 +1,5 @@
-//! The encoding of an entry. The store and the cache hold the same bytes, and messages carry the record as is.
+//! The encoding of an *entry*: a key's record, with this server's metadata about it. The store and the cache hold the
+//! same bytes, and messages carry the record as is.
 //!
 //! ```text
 //!   u8  layout version, 3
@@ -144,8 +145,8 @@ impl Stored {
         !self.is_nothing() && record::has_expiry(&self.0[record_start(self.flags())..])
     }
 
-    /// The earliest expiry that has not been processed: of a value whose bytes are not dropped yet, or of a head of a
-    /// key that merges that is not marked as expired yet.
+    /// The earliest expiry that has not been processed. That is the expiry of a value whose bytes are not dropped yet,
+    /// or of a key that merges whose parts are not marked as expired yet.
     pub(crate) fn next_expiry(&self) -> Option<WallMs> {
         if !self.has_expiry() {
             // Returning early avoids decoding the record.

@@ -1,9 +1,10 @@
 //! The expiry index: finds the records with expired values without a scan of all records.
 //!
 //! ```text
+//!   KEYSPACE   KEY                                                        VALUE
 //!   expiries/  u64 time of the record's next expiry, its storage key  ->  u32 length of its entry
 //! ```
-//! It changes in the same commits as the records. The length lets readers pace themselves by bytes.
+//! The index changes in the same commits as the records. The length lets readers pace themselves by bytes.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -17,7 +18,7 @@ const TIME_LEN: usize = size_of::<WallMs>();
 /// An entry of the index.
 #[derive(Clone, Debug)]
 pub(crate) struct Expiring {
-    /// Its key in the index.
+    /// The entry's key in the index.
     pub(crate) indexed: Bytes,
     pub(crate) time: WallMs,
     pub(crate) key: Bytes,

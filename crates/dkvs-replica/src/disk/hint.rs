@@ -9,7 +9,9 @@
 //!     u32  CRC-32 of the bytes before it
 //!     the record
 //! ```
-//! A target is the first 8 bytes of SHA-1 over the server's name, `IP PORT`. A ring index would not be stable.
+//! The *target* is the server that missed the record. It is stored as the first 8 bytes of SHA-1 over the server's
+//! name, `IP PORT`. A ring index would not be stable. An *event* is a put, which a server makes in a hint when it
+//! coordinates in the target's place.
 
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;

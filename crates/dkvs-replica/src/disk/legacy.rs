@@ -1,6 +1,8 @@
-//! Decodes entries and hints of the first layout of format 1. The record encoding is the current one.
+//! Decodes entries and hints of the older of the two on-disk layouts of format 1. The record encoding is the current
+//! one.
 //!
 //! ```text
+//!   KEYSPACE  KEY                        VALUE
 //!   records/  partition, key             u8 1 | u8 flags: 1 has own, 2 is incomplete | own | u32 CRC-32 | record
 //!   hints/    1, target, partition, key  u8 2 | u8 flags: 1 has own | u8 durability | own | u32 CRC-32 | record
 //!                                        or u8 1 | record

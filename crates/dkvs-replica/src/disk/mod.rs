@@ -1,6 +1,7 @@
 //! The on-disk formats: each entry's storage key and its value.
 //!
 //! ```text
+//!   KEYSPACE     STORAGE KEY             VALUE                                             MODULE
 //!   records/     partition, key          the record and its local metadata                 [entry]
 //!   tombstones/  partition, key          empty: indexes records that hold only tombstones
 //!   expiries/    time, partition, key    the entry's length: indexes values that expire    [expiry]
@@ -9,8 +10,9 @@
 //!   pages/       name's hash, page id    a page of a large collection                      [collection]
 //!   meta/        a name                  server metadata                                   [note]
 //! ```
-//! The partition prefix keeps a partition's records contiguous. Entries, hints and notes have a version and checksums,
-//! so a corrupt one is never mistaken for another or for a missing one. [`scan`] reports corruption as a value.
+//! The partition prefix keeps a partition's records contiguous. Entries, hints and *notes* (the items of metadata) have
+//! a version and checksums, so a corrupt one is never mistaken for another or for a missing one. [`scan`] reports
+//! corruption as a value.
 
 pub(crate) mod collection;
 

@@ -1,11 +1,13 @@
 //! Registers on disk.
 //!
 //! ```text
+//!   KEYSPACE        KEY                                            VALUE
 //!   registers/      partition, database, key                   ->  the state, as in `dkvs_proto::register`
 //!   registers-due/  u8 reason, u64 time, the storage key above ->  empty, or a u16 for a corrupt state
 //!   meta/"acceptor"                                            ->  a note: promises, vote counters and totals
 //! ```
-//! All three change in one commit.
+//! `registers-due/` is the *index* of the registers that need background work, and a *note* is an item of server
+//! metadata. All three change in one commit.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -42,11 +44,11 @@ pub(crate) fn digest(storage_key: &[u8], head: Option<Head>) -> EntryHash {
 /// Why a register needs a background proposal, although no client uses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
-    /// Its state was lost to corruption.
+    /// The register's state was lost to corruption.
     Damaged = 0,
-    /// Its value expires. The time is the expiry.
+    /// The register's value expires. The time is the expiry.
     Expiring = 1,
-    /// It is a tombstone. The time is that of its last change.
+    /// The register is a tombstone. The time is that of its last change.
     Deleted = 2,
 }
 
@@ -87,13 +89,15 @@ pub enum Trust {
 pub struct VoteNote {
     /// The promises.
     pub highest: Highest,
-    /// The vote counter, which rises with each commit that has votes.
+    /// The vote counter, which rises with each commit that has votes. A restored disk shows by a lower counter than
+    /// other servers have received.
     pub counter: u64,
     /// The highest vote counters received from other disks.
     pub heard: Vec<(DiskId, u64)>,
     /// Whether the disk has all its votes.
     pub trust: Trust,
-    /// The number of register recoveries in the last view that was entered; `None` after the note was lost.
+    /// The number of *recoveries* in the last view that was entered; `None` after the note was lost. In a recovery, an
+    /// operator lets all servers vote despite a rollback or corruption.
     pub recoveries: Option<u16>,
     /// States with a value, tombstones, and the bytes of both.
     pub totals: [u64; 3],

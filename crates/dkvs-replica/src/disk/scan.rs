@@ -1,7 +1,8 @@
 //! Paged scans that tolerate corruption.
 //!
 //! A server survives corruption, because the other owners can repair its records. So corruption is a value here
-//! ([`Corrupt`]). An error means that the store is unavailable for now.
+//! ([`Corrupt`]). An error means that the store is unavailable for now. A *page* is one batch of a scan, and an entry's
+//! *head* is its first bytes.
 
 use std::ops::RangeInclusive;
 

@@ -1,7 +1,8 @@
 //! The kinds of records that servers replicate: quorum keys and registers.
 //!
-//! The Merkle tree, the scrub, the offline check, cleanup, listings, the cache and the count of live bytes treat all
-//! kinds alike. What they need to know about one is in its [`Schema`]. A new kind has to touch these files:
+//! The Merkle tree, the scrub (a background scan for corruption), the offline check, cleanup, listings, the cache and
+//! the count of live bytes treat all kinds alike. What they need to know about a kind is in its [`Schema`]. A new kind
+//! has to touch these files:
 //!
 //! | file | what it gets |
 //! |---|---|
@@ -50,11 +51,11 @@ pub struct PerKind<T>([T; RecordKind::ALL.len()]);
 /// An *outline* is the part of an entry that determines its state. It leaves out a long value, so that scans need not
 /// read that.
 pub(crate) trait Schema: Sync {
-    /// The name of the checkpoint of its Merkle leaves.
+    /// The name under which this kind's Merkle leaves are saved.
     fn leaves_note(&self) -> &'static [u8];
 
-    /// Whether a copy crosses to another datacenter only once, and is relayed there. If not, anti-entropy treats far
-    /// peers like near ones.
+    /// Whether a copy crosses to another datacenter only once, and is forwarded to the other owners there. If not,
+    /// anti-entropy treats peers in other datacenters like local ones.
     fn is_relayed(&self) -> bool;
 
     /// The storage key of `key`: its partition, then the key itself.
@@ -81,7 +82,7 @@ pub(crate) trait Schema: Sync {
     /// The bytes of a verified entry that count against the budget of eviction; 0 for a tombstone.
     fn live_len(&self, entry: &Bytes) -> usize;
 
-    /// [`Schema::live_len`] for an entry of which a scan has read the first bytes. It reads no long strings.
+    /// Like [`Schema::live_len`], but for an entry of which a scan has read the first bytes. It reads no long strings.
     fn scanned_live_len(
         &self,
         contents: &dyn Contents,
@@ -137,11 +138,12 @@ pub(crate) enum ListedAs {
 /// What the scrub has to do about an entry.
 pub(crate) enum Scrubbed {
     Nothing,
-    /// Write it again from the cache, or else have the other owners repair it.
+    /// Write the entry again from the cache, or else have the other owners repair it.
     Repair,
-    /// Drop its expired values, and add its tombstones to their index.
+    /// Drop the entry's expired values, and add its tombstones to their index.
     Reclaim,
-    /// Have a sweep verify its pages, which have about this many bytes.
+    /// Have a *sweep*, the garbage collection of a large collection, verify the entry's pages, which have about this
+    /// many bytes.
     Sweep(usize),
 }
 

@@ -1,4 +1,5 @@
-//! The schema of registers. [`crate::disk::register`] has their bytes.
+//! The schema of registers. [`crate::disk::register`] has their bytes. A state's [`Head`] is its fixed header, with the
+//! ballot, type and expiry.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;

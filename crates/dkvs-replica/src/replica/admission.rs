@@ -8,14 +8,16 @@ use dkvs_storage::Store;
 use super::free_space::Need;
 use super::{Replica, ReplicaError};
 
-/// Clients' puts get half of `change_bytes_max`. The rest is for peers' writes, which those puts wait for.
+/// Clients' puts get half of `change_bytes_max`. The rest is for peers' writes, which those puts wait for. This
+/// constant is the divisor.
 const CLIENTS_SHARE: usize = 2;
 
 impl<T: Store> Replica<T> {
     /// Refuses a write if its lease has expired, a commit has failed, flushes fail, or memory or disk space is short.
+    /// `need` is the kind of write, which decides how much disk space must be free.
     pub(super) fn admit(&self, valid: &Lease, need: impl Into<Need>) -> Result<(), ReplicaError> {
-        // While the lease holds, everything stored here was written before the lease's expiry. So the write replaces
-        // nothing newer.
+        // A write that is delayed beyond its lease could replace values that were written after its client gave up.
+        // While the lease holds, no such value can be here.
         if !valid.holds() {
             return Err(ReplicaError::Refused(Refusal::Overloaded));
         }

@@ -18,7 +18,7 @@ use crate::throttle::PIECE_LEN;
 /// Digests per page.
 const HASHES_MAX: usize = RECORDS_MAX;
 
-/// Digests per sum. Both servers of a comparison must use the same number.
+/// Digests per [`HashSum`]. Both servers of a comparison must use the same number.
 const SUMMED_MAX: usize = 1_024;
 
 /// The byte limit of a read of digests is its digest limit times this length.

@@ -1,9 +1,10 @@
-//! The change log: lists the keys for which a direct read now returns a new answer. Front ends fetch it with read
-//! barriers, to invalidate their caches.
+//! The change log: lists the keys for which a *direct read*, a client's read of this server's own copy, now returns a
+//! new answer. Front ends fetch it with read barriers, to invalidate their caches.
 //!
 //! Invariant: whenever the answer to a direct read changes, the key is added to the log, or the log is reset,
-//! atomically with that change. An entry that came earlier would let a front end cache the old answer again. Front ends
-//! do not cache refusals, so the end of a refusal needs no entry. They check expiry themselves.
+//! atomically with that change. A key that was logged before the change would let a front end cache the old answer
+//! again. Front ends do not cache refusals, so the end of a refusal needs no entry. They check expiry themselves. In
+//! the table, a *recovery* is an operator's order to go on without the register states that were lost.
 //!
 //! | what changes the answer | the log |
 //! |---|---|

@@ -7,9 +7,11 @@
 //!   whole ──a bad read──> placeholder ──a write──> incomplete ──all other owners have answered──> whole
 //!     ^────a good read───────┘
 //! ```
-//! Readers see neither a placeholder nor an incomplete entry. The repair list survives a restart:
+//! An *incomplete* entry holds only the writes since the loss. Readers see neither a placeholder nor an incomplete
+//! entry. The *repair list* names the corrupt records, and survives a restart:
 //!
 //! ```text
+//!   KEY                                   VALUE
 //!   meta/"damaged/" and the storage key   empty while the corrupt entry is in place; not empty once it is replaced
 //! ```
 
@@ -115,7 +117,7 @@ pub(crate) struct CommitFindings {
 }
 
 impl RepairList {
-    /// Counts the pending repairs that an earlier run left.
+    /// Counts the pending repairs that an earlier process left.
     pub(crate) fn count(contents: &dyn Contents) -> Result<u64, StoreError> {
         let mut waiting = 0;
         let mut after = None;

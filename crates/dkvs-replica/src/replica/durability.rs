@@ -43,7 +43,7 @@ impl<T: Store> Replica<T> {
         commit
     }
 
-    /// Waits until everything so far is committed, and is on the disk if `is_durable`.
+    /// Waits until everything so far is committed, and is synced if `is_durable`.
     pub async fn all_done(&self, is_durable: bool) -> Result<(), ReplicaError> {
         self.admit_reclaim()?;
         let commit = {

@@ -1,8 +1,8 @@
 //! The free disk space, which decides what may be written.
 //!
-//! Each kind of write, a [`Need`], is refused below its own level of free space. That leaves the remaining space to
-//! writes that free more. So whatever clients do, they can still delete, and the engine keeps the reserve that it needs
-//! to reclaim the space.
+//! Each kind of write, a [`Need`], is refused when the free space is below that need's threshold, its *level*. That
+//! leaves the remaining space to writes that free more. So whatever clients do, they can still delete, and the engine
+//! keeps the reserve that it needs to reclaim the space.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,7 +40,8 @@ pub(super) enum Need {
     Read,
     /// The deletion of a short value, whose tombstone takes about as much space.
     Delete,
-    /// A write that frees more than it adds: the deletion of a long value, the sweep, expiry and tombstone GC.
+    /// A write that frees more than it adds: the deletion of a long value, the sweep of a collection's unused pages,
+    /// expiry and tombstone GC.
     Reclaim,
 }
 
@@ -53,8 +54,8 @@ pub(super) struct Space {
 }
 
 impl Need {
-    /// The lowest need that a write with this cause can have. The actual need depends on the resulting entry: see
-    /// [`Replica::admit_entry`].
+    /// The need with the lowest level that a write with this cause can have. The actual need depends on the resulting
+    /// entry: see [`Replica::admit_entry`].
     pub(super) fn at_least(cause: Cause) -> Self {
         match cause {
             Cause::Put => Self::Put,
@@ -68,7 +69,8 @@ impl Need {
         if len >= LONG_LEN_MIN + 2 * key_len { Self::Reclaim } else { Self::Delete }
     }
 
-    /// The free space below which this need is refused, given `disk_free_bytes_min` and the engine's reserve.
+    /// The free space below which this need is refused, given `disk_free_bytes_min` and the engine's reserve. The
+    /// fractions of the minimum fall in the order of the variants.
     fn level(self, min: u64, reserved: u64) -> u64 {
         match self {
             _ if min == 0 => 0,

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 use super::Replica;
 
 /// The units of work that a write earns for each server of the ring, since a server takes part in the GC of all
-/// tombstones. A tombstone costs five units, the leader's scan a sixth, and an expiry a seventh. A register costs as
-/// many. The rest is a margin.
+/// tombstones. A tombstone costs five units, one for each phase of GC. The scan by the server that leads the GC costs
+/// one more, and so does an expiry. A register costs as many. The rest is a margin.
 const UNITS_PER_WRITE: usize = 16;
 
 /// The most credit that can be saved up, in units of work.

@@ -18,13 +18,13 @@ pub(super) struct KindState {
     pub(super) tree: MerkleTree,
     /// The totals of the committed entries.
     pub(super) totals: Totals,
-    /// The live bytes per database. `None` until eviction first requests them.
+    /// The bytes per database, without tombstones. `None` until eviction first requests them.
     pub(super) live_bytes: Option<LiveBytes>,
     /// The scans that are under way for runs.
     scans: Vec<Weak<ScannedRange>>,
 }
 
-/// A range of storage keys that is being scanned for a [run](super::runs).
+/// A range of storage keys that is being scanned for a [run](super::runs), a bulk operation on neighboring keys.
 pub(super) struct ScannedRange {
     range: RangeInclusive<Bytes>,
     /// The storage keys in the range that commits have changed since the scan began.

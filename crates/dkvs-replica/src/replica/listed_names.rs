@@ -1,4 +1,4 @@
-//! Scans the records for a listing of either plain keys or items.
+//! Scans the records for a listing of either items, or *plain* keys, which are all other quorum keys.
 //!
 //! Both are in one keyspace, but the items of a partition are contiguous. So a scan that meets the other kind seeks
 //! past it. A listing of plain keys then skips a million items at the cost of a few dozen, and vice versa.

@@ -84,7 +84,8 @@ impl Listing {
             || self.values_len >= VALUES_LEN_MAX
     }
 
-    /// Reads the heads of the next entries, at most `entries_max`. Some will not be listed, so it reads no long value.
+    /// Reads the first bytes of the next entries, at most `entries_max`. Some will not be listed, so it reads no long
+    /// value.
     pub(super) fn scan(
         &self,
         contents: &dyn Contents,

@@ -1,7 +1,7 @@
 //! Tracks the cache misses in flight, and batches them into reads of the store.
 //!
 //! A read from memory costs less than waking a thread, so the misses of a tick share one read of the store. But a read
-//! works through its entries one by one. So if the store goes to its disk, they are split into concurrent reads.
+//! works through its entries one by one. So if the store goes to its disk, the misses are split into concurrent reads.
 
 use std::collections::{BTreeMap, VecDeque};
 

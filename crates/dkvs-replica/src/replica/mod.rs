@@ -5,10 +5,12 @@
 //!   writes ──> cache ──staged──> group commit ──> store
 //!              totals, Merkle tree, hints and repair list change with the same commits
 //! ```
-//! A write is applied to the cache at once, and [`group_commit`] holds its reply until the commit is done. Readers and
-//! anti-entropy see committed entries. Writes and tombstone GC build on the newest ones.
+//! A write is applied to the cache at once, where it is *staged* for the next commit, and [`group_commit`] holds its
+//! reply until the commit is done. Readers and anti-entropy see committed entries. Writes and tombstone GC build on the
+//! newest ones.
 //!
-//! Everything here runs on the event loop. Syncs, and reads that need the disk, run on the store's threads.
+//! Everything here runs on the event loop. Syncs, and reads that need the disk, run on the store's threads. The *repair
+//! list* has the records that were found corrupt. A *note* is a named item of server metadata.
 //!
 //! - [`quorum_keys`] and [`registers`] change the two kinds of records. Each has its own [`kind_state`], and they
 //!   share the commits.
@@ -113,8 +115,8 @@ use crate::throttle::Pieces;
 /// The page size of a Merkle rebuild.
 const TREE_PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 256 << 10 };
 
-/// The most concurrent reads of all sweeps together. Each occupies a thread, which has its own heap and competes with
-/// the event loop.
+/// The most concurrent reads of all *sweeps*, the garbage collections of large collections, together. Each read
+/// occupies a thread, which has its own heap and competes with the event loop.
 const SWEEP_READS_MAX: usize = 2;
 
 /// The settings of a replica.
@@ -140,7 +142,7 @@ pub struct ReplicaConfig {
     pub keys: Keys,
     /// The maximum lifetime of this server's messages.
     pub message_life: Duration,
-    /// Keys preloaded at startup. GC never collects their tombstones.
+    /// The keys given on the server's command line. GC never collects their tombstones.
     pub given: BTreeSet<Bytes>,
     /// Whether the store is provably the same one that the last process used, and not a copy.
     pub is_original: bool,
@@ -181,8 +183,8 @@ impl ReplicaState {
         self.change_bytes + self.change_bytes_under_way
     }
 
-    /// Chooses the next page for the Merkle rebuild or the census. Registers come first, because their listings are
-    /// slow without the census.
+    /// Chooses the next page of the scan that serves the Merkle rebuild and the *census*, which counts the registers of
+    /// each database. Registers come first, because their listings are slow without the census.
     fn begin_tree_page(&mut self) -> Option<(RecordKind, Bytes)> {
         let begin = |kind| Some((kind, self.of_mut(kind).tree.begin_page()?));
         let rebuild = RecordKind::ALL.into_iter().rev().find_map(begin);
@@ -207,7 +209,7 @@ pub struct Replica<T = DynStore> {
     observer: RefCell<Option<Weak<dyn CommitObserver>>>,
     in_use: InUse,
     siblings: SiblingWarnings,
-    /// Schedules large background tasks.
+    /// The throttle for large background tasks, which runs them in small pieces.
     pub pieces: Pieces,
     sweep_reads: Semaphore,
     credit: Credit,
@@ -264,7 +266,7 @@ impl SavedMetadata {
 }
 
 impl<T: Store> Replica<T> {
-    /// Opens the records in `store`. `start` says how the last run ended. Changes are committed only while
+    /// Opens the records in `store`. `start` says how the last process ended. Changes are committed only while
     /// [`Replica::commit_changes`] runs.
     ///
     /// # Errors
@@ -395,7 +397,7 @@ impl<T: Store> Replica<T> {
         self.state.borrow_mut().quorum_keys.common.cache.partition_of(key)
     }
 
-    /// [`Replica::partition_of`] for the register with this name.
+    /// Like [`Replica::partition_of`], but for the register with this name.
     pub fn partition_of_register(&self, name: &[u8]) -> Partition {
         self.state.borrow_mut().registers.common.cache.partition_of(name)
     }
@@ -447,7 +449,7 @@ impl<T: Store> Replica<T> {
         self.siblings.count()
     }
 
-    /// Keys that are in use.
+    /// The keys that operations are using, or that tombstone GC watches.
     pub fn in_use(&self) -> &InUse {
         &self.in_use
     }

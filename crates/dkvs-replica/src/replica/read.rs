@@ -1,7 +1,8 @@
 //! Point reads through the cache.
 //!
 //! An entry must be cached (*at hand*) before it is read or written; [`Replica::load`] ensures that. Concurrent misses
-//! on a key coalesce into one read, so a stale read cannot replace a newer entry.
+//! on a key coalesce into one read, so a stale read cannot replace a newer entry. This file also reads hints, and
+//! serves the [change log](super::change_log) to read barriers.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -56,7 +57,7 @@ impl<T: Store> Replica<T> {
         self.load_kind(RecordKind::QuorumKey, key).await
     }
 
-    /// [`Replica::load`] for the register with this name.
+    /// Like [`Replica::load`], but for the register with this name.
     pub async fn load_register(self: &Rc<Self>, name: &Bytes) -> Result<(), ReplicaError> {
         self.load_kind(RecordKind::Register, name).await
     }
@@ -78,7 +79,8 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Loads an entry. If the cache has a [placeholder](super::corruption) for it, reads the entry from the disk again.
+    /// Loads an entry. If the cache has a [placeholder](super::corruption) for it, because it was found corrupt, reads
+    /// the entry from the disk again.
     pub(super) async fn reload_placeholder(
         self: &Rc<Self>,
         kind: RecordKind,
@@ -214,7 +216,7 @@ impl<T: Store> Replica<T> {
         self.state.borrow_mut().quorum_keys.common.cache.committed_if_here(key).map(Stored::trusted)
     }
 
-    /// [`Replica::committed_at_hand`] for many keys. It is faster than asking for each.
+    /// Like [`Replica::committed_at_hand`], but for many keys. It is faster than asking for each.
     pub fn all_committed_at_hand(&self, keys: &[Bytes]) -> impl Iterator<Item = Option<Stored>> + use<T> {
         let found = self.state.borrow_mut().quorum_keys.common.cache.all_committed_if_here(keys);
         found.into_iter().map(|bytes| bytes.map(Stored::trusted))
@@ -235,8 +237,8 @@ impl<T: Store> Replica<T> {
         self.state.borrow_mut().change_log.limit(len_max);
     }
 
-    /// The end of the change log, and the keys whose direct reads have changed since a cursor. `None` means that any
-    /// key may have changed.
+    /// The end of the change log, and the keys whose answers to a client's read have changed since a cursor. `None`
+    /// means that any key may have changed.
     ///
     /// # Errors
     /// When the store has failed.

@@ -1,4 +1,4 @@
-//! Cache misses that the store answers at once, from the page cache.
+//! Cache misses that the store answers at once, from the kernel's page cache.
 //!
 //! A request with such a miss stays in its tick and its batch, and wakes no thread. Other misses [wait for a
 //! read](super::loading), as does one that finds corruption.
@@ -17,7 +17,7 @@ impl<T: Store> Replica<T> {
         self.load_all_now(RecordKind::QuorumKey, keys)
     }
 
-    /// [`Replica::load_now`] for the registers with these names.
+    /// Like [`Replica::load_now`], but for the registers with these names.
     pub fn load_registers_now<'a>(&self, names: impl IntoIterator<Item = &'a Bytes> + Clone) -> bool {
         self.load_all_now(RecordKind::Register, names)
     }

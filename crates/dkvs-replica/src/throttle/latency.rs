@@ -1,9 +1,11 @@
 //! Finds how much background work the clients' latency allows, by multiplicative increase and decrease.
 //!
 //! No fixed share suits every machine, because a chunk of work costs more than its own time. Its commits, flushes and
-//! compactions follow later, and compete with requests for the disk and the cores. Only the requests show that.
+//! compactions follow later, and compete with requests for the disk and the cores. Only the requests show that. The
+//! *slowdown* is the pause after a chunk, as a multiple of the chunk's duration.
 //!
 //! ```text
+//!   TERM        MEANING
 //!   usual       the latency that 199 of 200 requests keep, learned while background work cannot be to blame
 //!   late        a request that takes more than twice as long; under a light load, four times
 //!   slowdown    doubles if more than one request in 200 is late, and otherwise shrinks

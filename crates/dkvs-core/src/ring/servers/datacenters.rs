@@ -58,7 +58,7 @@ impl ServerList {
     /// A list of `entries` that replaces this one. The datacenters that remain keep their numbers of copies.
     ///
     /// # Errors
-    /// As [`ServerList::new`] and [`ServerList::with_own_copies`].
+    /// The errors of [`ServerList::new`] and [`ServerList::with_own_copies`].
     pub fn edited(&self, entries: Vec<ServerEntry>) -> Result<Self, ServersError> {
         let list = Self::new(entries)?;
         let mut copies = self.copies.clone();

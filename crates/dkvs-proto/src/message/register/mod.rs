@@ -28,7 +28,7 @@ pub use self::votes::{Phase, Purpose, RegisterAsk, Tombstone, Vote, VoteCount, V
 use super::Refusal;
 use crate::wire;
 
-/// A direct read of one acceptor's states.
+/// A *direct read*: the client reads one acceptor's states, without a proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadRegisters {
     /// The ring the client knows.
@@ -91,7 +91,7 @@ pub struct Order {
     pub action: Action,
 }
 
-/// Identifies a message with several orders by the id of its earliest change that is a first copy. `None` for a single
+/// Identifies a message with several orders by the id of its earliest change that is not a retry. `None` for a single
 /// order, or without such a change.
 #[doc(hidden)]
 #[must_use]
@@ -148,24 +148,25 @@ pub enum Action {
     ReserveStored {
         /// The transaction.
         op: OpId,
-        /// As in `Reserve`.
+        /// How long to hold other orders back at most, in milliseconds.
         hold_ms: u16,
     },
     /// Like `Commit`, with the transaction's effect on disk usage. Needs protocol 17.
     CommitFor {
-        /// As in `Commit`.
+        /// The command that stores the result.
         #[serde(with = "wire::bytes")]
         command: Bytes,
-        /// As in `Commit`.
+        /// The version that the transaction has run on.
         version: u64,
-        /// As in `Commit`.
+        /// Identifies the commit across retries, so that it takes effect once.
         stamp: Stamp,
-        /// As in `Commit`.
+        /// Whether the transaction took its time from the receiver. If not, every proposer adds a grace period to a new
+        /// expiry.
         has_your_time: bool,
         /// Decides whether a nearly full disk accepts the commit.
         effect: Effect,
     },
-    /// Like `ReserveStored`, for a long step. Each repetition renews the reservation. Meanwhile the proposer serves
+    /// Like `ReserveStored`, for a long step. Sending it again renews the reservation. Meanwhile the proposer serves
     /// reads, and sends changes back with [`Outcome::Elsewhere`]. Needs protocol 17.
     ReserveLong {
         /// The transaction.
@@ -205,7 +206,7 @@ impl Action {
         }
     }
 
-    /// Notes that another copy of a change may have been proposed.
+    /// Marks a change as a retry: another transmission of it may have been proposed.
     pub fn mark_repeated(&mut self) {
         if let Self::Change { stamp, .. } | Self::Commit { stamp, .. } | Self::CommitFor { stamp, .. } = self
         {
@@ -213,7 +214,7 @@ impl Action {
         }
     }
 
-    /// Whether this is the first copy of a change, which must be begun at most once.
+    /// Whether this is a change that is sent for the first time. Such a request must be begun at most once.
     #[must_use]
     pub fn is_first_copy(&self) -> bool {
         self.stamp().is_some_and(|stamp| !stamp.is_repeated)
@@ -263,8 +264,8 @@ pub enum Outcome {
     },
     /// The proposer was interrupted. The change may take effect now, later or never.
     Interrupted,
-    /// Another copy of the change may have taken effect, too long ago for the state to list it. This copy had no
-    /// effect.
+    /// An earlier transmission of the change may have taken effect, too long ago for the state to list it. This one had
+    /// no effect.
     Forgotten,
 }
 

@@ -51,7 +51,7 @@ pub struct RegistersReport {
     pub unknown: u64,
     /// Decided commands whose condition did not hold.
     pub conflicts: u64,
-    /// Rounds that ended because an acceptor refused them.
+    /// Paxos rounds that ended because an acceptor refused them.
     pub refused_rounds: u64,
     /// The server's setting for Redis database 0. Never [`Db0::Bundle`], which older clients cannot decode.
     pub redis_db0: Option<Db0>,
@@ -87,11 +87,11 @@ pub struct RefusedCommand {
 pub struct RegisterReport {
     /// Whether the server is an acceptor.
     pub voting: Voting,
-    /// The round that it has promised for the register's group.
+    /// The round that the server has promised for all registers with these owners.
     pub promise: Round,
-    /// Whether its state was lost to corruption, and awaits the next proposal.
+    /// Whether the server's state was lost to corruption, and awaits the next proposal.
     pub is_damaged: bool,
-    /// The state that it has accepted.
+    /// The state that the server has accepted.
     pub state: Option<StateReport>,
 }
 
@@ -109,7 +109,7 @@ pub struct StateReport {
     pub len: u64,
     /// When the value expires.
     pub expires: Option<WallMs>,
-    /// The number of changes that the state lists, to answer repeated commands.
+    /// The number of changes that the state lists, to answer retries.
     pub changes: u32,
 }
 

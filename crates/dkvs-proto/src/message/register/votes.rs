@@ -1,4 +1,6 @@
-//! Requests between servers about registers: the phases of Paxos, and the background work around them.
+//! Requests between servers about registers: the phases of Paxos, and the background work around them. A *sorted run*
+//! is many registers in storage order. The *vote counter* ([`VoteCount`]) lets other servers detect a disk that was
+//! rolled back.
 
 use bytes::Bytes;
 use dkvs_core::membership::view::DiskId;
@@ -33,7 +35,8 @@ pub enum RegisterAsk {
     Inherit {
         /// That server's highest promise.
         promise: Round,
-        /// That server's floor: the latest time of a key that its tombstone GC has removed.
+        /// That server's *floor*: the latest time of any key that tombstone GC has removed there. Versions of new keys
+        /// begin above it.
         floor: u64,
     },
     /// Tombstone GC: remove any copies of these registers, which the receiver does not own.
@@ -130,20 +133,20 @@ pub enum Phase {
     AcceptPages(Option<Purpose>, #[serde(with = "wire::bytes")] Bytes, Box<Delta>),
 }
 
-/// Why a state is proposed, if not for a client's new value.
+/// Why a state is proposed, if not for a client's new value. It decides whether a nearly full disk accepts the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Purpose {
     /// The state removes elements, or repairs the register. Owners accept it as long as they accept repairs.
     Background,
     /// A read has found the state undecided or expired. Owners accept it as long as they can store anything.
     Read,
-    /// See [`Effect::Job`](super::Effect::Job). Protocol 17.
+    /// A queue's worker takes, moves or ends a job ([`Effect::Job`](super::Effect::Job)). Protocol 17.
     Job,
-    /// See [`Effect::Lock`](super::Effect::Lock). Protocol 17.
+    /// The state adds a lock or a heartbeat, which expires ([`Effect::Lock`](super::Effect::Lock)). Protocol 17.
     Lock,
 }
 
-/// An acceptor's answer. A vote is on disk before it is sent.
+/// An acceptor's answer. A vote is synced before it is sent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Voted {
     /// The round is promised.
@@ -153,7 +156,7 @@ pub enum Voted {
         /// The state, if it is newer than the proposer's; otherwise empty.
         #[serde(with = "wire::bytes")]
         state: Bytes,
-        /// The acceptor's floor: the latest time of a key that its tombstone GC has removed.
+        /// The acceptor's *floor*: the latest time of any key that tombstone GC has removed there.
         floor: u64,
     },
     /// The state is stored.

@@ -5,8 +5,9 @@
 //!   key       readers see it    in the commit that   in the next commit;
 //!                               is being written     writes build on it
 //! ```
-//! Eviction is FIFO with a second chance (CLOCK). Dirty entries stay until they are committed. An entry that a request
-//! waits for is pinned until it is used, even if the capacity is zero.
+//! Eviction is FIFO with a second chance (CLOCK). *Dirty* entries, which have an uncommitted version, stay until they
+//! are *clean* again. An entry that a request waits for is pinned until it is used, even if the capacity is zero. A
+//! *run*, a bulk operation on neighboring keys, only lends its entries to the cache.
 //!
 //! If the store was empty at startup and nothing has been evicted, the cache is *complete*: a miss needs no read.
 
@@ -25,7 +26,8 @@ use super::cache::queue::Queue;
 use super::cache::table::{Key, Row, Table};
 use crate::kind::RecordKind;
 
-/// Memory per entry beyond its key and value: its row, the hash table, the queue and reference counts.
+/// Memory per entry beyond its key and value: its *row* (its slot in the table), the hash table, the queue and
+/// reference counts.
 const ENTRY_OVERHEAD: usize = 144;
 
 /// A larger cache could have more entries than its table has row numbers.
@@ -68,7 +70,7 @@ impl CacheEntry {
         uncommitted.unwrap_or(&self.committed)
     }
 
-    /// Whether the entry is clean.
+    /// Whether the entry has no uncommitted version.
     fn is_settled(&self) -> bool {
         self.uncommitted.is_none()
     }
@@ -190,7 +192,7 @@ impl Cache {
         committed
     }
 
-    /// [`Cache::committed_if_here`] for many keys.
+    /// Like [`Cache::committed_if_here`], but for many keys.
     pub(crate) fn all_committed_if_here(&mut self, keys: &[Bytes]) -> Vec<Option<Bytes>> {
         let rows = self.rows_of(keys);
         let committed = |row: Option<Row>| match row {
@@ -261,7 +263,8 @@ impl Cache {
         }
     }
 
-    /// Counts the read of an entry that came from the page cache, and returns whether to keep the entry.
+    /// Counts the read of an entry that came from the kernel's page cache, and returns whether to keep the entry.
+    /// Within 1/64 of its limit, the cache counts as full.
     pub(crate) fn try_admit_read(&mut self) -> bool {
         self.reads_since_admission = (self.reads_since_admission + 1) % READS_PER_ADMISSION;
         self.reads_since_admission == 0 || self.len < self.len_max - self.len_max / 64

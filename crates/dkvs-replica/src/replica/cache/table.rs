@@ -5,8 +5,8 @@
 //! ```
 //! Rehashing a single map of a million entries would block the event loop for half a second, so there are many maps.
 //!
-//! A map with high churn is two thirds empty. So the maps hold only row numbers, and values are packed in pages. A
-//! value never moves, so a caller that knows its row needs no lookup.
+//! A map with high churn is two thirds empty. So the maps hold only row numbers, and values are packed in fixed-size
+//! arrays, the *pages*. A value never moves, so a caller that knows its row needs no lookup.
 
 use std::cell::Cell;
 use std::hash::{BuildHasher, Hasher, RandomState};

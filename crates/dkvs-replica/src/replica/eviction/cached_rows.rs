@@ -1,5 +1,5 @@
-//! An in-memory copy of the start of the registers' expiry index, restricted to the databases that are caches. Eviction
-//! finds its victims here.
+//! An in-memory copy of the start of the registers' expiry index, restricted to the databases that are *caches*, whose
+//! values may be evicted. Eviction finds its victims here.
 //!
 //! All databases share that index. If another database has sessions that expire before a cache's values, a scan passes
 //! all of them before it finds a victim. So the rows of the caches are kept as far as the index has been read, and each

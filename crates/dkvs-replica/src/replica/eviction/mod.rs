@@ -1,7 +1,8 @@
-//! What eviction needs to know of this server's copies: the [`size`] of the caches, and which values expire first.
+//! What eviction needs to know of this server's copies: the [`size`] of the caches, and which values expire first. Here
+//! a *cache* is stored data that may be deleted early: a Redis database, or all quorum keys.
 //!
-//! The expiry indexes only supply candidates. A row may be older than its value, and the row of a key with siblings has
-//! the earliest of their times. So the [`choice`] uses the expiry of the value itself.
+//! The expiry indexes only supply candidates. A *row* of such an index may be older than its value, and the row of a
+//! key with siblings has the earliest of their times. So the [`choice`] uses the expiry of the value itself.
 
 pub(super) mod size;
 
@@ -35,7 +36,7 @@ pub struct Victim {
     pub name: Bytes,
     /// When it would expire.
     pub expires: WallMs,
-    /// Its live bytes.
+    /// The bytes that deleting it frees.
     pub len: u64,
     /// What a deletion must replace, and nothing else.
     pub seen: Seen,
@@ -48,7 +49,7 @@ pub enum Seen {
     Record {
         /// This server's record.
         record: Box<Record>,
-        /// As in [`Entry`](dkvs_core::causal::entry::Entry).
+        /// The number of copies that a request has asked for, if above N; otherwise 0.
         copies: u16,
     },
     /// The version of a register.
@@ -64,8 +65,8 @@ struct RowPage {
 
 impl<T: Store> Replica<T> {
     /// Chooses the values of these caches that expire first, up to a total of `len` bytes, or all values that expire if
-    /// they are fewer. Registers without a majority are left out: they cannot be deleted, and would keep all later
-    /// values from being chosen.
+    /// they are fewer. Registers whose owners have no working majority are left out: they cannot be deleted, and would
+    /// keep all later values from being chosen.
     pub async fn victims(
         self: &Rc<Self>,
         caches: &[Cache],

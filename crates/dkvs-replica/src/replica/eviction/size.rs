@@ -1,9 +1,9 @@
 //! Counts the live bytes of the quorum keys and of each database, for eviction's budget. Tombstones do not count, since
 //! eviction creates them.
 //!
-//! The counts are kept in memory, and only if a server has caches. One scan after startup counts what is stored. Each
-//! commit then adds its changes to the keys that the scan has passed. A change within the page that is being scanned
-//! may be missed, which does not matter for a budget.
+//! The counts are kept in memory, and only if some of the server's data may be evicted. One scan after startup counts
+//! what is stored. Each commit then adds its changes to the keys that the scan has passed. A change within the page
+//! that is being scanned may be missed, which does not matter for a budget.
 
 use bytes::Bytes;
 use dkvs_core::eviction::Cache;

@@ -24,7 +24,7 @@ impl<T: Store> Replica<T> {
             (commits.hold(commit, release), commits.failure().cloned())
         };
         if let Some(release) = now {
-            // The store may have failed in the background after this commit, before it was on the disk.
+            // The store may have failed in the background after this commit, before it was synced.
             let poisoned = || self.store.poisoned().map(|reason| StoreError::Poisoned { reason });
             release(failure.or_else(poisoned).map_or(Ok(()), Err));
         }
@@ -150,7 +150,7 @@ impl<T: Store> Replica<T> {
     /// Commits all writes, saves the Merkle leaves and the identity, and closes the store. No writes may follow.
     ///
     /// # Errors
-    /// When the store cannot promise that everything is on disk.
+    /// When the store cannot promise that everything is synced.
     pub async fn close(&self) -> Result<(), StoreError> {
         let mut batch = Batch::new();
         loop {

@@ -1,13 +1,14 @@
 //! Hint storage for hinted handoff (DeCandia et al. 2007, §4.6).
 //!
-//! When an owner does not acknowledge a write, the coordinator stores a *hint*: the key and the record as sent. There
-//! is one hint per target and key, and later writes merge into it. The hint is deleted when its target acknowledges it,
-//! unless it has changed meanwhile.
+//! When an owner does not acknowledge a write, the coordinator stores a *hint*: the key and the record as sent. That
+//! owner is the hint's *target*. There is one hint per target and key, and later writes merge into it. The hint is
+//! deleted when its target acknowledges it, unless it has changed meanwhile.
 //!
 //! A hint holds the whole record. So it survives corruption of the coordinator's copy, and a non-owner can hold one.
 //!
-//! A stand-in's hint *counts* towards a sloppy quorum. It is exempt from the budget, and is delivered at least as
-//! durably as its write required. A stand-in also serves sloppy reads from its hints, and coordinates puts on them.
+//! A *stand-in* is a server that takes a write in place of an owner that is down. Its hint *counts* towards a sloppy
+//! quorum. That hint is exempt from the budget, and is delivered at least as durably as its write required. A stand-in
+//! also serves sloppy reads from its hints, and coordinates puts on them.
 //!
 //! Each target has a byte budget. Anti-entropy takes over for hints that exceed it or are corrupt.
 
@@ -55,7 +56,7 @@ pub(crate) enum Keeping {
 #[derive(Debug, Default)]
 pub(crate) struct Counted {
     tallies: Tallies,
-    /// Whether corruption cut the count short.
+    /// Whether corruption cut the scan short.
     is_damaged: bool,
 }
 
@@ -64,7 +65,7 @@ pub(crate) struct Counted {
 pub(crate) struct Hints {
     pub(crate) cache: Cache,
     bytes_max: u64,
-    /// The servers for which there may be hints that were not counted.
+    /// The servers for which there may be hints that the scan at startup did not reach.
     uncounted: Vec<Target>,
     /// Tallies as of the staged writes, the commit in flight, and the last finished commit.
     newest: Tallies,

@@ -1,6 +1,7 @@
 //! The replica's operations that store, shrink and delete hints.
 //!
-//! A coordinator's hint is best effort. A stand-in's hint counts towards a quorum, so it is as durable as the write.
+//! A coordinator's hint is best effort. A *stand-in* takes a write in place of the hint's *target*, an owner that is
+//! down. Its hint counts towards a quorum, so it is as durable as the write.
 
 use bytes::Bytes;
 use dkvs_core::causal::entry::{Entry, Event};
@@ -38,7 +39,7 @@ impl<T: Store> Replica<T> {
         self.made_in_hint(state, target, key, event, entry, options)
     }
 
-    /// [`Replica::supersede`] in a hint. The first event's hint may already be delivered and deleted.
+    /// Like [`Replica::supersede`], but in a hint. The first event's hint may already be delivered and deleted.
     pub fn supersede_in_hint(
         &self,
         target: Target,

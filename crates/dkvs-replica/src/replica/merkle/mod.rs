@@ -4,13 +4,14 @@
 //! [`saved`] with the commits, so they outlast a crash.
 //!
 //! A leaf is unknown after corruption, and all leaves are unknown in a copy of a data directory. A background scan then
-//! rebuilds them. Each page of the scan is a snapshot. Commits that finish while a page is read are applied after that
-//! page.
+//! rebuilds them. Each *page*, or batch, of the scan is read from its own snapshot. Commits that finish while a page is
+//! read are applied after that page.
 //!
 //! Invariant: a leaf is the sum over the committed entries of its partition, or it is unknown.
 //!
-//! The exception is a partition with unreadable entries, which gets a random hash. Every round then compares it key by
-//! key, and the peer sends the records that are missing here. Merging them detects and repairs the corruption.
+//! The exception is a partition with unreadable entries, which gets a random hash. Every round of anti-entropy then
+//! compares it key by key, and the peer sends the records that are missing here. Merging them detects and repairs the
+//! corruption.
 
 pub(crate) mod saved;
 
@@ -258,7 +259,8 @@ impl MerkleTree {
     /// Saves the changes of a commit in its batch. No other commit may be in flight.
     pub(crate) fn stage(&mut self, changes: &[LeafChange], has_space: bool, batch: &mut Batch) {
         if std::mem::take(&mut self.is_checkpoint_wanted) || self.journal.is_checkpoint_due() {
-            // On a full disk, write a checkpoint without leaves. It also ends the deltas, and needs almost no space.
+            // On a full disk, write a checkpoint without leaves. Like any checkpoint, it makes the saved changes since
+            // the last one obsolete, and needs almost no space.
             let end = if has_space { self.first_in_doubt() } else { Some(FIRST) };
             self.journal = Journal::begin(self.kind, &self.leaves, end, batch);
         }

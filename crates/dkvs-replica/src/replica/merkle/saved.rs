@@ -1,9 +1,10 @@
 //! Keeps the Merkle leaves on the disk, so that no start has to read all records.
 //!
 //! A *checkpoint* has all leaves. Each commit adds its *deltas*: what it XORs into which leaf. They are part of its
-//! batch, so a crash keeps or loses them together with the records. A new checkpoint ends the deltas.
+//! batch, so a crash keeps or loses them together with the records. A new checkpoint makes the earlier deltas obsolete.
 //!
 //! ```text
+//!   KEY                       VALUE
 //!   meta/"leaves"             the checkpoint: u8 layout version, 3 | for each leaf that is not zero: u16 partition,
 //!                             16 bytes | u32 CRC-32 of all before
 //!   meta/"leaves/" u32 N      the Nth block of deltas, each u16 partition, 16 bytes. Zeros make the leaf unknown
@@ -12,8 +13,9 @@
 //! The names for the registers' tree begin with `register-leaves`. A checkpoint with layout version 4 has only the
 //! leaves before the first unknown one, whose partition, a u16, follows the version.
 //!
-//! Most commits write only the head. Later blocks overwrite those of an earlier checkpoint, and the hash tells them
-//! apart. If anything is missing or corrupt, all leaves are unknown, because a rebuild is always safe.
+//! The *head* holds the latest deltas until they fill a block, so most commits write only the head. Later blocks
+//! overwrite those of an earlier checkpoint, and the hash tells them apart. If anything is missing or corrupt, all
+//! leaves are unknown, because a rebuild is always safe.
 
 use bytes::Bytes;
 use dkvs_core::merkle::{EntryHash, Leaves};
@@ -141,7 +143,7 @@ impl Journal {
         }
         let mut deltas = Vec::with_capacity(self.head.deltas.len() + LEAF_LEN * changes.len());
         deltas.extend_from_slice(&self.head.deltas);
-        // The keys of a run are sorted, so many of them share a delta.
+        // The keys of a bulk operation are sorted, so many of them share a delta.
         for changes in changes.chunk_by(|a, b| partition_at(&a.storage_key) == partition_at(&b.storage_key)) {
             let sum = changes.iter().try_fold(EntryHash::ZERO, |sum, leaf| Some(sum ^ leaf.change?));
             if sum != Some(EntryHash::ZERO) {

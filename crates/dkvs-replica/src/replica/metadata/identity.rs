@@ -1,6 +1,8 @@
-//! The actor in this server's dots: its incarnation and its epochs.
+//! The *actor* that this server's dots name as their author: a random *incarnation*, and an *epoch* within it. A key
+//! gets a new epoch whenever the server may have lost its last dot on that key.
 //!
 //! ```text
+//!   KEY               VALUE
 //!   meta/"identity"   u8 layout version, 3 | u64 incarnation | u32 first epoch that is not spent |
 //!                     u32 CRC-32 of all before
 //! ```

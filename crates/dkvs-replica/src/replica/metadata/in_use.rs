@@ -1,6 +1,7 @@
 //! Tracks the keys that operations are using, and the keys that tombstone GC watches.
 //!
-//! [`dkvs_core::tombstone_gc`] has the rules. This module adds the clock and a guard for each operation.
+//! [`dkvs_core::tombstone_gc`] has the rules. This module adds the clock and a guard for each operation. A *watch* on a
+//! deleted key ends with any change of that key, and the key then stays out of the current *round* of GC.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -1,4 +1,5 @@
-//! Replica-wide metadata: the identity, the keys in use, notes, and the totals.
+//! Replica-wide metadata: the identity in this server's dots, the keys in use, named notes such as the view, and the
+//! totals of keys and bytes.
 
 pub(crate) mod identity;
 pub(crate) mod in_use;

@@ -17,11 +17,11 @@ use crate::replica::{Replica, ReplicaError};
 /// The result of an edit.
 #[derive(Clone, Debug)]
 pub struct Edited<A> {
-    /// What its commands have returned.
+    /// What the edit's commands have returned.
     pub result: A,
     /// The encoded record.
     pub record: Bytes,
-    /// The commit that has it.
+    /// The commit that has the record.
     pub commit: u64,
 }
 

@@ -29,7 +29,8 @@ const PAGE_ENTRIES_MAX: usize = 4_096;
 const PAGE_LEN_MAX: usize = 1 << 20;
 
 impl<T: Store> Replica<T> {
-    /// Lists one page of the plain keys in a range of partitions. With `db`, it lists the registers of that database.
+    /// Lists one page of the quorum keys, without items, in a range of partitions. With `db`, it lists the registers of
+    /// that database.
     ///
     /// # Errors
     /// When the next records cannot be read: another owner has to be asked.
@@ -40,7 +41,7 @@ impl<T: Store> Replica<T> {
         Ok(self.list_names(request, Names::PlainKeys, Detail::Digests).await?.listed)
     }
 
-    /// [`Replica::list`] for the names of items.
+    /// Like [`Replica::list`], but for the names of items.
     ///
     /// # Errors
     /// When the next records cannot be read: another owner has to be asked.

@@ -157,7 +157,8 @@ impl RangeReader {
         }
     }
 
-    /// An entry, or only its outline if the values are not wanted. `None` if it is corrupt.
+    /// An entry, or only its *outline*, which has an empty value, if the values are not wanted. `None` if it is
+    /// corrupt.
     fn load(
         &self,
         contents: &dyn Contents,

@@ -1,8 +1,8 @@
 //! The replica's part in tombstone GC: lists deleted keys, and runs the phases of [`dkvs_core::tombstone_gc`] in
 //! batches.
 //!
-//! The keys of a batch are sorted, so they form a [run](crate::replica::runs) if many are deleted. The run is processed
-//! in chunks, which [keep up](crate::replica::keep_up) with the clients' deletes.
+//! The keys of a batch are sorted, so if many are deleted, they form a [run](crate::replica::runs): one scan reads them
+//! all. The run is processed in chunks, which [keep up](crate::replica::keep_up) with the clients' deletes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

@@ -1,7 +1,8 @@
 //! Writes to quorum keys.
 //!
 //! A write applies at once to the newest entry, which must be cached. It returns the commit that its acknowledgement
-//! must wait for. The lease is checked right before the write, so that a paused server cannot replace newer data.
+//! must wait for. The lease is checked right before the write, so that a paused server cannot replace newer data. An
+//! *event* is a put or delete with its dot.
 
 use bytes::Bytes;
 use dkvs_core::causal::entry::{Entry, Event, Refused, Wanted};
@@ -47,7 +48,7 @@ pub struct Made {
     pub event: Event,
     /// The encoded record, including the event.
     pub record: Bytes,
-    /// The commit that has it.
+    /// The commit that has the record.
     pub commit: u64,
 }
 
@@ -196,8 +197,8 @@ impl<T: Store> Replica<T> {
         Ok(())
     }
 
-    /// Drops the values for an entry of the expiry index. Deletes the entry if corruption has left it stale. Returns
-    /// whether those were the key's last values.
+    /// Drops the expired values that a row of the expiry index names, and returns whether those were the key's last
+    /// values. Deletes the row if corruption has left it stale.
     pub(crate) fn expire(&self, expiring: &Expiring) -> Result<bool, ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();
@@ -216,7 +217,8 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Removes a key that this server no longer owns, unless its extra copies `reach` this server.
+    /// Removes a key that this server no longer owns, unless a request has asked for more than N copies, and `reach`
+    /// says that so many include this server.
     pub(crate) fn leave(&self, key: &Bytes, reach: impl Fn(u16) -> bool) -> Result<(), ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();

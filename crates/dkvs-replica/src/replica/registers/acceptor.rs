@@ -1,7 +1,19 @@
-//! Votes on registers. [`dkvs_core::register::acceptor`] has the rules.
+//! Casts this server's Paxos votes on registers, and decides which of them a nearly full disk still takes.
+//! [`dkvs_core::register::acceptor`] has the rules of voting. One promise covers a *group*: all registers with the same
+//! owners.
 //!
 //! A register must be cached before it is used; see [`Replica::load_register`]. A vote applies at once, and returns the
-//! commit that its answer must wait for.
+//! commit that its answer must wait for. The promises are stored in one entry, the *note*.
+//!
+//! # A nearly full disk
+//! Each state has a [`Need`], which follows from what it does and from the [`Purpose`] that its proposer gives. Each
+//! need has a *level*: the free space below which it is refused. A filling disk refuses states in this order:
+//!
+//! 1. new values of clients;
+//! 2. locks and heartbeats, and then a queue worker's changes to jobs;
+//! 3. repairs, and values that are only accepted again;
+//! 4. states that a read has to settle;
+//! 5. deletions, and last of all those that free more than they add.
 
 use bytes::Bytes;
 use dkvs_core::membership::paxos::TooLate;
@@ -27,25 +39,27 @@ use crate::replica::{Replica, ReplicaError, ReplicaState};
 /// Votes are always synced, whatever the configured durability.
 const SYNCED: WriteOptions = WriteOptions { durability: Durability::Fsync, ..WriteOptions::BACKGROUND };
 
-/// A promise.
+/// The result of a successful first phase.
 #[derive(Clone, Debug)]
 pub struct Promised {
     /// The register's state.
     pub held: Option<Accepted>,
-    /// The acceptor's floor.
+    /// The acceptor's *floor*: the latest time of any key that tombstone GC has removed here. Versions of new keys
+    /// begin above it.
     pub floor: u64,
     /// The commit that has the promise and the state.
     pub commit: u64,
 }
 
 impl Registers {
-    /// Decodes a cache entry. A corrupt state is refused, unless an operator has recovered the registers since. It then
-    /// counts as absent.
+    /// Decodes a cache entry. A corrupt state is refused, unless an operator has since ordered a *recovery*, which
+    /// gives up such states. It then counts as absent.
     fn usable(&self, bytes: Bytes) -> Result<Option<Accepted>, Refusal> {
         let Some(accepted) = Accepted::trusted(bytes) else { return Ok(None) };
         match accepted.head() {
             head if !head.is_damaged => Ok(Some(accepted)),
-            mark if self.recoveries.is_some_and(|now| u64::from(now) > mark.ballot.step) => Ok(None),
+            // A corrupt state's placeholder has no real ballot. Its `step` is the number of recoveries at the loss.
+            mark if self.recoveries.is_some_and(|count| u64::from(count) > mark.ballot.step) => Ok(None),
             _ => Err(Refusal::Damaged),
         }
     }
@@ -62,12 +76,13 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// The round that a group has promised.
+    /// The round that this server has promised for a group.
     pub fn promised(&self, group: GroupId) -> Round {
         self.state.borrow().registers.promises.promised(group)
     }
 
-    /// The highest promise, fence and floor, from which the new owners inherit in a membership change.
+    /// The highest promise, and the highest ballot (the *fence*) and time (the *floor*) of any key that tombstone GC
+    /// has removed. New owners inherit from these in a membership change.
     pub fn highest_promises(&self) -> Highest {
         self.state.borrow().registers.promises.highest()
     }
@@ -82,14 +97,16 @@ impl<T: Store> Replica<T> {
         self.state.borrow().registers.common.cache.has(name)
     }
 
-    /// The state of a register that is on disk, for a direct read. `None` if it is not cached.
+    /// The synced state of a register, for a client that reads the owners directly. `None` if the register is not
+    /// cached.
     pub fn synced_register(&self, name: &[u8]) -> Option<Result<Option<Accepted>, Refusal>> {
         let state = &mut *self.state.borrow_mut();
         let bytes = state.registers.common.cache.committed_if_here(name)?;
         let has_entry = !bytes.is_empty();
         let usable = state.registers.usable(bytes);
         if has_entry && matches!(usable, Ok(None)) {
-            // The corrupt state may be readable at its next load, so no front end may keep this answer.
+            // The state is corrupt, and counts as absent. It may be readable at its next load, so no front end may
+            // cache this answer.
             state.change_log.push(RecordKind::Register, name);
         }
         Some(usable)
@@ -123,7 +140,7 @@ impl<T: Store> Replica<T> {
     /// Promises a round before its proposer has read any register. Returns the commit.
     ///
     /// # Errors
-    /// As for [`Replica::prepare`].
+    /// The same errors as [`Replica::prepare`].
     #[doc(hidden)]
     pub fn promise(&self, group: GroupId, round: Round) -> Result<u64, Voted> {
         self.check_voting().map_err(Voted::Refused)?;
@@ -132,8 +149,8 @@ impl<T: Store> Replica<T> {
         Ok(state.registers.note_commit)
     }
 
-    /// The second phase of Paxos, for a state that may come with new pages. Returns the commit. A state with a purpose
-    /// may use the reserved disk space.
+    /// The second phase of Paxos, for a state that may come with new pages. Returns the commit. A state with a
+    /// `purpose` may use disk space that is closed to ordinary writes.
     ///
     /// # Errors
     /// The answer of an acceptor that does not accept.
@@ -171,6 +188,7 @@ impl<T: Store> Replica<T> {
             self.stage_tree(state, name, &before, proposed.bytes(), delta);
             self.stage_register(state, name, proposed.bytes().clone());
             if purpose != Some(Purpose::Background) && (head.kind.is_none() || head.expires.is_some()) {
+                // This state will need expiry or tombstone GC. The credit lets that work run unthrottled.
                 self.credit.earn();
             }
         }
@@ -193,7 +211,7 @@ impl<T: Store> Replica<T> {
         let state = &mut *self.state.borrow_mut();
         let before = state.registers.common.cache.newest(name);
         match Head::trusted(&before) {
-            // The lost state may have been a newer one.
+            // The state here is corrupt, and may have been newer than the copy.
             Some(held) if held.is_damaged => return Ok(Voted::Refused(Refusal::Damaged)),
             Some(held) if held.ballot >= ballot => return Ok(Voted::Accepted),
             Some(_) | None => {}
@@ -212,8 +230,8 @@ impl<T: Store> Replica<T> {
     }
 
     /// Whether a disk that refuses repairs can still accept a state: for a read, or for a deletion within a tree.
-    /// Little space is left, so the free space is measured afresh. A margin above the level is kept, so that the sweep
-    /// can begin.
+    /// Little space is left, so the free space is measured afresh. A margin above the need's level is kept, so that the
+    /// sweep, which deletes unused pages, can begin.
     fn may_take_last_space(
         &self,
         purpose: Option<Purpose>,
@@ -269,7 +287,7 @@ impl<T: Store> Replica<T> {
         state.registers.common.cache.stage(name, bytes, commit);
     }
 
-    /// Has the next commit synced, and returns it.
+    /// Requests that the next commit be synced, and returns that commit.
     pub(super) fn sync_next(&self, state: &mut ReplicaState) -> u64 {
         self.wake_commit_task();
         self.require_commit(state, state.commits.next(), SYNCED)

@@ -1,5 +1,5 @@
 //! The replica's part in background work on registers: lists those that are due for repair, expiry or tombstone GC, and
-//! removes registers.
+//! removes registers. The *index* lists each such register under its reason and time.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,7 +21,7 @@ use crate::replica::{Replica, ReplicaError};
 
 const DUE_PAGE: ScanLimit = ScanLimit { entries_max: 2_048, bytes_max: 256 << 10 };
 
-/// Corrupt registers that are read again together. Each may have a megabyte.
+/// The number of corrupt registers that are read again at once. Each may have a megabyte.
 const LOADS_AT_ONCE: usize = 32;
 
 impl<T: Store> Replica<T> {

@@ -1,7 +1,8 @@
 //! The census: how many registers each database has on this server, and in which partitions.
 //!
-//! The census lives in memory, and each commit updates it. A clean stop saves it in the note `meta/"register-census"`.
-//! A start without that note scans the registers once, sharing the pages of the Merkle rebuild if that runs too.
+//! The census lives in memory, and each commit updates it. A clean stop saves it in a *note*, the metadata entry
+//! `meta/"register-census"`. A start without that note scans the registers once, in batches called *pages*. It shares
+//! them with the Merkle rebuild if that runs too.
 //!
 //! Invariant: the counts cover the committed registers up to the scan's position. Corruption can skew them by the
 //! number of registers that it affects, until the next scan. So they serve only for estimates.
@@ -50,7 +51,8 @@ struct PageInFlight {
 /// What a clean stop saves.
 #[derive(Serialize, Deserialize)]
 pub(super) struct SavedCensus {
-    /// The vote counter at that stop. If the disk has a different counter, the note is stale.
+    /// The vote counter, which rises with each commit of votes, at that stop. If the disk has a different counter, the
+    /// note is stale.
     pub(super) counter: u64,
     counts: [u64; DATABASES as usize],
     occupancy: Bitmaps,

@@ -2,10 +2,11 @@
 //!
 //! As with [records](crate::replica::corruption), the state stays on the disk, and the cache gets a placeholder: a
 //! *mark*. This server reports no state for the register until it can read the state again, or accepts a proposal. That
-//! proposal must be from a new round, because a late one from the old round could be older than the lost state.
+//! proposal must be from a new Paxos round, because a late one from the old round could be older than the lost state.
 //!
-//! The index lists the register as [`Due::Damaged`]. The entry's value is the number of recoveries that an operator had
-//! made by then. After one more, the register counts as having no state here.
+//! The index of due registers lists it as [`Due::Damaged`]. The entry's value is the number of *recoveries* so far: an
+//! operator orders one to give up the states that are lost. After one more, the register counts as having no state
+//! here.
 
 use std::rc::Rc;
 
@@ -61,7 +62,8 @@ impl<T: Store> Replica<T> {
     ) {
         let state = &mut *self.state.borrow_mut();
         let recoveries = listed.or(state.registers.recoveries).unwrap_or(0);
-        // The salt makes its digest differ from any peer's.
+        // A mark has no real ballot. Its round holds the salt, which makes its digest differ from any peer's, and its
+        // `step` holds the number of recoveries.
         let [.., a, b, c, d, e, f, g, h] = *self.salt.as_bytes();
         let round = Round { number: 0, random: u64::from_be_bytes([a, b, c, d, e, f, g, h]) };
         let mark = Accepted::damaged(Ballot { round, step: recoveries.into() });

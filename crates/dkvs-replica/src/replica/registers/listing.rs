@@ -2,7 +2,8 @@
 //! [listing](crate::replica::quorum_keys::listing) of keys.
 //!
 //! A listing seeks from one partition of the database to the next, as given by [`occupancy`](super::occupancy). So its
-//! cost depends on the size of this database, and not on the others.
+//! cost depends on the size of this database, and not on the others. A *slot* is the place of one database within one
+//! partition.
 
 use std::ops::Range;
 use std::rc::Rc;

@@ -1,9 +1,11 @@
-//! The acceptor's data: the states of registers, the promises, and the vote counter.
+//! The acceptor's data: the states of registers, the promises, and the vote counter. The *vote counter* rises with each
+//! commit that has votes, so that other servers can notice a disk that was restored from a backup. One entry, the
+//! *note*, stores it with the promises.
 //!
 //! Votes go through the replica's group commit, and every commit that has one is synced. [`acceptor`] casts them,
 //! [`trust`] decides whether this disk may, [`corruption`] tracks unreadable states, and [`background`] removes old
-//! ones. [`listing`] serves clients, with the help of the [`census`] and its [`occupancy`].
-//! [`pages`] holds the trees of large collections.
+//! ones. [`listing`] serves clients, with the help of the [`census`], which counts the registers of each database, and
+//! its [`occupancy`], which knows their partitions. [`pages`] holds the trees of large collections.
 
 pub(crate) mod acceptor;
 
@@ -72,12 +74,12 @@ pub(super) struct Registers {
     pub(super) census: Census,
     pub(super) pages: Pages,
     promises: Promises,
-    /// The epoch of the view whose groups `promises` has.
+    /// The epoch of the view by whose *groups* (registers with the same owners) `promises` is organized.
     epoch: Option<u64>,
     voting: Voting,
     trust: Trust,
     recoveries: Option<u16>,
-    /// The vote counter on disk.
+    /// The vote counter that is synced.
     counter: u64,
     /// The minimum to which the next commit raises the counter.
     counter_min: u64,
@@ -190,7 +192,8 @@ impl Registers {
         if !self.has_staged() && !self.has_heard {
             return;
         }
-        // A counter that rose before it was confirmed could hide a rollback.
+        // The counter stands still until other servers have confirmed it. Otherwise a restored disk could catch up with
+        // the value that they remember, and hide its rollback.
         let has_votes = self.has_votes() && self.voting == Voting::Yes;
         let counter = self.counter.max(self.counter_min) + u64::from(has_votes);
         let changes = self.common.cache.take_staged();
@@ -266,7 +269,7 @@ impl VoteEffects {
         let Change { before, after, .. } = change;
         let was = Head::trusted(&before);
         let is = Head::trusted(&after);
-        // A corruption placeholder says nothing about the bytes on the disk.
+        // A corruption placeholder says nothing about the bytes on the disk, so the state counts as rewritten.
         let is_rewritten = is_rewritten || was.is_some_and(|head| head.is_damaged);
         let share = |head: Option<Head>, bytes: &Bytes| {
             let paged_len = Accepted::descriptor_in(bytes).map_or(0, |descriptor| descriptor.flat_len);

@@ -2,9 +2,10 @@
 //!
 //! A disk that was restored from a copy has its old id, but has lost votes. So each commit with votes raises the disk's
 //! *vote counter*, and the other servers store the highest value that they have received. A server requests that value
-//! from them at startup.
+//! from these *witnesses* at startup. A value above its own counter proves that it has lost votes, so it stops voting.
 //!
-//! A recovery raises every counter above all values that were sent before it, so all disks pass that check again.
+//! In a *recovery*, an operator lets all servers vote again with what they hold. It raises every counter above all
+//! values that were sent before it, so all disks pass that check again.
 
 use dkvs_core::membership::view::{DiskId, View};
 use dkvs_proto::message::register::{VoteCount, Voting};
@@ -109,12 +110,12 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// The vote counter that is on disk.
+    /// The vote counter that is synced.
     pub fn vote_counter(&self) -> u64 {
         self.state.borrow().registers.counter
     }
 
-    /// The vote counter, including a recovery that is not on disk yet.
+    /// The vote counter, including a recovery that is not synced yet.
     pub fn vote_counter_due(&self) -> u64 {
         let registers = &self.state.borrow().registers;
         registers.counter.max(registers.counter_min)

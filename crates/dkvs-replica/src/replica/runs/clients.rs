@@ -1,4 +1,5 @@
-//! Serves the runs that a backup reads: pages of a listing with their values, and the sums that confirm them.
+//! Serves the *runs* that a backup reads: pages of a listing with their values, in disk order. Other owners confirm a
+//! run by the XOR of its digests, its *sum*.
 //!
 //! Both are background work, and give way to other clients.
 
@@ -34,7 +35,7 @@ impl<T: Store> Replica<T> {
     /// page does not reach that far, or if only a read can tell whether one of its keys has a value.
     ///
     /// # Errors
-    /// As for [`Replica::read_run`].
+    /// The same errors as [`Replica::read_run`].
     #[doc(hidden)]
     pub async fn sum_run(
         self: &Rc<Self>,

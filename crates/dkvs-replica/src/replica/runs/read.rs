@@ -1,4 +1,4 @@
-//! Reads a run for a peer that lacks most of its entries.
+//! Reads a *run*, all entries of a range in disk order, for a peer that lacks most of them.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use crate::replica::metadata::in_use::UnderWay;
 /// Entries per scan. A short scan wastes little beyond the last partition.
 const SCAN_ENTRIES: usize = 256;
 
-/// Records in storage key order. Their keys are in use until this is dropped.
+/// Records in storage key order. Their keys count as in use, which holds off tombstone GC, until this is dropped.
 #[derive(Debug)]
 pub struct Run {
     /// The records of the run, except corrupt and incomplete ones.
@@ -42,13 +42,13 @@ pub struct RegisterRun {
 /// One register of a run.
 #[derive(Debug)]
 pub struct ScannedRegister {
-    /// Its name.
+    /// The register's name.
     pub name: Bytes,
-    /// Its partition.
+    /// The register's partition.
     pub partition: Partition,
     /// The digest of its ballot.
     pub digest: EntryHash,
-    /// Its encoded state. `None` if that is corrupt, or is not whole without its pages.
+    /// The register's encoded state. `None` if that is corrupt, or is not whole without its pages.
     pub state: Option<Bytes>,
 }
 
@@ -79,8 +79,8 @@ impl<T: Store> Replica<T> {
         Ok(Some(Run { entries, end, _in_use }))
     }
 
-    /// Like [`Replica::run_after`], for registers. Tombstone GC need not wait for them, because the acceptors' fences
-    /// reject late copies.
+    /// Like [`Replica::run_after`], for registers. Tombstone GC need not wait for them, because an acceptor rejects a
+    /// late copy whose ballot is not above those of the tombstones that it has removed.
     #[doc(hidden)]
     pub async fn register_run_after(
         &self,

@@ -1,4 +1,5 @@
-//! Reads and changes the entries of a run without a lookup for each key, and without filling the cache.
+//! Reads and changes the entries of a *run*, many keys that are neighbors on the disk, without a lookup for each key,
+//! and without filling the cache.
 //!
 //! A write needs its key's current entry. A scan finds the entries of many neighboring keys at once, and shows which
 //! keys have none. Each entry is *lent* to the cache while the caller works on it. It is removed afterwards or, if it
@@ -180,7 +181,7 @@ fn scan_for(
         } else if keys_passed * ENTRIES_PER_KEY_MAX >= entries_max {
             entries_max *= 2;
         } else if entries_max > FIRST_SCAN_ENTRIES {
-            // The run may only have a gap here, such as the partitions that another server leads.
+            // The run may only have a gap here, such as the partitions that are another server's job.
             entries_max = FIRST_SCAN_ENTRIES;
         } else {
             break;

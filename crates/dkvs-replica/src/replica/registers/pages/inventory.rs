@@ -1,4 +1,5 @@
-//! Remembers which pages a busy register has, so that its next [sweep](super::sweep) need not read them all.
+//! Remembers which pages a busy register has, so that its next [sweep](super::sweep), which deletes the unused ones,
+//! need not read them all.
 //!
 //! When a sweep ends, the store has only the pages that it has kept. Their ids, and those of all pages that are stored
 //! afterwards, are the register's *inventory*. It may name absent pages, but it lacks no stored one: a sweep must not

@@ -1,4 +1,5 @@
-//! What a [sweep](super::sweep) remembers: the pages that it must keep, and has not reached yet.
+//! What a [sweep](super::sweep), the garbage collection of one register's pages, remembers: the pages that it must
+//! keep, and has not reached yet.
 //!
 //! A sweep visits pages in the order of their ids, so all parents come before their children. Each kept page marks its
 //! children, and a mark is removed when the sweep passes it.
@@ -16,7 +17,7 @@ use dkvs_proto::page::{Page, PageId};
 pub(super) struct Marks {
     /// The sweep has passed this page, and all before it.
     pub(super) passed: Option<PageId>,
-    /// The root of the held tree, which follows the changes.
+    /// The root of the register's newest tree. It is updated with each change.
     pub(super) root: Option<PageId>,
     /// The roots that later trees build on. A sweep may not visit new pages, so only these lead it to their old
     /// children.
@@ -40,7 +41,7 @@ struct Level {
 /// Why a page is kept. If several reasons apply, the one listed last wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum KeptAs {
-    /// The page is pinned, and may be absent.
+    /// The page is pinned by a read or a transfer under way, and may be absent.
     Pinned,
     /// The page was stored during the sweep.
     New,

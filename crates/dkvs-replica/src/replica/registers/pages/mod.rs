@@ -1,7 +1,8 @@
 //! The pages of this server's large collections.
 //!
 //! The *held* tree is the one that this server's newest state of the register names. The *index* is
-//! `Keyspace::RegistersDue`, where a row can mark a register for a sweep.
+//! `Keyspace::RegistersDue`, where a row can mark a register for a *sweep*, which deletes its unused pages. A *pin*
+//! protects a tree from the sweep while it is read or received.
 //!
 //! # Invariants
 //! 1. **Children first.** A page is stored only after its children, and deleted before them. So a stored page is a
@@ -9,7 +10,8 @@
 //! 2. **No vote without the tree.** A state is accepted only if its root is stored, or arrives with it.
 //! 3. **Only the [`sweep`] deletes pages.** It keeps the held tree, the [pinned](pins) ones, and what is stored
 //!    meanwhile.
-//! 4. A register with more garbage than its descriptor counts has a row in the index, which only a sweep removes.
+//! 4. If a register has more unused pages than its descriptor counts, it has a row in the index. Only a sweep removes
+//!    that row.
 //!
 //! [`source`] gives commands their pages, [`permits`] limits that work, and [`sizes`] lists the largest collections.
 
@@ -112,7 +114,7 @@ impl<T: Store> Replica<T> {
         if self.admit_reclaim().is_ok() {
             let state = &mut *self.state.borrow_mut();
             self.stage_unswept(state, name);
-            // Only a sweep without an inventory is sure to read the pages.
+            // A sweep that has an inventory (a list of the page ids) may skip reading the pages, so drop the inventory.
             state.registers.pages.inventories.remove(name);
         }
     }
@@ -156,7 +158,8 @@ impl<T: Store> Replica<T> {
             let mut marks = marks.borrow_mut();
             marks.root = is.map(|is| is.root.id);
             if !is_descendant && let Some(is) = is {
-                // Only a pin has protected that tree so far, and the pin may end now.
+                // The new tree does not build on the held one. Only a pin has protected it so far, and the pin may end
+                // now.
                 marks.bases.insert(base.unwrap_or(is.root.id));
             }
             marks.is_overtaken |= was.is_some_and(|was| is.is_none_or(|is| is.generation != was.generation));

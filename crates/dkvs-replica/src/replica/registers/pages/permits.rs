@@ -1,8 +1,9 @@
 //! Limits the work on pages that runs on the store's threads at a time, and with that its memory.
 //!
-//! The cost of a command is not known in advance. So all work begins with a permit of the shortest class, and trades it
-//! for a permit of a longer class as it grows. If none is free, the work gives up its thread and its pages, waits, and
-//! starts over. Short work thus never waits for long work to end.
+//! The cost of a command is not known in advance. So a *permit*, the right to a thread, has a class that bounds the
+//! bytes of pages its work may read. All work begins with a permit of the shortest class, and trades it for a permit of
+//! a longer class as it grows. If none is free, the work gives up its thread and its pages, waits, and starts over.
+//! Short work thus never waits for long work to end.
 
 use std::sync::Arc;
 

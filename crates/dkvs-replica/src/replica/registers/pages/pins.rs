@@ -1,4 +1,5 @@
-//! Pins protect a tree from the sweep while it is read, pulled or uploaded.
+//! *Pins* protect a tree from the sweep, which deletes unused pages, while the tree is read, pulled from other owners,
+//! or uploaded by a front end.
 //!
 //! A page is pinned *before* it is looked up, and a sweep keeps each pinned page that it has not deleted yet. So a page
 //! that a lookup has found stays, with its whole subtree, and its parent may be stored later. No rule depends on time:
@@ -38,7 +39,7 @@ pub struct Pin {
     stored: Cell<Option<Instant>>,
     /// Whether its last user was a repair of the root.
     is_for_repair: Cell<bool>,
-    /// The pinned subtrees, and whether each is known to be stored.
+    /// The *tops*: the roots of the pinned subtrees, and whether each is known to be stored.
     tops: RefCell<BTreeMap<PageId, bool>>,
 }
 
@@ -132,7 +133,7 @@ impl<T: Store> Replica<T> {
         self.state.borrow().registers.pages.pins_of(name).any(is_recent)
     }
 
-    /// Ends the pins and inventories that were not used for a while.
+    /// Ends the pins, and the sweeps' lists of page ids, that were not used for a while.
     pub fn release_pins(&self) {
         let pages = &mut self.state.borrow_mut().registers.pages;
         pages.pins.retain(|_, pin| Rc::strong_count(pin) > 1 || pin.lingers());
@@ -147,8 +148,8 @@ impl<T: Store> Replica<T> {
         if ids.is_empty() {
             return Ok(ids);
         }
-        // Wait for pending deletions. A page that is still being written may be reported as lacking, but a page that is
-        // being deleted must be.
+        // Wait for pending deletions. It does no harm to report a page as lacking that is still being written, but a
+        // page that is being deleted must not be reported as stored.
         let commit = self.state.borrow().registers.pages.deletion_commit;
         self.done(commit).await?;
         let keys = PageKeys::of(&pin.name);

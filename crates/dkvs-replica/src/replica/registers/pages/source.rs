@@ -1,4 +1,5 @@
-//! Gives commands their pages: on the event loop while that is cheap, and otherwise on a thread of the store.
+//! Gives commands their pages: on the event loop while that is cheap, and otherwise on a thread of the store. Work on a
+//! thread needs a [permit](super::permits), which limits how much of it runs at a time.
 
 use std::cell::{Cell, LazyCell, RefCell};
 
@@ -73,8 +74,8 @@ impl<T: Store> Replica<T> {
 
     /// Runs work on a thread that may wait for the disk. It gets no more pages beyond `len_max` bytes.
     ///
-    /// `prepare` creates the work once a permit is held. It is called again if the work had to wait for a permit of a
-    /// longer class. A caller whose result takes much memory keeps the permit along with it.
+    /// `prepare` creates the work once a permit is held. It is called again if the work had to wait for a permit for
+    /// more work. A caller whose result takes much memory keeps the permit along with it.
     #[doc(hidden)]
     pub async fn with_pages_and_permit<A, W>(
         &self,

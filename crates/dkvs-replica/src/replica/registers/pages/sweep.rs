@@ -1,15 +1,18 @@
 //! The sweep: garbage collection of one register's pages by mark and sweep, concurrently with changes to the register.
 //!
 //! ```text
+//!   PHASE    WORK
 //!   begin    mark the held root and the pins; from now on every new page and every new pin is marked too
 //!   visit    each stored page, parents first: a marked one is verified and marks its children, any other is deleted
 //! ```
-//! Every later tree consists of marked and of new pages, so changes do not disturb the sweep. It may stop at any point.
-//! It deletes nothing below the level of a page that it cannot read. Its [marks](super::marks) have a limit, whatever
-//! the size of the tree.
+//! The *held* root is that of the register's newest state, and [pins](super::pins) name the trees that are being read
+//! or received. Every later tree consists of marked and of new pages, so changes do not disturb the sweep. It may stop
+//! at any point. If it cannot read a needed page, that page is *lost*, and it deletes nothing at lower levels of the
+//! tree. Its [marks](super::marks) have a limit, whatever the size of the tree.
 //!
 //! A busy register is swept repeatedly. All sweeps of such a series but the first and the last take the ids from an
-//! [inventory](super::inventory) instead of a scan, unless the scrub or a failed read asks for verification.
+//! [inventory](super::inventory) (a list in memory) instead of a scan, unless the scrub (the background check for
+//! corruption) or a failed read asks for verification.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -149,7 +152,7 @@ impl Sweep {
             Ok(()) => next.map(PageId::level),
             Err(Horizon(level)) => Some(*level),
         };
-        // The children of a lost page have no marks.
+        // The children of a lost page have no marks and would be deleted, so the sweep must end before their level.
         let lacks_marks = self.lost.first().is_some_and(|lost| Some(lost.level()) > level);
         if lacks_marks || self.lost.len() >= LOST_MAX {
             return Some(Next::End);
@@ -163,7 +166,7 @@ impl Sweep {
 pub enum Swept {
     /// No further sweep is due.
     Clean,
-    /// New or pinned pages need another one.
+    /// New or pinned pages need another sweep.
     Again,
     /// These pages are needed, but absent or corrupt.
     Lost(Vec<PageId>),
