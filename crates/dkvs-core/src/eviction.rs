@@ -58,8 +58,8 @@ impl Eviction {
     #[doc(hidden)]
     #[must_use]
     pub fn in_effect(&self, db0: Db0, setting: Option<Db0>) -> Vec<Cache> {
-        let is_settled = setting.is_none_or(|setting| setting == db0);
-        let caches = self.caches.iter().filter(|cache| is_settled || **cache != Cache::Database(0));
+        let is_rolled_out = setting.is_none_or(|setting| setting == db0);
+        let caches = self.caches.iter().filter(|cache| is_rolled_out || **cache != Cache::Database(0));
         caches.map(|cache| cache.resolved(db0)).collect()
     }
 

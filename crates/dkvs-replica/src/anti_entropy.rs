@@ -31,11 +31,11 @@ use crate::throttle::Pace;
 use crate::{HashPage, HashSum, Replica, ReplicaError, key_at, partition_at};
 
 /// A peer's exchange ends after it has been silent for this long.
-const VISIT_MAX: Duration = Duration::from_secs(10);
+const EXCHANGE_SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The most concurrent exchanges. Several are allowed, because a new server in a large cluster receives a little from
 /// each of many peers.
-const VISITORS_MAX: usize = 4;
+const EXCHANGES_MAX: usize = 4;
 
 /// The anti-entropy state for one peer.
 #[derive(Debug)]
@@ -82,7 +82,7 @@ pub struct AntiEntropy {
     /// Time between rounds with one peer; zero disables them.
     pub interval: Duration,
     /// The peers whose exchanges are in progress, and when each times out.
-    visitors: RefCell<BTreeMap<ServerIndex, Instant>>,
+    exchanges: RefCell<BTreeMap<ServerIndex, Instant>>,
     /// The rate limit on repair traffic.
     pub pace: Pace,
 }
@@ -108,7 +108,7 @@ impl AntiEntropy {
             keyspace,
             pairs: ring.servers().indices().zip(placement::shared_partitions(ring, me)).map(pair).collect(),
             interval,
-            visitors: RefCell::default(),
+            exchanges: RefCell::default(),
             pace: Pace::new(bytes_per_s_max),
         }
     }
@@ -124,13 +124,13 @@ impl AntiEntropy {
             return true;
         }
         let now = Instant::now();
-        let mut visitors = self.visitors.borrow_mut();
-        visitors.retain(|_, until| now < *until);
+        let mut exchanges = self.exchanges.borrow_mut();
+        exchanges.retain(|_, until| now < *until);
         let collides = |&other: &ServerIndex| self.with(other).shared.overlaps(&self.with(from).shared);
-        let is_free =
-            visitors.contains_key(&from) || visitors.len() < VISITORS_MAX && !visitors.keys().any(collides);
+        let is_free = exchanges.contains_key(&from)
+            || exchanges.len() < EXCHANGES_MAX && !exchanges.keys().any(collides);
         if is_free {
-            visitors.insert(from, now + VISIT_MAX);
+            exchanges.insert(from, now + EXCHANGE_SILENCE_MAX);
         }
         is_free
     }
@@ -204,7 +204,7 @@ impl AntiEntropy {
                 Ok(RepairAnswer::Keys { theirs, yours, last })
             }
             Compare::Done => {
-                self.visitors.borrow_mut().remove(&from);
+                self.exchanges.borrow_mut().remove(&from);
                 // Sync first, because the peer may rely on these copies and leave the cluster.
                 replica.all_done(true).await?;
                 Ok(RepairAnswer::Done)
@@ -248,7 +248,7 @@ mod tests {
             assert_eq!(ask(c, below()).await, RepairAnswer::Busy, "only the visitor itself can leave");
             ask(b, Compare::Done).await;
             assert_eq!(ask(c, below()).await, equal);
-            sleep(VISIT_MAX).await;
+            sleep(EXCHANGE_SILENCE_MAX).await;
             assert_eq!(ask(b, below()).await, equal);
         };
         LocalSet::new().run_until(story).await;
@@ -259,7 +259,8 @@ mod tests {
         let list: Vec<_> = (1..=7).map(|port| format!("a {port} 64")).collect();
         // With two copies, this server shares each partition with one peer.
         let ring = Ring::new(servers::parse(&list.join("\n"), "servers.txt").unwrap()).with_copies(2);
-        let anti_entropy = AntiEntropy::new(Keyspace::Records, &ring, ServerIndex::new(0), VISIT_MAX, 0);
+        let anti_entropy =
+            AntiEntropy::new(Keyspace::Records, &ring, ServerIndex::new(0), EXCHANGE_SILENCE_MAX, 0);
         let admitted = [1, 2, 3, 4, 5, 1].map(|peer| anti_entropy.admit(ServerIndex::new(peer)));
         assert_eq!(admitted, [true, true, true, true, false, true]);
     }

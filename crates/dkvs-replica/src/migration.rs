@@ -56,7 +56,7 @@ pub enum MigrationError {
 /// See [`MigrationError`]. `new` is then of no use.
 pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Result<Totals, MigrationError> {
     let salt = EntryHash::from_bytes(random.random());
-    let mut copy = Copy { store: new, batch: Batch::new(), copied: 0, told: Instant::now() };
+    let mut copy = Copy { store: new, batch: Batch::new(), copied: 0, logged_at: Instant::now() };
     for note in entries(&old.second, Keyspace::Meta) {
         let (name, note) = note?;
         copy.batch.put(Keyspace::Meta, name, note);
@@ -88,7 +88,7 @@ struct Copy<'a, T> {
     store: &'a T,
     batch: Batch,
     copied: u64,
-    told: Instant,
+    logged_at: Instant,
 }
 
 impl<T: Store> Copy<'_, T> {
@@ -101,8 +101,8 @@ impl<T: Store> Copy<'_, T> {
         {
             return Err(MigrationError::DiskFull { copied: self.copied });
         }
-        if self.told.elapsed() >= PROGRESS_INTERVAL {
-            self.told = Instant::now();
+        if self.logged_at.elapsed() >= PROGRESS_INTERVAL {
+            self.logged_at = Instant::now();
             tracing::warn!(copied_mib = self.copied >> 20, "still migrating the data directory");
         }
         Ok(self.store.commit(std::mem::take(&mut self.batch), Durability::Memory).await?)

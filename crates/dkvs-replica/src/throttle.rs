@@ -20,11 +20,11 @@ const QUICK: Duration = Duration::from_millis(2);
 
 /// After slower work, [`rest`] pauses this many times as long. The pause is capped, as the measured time includes
 /// waiting.
-const REST: u32 = 15;
+const REST_FACTOR: u32 = 15;
 const REST_MAX: Duration = Duration::from_millis(100);
 
 /// The largest ratio of pause to chunk duration that the request rate alone can cause.
-const PAUSE: u32 = 16;
+const PAUSE_FACTOR_MAX: u32 = 16;
 
 /// Pauses are capped, because a chunk on a busy server mostly waits, and the work must finish.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
@@ -150,7 +150,7 @@ impl Pieces {
         let began = Instant::now();
         let owed = self.free_at.get().saturating_duration_since(began).min(PAUSE_MIN);
         let done = work.await;
-        let factor = PAUSE.min(1 + self.recent_requests() / REQUESTS_PER_PAUSE);
+        let factor = PAUSE_FACTOR_MAX.min(1 + self.recent_requests() / REQUESTS_PER_PAUSE);
         let pause = (began.elapsed() * factor).max(self.pause_for_latency(began));
         self.free_at.set(Instant::now() + owed + pause.min(PAUSE_MAX));
         done
@@ -213,7 +213,7 @@ impl Pace {
 pub async fn rest(began: Instant) {
     let took = began.elapsed();
     if took > QUICK {
-        sleep((took * REST).min(REST_MAX)).await;
+        sleep((took * REST_FACTOR).min(REST_MAX)).await;
     }
 }
 

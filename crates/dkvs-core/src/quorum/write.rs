@@ -86,7 +86,7 @@ pub struct Write<E> {
     is_impatient: bool,
     is_time_up: bool,
     /// The answer that the client got; `None` until it is answered.
-    told: Option<Progress>,
+    answer_sent: Option<Progress>,
 }
 
 type Owners<E> = SmallVec<[(ServerIndex, Owner<E>); 3]>;
@@ -129,7 +129,7 @@ impl<E> Write<E> {
             own_failure: None,
             is_own_copy_over: false,
             is_time_up: false,
-            told: None,
+            answer_sent: None,
         }
     }
 
@@ -260,7 +260,7 @@ impl<E> Write<E> {
         if let Some(action) = self.next_to_ask(&is_up) {
             return action;
         }
-        if self.told.is_none() {
+        if self.answer_sent.is_none() {
             if let Some(owner) = self.next_past_relay() {
                 return WriteStep::Merge(owner);
             }
@@ -274,7 +274,7 @@ impl<E> Write<E> {
             }
             let progress = self.progress();
             if progress != Progress::Pending {
-                self.told = Some(progress);
+                self.answer_sent = Some(progress);
                 return WriteStep::Answer;
             }
         }
@@ -353,7 +353,7 @@ impl<E> Write<E> {
             let is_own = *server == own_slot && (self.is_own_copy_over || self.is_time_up);
             is_own || owner.is_hint_requested || owner.behind.is_some() || matches!(owner.answer, Answer::Ok)
         };
-        self.told.is_some() && self.owners.iter().all(has_copy)
+        self.answer_sent.is_some() && self.owners.iter().all(has_copy)
     }
 
     /// The owner whose slot the coordinator fills: itself, or the one for which it stands in.
@@ -384,8 +384,8 @@ impl<E> Write<E> {
     /// Whether W owners hold the record and no second event is outstanding. Fixed once the client is answered.
     #[must_use]
     pub fn progress(&self) -> Progress {
-        if let Some(told) = self.told {
-            return told;
+        if let Some(answer_sent) = self.answer_sent {
+            return answer_sent;
         }
         let progress = if self.lacks_second_event() { Progress::Pending } else { self.counted() };
         let is_lost = self.is_time_up || self.second_event == SecondEvent::Failed;
@@ -396,8 +396,8 @@ impl<E> Write<E> {
     fn lacks_second_event(&self) -> bool {
         match self.second_event {
             SecondEvent::Possible => {
-                let was_told = self.told == Some(Progress::Reached);
-                !was_told && !self.missed.is_empty() && self.counted() == Progress::Reached
+                let has_succeeded = self.answer_sent == Some(Progress::Reached);
+                !has_succeeded && !self.missed.is_empty() && self.counted() == Progress::Reached
             }
             SecondEvent::UnderWay | SecondEvent::Failed => true,
             SecondEvent::Over => false,

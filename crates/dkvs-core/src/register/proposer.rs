@@ -103,7 +103,7 @@ enum Stage {
     MustPrepare,
     Preparing,
     /// The caller is running the commands. The field says what is known about their base state.
-    Applying(Standing),
+    Applying(BaseStatus),
     MustAccept,
     Accepting(Ballot),
     /// A quorum holds the state with this ballot, from which the commands' results were computed.
@@ -112,7 +112,7 @@ enum Stage {
 
 /// What is known about the state on which the commands run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum BaseStatus {
     /// The state is this round's last proposal. A higher round may have replaced it since.
     LastProposal,
     /// The state is the newest that a quorum has reported, but no quorum is known to hold it.
@@ -166,11 +166,11 @@ impl<'a, S: Clone> Proposer<'a, S> {
     /// # Panics
     /// Unless the last action was [`ProposerStep::Apply`].
     pub fn applied(&mut self, must_write: bool) {
-        let Stage::Applying(standing) = self.stage else { panic!("commands ran without a state to run on") };
-        self.stage = match (standing, must_write) {
-            (_, true) | (Standing::Newest, false) => Stage::MustAccept,
-            (Standing::LastProposal, false) => Stage::MustPrepare,
-            (Standing::Decided, false) => Stage::Decided(self.newest_ballot()),
+        let Stage::Applying(status) = self.stage else { panic!("commands ran without a state to run on") };
+        self.stage = match (status, must_write) {
+            (_, true) | (BaseStatus::Newest, false) => Stage::MustAccept,
+            (BaseStatus::LastProposal, false) => Stage::MustPrepare,
+            (BaseStatus::Decided, false) => Stage::Decided(self.newest_ballot()),
         };
     }
 
@@ -208,7 +208,7 @@ impl<'a, S: Clone> Proposer<'a, S> {
     /// If the caller has not reported its run of the commands.
     pub fn next(&mut self, rounds: &mut Rounds) -> ProposerStep<S> {
         match self.stage {
-            Stage::Begun if self.may_skip_first_phase() => self.apply(Standing::LastProposal),
+            Stage::Begun if self.may_skip_first_phase() => self.apply(BaseStatus::LastProposal),
             Stage::Begun | Stage::MustPrepare => {
                 self.begin_phase(Stage::Preparing);
                 ProposerStep::Prepare { known: self.newest_ballot() }
@@ -216,7 +216,7 @@ impl<'a, S: Clone> Proposer<'a, S> {
             Stage::Preparing | Stage::Accepting(_) if !self.tally.is_won(self.group) => self.without_quorum(),
             Stage::Preparing => {
                 let is_decided = self.tally.has_decided(self.group, self.newest_ballot());
-                self.apply(if is_decided { Standing::Decided } else { Standing::Newest })
+                self.apply(if is_decided { BaseStatus::Decided } else { BaseStatus::Newest })
             }
             Stage::Applying(_) => panic!("the caller reports its run before the next action"),
             Stage::MustAccept => {
@@ -253,8 +253,8 @@ impl<'a, S: Clone> Proposer<'a, S> {
         self.tally = Tally::default();
     }
 
-    fn apply(&mut self, standing: Standing) -> ProposerStep<S> {
-        self.stage = Stage::Applying(standing);
+    fn apply(&mut self, status: BaseStatus) -> ProposerStep<S> {
+        self.stage = Stage::Applying(status);
         ProposerStep::Apply(match &self.newest {
             Some((_, state)) => Base::Held(state.clone()),
             None => Base::Absent { floor: self.floor },

@@ -71,7 +71,7 @@ impl CacheEntry {
     }
 
     /// Whether the entry has no uncommitted version.
-    fn is_settled(&self) -> bool {
+    fn is_clean(&self) -> bool {
         self.uncommitted.is_none()
     }
 
@@ -126,7 +126,7 @@ pub(crate) struct Cache {
     len: usize,
     len_max: usize,
     /// Pin counts. Pinned entries may exceed the limit.
-    awaited: HashMap<Bytes, usize>,
+    pins: HashMap<Bytes, usize>,
     /// Whether every key of the store is cached.
     is_complete: bool,
     reads_since_admission: u8,
@@ -144,7 +144,7 @@ impl Cache {
             queue: Queue::new(),
             len: 0,
             len_max,
-            awaited: HashMap::new(),
+            pins: HashMap::new(),
             is_complete: is_empty,
             reads_since_admission: 0,
             staged: Vec::new(),
@@ -154,9 +154,9 @@ impl Cache {
 
     /// Bytes of clean, unpinned entries.
     pub(crate) fn len(&self) -> usize {
-        let awaited = self.awaited.keys().filter_map(|key| Some(&self.cache[self.cache.find(key)?]));
-        let awaited = awaited.filter(|(_, cached)| cached.is_settled()).map(|(key, cached)| cached.len(key));
-        self.len - awaited.sum::<usize>()
+        let pinned = self.pins.keys().filter_map(|key| Some(&self.cache[self.cache.find(key)?]));
+        let pinned = pinned.filter(|(_, cached)| cached.is_clean()).map(|(key, cached)| cached.len(key));
+        self.len - pinned.sum::<usize>()
     }
 
     /// Shares `len_max` between two caches. Each may use what the other leaves, and is guaranteed half.
@@ -245,20 +245,20 @@ impl Cache {
 
     /// Pins a key, even before it is loaded, until a matching [`Cache::release`].
     pub(crate) fn hold(&mut self, key: &Bytes) {
-        *self.awaited.entry(key.clone()).or_default() += 1;
+        *self.pins.entry(key.clone()).or_default() += 1;
     }
 
     /// Unpins a key. Its entry stays at least until the next eviction pass.
     pub(crate) fn release(&mut self, key: &Bytes) {
-        let Some(waiting) = self.awaited.get_mut(key) else { return };
+        let Some(waiting) = self.pins.get_mut(key) else { return };
         *waiting -= 1;
         if *waiting > 0 {
             return;
         }
-        self.awaited.remove(key);
+        self.pins.remove(key);
         let Some(row) = self.cache.find(key) else { return };
         let (_, cached) = &mut self.cache[row];
-        if cached.is_settled() && !std::mem::replace(&mut cached.is_queued, true) {
+        if cached.is_clean() && !std::mem::replace(&mut cached.is_queued, true) {
             self.queue.push_back(row);
         }
     }
@@ -275,13 +275,13 @@ impl Cache {
         if self.cache.find(key).is_none() {
             self.evict();
             let row = self.add(key, committed);
-            self.settled(row);
+            self.enqueue_if_clean(row);
         }
     }
 
     /// Whether a key is cached, and has no write that waits for a commit.
     pub(crate) fn is_clean(&self, key: &[u8]) -> bool {
-        self.cache.find(key).is_some_and(|row| self.cache[row].1.is_settled())
+        self.cache.find(key).is_some_and(|row| self.cache[row].1.is_clean())
     }
 
     /// Replaces a [clean](Self::is_clean) entry with what a second read of the store has found.
@@ -298,7 +298,7 @@ impl Cache {
         let found = self.cache.find(key);
         let row = found.unwrap_or_else(|| self.add(key, Bytes::new()));
         let (_, cached) = &mut self.cache[row];
-        if cached.is_settled() && found.is_some() {
+        if cached.is_clean() && found.is_some() {
             self.len -= cached.len(key);
         }
         cached.commit = commit;
@@ -322,7 +322,7 @@ impl Cache {
     /// Removes an entry that was lent. An entry that has been written is removed when its commit ends.
     pub(crate) fn take_back(&mut self, row: Row) {
         let (key, cached) = &mut self.cache[row];
-        if cached.is_settled() {
+        if cached.is_clean() {
             self.len -= cached.len(key);
             self.cache.remove(row);
         } else {
@@ -357,9 +357,7 @@ impl Cache {
     pub(crate) fn finish_commit(&mut self) {
         for row in std::mem::take(&mut self.under_way) {
             let (key, cached) = &mut self.cache[row];
-            if std::mem::take(&mut cached.is_passing)
-                && !cached.is_used
-                && !self.awaited.contains_key(&key[..])
+            if std::mem::take(&mut cached.is_passing) && !cached.is_used && !self.pins.contains_key(&key[..])
             {
                 self.is_complete = false;
                 self.cache.remove(row);
@@ -369,7 +367,7 @@ impl Cache {
                 cached.committed = entry;
             }
             cached.uncommitted.take_if(|it| it.staged.is_none());
-            self.settled(row);
+            self.enqueue_if_clean(row);
         }
         self.evict();
     }
@@ -381,16 +379,16 @@ impl Cache {
         for row in under_way.into_iter().chain(staged) {
             let (_, cached) = &mut self.cache[row];
             if cached.uncommitted.take().is_some() {
-                self.settled(row);
+                self.enqueue_if_clean(row);
             }
         }
         self.evict();
     }
 
     /// Counts and enqueues an entry if it is clean.
-    fn settled(&mut self, row: Row) {
+    fn enqueue_if_clean(&mut self, row: Row) {
         let (key, cached) = &mut self.cache[row];
-        if cached.is_settled() {
+        if cached.is_clean() {
             self.len += cached.len(key);
             if !std::mem::replace(&mut cached.is_queued, true) {
                 self.queue.push_back(row);
@@ -405,7 +403,7 @@ impl Cache {
             && let Some(row) = self.queue.pop_front()
         {
             let (key, cached) = &mut self.cache[row];
-            if !cached.is_settled() || self.awaited.contains_key(&key[..]) {
+            if !cached.is_clean() || self.pins.contains_key(&key[..]) {
                 cached.is_queued = false;
             } else if spared < SPARED_MAX && std::mem::take(&mut cached.is_used) {
                 spared += 1;
