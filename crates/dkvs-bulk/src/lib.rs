@@ -16,9 +16,8 @@
 //! Each operation can be interrupted and run again without duplicating a value in the file or in the cluster.
 //!
 //! The operations share `format`, which reads and writes the files, and `cluster`, which lists keys and retries
-//! requests. Imports and restores write quorum keys, items and registers one by one.
-//! A collection above 1 MiB passes through temporary files
-//! (`large`), and a `bundle` is read and written as a whole.
+//! requests. Imports and restores write quorum keys, items and registers independently of each other. A collection
+//! above 1 MiB passes through temporary files (`large`), and a `bundle` is read and written as a whole.
 
 #![allow(missing_docs, reason = "no item is for users")]
 

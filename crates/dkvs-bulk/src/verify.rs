@@ -19,7 +19,7 @@ pub(crate) const MAY_LACK_KEYS: &str =
 #[derive(Default)]
 pub struct Summary {
     pub(crate) header: Header,
-    /// Registers by database.
+    /// The number of registers in each database.
     pub(crate) databases: BTreeMap<u8, u64>,
     /// The number of the first line whose key is out of order.
     pub(crate) out_of_order: Option<u64>,
@@ -73,7 +73,7 @@ pub(crate) fn out_of_order(number: u64) -> String {
 }
 
 impl Summary {
-    /// `a backup from 2025-12-18 16:52:59 UTC, 5 min ago`.
+    /// Describes the file, such as `a backup from 2025-12-18 16:52:59 UTC, 5 min ago`.
     pub fn title(&self) -> String {
         let what = if self.has_checksum { "a backup" } else { "an export" };
         let Some(started) = self.header.started else {

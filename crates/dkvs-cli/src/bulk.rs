@@ -194,8 +194,9 @@ fn ask() -> Result<(), Failure> {
     }
 }
 
-/// Opens the cluster so that reads and listings find every write that its default W has acknowledged, unless `-r` asks
-/// for less. The cluster's own defaults may be weaker: a sloppy quorum, R + W <= N, or a single datacenter.
+/// Opens the cluster so that reads and listings find every write that was acknowledged with the cluster's default W,
+/// unless `-r` asks for less. The cluster's defaults for reads may not ensure that: they may have a sloppy quorum, R +
+/// W <= N, or a single datacenter.
 async fn open_strict(common: &Common) -> Result<dkvs_bulk::Cluster, Failure> {
     let common =
         Common { sloppy: false, strict: true, scope: common.scope.or(Some(Scope::Each)), ..common.clone() };
@@ -207,6 +208,7 @@ async fn open_strict(common: &Common) -> Result<dkvs_bulk::Cluster, Failure> {
         );
     }
     let quorum = cluster.client.quorum(None, None, None)?;
+    // This is the smallest R that overlaps every write quorum.
     let needed = quorum.n() + 1 - quorum.w();
     if quorum.r() >= needed {
         return Ok(cluster);

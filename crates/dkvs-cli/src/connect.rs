@@ -35,8 +35,8 @@ const SERVERS_LEN_MAX: u64 = 1 << 20;
 
 /// A client, with the options of the command line applied.
 pub(crate) struct Cluster {
-    /// The client, which accepts the encoded names of items as keys. The validation of arguments and files rejects such
-    /// a name as a plain key.
+    /// The client. It accepts the encoded names of items as keys, which is safe because the checks of arguments and
+    /// files reject a plain key that looks like such a name.
     pub(crate) client: Client,
     durability: Durability,
 }
@@ -115,7 +115,7 @@ impl Cluster {
     }
 }
 
-/// Copies of each key, in all datacenters together.
+/// The number of copies of each key, in all datacenters together.
 pub(crate) fn copies(client: &Client) -> usize {
     let ring = client.ring();
     if ring.datacenters().len() > 1 {

@@ -1,4 +1,5 @@
-//! Says in words what a key is, and writes the command that reads it, ready to be pasted into a shell.
+//! Says in words what a key is, and writes the command that reads it, ready to be pasted into a shell. A key's *space*
+//! is its namespace: the quorum keys, the partition keys of items, or one database.
 
 use std::path::Path;
 
@@ -107,7 +108,7 @@ fn redis_read(kind: KeyKind, key: &[u8], is_large: bool) -> String {
     }
 }
 
-/// For example `a hash in database 2, with 3 fields`.
+/// Describes a key, such as `a hash in database 2, with 3 fields`.
 fn identity(space: Space, summary: &Summary) -> String {
     let kind = summary.kind;
     let noun = match kind {
@@ -139,7 +140,7 @@ pub(crate) fn merges(kind: KeyKind) -> bool {
     matches!(kind, KeyKind::Counter | KeyKind::Set | KeyKind::Hash)
 }
 
-/// For example `3 fields`.
+/// Describes the size of a key's content, such as `3 fields`.
 fn content(summary: &Summary) -> Option<String> {
     let count = summary.count?;
     let (one, many) = match summary.kind {

@@ -1,4 +1,5 @@
-//! Hints at what a name really is, when a read has found no such key, or a key of another kind.
+//! Tells the user what a name really is, when a read has found no such key, or a key of another kind. A *hint* here is
+//! such a message, and has nothing to do with hinted handoff.
 //!
 //! Quorum keys, partition keys and each database are separate [spaces](Space) of names. Searching them all takes a read
 //! in each, so only `explain` and people at terminals pay for it. A hint changes neither stdout nor the exit status.
@@ -75,7 +76,7 @@ impl Namesakes {
         }
     }
 
-    /// As [`Self::note`], but after the message of a failure.
+    /// Like [`Self::note`], but the text is printed after the message of `failure`.
     pub(crate) fn added_to(&self, failure: Failure, common: &Common) -> Failure {
         if self.found.is_empty() {
             return failure;
@@ -112,7 +113,7 @@ pub(crate) fn is_for_person(common: &Common) -> bool {
 /// The failure of a `get` or `item get` that has found no value.
 pub(crate) async fn missing_key(got: Box<Got>, client: &Client, key: &Bytes, common: &Common) -> Failure {
     let is_item = ItemName::of(key).is_some();
-    // If owners are down, the search would only wait for them.
+    // Stand-ins have answered only if owners are down, and the search would then just wait for those owners.
     let namesakes = if common.json || !got.stand_ins().is_empty() {
         Namesakes::default()
     } else if is_for_person(common) {

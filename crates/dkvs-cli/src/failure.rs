@@ -291,7 +291,7 @@ impl From<dkvs_bulk::Error> for Failure {
 }
 
 impl Failure {
-    /// As `from`, without the advice to use a smaller `-r`.
+    /// Like `from`, but without the advice to use a smaller `-r`, which does not apply to registers.
     pub(crate) fn of_registers(error: dkvs::Error) -> Self {
         if let dkvs::Error::Unavailable(report) = &error
             && report.kind == QuorumKind::Read

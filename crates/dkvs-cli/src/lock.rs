@@ -1,7 +1,7 @@
 //! `lock`: runs a program while holding a lock, and releases the lock when the program and its descendants have ended.
 //!
-//! `flock` keeps its lock while its job is suspended. A lease needs a process that keeps renewing it, and a shell needs
-//! a process that stops with the job. So there are two processes:
+//! Like `flock`, this command keeps its lock while its shell job is suspended. But the lock is a lease, so some process
+//! must keep renewing it, while the shell needs a process that stops with the job. So there are two processes:
 //!
 //! ```text
 //!   shell ──> front ──> holder ──> program       all but the holder are in the job's process group
@@ -34,9 +34,9 @@ use crate::register::await_lone_server;
 /// Set in the environment of the holder.
 const IS_HOLDER: &str = "__DKVS_LOCK_HOLDER";
 
-/// The time between SIGTERM and SIGKILL is the lease divided by this. That fits, because a lock is reported lost with a
-/// fifth of its lease left.
-const KILL_PART: u32 = 10;
+/// The time between SIGTERM and SIGKILL is the lease divided by this. A lock is reported lost with a fifth of its lease
+/// left, so the program is killed before the lease ends.
+const KILL_DELAY_DIVISOR: u32 = 10;
 
 /// The user gets a note if descendants outlast the program by this time.
 const NOTE_AFTER: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ async fn stand_in_front(op: &LockOp) -> Result<(), Failure> {
     };
     if status.signal().is_some() {
         // The holder was killed, so nobody renews the lease.
-        holder.terminate(op.ttl / KILL_PART).await;
+        holder.terminate(op.ttl / KILL_DELAY_DIVISOR).await;
     }
     let is_interrupted =
         status.code() == Some(128 + Signal::INT.as_raw()) || status.signal() == Some(Signal::INT.as_raw());
@@ -113,7 +113,7 @@ async fn supervise(op: &LockOp, guard: &LockGuard, signals: &mut Signals) -> Res
         status = await_all(&mut program, signals) => Ok(status),
     };
     if ran.is_err() {
-        program.terminate(op.ttl / KILL_PART).await;
+        program.terminate(op.ttl / KILL_DELAY_DIVISOR).await;
     }
     let _ = setpgid(Pid::this(), job);
     ran

@@ -31,10 +31,11 @@ use crate::failure::{Exit, Failure};
 use crate::input;
 use crate::output::{Format, Output, ValueJson};
 
-/// The longest wait for a lone server that has just started. The next two are the polling interval and the timeout of
-/// each poll.
+/// The longest wait for a lone server that has just started.
 const LONE_START_MAX: Duration = Duration::from_secs(3);
+/// The polling interval during that wait.
 const LONE_START_POLL: Duration = Duration::from_millis(20);
+/// The timeout of each poll.
 const LONE_ANSWER_MAX: Duration = Duration::from_millis(250);
 
 #[derive(Serialize)]
@@ -77,8 +78,9 @@ pub(crate) async fn run(
     })
 }
 
-/// Waits until a lone server votes. On a new disk it does so only after a delay that exceeds the default timeout, which
-/// would fail a command started at the same time. Any failure here is left for the command to report.
+/// Waits until a *lone* server, the only one of its cluster, takes part in the votes on registers. On a new disk it
+/// does so only after a delay that exceeds the default timeout, which would fail a command started at the same time.
+/// Any failure here is left for the command to report.
 pub(crate) async fn await_lone_server(client: &Client) {
     let ring = client.ring();
     if ring.servers().len() != 1 {
@@ -155,7 +157,7 @@ async fn get(
     if let Some(collection) = &collection {
         return show_collection(out, version, collection, &json);
     }
-    // A lock is a string, and its lease is the expiry.
+    // A lock is stored as a string whose expiry is the lease, so only a value with an expiry can be one.
     if got.expires.is_some() && elsewhere::is_for_person(common) {
         let space = Space::Database(db);
         if Namesakes::within(client, key, &[space]).await.kind_in(space) == Some(KeyKind::Lock) {

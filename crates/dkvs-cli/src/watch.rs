@@ -34,7 +34,7 @@ use crate::register::{GotJson, await_lone_server, collection_of};
 
 /// One state of a quorum key or a register.
 struct State {
-    /// The latest sibling. The elements of a collection are JSON.
+    /// The latest sibling, or the register's value. The elements of a collection are JSON.
     value: Option<Bytes>,
     cursor: String,
     json: Json,

@@ -2,7 +2,7 @@
 
 use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName};
 
-/// The virtual nodes of a lone server. One is enough, because it owns every key.
+/// The number of virtual nodes of a server that is alone. One is enough, because it owns every key.
 const NODES: u32 = 1;
 
 pub(crate) fn alone(name: &ServerName) -> anyhow::Result<ServerList> {

@@ -19,11 +19,11 @@ pub(crate) struct Banner {
     /// The headline, such as "a local cluster of 3 servers".
     pub(crate) what: String,
     pub(crate) servers: Vec<Row>,
-    /// One line each: the memory, how to reach the front ends, and how to get a credential.
+    /// Further lines of the banner: the memory, how to reach the front ends, and how to get a credential.
     pub(crate) hints: Vec<String>,
     pub(crate) quorum: Quorum,
     pub(crate) durability: Durability,
-    /// Number of initial pairs.
+    /// The number of initial keys and values from the command line.
     pub(crate) pairs: usize,
     /// A warning about something that may surprise users.
     pub(crate) note: Option<String>,
@@ -35,7 +35,7 @@ pub(crate) struct Row {
     /// The data directory; `None` if the data is in memory.
     pub(crate) data_dir: Option<PathBuf>,
     pub(crate) start: Start,
-    /// Its datacenter, in a local cluster that has some.
+    /// The server's datacenter, in a local cluster that has some.
     pub(crate) datacenter: Option<&'static str>,
 }
 

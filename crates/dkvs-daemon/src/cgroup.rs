@@ -54,7 +54,7 @@ pub(crate) fn limit(read: impl Fn(&Path) -> Option<String>) -> CgroupLimit {
     let sees_root = match version {
         Version::One if has("memory.limit_in_bytes") => has("release_agent"),
         Version::Two if has("cgroup.controllers") => !has("cgroup.type"),
-        // Nothing is mounted.
+        // No hierarchy is mounted there, so only the cgroup's path shows whether it is the root.
         Version::One | Version::Two => cgroup == Path::new("/"),
     };
     if sees_root { CgroupLimit::None } else { CgroupLimit::Unknown }

@@ -59,7 +59,7 @@ fn check_directory(path: &Path) -> anyhow::Result<Summary> {
     drop(store);
     dir.discard_staging()?;
     if start == Start::Clean {
-        // Opening the directory invalidated the clean-shutdown mark.
+        // Opening the directory has removed the mark of a clean stop, so it is set again.
         dir.mark_clean()?;
     }
     match print(&summary, began, &mut out) {

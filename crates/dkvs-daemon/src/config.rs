@@ -272,7 +272,7 @@ impl Config {
         check_path("--config", path, Path::new(""))?;
         let bytes = crate::small_file::read(path).with_context(unreadable)?;
         let text = text::decode(&bytes).with_context(unreadable)?;
-        // The file is checked alone first, because a table has no line numbers.
+        // The file is first parsed alone, because errors from the merged table would have no line numbers.
         Self::parse(text, &path.display().to_string())?;
         let mut table: Table = text.parse()?;
         table.extend(overrides.clone());

@@ -7,7 +7,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::Config;
 
-/// Descriptors of one store: tables, WAL, and the files of reads, flushes and compactions.
+/// The descriptors reserved for one store: tables, WAL, and the files of reads, flushes and compactions.
 const STORE_RESERVE: usize = 192;
 
 /// Descriptors of one server beside its store and its connections: its port and its event loop.
@@ -20,7 +20,8 @@ const PROCESS_RESERVE: usize = 64;
 /// Limit on the outgoing connections of a server or a front end, unless `streams_max` is larger.
 const OUTGOING_MIN: usize = 1_024;
 
-/// HTTP connections beyond this many are meant for watchers, and get only the descriptors that nothing else needs.
+/// HTTP connections beyond this many are meant for clients that wait for a key, and get only the descriptors that
+/// nothing else needs.
 const HTTP_BASIC: usize = 1_024;
 
 /// Each kind of connection gets this many before the rest is divided in proportion.
@@ -104,7 +105,7 @@ impl Process {
     /// Peak number of open descriptors under these limits.
     fn needs(self, ConnectionLimits { incoming, outgoing, redis, http }: ConnectionLimits) -> usize {
         let server = SERVER_RESERVE + usize::from(self.has_stores) * STORE_RESERVE + incoming + outgoing;
-        // Like a server, each further thread has a port and an event loop.
+        // Like a server, each front-end thread after the first has a port and an event loop.
         let threads = (self.front_end_threads - 1) * SERVER_RESERVE;
         let front_end = |is_open, connections| usize::from(is_open) * (connections + outgoing + threads);
         PROCESS_RESERVE
@@ -119,6 +120,8 @@ impl Process {
         if needed <= allowed {
             return wanted;
         }
+        // All limits first get the same cap. The spare descriptors are then divided in proportion to what each limit
+        // still lacks.
         let capped = |cap: usize| wanted.map(|limit| limit.min(cap));
         let cap = (FLOOR..=BASIC).rev().find(|&cap| self.needs(capped(cap)) <= allowed).unwrap_or(FLOOR);
         let basic = self.needs(capped(cap));

@@ -88,7 +88,7 @@ struct Setup {
     /// whose own clock is far ahead.
     clock: Option<WallClock>,
     metrics: Vec<(ServerName, Arc<dyn Source>)>,
-    /// Metrics of the Redis front end and of the log queue.
+    /// The metrics of the Redis front end, and of the queue in front of stderr.
     other_metrics: Vec<Arc<dyn Source>>,
     redis: dkvs_redis::Config,
     page_cache_bytes: usize,
@@ -149,8 +149,8 @@ impl Setup {
         let seeds: Vec<_> = self.servers.iter().map(|(_, address)| address.to_string()).collect();
         loop {
             match Client::connect_with(&seeds.join(","), self.client.clone()).await {
-                // A server with the wrong disk reports no ring. Its front ends must still start, to report its health
-                // and refuse requests with its reason.
+                // A server whose disk is not the one that its cluster expects reports no ring. Its front ends must
+                // still start, to report its health and refuse requests with its reason.
                 Err(dkvs::Error::Unavailable(_)) if self.has_only_wrong_disks() => {
                     let (name, _) = self.local.first().context("a process has a server")?;
                     return Ok(Client::with_servers(alone(name)?, self.client.clone()).await?);
@@ -213,7 +213,7 @@ struct FrontEnd {
 
 impl Ports {
     /// Binds the configured ports. A local cluster enables both front ends by default, on the first free ports.
-    /// The front ends of a further datacenter have ports that are higher by its `number`.
+    /// `number` is the index of the datacenter in a local cluster, and is added to each configured port.
     pub(crate) async fn bind(config: &Config, is_local: bool, number: u16) -> anyhow::Result<Self> {
         let mut ports = Vec::new();
         for (protocol, setting) in [(Protocol::Redis, &config.redis), (Protocol::Http, &config.http)] {

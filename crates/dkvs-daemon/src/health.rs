@@ -60,7 +60,7 @@ fn ask(plan: &HealthCheck, config: Config, keys: &Keys) -> anyhow::Result<()> {
             Some(address) => reachable(listen::address(&address).await?),
             None => (Ipv4Addr::LOCALHOST, BASE_PORT_DEFAULT).into(),
         };
-        // No client can have this name, so it cannot be revoked.
+        // The parentheses make this an invalid client name, so the list of revoked clients cannot contain it.
         check(address, keys.of_client_beside(Role::Admin, "(health)")).await
     })?;
     Ok(writeln!(io::stdout(), "{}", state.name())?)
@@ -80,14 +80,14 @@ async fn check(address: SocketAddr, keys: Keys) -> anyhow::Result<HealthState> {
             )
         })
     };
-    // A server answers this on any ring.
+    // The ring id 0 is a placeholder: a server answers a health request whatever ring it names.
     let Answer::Admin(AdminAnswer::Health(health)) = ask(AdminRequest::health(RingId::from_bits(0))).await?
     else {
         bail!("{address} does not tell its health: it may run an older release");
     };
     ensure!(health.state.is_ready(), "{}", health.describe(address));
-    // A server that still waits for its cluster is already in the state "filling", so the check also requires that it
-    // reports a ring.
+    // A server that still waits for its cluster is already in the state "filling" (receiving its data), which counts as
+    // ready. So the check also requires that it reports a ring.
     let answer = ask(AdminRequest::Ring).await?;
     let has_ring = matches!(answer, Answer::Admin(AdminAnswer::Ring(_)))
         || matches!(answer, Answer::Admin(AdminAnswer::Refused(refusal)) if refusal.needs_datacenters());

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::settings::Settings;
 
-/// How often a join is tried. Concurrent joins race for the same epoch: one membership change wins, and the others
+/// How often a join is tried. Concurrent joins race to decide the next view: one membership change wins, and the others
 /// retry.
 const TRIES: u32 = 16;
 

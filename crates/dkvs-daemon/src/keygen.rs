@@ -1,4 +1,6 @@
-//! `dkvs-server keygen`: creates and rotates the cluster key, and derives credentials from it.
+//! `dkvs-server keygen`: creates and rotates the cluster key, and derives credentials from it. The key is a file of
+//! numbered *secrets*. Servers accept credentials made from any of them, and use one for their own calls, so a key can
+//! be rotated without a stop.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};

@@ -150,6 +150,8 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     let local_count = if let Servers::Local(local) = &servers { Some(local.servers.into()) } else { None };
     let has_datacenters = matches!(servers, Servers::Local(LocalPlan { has_datacenters: true, .. }));
     let server_count = |config: &Config| local_count.unwrap_or(config.servers_per_machine.into());
+    // A *site* is a group of servers with front ends of its own: a datacenter of a local cluster, or else all servers
+    // of the process.
     let site_count = if has_datacenters { local::DATACENTERS.len() } else { 1 };
     let find_limit = |config: &Config| MemoryLimit::find(config, server_count(config), site_count);
     #[cfg(target_os = "linux")]
@@ -224,7 +226,7 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     result
 }
 
-/// Adds a remark to the first line of a hint.
+/// Adds a remark to the first line of a banner entry.
 fn with_remark(hint: &str, remark: &str) -> String {
     let (first, rest) = hint.split_at(hint.find('\n').unwrap_or(hint.len()));
     [first, remark, rest].concat()

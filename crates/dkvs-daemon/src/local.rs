@@ -34,7 +34,8 @@ use crate::signals::Signals;
 use crate::single::RING_FILE_DEFAULT;
 use crate::{join, listen, remembered};
 
-/// Virtual nodes per server. With 64, shares differ by a few tenths, and the ring is still short enough to read.
+/// Virtual nodes per server. With 64, the servers' shares of the keys differ by a few tenths, and the ring is still
+/// short enough to read.
 const NODES: u32 = 64;
 
 const DATA_DIR_DEFAULT: &str = "./dkvs-data/local";
@@ -101,7 +102,8 @@ pub(crate) async fn start(
             quorum = config.quorum;
         }
         if index % site_len > 0 {
-            // The servers share one Redis front end, which must get each message once, and be counted once.
+            // The servers share one Redis front end. Only the first server is connected to it, so that it gets each
+            // message once, and its refusals are reported once.
             config.refused_commands = Arc::new(Vec::new);
             config.front_end = None;
         }

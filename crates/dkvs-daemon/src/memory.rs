@@ -29,7 +29,7 @@ pub(crate) struct MemoryLimit {
     pub(crate) source: MemorySource,
 }
 
-/// The settings of each server, with defaults for those that the operator has not given.
+/// The memory settings of each server, with defaults for those that the operator has not given.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemoryShares {
     pub(crate) table_bytes_max: usize,
@@ -118,8 +118,10 @@ impl MemoryShares {
         Self {
             table_bytes_max,
             cache_bytes_max: config.cache_bytes_max.unwrap_or(share(Share::Indexes) as u64),
+            // The share covers three WAL segments, and the setting is the length of one.
             log_bytes_max: config.log_bytes_max.unwrap_or(share(Share::Unflushed) as u64 / 3),
             stream_bytes_max: config.stream_bytes_max.unwrap_or(stream_bytes_within(share(Share::Streams))),
+            // The other half of the share is for the one request that may exceed this budget.
             redis_request_bytes_max: config.redis_request_bytes_max.unwrap_or(share(Share::Requests) / 2),
             redis_connections_max: config.redis_connections_max.unwrap_or(connections),
             change_bytes_max: share(Share::Uncommitted),
@@ -136,8 +138,8 @@ fn choose(machine: Option<u64>, cgroup: CgroupLimit, config: &Config, servers: u
     let of_process = match cgroup {
         CgroupLimit::Bytes(bytes) => Some((bytes, MemorySource::Cgroup)),
         CgroupLimit::Unknown => {
-            // The record cache is a quarter of the memory, so a large configured cache implies that there is more
-            // memory.
+            // By default the record cache (`table_bytes_max`) is a quarter of the memory. So a configured size implies
+            // four times as much memory.
             let implied = (config.table_bytes_max.unwrap_or(0) as u64).saturating_mul(4);
             Some((implied.max(MODEST_BYTES).saturating_mul(servers), MemorySource::Assumed))
         }

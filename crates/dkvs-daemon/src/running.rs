@@ -134,7 +134,9 @@ impl Running {
             Data::Disk { dir, store, start } => (Some(dir), AnyStore::Disk(store), start),
             Data::Memory => (None, AnyStore::Memory(MemoryStore::new()), Start::New),
         };
-        // A copied directory is marked as the original only after the server has recorded that it started from a copy.
+        // `mark_running` records that this directory is the original, and not a copy that may lack Paxos votes. A copy
+        // gets that mark only after the server has stored that it started from a copy, so a crash in between cannot
+        // hide it.
         let is_copy = start == Start::Unclean && !config.is_original;
         let mark_running = || {
             if let Some(Err(error)) = dir.as_ref().map(DataDir::mark_running) {
@@ -156,7 +158,7 @@ impl Running {
         self.server.local_addr()
     }
 
-    /// See [`Hosted::settle_alone`].
+    /// Waits until a server that is alone in its cluster accepts commands on registers. See [`Hosted::settle_alone`].
     pub(crate) async fn settle_alone(&self) {
         self.server.settle_alone().await;
     }

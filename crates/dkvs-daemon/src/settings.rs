@@ -51,7 +51,7 @@ pub(crate) struct Settings {
     pub(crate) stop_grace: Duration,
     /// The front ends' certificate; `None` without TLS.
     pub(crate) tls: Option<Tls>,
-    /// Lower than configured if the process has too few file descriptors.
+    /// The connection limits. They are lower than configured if the process has too few file descriptors.
     pub(crate) connections: ConnectionLimits,
     /// The counters of the Redis front end. The servers report its refusals to `status`.
     pub(crate) redis_metrics: Arc<dkvs_redis::Metrics>,
@@ -154,13 +154,13 @@ impl Settings {
         }
     }
 
-    /// The servers' keys. The front ends accept the same credentials.
+    /// The servers' cryptographic keys, which verify credentials. The front ends accept the same credentials.
     pub(crate) fn keys(&self) -> &Keys {
         &self.endpoint.keys
     }
 
-    /// The keys with which this process's front ends call servers. Their name is not a valid client name, so it cannot
-    /// be revoked.
+    /// The credential with which this process's front ends call servers. Its name is not a valid client name, so it
+    /// cannot be revoked.
     pub(crate) fn front_end_keys(&self) -> Keys {
         self.endpoint.keys.of_client_beside(Role::Admin, "(door)")
     }

@@ -1,5 +1,5 @@
 //! Signal handling. The first SIGINT or SIGTERM starts a clean stop, and the second exits at once. SIGHUP reloads the
-//! keys, which is harmless when a closing terminal sends it.
+//! cluster key and the certificate, which is harmless when a closing terminal sends it.
 //!
 //! Until a server serves, the first signal ends the process. That is safe, and does not wait for a long migration.
 

@@ -1,4 +1,5 @@
-//! Starts one server of a ring.
+//! Starts one server of a ring. The server learns its membership from a ring file such as `servers.txt`, from the view
+//! in its own data, or from *seeds*: members of a running cluster that it joins.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -30,7 +31,7 @@ const DATA_DIRS_DEFAULT: &str = "./dkvs-data";
 pub(crate) struct Started {
     pub(crate) server: Running,
     pub(crate) banner: Banner,
-    /// Servers of the cluster that it has yet to join.
+    /// The seeds of the cluster that the server has yet to join.
     pub(crate) seeds: Option<String>,
 }
 
@@ -38,7 +39,7 @@ pub(crate) struct Started {
 struct ConfiguredRing<'a> {
     servers: ServerList,
     source: Source,
-    /// Servers of the cluster that it is told to join.
+    /// The seeds that the command line or the configuration names.
     seeds: Option<&'a str>,
 }
 
@@ -70,7 +71,8 @@ pub(crate) async fn start(
     };
     server_config.is_joining = seeds.is_some() && ring.servers().len() == 1;
     if machine.first() != Some(&name) {
-        // The servers share one Redis front end, which must get each message once, and be counted once.
+        // The servers share one Redis front end. Only the first server is connected to it, so that it gets each message
+        // once, and its refusals are reported once.
         server_config.refused_commands = Arc::new(Vec::new);
         server_config.front_end = None;
     }
@@ -184,8 +186,8 @@ fn configured_ring<'a>(
         (Some(known), file) => match read_ring(name, file)? {
             (ring, _) if ring.position(name).is_none() => (alone(name)?, Source::Joining),
             listed => {
-                // If the file lists this machine and it is also a seed, it founds the cluster instead of joining. So
-                // all servers can share their settings.
+                // If the file lists this server, and its machine is among the seeds, it founds the cluster instead of
+                // joining. So all servers can share their settings.
                 if join::seeds(known)?.iter().any(|seed| machine.contains(seed)) {
                     seeds = None;
                 }
@@ -292,7 +294,8 @@ fn has_other_machines(ring: &Ring, name: &ServerName, addresses: &Addresses) -> 
     })
 }
 
-/// Opens the server's data, and reads the view in it. Data without a view remembers `servers` for the next start.
+/// Opens the server's data, and reads the view in it. If the data has no view, `servers` is recorded in its directory,
+/// for the check at the next start.
 async fn open_data(
     data_dir: Option<PathBuf>,
     name: &ServerName,
@@ -306,7 +309,7 @@ async fn open_data(
         _ => Data::Memory,
     };
     let view = data.view().await?;
-    // Before the first membership change, a different server list is a mistake.
+    // Before the first membership change, a server list that differs from the recorded one is a mistake.
     if let Some(path) = data.path()
         && view.as_ref().is_none_or(|view| view.is_first_layout() && !has_seeds)
         && let Err(reason) = check_ring(path, name, servers, source)

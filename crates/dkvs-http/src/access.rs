@@ -35,8 +35,8 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
     }
 }
 
-/// Checks that a request has a credential with the necessary role, or returns the refusal to send. While `keys` are
-/// open, a caller without a credential may do everything.
+/// Checks that a request has a credential with the necessary role, or returns the refusal to send. `keys` are *open* if
+/// the cluster has no key, or is still moving to one. A caller without a credential may then do everything.
 pub(crate) fn check(keys: &Keys, request: &Request) -> Result<(), Box<Response>> {
     let is_on_this_machine = request.extensions().get().is_some_and(Caller::is_on_this_machine);
     let Some(needed) = needed(request.method(), request.uri().path(), is_on_this_machine) else {

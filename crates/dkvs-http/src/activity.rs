@@ -37,7 +37,7 @@ impl FrontEnd {
         self.count_key(KeySpace::Database(db), key);
     }
 
-    /// The first server of this process keeps the counts.
+    /// Counts a request among the busiest keys. The first server of this process keeps the counts.
     fn count_key(&self, space: KeySpace, key: &[u8]) {
         if let Some(keys) = self.servers.first().and_then(|(_, server)| server.busy_keys()) {
             SAMPLER.with_borrow_mut(|sampler| keys.count(sampler, space, key, KeyUse::Command));

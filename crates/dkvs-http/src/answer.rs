@@ -21,7 +21,8 @@ pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("dkvs-context");
 /// Values are sent in chunks of this size, so that a response to a slow client keeps its memory reserved until the end.
 const PIECE_LEN: usize = 64 << 10;
 
-/// A response, with the outcome to count in the metrics.
+/// A response, with the outcome to count in the metrics. Handlers return `Result<Early, Early>`, so that `?` can end a
+/// request early with a finished response.
 pub(crate) type Early = (Outcome, Response);
 
 /// The body of a failure. `kind` is the same word as in the answers of `dkvs-client --json`.

@@ -91,19 +91,19 @@ pub(crate) struct Limits {
     pub(crate) cutoff: CancellationToken,
 }
 
-/// A connection's share of the file descriptors.
+/// A connection's permit to use a file descriptor, either to be served or to be refused.
 struct Admission {
     is_refused: bool,
     _permit: Permit,
 }
 
-/// What a connection still needs after its requests.
+/// What remains to be done with a connection after its last request.
 enum Rest {
     /// Nothing, because the connection has failed or stalled.
     Nothing,
     /// An [orderly close](linger), perhaps after a last response.
     Close(Option<Refusal>),
-    /// The endless body of the last response, which is still to be sent.
+    /// Sending the body of the last response, which is an endless stream of events.
     Endless(Body),
 }
 

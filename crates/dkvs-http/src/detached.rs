@@ -1,4 +1,4 @@
-//! Sends an endless body without hyper, whose buffers take 16 KiB for each connection.
+//! Sends an endless body, a stream of server-sent events, without hyper, whose buffers take 16 KiB for each connection.
 //!
 //! Hyper sends only the head, as HTTP/1.0, in which a body is not chunked and ends with the connection.
 

@@ -2,8 +2,8 @@
 //!
 //! - Whether a request's body is unread. Hyper then closes the connection, but its response does not say so. The client
 //!   would send its next write there, and never learn the outcome.
-//! - Whether hyper answers by itself, as it does to a malformed head. That response has no body, and so no `kind`. It
-//!   is the only one that is written while no request is open, so it can be intercepted and replaced.
+//! - Whether hyper answers by itself, as it does to a malformed head. That response lacks the JSON body that all our
+//!   errors have. It is the only one that is written while no request is open, so it can be intercepted and replaced.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -59,7 +59,8 @@ impl Exchanges {
         self.has_unread_body.load(Relaxed)
     }
 
-    /// Hyper flushes the connection only once its own buffer is empty.
+    /// Hyper flushes the connection only once its own buffer is empty. So after a flush, only open requests are still
+    /// being answered.
     fn note_flush(&self) {
         self.is_answering.store(self.open.load(Relaxed) > 0, Relaxed);
     }

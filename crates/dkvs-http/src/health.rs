@@ -106,6 +106,7 @@ fn has_quorum(front_end: &FrontEnd, status: &Status) -> Result<(), String> {
     let is_placed = !down.is_empty() && !ring.is_changing() && status.ring == ring.id().to_string();
     // If the placement of the down servers is unknown, the worst is assumed: that all of them own one key.
     let missing = if is_placed { ring.most_copies_on(|server| down.contains(&server)) } else { down.len() };
+    // `missing` is the most copies that any key has lost, and the rest must suffice for both R and W.
     if missing + quorum.r().max(quorum.w()) <= quorum.n() {
         return Ok(());
     }

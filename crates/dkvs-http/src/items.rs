@@ -1,7 +1,7 @@
 //! `/v2/items/{partition}`: reads a range, deletes one, and puts many items. [`crate::keys`] serves a single item.
 //!
-//! These writes are not atomic. One that has failed after a part of its work answers 504, since every other failure
-//! promises that nothing was written.
+//! These writes are not atomic. A write that has failed after a part of its work answers 504 (unknown outcome), since
+//! every other failure promises that nothing was written.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -259,7 +259,7 @@ fn new_items(body: &[u8]) -> Result<Vec<NewItem>, Early> {
     Ok(parsed::<Many<NewItem>>(body, form)?.items.0)
 }
 
-/// All puts share `time_max`. Without it, each has the default timeout.
+/// Sends the puts, which all share `time_max`. If that is `None`, each has the default timeout.
 async fn send_all(puts: Vec<Put>, time_max: Option<Duration>) -> Vec<Result<Written, Error>> {
     let start = Instant::now();
     let send = |put: Put| match time_max {

@@ -8,8 +8,8 @@
 //!   400, 409, 413, 428 change the request                       503 nothing was written, try again
 //! ```
 //!
-//! The entity tag is the key's [`Cursor`], and only for gets. A quorum cannot compare and set, so a conditional or
-//! partial write is refused.
+//! The entity tag is the key's [`Cursor`], which identifies the state that a get has seen. Only gets accept it as a
+//! precondition: a quorum cannot compare and set, so a conditional or partial write is refused.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ pub(crate) struct KeyGetQuery {
     latest: Flag,
     /// A context that the answer must be no older than, or [`IN_HEADER`].
     after: Option<String>,
-    /// The seconds of a long poll.
+    /// How long a long poll waits, in seconds.
     wait: Option<f64>,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct KeyWriteQuery {
     w: Option<usize>,
     scope: Option<String>,
     sloppy: Option<Flag>,
-    /// In seconds.
+    /// The value's time to live, in seconds.
     pub(crate) ttl: Option<f64>,
     durability: Option<DurabilityLevel>,
     /// Replace all values, whether or not the client has seen them.

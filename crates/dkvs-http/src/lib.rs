@@ -14,7 +14,7 @@
 //! ```
 //! - `guard` refuses cross-site requests and DNS rebinding.
 //! - `access` checks credentials in a cluster with a key.
-//! - `exchange` and `linger` ensure that a refusal reaches its client, with a `kind`.
+//! - `exchange` and `linger` ensure that a refusal reaches its client, with the field `kind` that names its cause.
 //! - `api` has the differences between `/v1` and `/v2`.
 //! - `keys` and `registers` map outcomes to status codes, and `watch` lets their reads wait.
 //!
@@ -164,8 +164,8 @@ struct FrontEnd {
 }
 
 impl FrontEnd {
-    /// Like [`FrontEnd::count`] for a get. A get that `waits` for a change is not counted, because its duration is not
-    /// a latency.
+    /// Like [`FrontEnd::count`], but for a get. A get that `waits` for a change is not counted, because its duration is
+    /// not a latency.
     async fn count_get(&self, waits: bool, answer: impl Future<Output = Result<Early, Early>>) -> Response {
         if waits {
             answer.await.unwrap_or_else(|early| early).1
@@ -203,7 +203,8 @@ pub async fn serve_on(
     start(listener, threads, config, stop).await;
 }
 
-/// The future is boxed, so that the front end is compiled here, and not in each crate that awaits it.
+/// Builds the front end. The future is boxed, so that the front end is compiled here, and not in each crate that awaits
+/// it.
 fn start(
     listener: TcpListener,
     threads: Vec<(Handle, Client)>,

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The client names itself by `?holder=`, and the front end keeps nothing. So every request may be repeated, at any
-//! server.
+//! server. The *fencing token* grows with each holder, so that others can refuse a former one.
 
 use std::sync::Arc;
 use std::time::Duration;

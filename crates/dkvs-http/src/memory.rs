@@ -6,7 +6,8 @@
 //!   compete, and siblings can be read even if their JSON is longer than the whole budget.
 //! - Server-sent events have a budget of their own, because they wait for memory, and other requests would queue behind
 //!   them.
-//! - While a budget is more than half used, clients that transfer their values slowly are disconnected.
+//! - While a budget is more than half used, memory is *scarce*, and clients that transfer their values slowly are
+//!   disconnected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +46,8 @@ impl Reservation {
 
 impl ValueMemory {
     pub(crate) fn new(value_len_max: usize) -> Self {
-        // With the overdraft, two of the longest values always fit.
+        // The share is halved, because requests and events each have a budget. With the overdraft, two of the longest
+        // values always fit.
         let limit = (memory::share(Share::HttpValues) / 2).max(value_len_max);
         Self {
             requests: Budget::new(limit),

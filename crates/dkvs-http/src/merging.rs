@@ -79,7 +79,7 @@ pub(crate) async fn get(
             return Err(usage("w, durability and ttl are for changes: leave them out"));
         }
         let elements = |collection| json!({ "ok": true, "elements": Readable(&collection) }).to_string();
-        // A `Value` holds no number beyond 64 bits.
+        // The JSON is formatted by hand, because a `Value` holds no number beyond 64 bits.
         let wide_sum = |sum: i128| format!(r#"{{"ok":true,"sum":{sum}}}"#);
         let found = match options.open(&front_end, &head)? {
             (Type::Counter, key) => key.wide_count().await.map(wide_sum),
@@ -108,6 +108,7 @@ pub(crate) async fn change(
             }
             Type::Set => {
                 let forms = r#"{"add": [MEMBER, …]} or {"remove": [MEMBER, …]}"#;
+                // The first pass keeps nothing, so an invalid body is refused before its elements take memory.
                 parsed::<SetChange<Checked<Text>>>(&body, forms)?;
                 match parsed(&body, forms)? {
                     SetChange::Add(members) => key.add_members(names(members)?).await.map(count),

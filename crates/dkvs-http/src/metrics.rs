@@ -69,6 +69,7 @@ impl Families {
         }
         let connections = front_end.connections.level("connections").now;
         let connections = gauge("connections", "Open connections of clients.", to_f64(connections));
+        // The label `door` names the front end.
         families.add(connections.label("door", "http"));
         front_end.read_caches.metrics("http").into_iter().for_each(|metric| families.add(metric));
         let waiters = to_f64(front_end.waiters.level("waiters").now);

@@ -1,4 +1,5 @@
-//! Detects stalled connections: those without any traffic, and slow readers while memory is scarce.
+//! Detects stalled connections: those without any traffic, and slow readers while memory is scarce, which means that
+//! over half of a budget for values is in use.
 
 use std::io;
 use std::sync::Arc;

@@ -53,14 +53,14 @@ pub(crate) struct NoSettings {}
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RegisterGetQuery {
-    /// The seconds of a long poll.
+    /// How long a long poll waits, in seconds.
     wait: Option<f64>,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct RegisterSetQuery {
-    /// In seconds.
+    /// The value's time to live, in seconds.
     ttl: Option<f64>,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct RegisterSetQuery {
 #[serde(deny_unknown_fields)]
 pub(crate) struct RegisterAddQuery {
     add: i64,
-    /// In seconds. It applies only to a counter that has no expiry yet.
+    /// The time to live, in seconds. It applies only to a counter that has no expiry yet.
     ttl: Option<f64>,
 }
 
@@ -300,7 +300,8 @@ impl<'a> RegisterWrite<'a> {
         if let Some(ttl) = ttl {
             change = change.ttl(ttl);
         }
-        // The id is created last: on a busy key, an older id is more likely to get an unknown outcome.
+        // The id is created last, because it contains the time. Servers remember only the recent changes of a key, so
+        // on a busy key an older id is more likely to get an unknown outcome.
         let id = self.repeated.unwrap_or_else(|| self.front_end.client.operation_id());
         let changed = self.front_end.cutoff.run_until_cancelled(change.id(id).into_future()).await;
         changed
@@ -367,7 +368,7 @@ pub(crate) fn not_done(failed: &RegisterError) -> Early {
     }
 }
 
-/// `present` is the version of the register's value, if it has one.
+/// The 412 for a false precondition. `present` is the version of the register's value, if it has one.
 fn conflict(present: Option<u64>) -> Early {
     let state = present.map_or("no value".into(), |version| format!("the ETag \"{version}\""));
     let reason = format!("the precondition is false, because the register has {state}; nothing was written");

@@ -51,7 +51,7 @@ pub(crate) fn bytes_in_query(uri: &Uri, name: &str) -> Option<Bytes> {
     Some(unescaped(&value.replace('+', " ")))
 }
 
-/// Parses the number of a register namespace.
+/// Parses the number of a database of registers.
 pub(crate) fn database(text: &str) -> Result<u8, Early> {
     if let Some(db) = text.parse().ok().filter(|db: &u8| BUNDLES.contains(db)) {
         return Err(usage(&format!(
@@ -131,8 +131,9 @@ pub(crate) async fn value(
         if !memory.try_grow(&mut reserved, needed) {
             return Err(no_capacity());
         }
-        // The allocator keeps outgrown buffers for a while, so doubling to the end would cost twice the body. A
-        // buffer's pages cost nothing until they are written.
+        // The allocator keeps outgrown buffers for a while, so doubling to the end would cost twice the body. So once
+        // an eighth has arrived, the buffer grows to the announced length. Its pages cost nothing until they are
+        // written.
         let is_under_way = announced.is_some() && arrived >= len / 8;
         let capacity = if is_under_way { len.max(needed) } else { needed };
         value.reserve_exact(capacity - value.len());

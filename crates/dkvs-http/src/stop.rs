@@ -54,7 +54,7 @@ pub(crate) fn close_port(listener: TcpListener) -> Vec<(TcpStream, SocketAddr)> 
     accepted.take_while(|accepted| !accepted.as_ref().is_err_and(is_empty)).flatten().collect()
 }
 
-/// Returns [`NOTICE`] after `closing` is cancelled. Connections then accept no further request.
+/// Completes once `closing` has been cancelled for the time [`NOTICE`]. Connections then accept no further request.
 pub(crate) async fn notice_ends(closing: &CancellationToken) {
     closing.cancelled().await;
     sleep(NOTICE).await;

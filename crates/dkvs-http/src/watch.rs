@@ -50,10 +50,10 @@ const STATUS_DELAY: Duration = Duration::from_millis(250);
 
 /// A state of a key, as an event.
 pub(crate) trait Event: Send + 'static {
-    /// Its entity tag, without the quotes.
+    /// The state's entity tag, without the quotes.
     fn id(&self) -> String;
     fn data(&self, api: Api) -> Json;
-    /// The bytes of its values.
+    /// The bytes of the state's values.
     fn values_len(&self) -> usize;
 }
 

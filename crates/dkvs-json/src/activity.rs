@@ -16,6 +16,7 @@ pub fn activity_json(Activity { slowest, busiest, missing }: &Activity) -> Value
         "now_ms": ms(UNIX_EPOCH.elapsed().unwrap_or_default()),
         "slowest": Value::from_iter(slowest.iter().map(|(server, command)| slow_command(server, command))),
         "busiest": Value::from_iter(busiest.iter().map(busy_key)),
+        // These are the servers that sent no report.
         "missing": Value::from_iter(missing.iter().map(ToString::to_string)),
     })
 }
@@ -38,10 +39,12 @@ fn slow_command(server: &str, command: &SlowCommand) -> Value {
 
 fn busy_key(key: &BusyKey) -> Value {
     let mut fields = json!({
+        // The key's namespace is `keys`, `items`, or the number of a database.
         "space": key.space_name(),
         "key": ReadableBytes(&key.key),
         "per_second": key.per_second(),
     });
+    // `is_cut` means that the key was truncated, so `key` is only a prefix of it.
     if key.is_cut {
         fields["is_cut"] = true.into();
     }

@@ -11,16 +11,16 @@ use crate::ms;
 #[derive(Serialize)]
 #[non_exhaustive]
 pub struct DatacenterJson {
-    /// Its name.
+    /// The datacenter's name.
     pub name: String,
     /// The number of its servers.
     pub servers: usize,
-    /// How many of them have answered.
+    /// How many of its servers have answered.
     pub up: usize,
-    /// Its copies of each key.
+    /// The number of copies that it keeps of each key.
     pub copies: usize,
-    /// The age of the oldest write that the datacenter may lack. `None` unless all servers of the other datacenters
-    /// have reported a lag: each knows only of the writes that it has coordinated.
+    /// The *lag*: the age of the oldest write that the datacenter may lack. `None` unless all servers of the other
+    /// datacenters have reported a lag, because each knows only of the writes that it has coordinated.
     pub lag_ms: Option<u64>,
 }
 

@@ -1,4 +1,5 @@
-//! The JSON of `explain` for a register: one acceptor's promise and state.
+//! The JSON of `explain` for a register: the Paxos promise and the accepted state of one of its owners, the
+//! *acceptors*.
 
 use dkvs::ServerName;
 use dkvs::register::{Kind, RegisterReport, StateReport};
@@ -6,7 +7,7 @@ use serde::Serialize;
 
 use crate::Answered;
 
-/// An acceptor's votes, with versions of the type `V`.
+/// An acceptor's promise and state, with versions of the type `V`.
 #[derive(Serialize)]
 pub struct AcceptorJson<V>(Answered<VotesJson<V>>);
 
@@ -27,6 +28,7 @@ struct AcceptedJson<V> {
     kind: Option<&'static str>,
     bytes: u64,
     expires_ms: Option<u64>,
+    /// The number of recent changes that the state lists, to answer repeated commands.
     changes: u32,
 }
 

@@ -32,6 +32,7 @@ struct StatusJson {
     data_dir: String,
     clock_skew_ms: u64,
     junk_datagrams: u64,
+    /// Why the server refuses writes, unless its disk is merely full.
     poisoned: Option<String>,
     disk_capacity: Option<u64>,
     disk_free: Option<u64>,
@@ -41,13 +42,19 @@ struct StatusJson {
     memory_used: Option<u64>,
     damaged_found: u64,
     damaged_waiting: u64,
+    /// The number of full scans for corruption since the start.
     scrubs: u64,
     siblings_warned: u64,
     partitions_unread: u64,
+    /// The number of tombstones that were garbage-collected since the start.
     reaped: u64,
+    /// The longest tick of the event loop.
     longest_turn_us: u64,
+    /// An upper bound on the time from the last fault until all replicas are equal. `null` if anti-entropy is off.
     converges_ms: Option<u64>,
+    /// The id of the cluster key's secret that the server uses.
     secret: Option<u16>,
+    /// The ids of the secrets behind the credentials that callers presented in the last minute.
     secrets_shown: Vec<u16>,
     requests: Vec<RequestsJson>,
     peers: Vec<PeerJson>,
@@ -63,6 +70,7 @@ struct PeerJson {
     hint_bytes: u64,
     /// Deprecated, and always 0. Scripts may still read it.
     dirty_partitions: u64,
+    /// The time since anti-entropy last found the two servers equal.
     agreed_ms: Option<u64>,
     differing_partitions: u64,
     records_moved: u64,
@@ -77,11 +85,13 @@ struct RequestsJson {
     unavailable: u64,
     refused: u64,
     total_us: u64,
+    /// The counts of a latency histogram.
     times: Vec<u64>,
 }
 
 #[derive(Serialize)]
 struct RegistersJson {
+    /// Whether the server takes part in Paxos, or why not.
     voting: &'static str,
     registers: u64,
     tombstones: u64,
@@ -90,6 +100,7 @@ struct RegistersJson {
     not_done: u64,
     unknown: u64,
     conflicts: u64,
+    /// The Paxos rounds that a higher one has preempted.
     refused_rounds: u64,
     /// The server's own setting; `null` if it follows the cluster.
     redis_db0: Option<&'static str>,

@@ -14,7 +14,7 @@ use crate::number;
 
 /// The deepest nesting of a reply. Encoding and dropping a reply also recurse, and run on threads with ordinary stacks.
 const DEPTH_MAX: usize = 256;
-/// The cost of converting a table, which is searched for six special fields.
+/// The meter's charge for converting a table, which is searched for six special fields.
 const TABLE_UNITS: usize = 100;
 
 /// Converts a command's reply to a Lua value. `version` is the protocol version that the script has chosen.
@@ -121,7 +121,7 @@ pub(crate) fn error_table(lua: &Lua, code: &[u8], message: &[u8]) -> mlua::Resul
     single_field(lua, "err", lua.create_string([code, b" ", trim_line_ends(message)].concat())?)
 }
 
-/// The first word of `text` is the error's code, unless it is the only one.
+/// Builds an error table from `text`. Its first word is the error's code, unless it is the only word.
 pub(crate) fn coded_error_table(lua: &Lua, text: &[u8]) -> mlua::Result<Table> {
     match memchr::memchr(b' ', text) {
         Some(space) => error_table(lua, &text[..space], &text[space + 1..]),

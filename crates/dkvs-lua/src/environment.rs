@@ -10,7 +10,8 @@ use crate::native::{Call, Failure, NativeState, Outcome, excerpt};
 use crate::proxy::Protector;
 use crate::register::{native_function, register};
 
-/// Lua's own globals that scripts get. `libraries` and the prelude replace parts of the tables, and add the rest.
+/// Lua's own globals that scripts get. `libraries` and the *prelude*, the Lua code in `prelude.lua`, replace parts of
+/// the tables, and add the rest.
 const STOCK_GLOBALS: &str = "_VERSION assert coroutine error getmetatable ipairs math next rawequal \
     select string table tonumber tostring type";
 

@@ -1,17 +1,18 @@
 //! How errors travel from native functions to scripts, and from scripts to clients.
 //!
-//! mlua raises a Rust error as an opaque userdata, but scripts expect a string or a table. So [`raise`] saves that
-//! value in `NativeState::thrown`, and every place that catches errors replaces the userdata with it. The same places
-//! refuse to catch anything once the meter has stopped.
+//! mlua raises a Rust error as an opaque userdata, but scripts expect a string or a table. So [`raise`] saves the value
+//! that the script should see in `NativeState::thrown`, and every place that catches errors replaces the userdata with
+//! it. The same places refuse to catch anything once the meter, which enforces the script's limits, has stopped the
+//! run.
 
 use mlua::{Lua, Value};
 
 use crate::convert::{error_table, single_field};
 use crate::native::{Call, Failure, Outcome, type_name, until_nul};
 
-/// The chunk name of `prelude.lua`, which clients are not shown.
+/// The chunk name of `prelude.lua`, the sandbox's own Lua code. Clients never see it in an error.
 pub(crate) const PRELUDE_NAME: &str = "=prelude";
-/// The cost of raising an error. It is high because mlua builds a traceback for each one.
+/// The meter's charge for raising an error. It is high because mlua builds a traceback for each one.
 const RAISE_UNITS: usize = 2000;
 
 /// Saves the error's Lua value, and returns the mlua error that unwinds the Lua stack.

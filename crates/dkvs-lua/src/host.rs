@@ -22,8 +22,9 @@ pub trait Host {
     /// Returns a random initial state for `math.random`.
     fn random(&self) -> u64;
 
-    /// Whether a command has had a page miss. The host has then returned a placeholder reply, and will discard the run
-    /// with any error. A placeholder may keep the script in a loop, so the run's work limit is lowered.
+    /// Whether a command has had a *page miss*: it needed a page of a large collection or a bundle that is not cached.
+    /// The host has then returned a placeholder reply, and will discard the run, including any error. A placeholder may
+    /// keep the script in a loop, so the run's work limit is lowered.
     #[doc(hidden)]
     fn has_page_miss(&self) -> bool {
         false
@@ -35,8 +36,8 @@ pub trait Host {
         None
     }
 
-    /// Whether the script is a long step: each command on data resets its work and CPU time, and its limits grow with
-    /// [its data](Self::data_len).
+    /// Whether the script is a *long step*, one that works on too much data for the usual limits. Each command on data
+    /// then resets the script's work and CPU time, and its limits grow with [its data](Self::data_len).
     #[doc(hidden)]
     fn renews_limits(&self) -> bool {
         false

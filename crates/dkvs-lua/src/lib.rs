@@ -6,8 +6,8 @@
 //!   (`environment`, `proxy`). Settings such as the random seed last for one run.
 //! - **All work is metered** (`meter`). A hook counts VM instructions, and library functions charge for their own work.
 //!   Metered versions (`libraries`) replace each of Lua's C functions that a script could keep busy without bound.
-//! - **A limit cannot be caught.** Each way to catch an error checks the meter first (`errors`, `prelude.lua`).
-//!   The VM is then discarded.
+//! - **A limit cannot be caught.** Each way to catch an error checks the meter first (`errors`, `prelude.lua`). A VM
+//!   that has exceeded a limit is discarded.
 //!
 //! The sandbox also needs two fixes that the crate `lua-src` has made to Lua 5.1.5: `lua_checkstack` fails without
 //! throwing, and vararg calls reserve enough stack (CVE-2014-5461).
@@ -96,7 +96,8 @@ impl Sandbox {
     }
 
     /// Runs `work` on the VM, and drops the VM after a limit or a panic, which may leave it inconsistent. The VM
-    /// survives a stop by the host, which is routine: it happens at each page miss.
+    /// survives a stop by the host, which is routine: it happens whenever a command needs a page that the front end has
+    /// not cached.
     fn with_vm<T>(&mut self, work: impl FnOnce(&mut Vm) -> Result<T, String>) -> Result<T, String> {
         let mut vm = match self.vm.take() {
             Some(vm) => vm,

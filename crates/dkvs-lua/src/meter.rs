@@ -7,9 +7,9 @@
 //! Some single instructions take time in proportion to the heap, such as `..` and `<` on long strings, or a lookup
 //! among colliding keys. A limit on the thread's CPU time catches those.
 //!
-//! In a *long step*, the units and the CPU time are reset after each command on data, and all limits grow with the data
-//! that the script has received. So only the host's limit ends a script on a million keys, while an endless loop
-//! without commands still ends soon.
+//! A *long step* is a script that works on too much data for the usual limits. Its units and its CPU time are reset
+//! after each command on data, and all limits grow with the data that it has received. So only the host's limit ends a
+//! script on a million keys, while an endless loop without commands still ends soon.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 const UNITS_MAX: usize = 10_000_000;
-/// After a page miss, a run may still spend at least this many units between two commands.
+/// After a *page miss*, when a command has needed a page that is not cached, a run may still spend at least this many
+/// units between two commands.
 const UNITS_AFTER_MISS_MIN: usize = 100_000;
 pub(crate) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// The limit of Lua's heap, including garbage that is not collected yet.
@@ -119,9 +120,9 @@ impl Meter {
         self.host_memory_bytes.set(bytes_max.min(LONG_MEMORY_BYTES_MAX));
     }
 
-    /// Limits the work until the next command after a [page miss](crate::Host::has_page_miss). The run may double the
-    /// units that it has used so far, so that a script with much work between its commands does not need a new run for
-    /// each command.
+    /// Limits the work until the next command after a [page miss](crate::Host::has_page_miss). The run will be
+    /// discarded, and goes on only to find more missing pages. It may double the units that it has used so far, so that
+    /// a script with much work between its commands does not need a new run for each command.
     pub(crate) fn limit_after_page_miss(&self) {
         let units = self.units.get();
         self.units_max.set(units.saturating_add(units).saturating_add(UNITS_AFTER_MISS_MIN).min(UNITS_MAX));

@@ -9,7 +9,7 @@ use crate::meter::{Meter, Stopped, VALUE_UNITS};
 use crate::number;
 use crate::settings::Settings;
 
-/// The cost of a native call, without its arguments and results.
+/// The meter's charge for a native call, without its arguments and results.
 pub(crate) const CALL_UNITS: usize = 12;
 /// Lua's limit on the arguments and results of one native call, taken together.
 pub(crate) const VALUES_MAX: usize = 8000;
@@ -86,7 +86,7 @@ impl Call<'_> {
         self.arguments.len()
     }
 
-    /// Nil if the argument is absent.
+    /// An argument, or nil if it is absent.
     pub(crate) fn get(&self, index: usize) -> &Value {
         self.arguments.get(index - 1).unwrap_or(const { &Value::Nil })
     }

@@ -2,7 +2,7 @@
 
 use mlua::Value;
 
-/// The cost of printing a number.
+/// The meter's charge for printing a number.
 pub(crate) const TEXT_UNITS: usize = 30;
 
 /// The value if it is a number. mlua presents whole numbers as integers, but Lua 5.1 has only floats.

@@ -16,7 +16,8 @@ pub(crate) struct Settings {
     pub(crate) random: Rand48,
     pub(crate) json: JsonSettings,
     pub(crate) logged_lines: usize,
-    /// The least heap size that `collectgarbage` has seen, in bytes.
+    /// The smallest heap size that `collectgarbage` has seen in this run, in bytes. Scripts see only the growth above
+    /// it.
     pub(crate) heap_floor: usize,
 }
 

@@ -1,4 +1,5 @@
-//! One Lua VM: it compiles scripts, caches them, and runs them under the meter.
+//! One Lua VM: it compiles scripts, caches them, and runs them under the meter, which limits their work, CPU time and
+//! memory.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -50,7 +51,7 @@ impl Vm {
         Ok(Self { state, globals, xpcall, uncaught, compiled: HashMap::new(), lua })
     }
 
-    /// The outer error is a limit, the inner one a fault in the source.
+    /// Compiles a script and caches it. The outer error is an exceeded limit, the inner one a mistake in the source.
     pub(crate) fn compile(&mut self, script: &Script) -> Result<Result<(), String>, String> {
         let outcome = self.function(script);
         Ok(self.conclude(outcome)?.map(drop))
@@ -68,7 +69,8 @@ impl Vm {
             Ok(function) => {
                 self.state.settings.set(Settings::new(script.sha(), host.random()));
                 self.meter().limit_memory(host.memory_bytes_max());
-                // In a long step, the arguments themselves raise the limit.
+                // A script with renewable limits may have arguments above the usual memory limit. `connect` sets its
+                // real limit afterwards, from their size.
                 let bytes_max = if host.renews_limits() { usize::MAX } else { MEMORY_BYTES_MAX };
                 self.lua.set_memory_limit(bytes_max.min(host.memory_bytes_max()))?;
                 self.set_strings("KEYS", keys)?;
@@ -127,7 +129,7 @@ impl Vm {
         if is_ok || value.is_table() {
             return convert::to_reply(&context, &value, version, 0);
         }
-        // The handler did not run or did not finish.
+        // The error handler returns a table, so it did not run or did not finish.
         let error = context.resolve(&value)?;
         Ok(Reply::Error(format!("ERR {}", error.to_string()?).into()))
     }

@@ -57,7 +57,7 @@ pub(crate) async fn compare(
     }
 }
 
-/// Compares two values of one key. The `revision` field of `wanted` holds the digest of its value.
+/// Compares two values of one key. Until its upload, `wanted` carries the digest of its value in the field `revision`.
 async fn of_values(
     wanted: &KeyRecord,
     found: &Fetched<Outgoing>,

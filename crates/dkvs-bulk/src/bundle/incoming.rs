@@ -1,9 +1,8 @@
 //! Collects the keys of a bundle from a file or from Redis, and stores them atomically.
 //!
-//! Keys are sorted as entries of the bundle's directory, in one temporary file. The merge sort holds one entry of each
-//! sorted run in memory, so entries must be short, and long values go to a second file. Until the upload, an entry's
-//! value begins with a tag, followed by either a short value or the value's byte range in the second file. Meanwhile
-//! the entry's revision holds the digest of its value.
+//! Keys are sorted as entries of the bundle's directory, in the temporary *keys file*. The merge sort holds one entry
+//! of each sorted run in memory, so entries must be short, and long values go to the *values file*. Until the upload,
+//! an entry's value begins with a tag, followed by either a short value or the value's byte range in the values file.
 
 use std::cell::LazyCell;
 use std::fs::File;
@@ -24,10 +23,12 @@ use crate::large::{ImportedKey, Incoming, Keep, Pacer, Payload, Sorted, SortedRe
 use crate::terminal::key_text;
 use crate::{has_expired, now_ms};
 
+/// The tag of a value that follows in the entry itself.
 const SHORT_TAG: u8 = 1;
-/// The second file has the entries of a large collection.
+/// The tag of a collection above 1 MiB. The values file has the entries of its tree.
 const LARGE_TAG: u8 = 2;
-/// The second file has a long flat value, as one entry.
+/// The tag of a long *flat* value: a string, or a collection that is encoded as one byte string. The values file has it
+/// as one entry.
 const LONG_TAG: u8 = 3;
 
 const SHORT_LEN_MAX: usize = 32 << 10;
@@ -40,7 +41,7 @@ pub(crate) struct BundleCollector {
     pub(crate) db: u8,
     keep: Keep,
     keys: Sorter,
-    /// Large collections and long values, one after the other.
+    /// The values file: large collections and long flat values, one after the other.
     values: Sorter,
     totals: Totals,
 }
@@ -134,8 +135,8 @@ impl BundleCollector {
         self.totals.has_streams |= kind == Kind::STREAM;
         self.totals.has_long_values |= value.needs_long_values();
         let fingerprint = value.fingerprint(kind);
-        // The size of a list's tree excludes the length prefix of each element. For a stream it excludes up to two per
-        // element.
+        // `value.len()` includes a length prefix for each element of a list, and up to two for each of a stream. The
+        // trees of these types do not count the prefixes, so the lower bound must leave them out.
         let count = usize::try_from(fingerprint.count).unwrap_or(0);
         let lengths = match kind {
             Kind::LIST => count,
@@ -151,6 +152,7 @@ impl BundleCollector {
                 self.db
             )));
         }
+        // Only an upload needs the values. A caller that verifies or compares keeps less than `Keep::Elements`.
         let bytes = match value {
             _ if self.keep != Keep::Elements => Vec::new(),
             Payload::Flat(bytes) if bytes.len() <= SHORT_LEN_MAX => [&[SHORT_TAG], &bytes[..]].concat(),
@@ -161,6 +163,8 @@ impl BundleCollector {
             Payload::Large(large) => encode_place(LARGE_TAG, self.add_collection(&key, &large).await?),
         };
         let value = Value { kind, bytes: bytes.into(), expires };
+        // A stored key's *revision* is a random number that changes with each write. The upload assigns it, so until
+        // then the field can carry the digest of the value, for comparisons.
         let record = KeyRecord { value, revision: fingerprint.digest(), timekeeper: NO_TIMEKEEPER };
         Ok(self.keys.push(&record.encode(&key))?)
     }
@@ -196,7 +200,7 @@ impl BundleCollector {
         })
     }
 
-    /// Appends a large collection to the second file, and returns its byte range there.
+    /// Appends a large collection to the values file, and returns its byte range there.
     async fn add_collection(&mut self, key: &[u8], large: &Incoming) -> Result<Range<u64>, InputError> {
         let mut pacer = Pacer::default();
         for entries in large.halves() {
@@ -222,7 +226,8 @@ impl IncomingBundle {
         if self.has_long_values { cluster.require_long_values().await } else { Ok(()) }
     }
 
-    /// Replaces all keys of the bundle. With a `snapshot`, it fails if the bundle has changed since that was read.
+    /// Replaces all keys of the bundle. If `snapshot` is given, it fails if the bundle has changed since the snapshot
+    /// was read.
     pub(crate) async fn store(
         &self,
         cluster: &Cluster,

@@ -10,7 +10,8 @@
 //! queue and its counter. So no operation mixes two states of a bundle: it replaces all keys, or none.
 //!
 //! As with a [large collection](crate::large), an upload never waits for a pipe, and can be restarted. A download may
-//! wait, because a thread keeps its version pinned on the owners.
+//! wait for a pipe, because a thread keeps its version *pinned*: the owners do not delete that version's pages
+//! meanwhile.
 
 mod outgoing;
 

@@ -13,7 +13,7 @@ use crate::error::Error;
 
 pub const PARTITIONS: u64 = 1 << 16;
 
-/// Records in the first page of a search for any key.
+/// The number of records in the first page of a listing that only checks whether any key exists.
 const PROBE_RECORDS: usize = 256;
 
 /// One page of a listing, with the number of partitions that it completes.
@@ -95,7 +95,8 @@ fn walk_of(listing: Listing) -> KeyWalk {
     KeyWalk { awaits_quorum: true, ..KeyWalk::of(listing) }
 }
 
-/// Cuts off the partitions of a page that belong to the next range.
+/// Removes the keys after the partition `last` from a page, because another task lists them. Also counts the partitions
+/// that the page completes.
 fn within(KeyPage { mut keys, next }: KeyPage, from: Partition, last: Partition) -> ListedKeys {
     let end = last.number().checked_add(1).map(Partition::new);
     let reached = next.filter(|next| end.is_none_or(|end| *next < end)).or(end);

@@ -84,7 +84,7 @@ impl Cluster {
         self.client.ring().features()
     }
 
-    /// Waits a moment for a new cluster, and fails if it still cannot have bundles.
+    /// Fails if the cluster cannot have bundles. A cluster that has just started gets a moment to enable them.
     pub(crate) async fn require_bundles(&self) -> Result<(), Error> {
         if !self.supports_bundles() {
             self.client.bundle(BUNDLES.start).open().await?;

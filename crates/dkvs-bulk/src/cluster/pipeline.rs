@@ -31,15 +31,15 @@ const RUNS_MAX: usize = 8;
 const FOLLOWERS_LEN_MAX: usize = 16 << 20;
 const JOB_LEN: usize = 256;
 
-/// After a run that has written nothing, this many jobs per key of that run skip runs and are handled alone. The
-/// cluster probably has their keys too.
+/// After a run that has written nothing, the cluster probably has the next keys too. So for each key of that run, this
+/// many later jobs are handled alone, without trying a run.
 const SKIPPED_PER_KEY: usize = 16;
 
 /// The work on one key.
 pub(crate) trait KeyJob {
     type Outcome;
 
-    /// The bytes of its values.
+    /// The bytes of the key's values.
     fn value_len(&self) -> usize;
 
     /// The job's database and key. The database is `None` for a quorum key or an item.
@@ -51,7 +51,8 @@ pub(crate) trait KeyJob {
     /// The outcome once a run has made that change.
     fn written(self) -> Self::Outcome;
 
-    /// Does the job with requests of its own. Also returns the bytes of the values that it has moved.
+    /// Does the job with requests of its own. `in_run` says whether an earlier run may have written the key. Also
+    /// returns the bytes of the values that the job has transferred.
     async fn run_alone(self, cluster: &Cluster, in_run: RunOutcome) -> (Self::Outcome, usize);
 }
 

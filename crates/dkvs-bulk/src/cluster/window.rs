@@ -1,4 +1,4 @@
-//! Limits the requests that a bulk operation has in flight.
+//! The *window*: the number of requests that a bulk operation may have in flight.
 
 use std::time::Duration;
 
@@ -33,6 +33,7 @@ impl Window {
     /// Records the length of a value, and widens the window by one request.
     pub(crate) fn saw(&mut self, len: usize) {
         self.answers += 1;
+        // Each answer shrinks the remembered length a little, so one long value does not narrow the window forever.
         self.len = len.max(self.len - self.len / REQUESTS_MAX).max(1);
     }
 
@@ -41,7 +42,8 @@ impl Window {
         self.len = self.len.max(len);
     }
 
-    /// Records a read's latency. The fastest read has not queued, so it measures the network's round trip.
+    /// Records a read's latency, which can only lower the limit. The fastest read has not queued, so it measures the
+    /// network's round trip.
     pub(crate) fn saw_read(&mut self, took: Duration) {
         let on_the_wire = usize::try_from(took.as_micros() / READ_TIME.as_micros()).unwrap_or(REQUESTS_MAX);
         self.requests_max = self.requests_max.min(NEAR_READS.saturating_add(on_the_wire));

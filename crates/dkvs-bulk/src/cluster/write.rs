@@ -1,7 +1,7 @@
 //! The writes that imports and restores share.
 //!
-//! A put with an unknown outcome is retried, and may be applied twice. So each put has a name, by default
-//! derived from its key and value, and writes of the same name collapse into one.
+//! A put with an unknown outcome is retried, and may be applied twice. So each put has an id, called its *name*, which
+//! by default is a hash of its key and value. Puts with the same name collapse into one.
 
 use dkvs::register::{self, Change, Kind, Register};
 use dkvs::{Bytes, Got, NewValue, Position, Put, RunChange, Socket, WallMs};
@@ -13,7 +13,8 @@ use crate::format::{Content, Holds, RegisterLine, Sibling};
 use crate::large::Payload;
 use crate::{has_expired, now_ms};
 
-/// The longest value in a run (a batch of writes). A longer one gains nothing from batching.
+/// The longest value in a *run*: a batch of writes, each of which applies only if its key has no value. A longer value
+/// gains nothing from batching.
 const RUN_VALUE_LEN_MAX: usize = 32 << 10;
 
 /// Converts a line of a file to a change in a run. `None` if it has to be written alone.
@@ -39,7 +40,7 @@ pub(crate) fn put_in_run(key: &Bytes, value: &Sibling, name: Option<u128>) -> Op
     fits_run(&new).then(|| RunChange { key: key.clone(), value: Some(new), name: Some(name()) })
 }
 
-/// The change in a run that equals [`set`] on a register without a value.
+/// The change in a run that equals [`set`] on a register without a value. The new version will be higher than `above`.
 pub(crate) fn set_in_run(
     key: &Bytes,
     kind: Kind,

@@ -22,10 +22,10 @@ const PAGES_AHEAD_MAX: usize = 8;
 
 const FIRST_SLICE_PARTITIONS: u16 = 64;
 
-/// A part of a page, in the order of the file.
+/// Consecutive keys of a page. A page's pieces are in the order of the file.
 pub(super) enum Piece {
     Lines(KeyLines),
-    /// This key has to be read alone.
+    /// A key whose value the page could not give, as when its owners differ or it is long. It needs a read of its own.
     Unsettled(Bytes),
 }
 
@@ -71,6 +71,7 @@ impl Lanes {
             }
             self.idle.push((&mut lane.task).await.expect("a lane neither panics nor is aborted"));
             self.done = u64::from(lane.last.number()) + 1;
+            // The next slices are resized, so that their pages fit into a lane's queue.
             if lane.pages_seen < PAGES_AHEAD_MAX / 4 {
                 self.slice_partitions = self.slice_partitions.saturating_mul(2);
             } else if lane.pages_seen > PAGES_AHEAD_MAX {
@@ -130,7 +131,8 @@ fn pieces_of(section: Section, keys: Vec<(Bytes, RunValue)>) -> Result<Vec<Piece
         };
         match (lines, pieces.last_mut()) {
             (None, _) => {}
-            // The format is raised right before the first stream, so each stream starts a new piece.
+            // The export writes a line with a higher format number right before the first Redis stream. So each stream
+            // starts a new piece.
             (Some(lines), Some(Piece::Lines(before))) if !lines.is_stream => before.append(&lines),
             (Some(lines), _) => pieces.push(Piece::Lines(lines)),
         }

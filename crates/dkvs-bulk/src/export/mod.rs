@@ -1,6 +1,6 @@
 //! `export`: writes all keys with their siblings, then the items, the registers and the bundles, one line for each.
 //!
-//! The first line names the oldest format that can hold them, so that older clients can read most files.
+//! The first line names the oldest file format that can hold these keys, so that older clients can read most files.
 //! Therefore the export first looks for items, registers, bundles and large collections.
 
 mod backup;
@@ -39,13 +39,13 @@ use crate::{Report, now_ms};
 /// A cluster, and what there is to export.
 pub struct Export {
     cluster: Cluster,
-    /// The sections that have keys.
+    /// The sections that have keys. A *section* is the quorum keys, the items, or one database.
     sections: Vec<Section>,
     /// Whether the export proceeds without a majority, and so cannot know which databases have registers.
     registers_left_out: bool,
     /// Whether the export reads one server's own copies instead of a quorum.
     is_of_server: bool,
-    /// Whether some collection is known to need several lines.
+    /// Whether some collection is known to need several lines, called its *parts*.
     has_parts: bool,
 }
 
@@ -223,7 +223,8 @@ async fn has_parts(cluster: &Cluster) -> Result<bool, Error> {
         return Ok(false);
     }
     let largest = cluster.retry(|| cluster.client.largest_collections()).await?;
-    // Long strings need no parts, but they may have pushed a collection off the list.
+    // This list has only the largest values, so long strings may have pushed a large collection off it. A long string
+    // therefore counts too, although it needs no parts.
     Ok(largest.collections.iter().any(|collection| collection.len > VALUE_LEN_MAX as u64))
 }
 
@@ -274,7 +275,8 @@ async fn read_all(
     }
 }
 
-/// Reads a key that its page has left unsettled, and returns the read's latency too.
+/// Turns a piece of a page into lines. If the page could not give a key's value, reads that key, and also returns the
+/// read's latency.
 async fn complete(
     cluster: &Cluster,
     db: Option<u8>,
@@ -298,7 +300,8 @@ async fn scan(
     let mut copies = pin!(copies(cluster));
     while let Some(Entry { key, value, siblings, .. }) = copies.try_next().await? {
         let partition = Partition::of_key(&key);
-        // A server lists a collection that merges without siblings, and without its elements.
+        // A server lists a collection that merges with 0 siblings and without its elements, so it cannot be exported
+        // here.
         let is_plain = siblings > 0;
         if is_plain && Section::of_quorum_key(&key) == from.section && partition >= from.partition {
             take(KeyLines::single(line::of_value(&key, &value)), partition.number().into())?;
@@ -366,6 +369,7 @@ async fn read_bundle(
 ) -> Result<(), Error> {
     let mut bundle = OutgoingBundle::open(cluster, db).await.map_err(Error::of_registers)?;
     while let Some(key) = bundle.next().await.map_err(Error::of_registers)? {
+        // The 52-bit position in the directory is scaled to partitions, the unit of the progress bar.
         let done = key.order / ((1 << 52) / PARTITIONS);
         lines_of(db, &key.name, key.value, |read| take(read, done)).await?;
     }
@@ -386,7 +390,7 @@ async fn lines_of(
     let mut number = 0;
     let mut take_part = |elements, count: usize| {
         number += 1;
-        // In a bundle, short collections come this way too.
+        // In a bundle, a collection that fits one line also arrives as `Large`. Its line gets no `part` field.
         let part = (count > 1 || !Section::Registers(db).is_bundle()).then_some(Part(number, count));
         let line = line::of_part(db, key, &large.stored, Some(elements), part);
         take(KeyLines { keys: u64::from(number == count), is_stream, ..KeyLines::single(line) })

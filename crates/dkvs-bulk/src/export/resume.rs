@@ -1,7 +1,8 @@
 //! Finds where an interrupted export resumes.
 //!
-//! An export writes each section one partition after another. So the last partition in the file may be incomplete.
-//! It is truncated and written again. The file is the only state, so no checkpoint can be lost or mismatched.
+//! An export writes each section (the quorum keys, the items, or a database) one partition after another. So the last
+//! partition in the file may be incomplete. It is truncated and written again. The file is the only state, so no
+//! checkpoint can be lost or mismatched.
 //!
 //! Keys already in the file are not read again. So only a recent export resumes: last night's would lack today's keys.
 
@@ -84,8 +85,9 @@ pub(super) fn resume_point(file: &mut File, header: &Header) -> io::Result<Resul
     Ok(Ok(ResumePoint::BEGINNING))
 }
 
-/// Whether the file's header, which cannot be changed, is also true of the export that would resume the file. A restore
-/// deletes what a file lacks, so the header must not claim keys that this export leaves out.
+/// Whether `first`, the file's header, is also true of the export that would resume the file, whose header is `rest`.
+/// The file's header cannot be changed, and a restore deletes what a file lacks. So it must not claim keys that the
+/// resumed export leaves out.
 fn describes_rest(first: &Header, rest: &Header) -> bool {
     let scope = |it: &Header| [it.registers_left_out, it.may_lack_keys, it.with_items, it.with_bundles];
     first.format >= rest.format && scope(first) == scope(rest)

@@ -144,7 +144,8 @@ impl Contents {
         if line.is_empty() {
             return Ok(None);
         }
-        // `None` means a part before the last, or a line that raises the format. Both are valid only where a key is.
+        // `None` means a line of a long collection other than its last, or a line that announces a newer format. Both
+        // are valid only between the first and the last line.
         let line = self.joiner.read(line)?;
         match (line, self.header.is_some(), self.has_ended) {
             (Some(Line::Start(header)), false, _) => self.header = Some(header),

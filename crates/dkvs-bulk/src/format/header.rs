@@ -20,7 +20,8 @@ pub(crate) const FORMAT_PARTS: u32 = 4;
 /// The format that adds the databases 16 to 31.
 const FORMAT_BUNDLES: u32 = 5;
 
-/// The format that adds streams. An export [raises](Header::raised_to) its format at the first stream.
+/// The format that adds streams. An export [switches](Header::raised_to) to it with a second header, right before the
+/// first stream.
 pub(crate) const FORMAT_STREAMS: u32 = 6;
 
 /// The format, the cluster and the time of an export.
@@ -57,7 +58,7 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// The format is the oldest that can hold the `sections`.
+    /// Builds the header with the oldest format that can hold the `sections`.
     pub(crate) fn of(ring: &Ring, started: WallMs, sections: &[Section]) -> Self {
         let format = |section: &Section| match section {
             Section::Keys => FORMAT_KEYS,
@@ -70,14 +71,16 @@ impl Header {
         Self { format, ring: ring.id().to_string(), servers, started: Some(started), ..Self::default() }
     }
 
-    /// A header for the middle of the export. Clients that do not know `format` stop there.
+    /// Builds a header for the middle of the export, which raises the format from there on. Clients that do not know
+    /// `format` stop there.
     ///
-    /// Listings do not include types. So the first line could announce streams only after a read of all registers.
+    /// The first line cannot announce streams: listings do not include types, so finding one would take a read of all
+    /// registers.
     pub(crate) fn raised_to(&self, format: u32) -> Self {
         Self { format, ring: self.ring.clone(), continues: true, ..Self::default() }
     }
 
-    /// Whether both are the same cluster. Membership may have changed, as long as one server remains.
+    /// Whether both headers are from the same cluster. Membership may have changed, as long as one server remains.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.ring == other.ring || self.servers.iter().any(|server| other.servers.contains(server))
     }

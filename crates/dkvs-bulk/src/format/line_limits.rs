@@ -6,14 +6,15 @@
 
 use dkvs::register::{ELEMENT_LEN_MAX, VALUE_LEN_MAX};
 
-/// The most commas, opening brackets and opening braces in a line. An element of a collection has two of these marks,
-/// and occupies at least 4 bytes of a register.
+/// The most *marks* in a line: commas, opening brackets and opening braces. A line holds up to `VALUE_LEN_MAX` bytes of
+/// a collection. Each element takes at least 4 of those bytes and has two marks, so there is at most one mark for every
+/// 2 bytes.
 const MARKS_MAX: usize = VALUE_LEN_MAX / 2 + 1_024;
 
 /// The most marks in a line with a stream's entry, which may consist of many short fields.
 const STREAM_MARKS_MAX: usize = MARKS_MAX + ELEMENT_LEN_MAX / 2;
 
-/// The longest JSON string other than a value. JSON may write a byte of an element as `\u0000`.
+/// The longest JSON string other than a value. JSON may write a byte of an element in six characters, as `\u0000`.
 const STRING_LEN_MAX: usize = 6 * ELEMENT_LEN_MAX;
 
 /// A long error keeps this many characters of its start, and as many of its end.

@@ -60,7 +60,8 @@ impl Joiner {
         Self { keep, unfinished: None }
     }
 
-    /// `None` for a part that is not the last, and for a line that raises the format.
+    /// Parses a line. Returns `None` for a part that is not the last, and for a header in the middle of the file, which
+    /// only announces a newer format.
     pub(crate) fn read(&mut self, line: &[u8]) -> Result<Option<Line>, InputError> {
         match Line::read(line)? {
             Line::Key { key, holds: Holds::Register(register @ RegisterLine { part: Some(part), .. }) } => {

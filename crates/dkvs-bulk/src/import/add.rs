@@ -45,7 +45,7 @@ struct Missing {
     replaces: bool,
 }
 
-/// The line of a key.
+/// The import of one key, from its line in the file.
 pub(super) struct AddJob {
     pub(super) key: Bytes,
     pub(super) holds: Holds,
@@ -84,6 +84,7 @@ impl KeyJob for AddJob {
             Holds::Collection(value) => add_collection(cluster, &key, value).await,
             Holds::Register(register) => add_register(cluster, &key, register).await,
         };
+        // If the run's outcome was unknown and the values are there now, the run has probably written them.
         let is_from_run = may_be_written && matches!(added, Ok(Added::Known));
         ((key, if is_from_run { Ok(Added::Written) } else { added }), len)
     }
@@ -113,7 +114,7 @@ async fn add_siblings(cluster: &Cluster, key: &Bytes, mut values: Vec<Sibling>) 
     }
     let got = cluster.get(key).await?;
     if got.is_merged() {
-        // A put cannot add a sibling here: a counter would add its shares to it.
+        // A put cannot add a sibling to a key that merges: a counter would add its shares to the new value.
         let is_same =
             |value: &Sibling| got.latest().is_some_and(|sum| value.content == Content::Value(sum.clone()));
         return if values.iter().all(is_same) { Ok(Added::Known) } else { Err(no_siblings()) };
@@ -213,8 +214,8 @@ pub(super) async fn add_bundle(cluster: &Cluster, saved: &IncomingBundle) -> Res
 /// Compares the values of a file with those in the cluster.
 fn missing(mut values: Vec<Sibling>, found: &[Version]) -> Missing {
     if !found.iter().any(|version| version.value.is_some()) {
-        // The first put replaces all deletions, also those that the file has. So write everything, and begin
-        // with a value.
+        // The key has only tombstones. The first put replaces them all, even those that the file has too, so all of the
+        // file's siblings must be written. A live value goes first.
         values.sort_by_key(|value| !value.is_live());
         return Missing { values, replaces: true };
     }
@@ -225,7 +226,8 @@ fn missing(mut values: Vec<Sibling>, found: &[Version]) -> Missing {
     values.retain(|value| {
         !take(&|version| value.is_equal(version) && value.written.is_none_or(|time| time == version.written))
     });
-    // A server replaces a timestamp in its future with its own time, so an earlier timestamp also matches.
+    // A server replaces a timestamp that is ahead of its clock with its own time. So a stored value with an earlier
+    // timestamp also matches.
     values.retain(|value| !take(&|version| value.is_equal(version) && value.written > Some(version.written)));
     Missing { values, replaces: false }
 }

@@ -29,6 +29,7 @@ struct Imported {
     registers_skipped: u64,
     /// Keys whose values became siblings of values that the cluster already had.
     beside: u64,
+    /// Keys whose values the cluster already had.
     known: u64,
     expired: u64,
     /// Keys that have only deletions in the file.
@@ -51,7 +52,8 @@ pub async fn import(cluster: &Cluster, input: Input) -> Result<Report<impl Seria
 
 async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error> {
     let begun = Instant::now();
-    // Only the view says whether the servers support runs. If no server answers, the first key reports that.
+    // Only the view says whether the servers support runs (batched writes). If no server answers, the write of the
+    // first key reports that.
     let _ = cluster.client.refresh().await;
     let name = input.name.clone();
     let mut progress = Progress::new(input.size);
@@ -98,7 +100,8 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
                     Ok(Some(Line::Key { key, holds })) => (key, holds),
                     Ok(None) => {
                         progress.update(read, || format!("{} keys", grouped(imported.keys)));
-                        // Joining parts or sorting a bundle may take longer than the timeouts of other keys.
+                        // Finish the writes in flight. Nothing polls them while parts are joined or a bundle is sorted,
+                        // which may take longer than their timeouts.
                         while let Some((key, added)) = pipeline.next().await {
                             imported.add(key, added, &progress)?;
                         }
@@ -117,10 +120,10 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
             pipeline.push(AddJob { key, holds });
             progress.update(read, || format!("{} keys", grouped(imported.keys)));
         }
-        // The open runs are sent now, because a pipe may deliver nothing for a long time.
+        // Batches that are not full yet are sent now, because a pipe may deliver nothing for a long time.
         pipeline.flush();
     };
-    // Drain after a bad line too, so that the error can say what was imported.
+    // The writes in flight finish even after a bad line, so that the error can say what was imported.
     pipeline.flush();
     while let Some((key, added)) = pipeline.next().await {
         imported.add(key, added, &progress)?;
@@ -256,7 +259,8 @@ impl Imported {
         Ok(())
     }
 
-    /// Like [`add`](Self::add), with the number of keys that a bundle has gained.
+    /// Like [`add`](Self::add), but counts all keys of a bundle. `added` is the number of keys that the bundle has
+    /// gained.
     fn add_bundle(
         &mut self,
         bundle: &IncomingBundle,

@@ -18,11 +18,12 @@ pub(crate) struct Fingerprint {
 }
 
 /// Computes a fingerprint from stored elements. A stream is decoded first, so that neither the layout of its records
-/// nor the order of its groups matters.
+/// nor the order of its consumer groups matters.
 pub(super) struct Fingerprinter {
     pub(super) fingerprint: Fingerprint,
     decoder: StreamDecoder,
-    /// The hash of the last group's name.
+    /// The hash of the last consumer group's name. It ties the consumers and pending entries that follow to their
+    /// group.
     group: u64,
 }
 
@@ -49,7 +50,7 @@ impl Fingerprint {
 
     pub(super) fn add(&mut self, Element { name, value, score }: Element<'_>) {
         let position = if matches!(self.kind, Kind::LIST | Kind::HASH) { self.count } else { 0 };
-        // A register stores -0 as 0.
+        // A register stores -0 as 0, and adding 0.0 makes the same change here.
         let score = (score + 0.0).to_bits();
         self.add_hash_of((position, name, value, score));
     }

@@ -14,7 +14,7 @@ use crate::error::Error;
 /// A value to be stored in a register.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Payload {
-    /// A string, or an encoded collection.
+    /// A string, or a collection in its *flat* encoding: all elements in one byte string, instead of a tree.
     Flat(Bytes),
     Large(Box<Incoming>),
 }
@@ -63,7 +63,8 @@ struct Sorting {
     hashed: Sorter,
 }
 
-/// A whole large collection. Its tree has the `ordered` entries, and then the `hashed` ones.
+/// A whole large collection, as the entries of its tree. The `ordered` entries come first, and are sorted by position,
+/// score or stream record. The `hashed` ones follow, and serve lookups by field or member.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     keep: Keep,
@@ -76,7 +77,7 @@ pub(crate) struct Incoming {
 }
 
 impl Payload {
-    /// The length of its flat encoding.
+    /// The length of the value's flat encoding.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Flat(bytes) => bytes.len(),
@@ -165,6 +166,7 @@ impl Collector {
             } else {
                 Collection::of_elements(self.kind, elements).and_then(|collection| collection.encode().ok())
             };
+            // An encoding of another length than expected means that a name was repeated.
             return Ok(bytes.filter(|bytes| bytes.len() == flat_len).map(Payload::Flat));
         };
         let large = Incoming {
@@ -217,7 +219,7 @@ impl Sorting {
 }
 
 impl Incoming {
-    /// The entries of its tree.
+    /// The entries of the collection's tree: first the ordered ones, then the hashed ones.
     pub(crate) fn halves(&self) -> [&Sorted; 2] {
         assert_eq!(self.keep, Keep::Elements, "a tree needs the elements");
         [&self.ordered, &self.hashed]
@@ -230,7 +232,7 @@ impl Incoming {
             while let Some(entry) = reader.next()? {
                 upload.push(entry).await?;
             }
-            // Servers do not validate the leaves of an upload.
+            // Servers do not validate the leaves of an upload, so repeated names must be caught here.
             if reader.has_repeats {
                 return Err(Error::refusal("the collection has a field or member twice"));
             }

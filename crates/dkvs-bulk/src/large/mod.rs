@@ -6,9 +6,9 @@
 //!   the cluster ──> outgoing ──> sort a hash by insertion ──> the parts of an export
 //! ```
 //!
-//! Owners keep a tree pinned for only ten seconds after the last request about it. So an upload begins when all
-//! elements are sorted, and a download ends before the first part is written. Neither waits for a pipe, and each can be
-//! restarted.
+//! Owners keep a tree *pinned*, safe from the deletion of unused pages, for only ten seconds after the last request
+//! about it. So an upload begins when all elements are sorted, and a download ends before the first line of the export
+//! is written. Neither waits for a pipe, and each can be restarted.
 
 mod incoming;
 

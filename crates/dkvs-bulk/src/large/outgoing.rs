@@ -11,13 +11,14 @@ use super::incoming::Payload;
 use super::sort::{Sorted, SortedReader, Sorter};
 use crate::error::Error;
 
-/// A part ends after this many bytes.
+/// A *part*, the elements in one line of an export, ends after this many bytes.
 pub(super) const PART_LEN: usize = 512 << 10;
 
 /// The bytes charged for each element on top of its name and value.
 const ELEMENT_LEN: usize = 16;
 
-/// A register's value. By default, only the descriptor of a large collection has been read.
+/// A register's value: either *flat*, which means whole in one byte string, or a large collection. With the default
+/// `L`, only the descriptor of the large collection has been read.
 pub(crate) enum Fetched<L = Box<Download>> {
     Flat(Versioned),
     Large(L),
@@ -99,7 +100,8 @@ impl Outgoing {
 
     /// Returns the sorter that collects a collection's entries for [`new`](Self::new).
     pub(crate) fn sorter(kind: Kind) -> Sorter {
-        // Lists, streams and sorted sets come in their order, and a set has none.
+        // A hash's tree is in the order of the fields' hashes, but the file needs the order of insertion. Lists,
+        // streams and sorted sets arrive in their order, and a set has none.
         Sorter::new((kind == Kind::HASH).then_some(EntryOrder::Insertion))
     }
 

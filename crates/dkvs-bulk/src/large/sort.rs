@@ -17,8 +17,8 @@ use std::ops::Range;
 use dkvs_commands::EntryOrder;
 use tempfile::SpooledTempFile;
 
-/// The memory of a run. Sorting one blocks the thread, and must take far less than the ten seconds for which owners
-/// keep a tree pinned.
+/// The most bytes in a run. Sorting a run blocks the thread, and must take far less than ten seconds. After that long
+/// without a request, owners may delete the pages of a tree that is being transferred.
 const RUN_LEN_MAX: usize = 32 << 20;
 
 /// Up to this many bytes stay in memory, without a file.
@@ -26,6 +26,7 @@ const IN_MEMORY_LEN_MAX: usize = 8 << 20;
 
 const BUFFER_LEN: usize = 64 << 10;
 
+/// The storage of the runs: a file, or memory while there are few bytes.
 trait Spool: Read + Write + Seek + Debug + Send {}
 
 impl<T: Read + Write + Seek + Debug + Send> Spool for T {}
@@ -41,7 +42,7 @@ pub(crate) struct Sorter {
     runs: Vec<Range<u64>>,
 }
 
-/// An entry's key, and where its bytes are.
+/// An entry's sort key, and the range of its bytes in the current run.
 struct Place {
     key: u64,
     bytes: Range<usize>,
@@ -59,7 +60,7 @@ pub(crate) struct SortedReader<'a> {
     order: Option<EntryOrder>,
     runs: Vec<BufReader<Run<'a>>>,
     heads: BinaryHeap<Reverse<Head>>,
-    /// Whether two entries so far have had the same key and name.
+    /// Whether two entries so far have had the same sort key and name.
     pub(crate) has_repeats: bool,
 }
 

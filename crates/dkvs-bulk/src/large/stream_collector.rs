@@ -29,7 +29,7 @@ impl StreamCollector {
         }
     }
 
-    /// The length that the flat encoding of the elements so far would have.
+    /// The bytes that the elements so far would take as a flat value: one byte string, instead of a tree.
     pub(crate) fn flat_len(&self) -> usize {
         self.records.flat_len()
     }
@@ -52,7 +52,8 @@ impl StreamCollector {
         self.encoder.finish().map_err(|reason| reason.to_string())?;
         let mut value = self.records.finish()?.expect("a whole stream has the record of its counters");
         if let Payload::Large(large) = &mut value {
-            // Both are taken from the elements, because values computed from the records would depend on their layout.
+            // These two fields are computed from the elements. Equal streams may be divided into records differently,
+            // so results from the records would not be comparable.
             large.has_long_element = self.has_long_entry;
             large.fingerprint = self.hasher.fingerprint;
         }

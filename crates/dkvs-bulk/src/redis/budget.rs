@@ -1,4 +1,4 @@
-//! Decides how many bytes to request from a Redis at a time.
+//! Decides how many bytes to request from a Redis at a time. This amount is called the *window*.
 //!
 //! A reply stays in the memory of Redis until the client has read it. It counts against `maxmemory`, so it can make
 //! Redis evict keys or refuse writes. It also counts against `client-output-buffer-limit` and `maxmemory-clients`,
@@ -24,9 +24,9 @@ pub(super) const FREE_MIN: usize = 2 * RESERVE_LEN;
 /// The limits for the replies of one Redis at one moment.
 #[derive(Clone, Copy)]
 pub(super) struct Budget {
-    /// The bytes of all replies to one pipeline.
+    /// The window: the most bytes in all replies to one pipeline.
     pub(super) window_len: usize,
-    /// The bytes of a reply that cannot be divided, and so has a pipeline to itself.
+    /// The most bytes in a reply that cannot be divided, and so has a pipeline to itself.
     pub(super) reply_len_max: usize,
     /// The reply size above which Redis evicts keys. `None` if Redis does not evict, or does not report its memory.
     pub(super) eviction_len: Option<usize>,
@@ -65,7 +65,8 @@ impl Budget {
         let window_len = (usable.min(buffer_max) / SHARES).max(WINDOW_LEN_MIN);
         Self {
             window_len: if maxmemory.is_some() { window_len } else { window_len.min(WINDOW_LEN_GUESSED) },
-            // The allocator rounds up by as much as a quarter.
+            // The allocator of Redis rounds a size up by as much as a quarter, so a reply may use only three quarters
+            // of the limit.
             reply_len_max: (harmless_len / 4 * 3).max(WINDOW_LEN_MIN),
             eviction_len,
             is_known: maxmemory.is_some(),
@@ -74,7 +75,7 @@ impl Budget {
         }
     }
 
-    /// How many of the first replies with these lengths fit into the window.
+    /// Given the lengths of some replies, returns how many of the first ones fit into the window together.
     pub(super) fn fitting(self, lens: impl Iterator<Item = usize>) -> usize {
         let mut sum = 0_usize;
         let fits = |len: &usize| {

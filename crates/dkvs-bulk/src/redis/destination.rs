@@ -88,7 +88,7 @@ impl Keyspace {
 }
 
 impl Destination<'_> {
-    /// Its database, if that is a bundle.
+    /// The destination's database, if that is a bundle.
     pub(super) fn bundle(self) -> Option<u8> {
         self.db.filter(|db| BUNDLES.contains(db))
     }

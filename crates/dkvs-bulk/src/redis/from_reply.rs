@@ -16,7 +16,7 @@ impl FromReply for Reply {
     }
 }
 
-/// For a command that only has to succeed.
+/// Accepts any reply but an error, for a command that only has to succeed.
 impl FromReply for () {
     fn from_reply(reply: Reply) -> Option<Self> {
         (!matches!(reply, Reply::Error(_))).then_some(())

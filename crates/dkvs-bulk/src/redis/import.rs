@@ -33,6 +33,7 @@ const BATCH_LEN_MAX: usize = 16 << 20;
 struct Imported {
     ok: bool,
     written: u64,
+    /// The keys that the cluster already had with the same value.
     known: u64,
     /// The keys deleted from a bundle because Redis lacks them.
     deleted: u64,
@@ -99,7 +100,8 @@ pub async fn import_redis(
     } else {
         note("this is no snapshot: if clients still write to Redis, stop them and import again with --yes");
     }
-    // Without a database the user has requested only strings, and scripts rely on exit status 0 despite other types.
+    // Without `--db` the user has requested only strings, and scripts rely on exit status 0 despite other types. So
+    // only keys that kept changing count as failures then.
     let refused =
         if into.db.is_some() { imported.left_out.keys() } else { imported.left_out.keys_for(KEPT_CHANGING) };
     imported.ok = refused == 0;
@@ -377,12 +379,14 @@ impl Imported {
                 counted(extra.keys, "key")
             ));
         }
-        // Even an added key may undo work: a queue that workers have drained is a key that only Redis has.
+        // Adding a key also needs `--yes`, because it may undo work: a queue that workers have drained here is a key
+        // that only Redis has.
         let effects = [changed.in_words("overwrite"), extra.in_words("delete"), added.in_words("add")];
         let effects = Vec::from_iter(effects.into_iter().flatten());
         let is_in_use = self.known + changed.keys + extra.keys > 0;
         if is_in_use && !effects.is_empty() && !into.may_replace {
-            // The run with --yes may come much later, as the last import, and must read all keys again.
+            // The saved progress is removed. The run with `--yes` may come much later, as the final import, and must
+            // read all keys again.
             self.resume.take().into_iter().for_each(Resume::remove);
             return refuse(format!(
                 "database {db} is a bundle, which an import replaces as a whole. That would {}. Add --yes if you \

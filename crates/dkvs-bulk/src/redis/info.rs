@@ -52,7 +52,7 @@ impl Info {
         self.databases().next().is_some() && self.databases().all(lacks_expiries)
     }
 
-    /// The hashes of a database in which some field has an expiry of its own.
+    /// The number of hashes in a database in which some field has an expiry of its own.
     pub(super) fn hashes_with_field_expiries(&self, database: i64) -> u64 {
         let mut counts = self.text(&format!("db{database}")).unwrap_or_default().split(',');
         let count = counts.find_map(|count| {

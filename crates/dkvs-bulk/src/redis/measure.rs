@@ -1,8 +1,10 @@
-//! Finds the type and the length of keys, without downloading long ones.
+//! Finds the type and the length of Redis keys, without downloading long ones. A *length* is always a size in bytes, as
+//! DKVS would encode the value. A key *fits* if the destination accepts its type and length, and Redis has the memory
+//! to send it.
 //!
-//! Redis reports the length of a string. For a collection it reports only the number of elements and their memory,
-//! which may be far more or less than their length. That is enough to decide whether most collections fit. The others
-//! are *probed*: read piece by piece, until they end or prove too long.
+//! Redis reports the length of a string. For a collection it reports only the number of elements and their memory in
+//! Redis, which may be far more or less than their length. That is enough to decide whether most collections fit. The
+//! others are *probed*: read piece by piece, until they end or prove too long.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -20,28 +22,32 @@ use super::source::Source;
 use crate::error::Error;
 use crate::terminal::one_line;
 
-/// The least that an element adds to the encoding of a collection.
+/// The fewest bytes that an element adds to the encoding of a collection.
 const ELEMENT_LEN_MIN: usize = 4;
 
-/// The memory of a collection with more elements is only sampled.
+/// `MEMORY USAGE` sums all elements of a collection up to this count. For a larger collection it takes a sample.
 const SUMMED_MAX: usize = 1 << 18;
 
-/// A collection with less memory fits, although Redis packs small numbers into two bytes.
+/// A collection that uses less memory than this in Redis fits, and needs no probe. Redis packs a small number into two
+/// bytes, so our encoding can be several times larger. The divisor is a safe bound on that growth.
 const SHORT_MEMORY: usize = VALUE_LEN_MAX / 16;
 
-/// Like [`SHORT_MEMORY`], for a list that Redis may have compressed. Compression may shrink it to about a ninetieth.
+/// Like [`SHORT_MEMORY`], but for a list that Redis may have compressed. Compression may shrink it to about a
+/// ninetieth, so the divisor is larger.
 const SHORT_LIST_MEMORY: usize = VALUE_LEN_MAX / 128;
 
-/// A collection is too long if its memory, besides that for bookkeeping, is this many times the limit.
+/// A collection is too long, and needs no probe, if its memory in Redis exceeds the length limit by this factor. The
+/// memory for bookkeeping is not counted.
 const LONG_MEMORY: usize = 4;
 
 /// An upper bound on the memory that Redis needs to keep track of one element.
 const BOOKKEEPING_MAX: usize = 256;
 
-/// What a pending entry adds to a stream, if its consumer's name has 16 bytes.
+/// The bytes that a *pending entry* adds to a stream, if its consumer's name has 16 bytes. A pending entry is one that
+/// a consumer has received and not acknowledged.
 const PENDING_LEN: usize = 88;
 
-/// What a pending entry adds to a reply, which lists it for its group and for its consumer.
+/// The bytes that a pending entry adds to a reply, which lists it for its consumer group and for its consumer.
 const PENDING_REPLY_LEN: usize = 192;
 
 /// The assumed length of an element, if Redis does not report the memory of its collection.
@@ -58,19 +64,19 @@ const PROBES_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct Measured {
     pub(super) key: Bytes,
-    /// Its type, as Redis names it.
+    /// The key's type, as Redis names it.
     pub(super) type_name: String,
     /// The length in bytes: exact for a string, an estimate for other types, and 0 for a type that the keyspace does
     /// not accept.
     pub(super) len: usize,
-    /// The length of its longest element if it was read, and otherwise an estimate.
+    /// The length of the longest element if the collection was probed, and otherwise an estimate.
     element_len: usize,
     elements: usize,
-    /// The pending entries of a stream, in all groups.
+    /// The number of a stream's pending entries, in all consumer groups.
     pending: usize,
     is_too_long: bool,
     has_long_element: bool,
-    /// Whether the budget allows neither the whole collection nor its pieces.
+    /// Whether Redis has too little free memory to send the collection, whether whole or in pieces.
     lacks_memory: bool,
 }
 
@@ -82,7 +88,7 @@ struct Probe<'a> {
 }
 
 impl Measured {
-    /// `None` for the types of modules.
+    /// The key's type. `None` for a type that a Redis module has added.
     pub(super) fn kind(&self) -> Option<Kind> {
         Kind::named(&self.type_name)
     }
@@ -130,14 +136,15 @@ impl Measured {
 
     /// The approximate length of the longest reply, if the key is read in the shortest possible pieces.
     fn piece_len(&self) -> usize {
-        // The pending entries of a stream come in one reply, together with as many entries.
+        // A stream's pending entries cannot be fetched in pieces. `XINFO STREAM FULL COUNT n` returns up to n of them,
+        // but also up to n ordinary entries.
         let elements = self.pending_asked().min(self.elements);
         elements
             .saturating_mul(self.element_len)
             .saturating_add(self.pending.saturating_mul(PENDING_REPLY_LEN))
     }
 
-    /// Whether the key is known not to fit.
+    /// Whether the key is known not to fit, so that further measuring is useless.
     fn is_settled(&self) -> bool {
         self.is_too_long || self.has_long_element || self.lacks_memory
     }
@@ -214,14 +221,15 @@ async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Err
     keys.iter().map(count).collect()
 }
 
-/// Estimates the lengths of collections from `MEMORY USAGE`. Returns probes for those that may or may not fit.
+/// Estimates the lengths of collections from `MEMORY USAGE`. Returns probes for those where the estimate cannot decide
+/// whether they fit.
 async fn settle_by_memory<'a>(
     source: &Source,
     keys: Vec<&'a mut Measured>,
     into: Keyspace,
 ) -> Result<Vec<Probe<'a>>, Error> {
-    // All elements are summed, because a sample could miss one giant element. But that blocks Redis, so the largest
-    // collections are sampled.
+    // `SAMPLES 0` sums all elements, whereas a sample could miss one giant element. But summing blocks Redis, so the
+    // largest collections are sampled.
     let samples =
         |found: &Measured| if found.kind().is_some() && found.elements <= SUMMED_MAX { b"0" } else { b"5" };
     let commands =
@@ -230,7 +238,7 @@ async fn settle_by_memory<'a>(
     let budget = source.budget().await?;
     let short_list = match source.settings.get("list-compress-depth") {
         Some("0") | None => SHORT_LIST_MEMORY,
-        // The memory of a compressed list says too little about its reply.
+        // Lists are compressed, so their memory says too little about their length. Each one is probed.
         Some(_) => 0,
     };
     let mut unsure = Vec::new();
@@ -258,6 +266,8 @@ async fn settle_by_memory<'a>(
         }
         if !found.is_settled() && memory.is_none_or(|memory| memory > short) {
             let mut pieces = Pieces::new(found.key.clone(), kind, into, found.element_len, 0);
+            // The memory bounds the elements' bytes only if it is a full sum, and the type is stored at about its real
+            // length.
             let is_told = count <= SUMMED_MAX && short > 0;
             pieces.unseen_len = memory.filter(|_| is_told).unwrap_or(usize::MAX);
             unsure.push(Probe { found, kind, pieces });

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! `SCAN` does not block Redis. It may return a key twice, but misses none that exists throughout. Each stage pipelines
-//! its commands for one page of keys, and no stage reads a value before it knows that the value is short enough.
+//! its commands for one page of keys, and no stage reads a value before it knows that the value is short enough. In
+//! this module, a value's *length* is its size in bytes, not its number of elements.
 //!
 //! The source is often nearly full. So no pipeline requests more bytes than the `budget` allows, and a longer key is
 //! read in `pieces`.

@@ -14,7 +14,7 @@ pub(super) enum Outcome {
     Gone,
     /// The key is left out, for this reason. It may have changed since it was measured.
     Misfit(String),
-    /// The read was not a consistent snapshot of the key. A retry may succeed.
+    /// The key has changed during the read, so the result is not a consistent snapshot. A retry may succeed.
     Torn,
 }
 

@@ -1,9 +1,10 @@
-//! Walks through a collection in Redis, in pieces that fit a budget.
+//! Walks through a collection in Redis, in pieces that fit the budget's *window*: the bytes that Redis can buffer for
+//! us without harm.
 //!
-//! A piece is a number of elements, whose lengths are not known beforehand. So the first piece is short, and each has
-//! at most twice the elements of the one before. A scan returns elements in the order of their hashes, so its pieces
-//! stay near the mean length. A list or stream may have all its long elements in a row, so its pieces must allow for
-//! that.
+//! A piece is a number of elements, whose lengths in bytes are not known beforehand. So the first piece is short, and
+//! each has at most twice the elements of the one before. A scan (`HSCAN`, `SSCAN`, `ZSCAN`) returns elements in the
+//! order of their hashes, so its pieces stay near the mean length. A list or stream may have all its long elements in a
+//! row, so its pieces must allow for that.
 
 use dkvs::Bytes;
 use dkvs::register::Kind;
@@ -19,8 +20,8 @@ use crate::error::Error;
 /// The approximate maximum that RESP adds to an element, including the digits of a score.
 pub(super) const FRAMING_LEN: usize = 48;
 
-/// The worst-case length assumed for each unseen element: a piece of such elements must not evict keys. Assuming the
-/// real limit of an element would make most pieces tiny.
+/// The worst-case length assumed for each unseen element. Even a piece of such elements must not make Redis evict keys.
+/// Assuming the real limit of an element would make most pieces tiny.
 const ELEMENT_LEN_FEARED: usize = 128 << 10;
 
 /// A piece of a scan has room for this many copies of the longest element, because outliers may coincide by chance.
@@ -46,12 +47,12 @@ pub(super) struct Pieces {
     element_len: usize,
     /// The number of elements so far.
     seen: usize,
-    /// An upper bound on the bytes in elements that are longer than expected. 0 if an earlier walk has seen all
-    /// elements.
+    /// An upper bound on the total bytes of elements that may be longer than expected, because no walk has seen them
+    /// yet. 0 if an earlier walk has seen all elements, and `usize::MAX` if no bound is known.
     pub(super) unseen_len: usize,
-    /// The longest element so far.
+    /// The length of the longest element so far.
     pub(super) longest_len: usize,
-    /// The flat length of the elements so far.
+    /// The total length of the elements so far, as DKVS encodes them.
     pub(super) len: usize,
     pub(super) has_long_element: bool,
     pub(super) state: Walk,
@@ -71,7 +72,8 @@ pub(super) enum Received<'a> {
 }
 
 impl Pieces {
-    /// `longest_len` is 0 unless an earlier walk has measured it.
+    /// Starts a walk. `element_len` is an estimate of the mean length. `longest_len` is 0 unless an earlier walk has
+    /// measured it.
     pub(super) fn new(
         key: Bytes,
         kind: Kind,
@@ -103,11 +105,13 @@ impl Pieces {
         let mut element_len = self.element_len.max(self.longest_len).saturating_add(FRAMING_LEN);
         if !is_ordered {
             let mean_len = self.element_len.max(self.len / self.seen.max(1)).saturating_add(FRAMING_LEN);
+            // The larger the outliers are against the window, the fewer elements a piece may have.
             let margin = 1 + OUTLIERS.saturating_mul(self.longest_len) / window_len;
             element_len = element_len.min(mean_len.saturating_mul(margin));
         }
         self.count = self.count.min(window_len / element_len).max(1);
-        // If Redis has not reported the collection's memory, nothing is known about a scan's first piece either.
+        // Lists and streams must allow for the worst case. So must the first piece of a scan, if Redis has not reported
+        // the collection's memory.
         let is_blind = self.seen == 0 && self.unseen_len == usize::MAX;
         let Some(eviction_len) = budget.eviction_len.filter(|_| is_ordered || is_blind) else {
             return (self.count * element_len).max(self.longest_len);
@@ -115,7 +119,8 @@ impl Pieces {
         if self.unseen_len > eviction_len / 2 {
             self.count = self.count.min(eviction_len / 4 * 3 / ELEMENT_LEN_FEARED).max(1);
         }
-        // The worst case may take two windows.
+        // The worst case is charged at half its length, so it may take two windows. A window is only a third of the
+        // free memory.
         let feared_len = self.unseen_len.min(self.count * ELEMENT_LEN_FEARED);
         (self.count * element_len).max(feared_len / 2)
     }

@@ -6,7 +6,9 @@
 //! | if Redis is full, and so queues no command | `WATCH`, value, `PTTL`, `MULTI`, `EXEC` |
 //! | if it is too long for the budget | the same, with the value in pieces |
 //!
-//! The command for the value fails on another type. A transaction has one key, because a Redis Cluster allows no more.
+//! A key may have changed its type since it was measured, and the command for its value then fails. Each transaction
+//! has one key, because a Redis Cluster allows no more. A read is *torn* if the key has changed meanwhile, and is then
+//! repeated.
 
 use dkvs::Bytes;
 use dkvs::register::Kind;
@@ -30,7 +32,7 @@ use crate::terminal::key_text;
 /// The most attempts to read a key that keeps changing.
 const READS_MAX: usize = 5;
 
-/// A key that fits, with its type when it was measured.
+/// A key that the destination accepts, with the type that it had when it was measured.
 pub(super) struct Wanted {
     pub(super) found: Measured,
     pub(super) kind: Kind,
@@ -69,7 +71,7 @@ pub(super) fn whole_value(key: &[u8], kind: Kind) -> Vec<&[u8]> {
     }
 }
 
-/// Reads the keys in as many pipelines as the budget needs.
+/// Reads the keys, in as many pipelines as Redis needs to stay within its memory budget for replies.
 async fn read_once(
     source: &Source,
     mut keys: &[&Wanted],
@@ -290,7 +292,8 @@ async fn collection_in_pieces(
     })
 }
 
-/// Only the entries come in pieces. `WATCH` does not notice the changes of groups, so those come in one reply.
+/// Reads a stream's entries in pieces, and then its consumer groups in one reply, because `WATCH` does not notice
+/// changes of groups.
 async fn stream_in_pieces(source: &Source, found: &Measured, into: Keyspace) -> Result<Outcome, Error> {
     let mut stream = StreamReader::new(into);
     let take = |part: Received<'_>| match part {

@@ -107,7 +107,7 @@ impl<'a> Replies<'a> {
     }
 
     /// Reads an array of `words` strings, and passes its elements to `take`. Skips elements of more than `len_max`
-    /// bytes, and returns their total flat length.
+    /// bytes, and returns the total bytes that DKVS would need to encode those.
     pub(super) async fn elements(
         &mut self,
         kind: Kind,

@@ -1,4 +1,5 @@
-//! One Redis server for the duration of a scan: its budget, its evictions, and a connection that reconnects.
+//! One Redis server for the duration of a scan: its memory budget for replies, its evictions, and a connection that
+//! reconnects. The budget's *window* is the number of bytes that one pipeline may request.
 //!
 //! A `SCAN` cursor is valid only in the process that returned it. So the scan continues on a new connection only if
 //! `run_id` proves that it leads to the same process.

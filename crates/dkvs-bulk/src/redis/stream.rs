@@ -1,8 +1,8 @@
 //! Reads a stream from the reply to `XINFO STREAM … FULL`, as it arrives.
 //!
-//! Only that reply is a consistent snapshot of the entries, the groups and the pending entries. Its maps have gained
-//! fields with the releases of Redis. So unknown fields are skipped, and those that an older release lacks get a
-//! default.
+//! Only that reply is a consistent snapshot of the entries, the consumer groups and their pending (unacknowledged)
+//! entries. Its maps have gained fields with the releases of Redis. So unknown fields are skipped, and those that an
+//! older release lacks get a default.
 
 use dkvs::register::{ELEMENT_LEN_MAX, Kind, VALUE_LEN_MAX};
 use dkvs_commands::{EntryId, ReadableBuf, StreamElement};
@@ -31,22 +31,25 @@ pub(super) struct StreamReader {
     into: Keyspace,
     collector: StreamCollector,
     entries: u64,
-    /// Whether the entries were pushed before the `XINFO` reply. Its `COUNT` then truncates all its lists.
+    /// Whether the entries were pushed before the `XINFO` reply. That command then has a `COUNT`, which limits each
+    /// list in its reply.
     has_entries: bool,
-    /// Whether `COUNT` has cut off pending entries, or the entries do not match the stream's length in the reply.
+    /// Whether the result is inconsistent: `COUNT` has cut off pending entries, or the number of entries differs from
+    /// the `length` in the reply.
     is_torn: bool,
     /// Why the stream is left out. The rest of its reply is still read, because other replies follow.
     misfit: Option<String>,
 }
 
-/// Reads the reply to `COUNT 0`. The value has no expiry yet.
+/// Reads the reply to `XINFO STREAM … FULL COUNT 0`, which asks for everything. The value has no expiry yet.
 pub(super) async fn read_stream(
     replies: &mut Replies<'_>,
     key: &[u8],
     into: Keyspace,
 ) -> Result<Outcome, Error> {
     match StreamReader::new(into).read_reply(replies, key).await? {
-        // The server does not treat `COUNT 0` as all entries. Failing is better than losing some.
+        // One reply can be inconsistent only if this server does not treat `COUNT 0` as all entries. Failing is better
+        // than losing some.
         Outcome::Torn => Err(replies.peer.bad_reply()),
         content @ (Outcome::Value(..) | Outcome::Gone | Outcome::Misfit(_)) => Ok(content),
     }
@@ -145,7 +148,8 @@ impl StreamReader {
         })
     }
 
-    /// A group has its own fields first, then its pending entries, and then its consumers.
+    /// Reads a consumer group. The reply has the group's own fields first, then its pending entries, and then its
+    /// consumers.
     async fn group(&mut self, replies: &mut Replies<'_>) -> Result<(), Error> {
         let mut name = None;
         let mut last_delivered_id = None;

@@ -70,7 +70,8 @@ impl Topology {
         let Master { id, is_myself, address: (host, port), .. } = &ours[server];
         let mut candidates = Vec::new();
         if *is_myself {
-            // Behind NAT, only the seed's address may lead to the seed.
+            // The seed is the node that the user's URL names. Behind NAT, the address that it announces may not reach
+            // it.
             candidates.push(self.seed.clone());
         }
         if !host.is_empty() {
@@ -79,7 +80,7 @@ impl Topology {
         for candidate in candidates {
             let redis = candidate.connect().await?;
             let theirs = masters(&redis).await?.unwrap_or_default();
-            // Each master's list of slots is compared, because only the two ends of a migration know of it.
+            // Every master is asked for the slots, because only the two ends of a migration know of it.
             if !theirs.iter().map(|master| &master.slots).eq(ours.iter().map(|master| &master.slots)) {
                 return Err(redis.peer.failed(MOVING));
             }

@@ -41,9 +41,9 @@ impl RedisUrl {
         Self::parse(scheme, address, query).ok_or_else(|| MALFORMED.into())
     }
 
-    /// The length of the part before the query or the fragment. People paste passwords unescaped, so a `?` or `#` ends
-    /// the address only if that is valid. A mistyped address is recognized by its `@` or `/`, and by the option that
-    /// follows it.
+    /// The length of the part before the query or the fragment. People paste passwords unescaped, so a `?` or `#` may
+    /// be part of one. It ends the address only if the text before it parses. A mistyped address does not parse, but is
+    /// recognized by its `@` or `/` and by the option that follows it.
     fn address_len(scheme: &str, rest: &str) -> usize {
         let is_end = |&at: &usize| {
             let (address, query) = rest.split_at(at);

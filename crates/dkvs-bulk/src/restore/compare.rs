@@ -44,7 +44,8 @@ fn is_wanted(saved: &[Sibling], now: WallMs) -> bool {
     saved.iter().any(|value| value.is_live() && !has_expired(value.expires, now))
 }
 
-/// An equal value with a lower version is written again, because the backup's version may be in use as a fencing token.
+/// The effect on a register. An equal value with a lower version is written again, because the backup's version may be
+/// in use as a fencing token.
 pub(super) fn of_register(saved: Option<&RegisterLine>, found: Option<&Found>, now: WallMs) -> Effect {
     let is_equal = saved.zip(found).is_some_and(|(saved, found)| {
         found.is_equal
@@ -66,7 +67,8 @@ fn effect(is_wanted: bool, exists: bool, is_equal: bool) -> Effect {
 
 fn is_same_sibling(saved: &Sibling, found: &Version) -> bool {
     let has_expired_since = saved.content != Content::Deleted && found.has_expired();
-    // A server replaces a timestamp in its future with its own time, so an earlier timestamp also matches.
+    // A server replaces a timestamp that is ahead of its clock with its own time. So a stored value with an earlier
+    // timestamp also matches.
     let is_same_write = saved.written.is_none_or(|written| written >= found.written);
     (saved.is_equal(found) || has_expired_since) && saved.expires == found.expires && is_same_write
 }

@@ -42,7 +42,7 @@ impl Pass {
 pub(super) struct RestoreJob {
     pair: Pair,
     pass: Pass,
-    /// The id of its first put, in a run or alone.
+    /// The id of the key's first put, whether that is part of a run or a request of its own.
     put_name: u128,
 }
 
@@ -99,6 +99,7 @@ impl KeyJob for RestoreJob {
             (None, Some(db)) => visit.register(db, None).await,
         };
         let len = visit.len;
+        // If the run's outcome was unknown and the key equals the backup now, the run has probably added it.
         let is_from_run = in_run == RunOutcome::Unknown && matches!(outcome, Ok(Effect::Same));
         let outcome = if is_from_run { Ok(Effect::Add) } else { outcome };
         ((name, outcome), len)
@@ -112,7 +113,8 @@ impl Visit<'_> {
         if pass == Pass::Plan && !self.may_exist {
             return Ok(compare::of_key(&saved, &[], now_ms()));
         }
-        // A key that is not listed may have tombstones, which would hide an older value.
+        // The key is read even if it is not listed. It may have tombstones, which would hide the older value from the
+        // backup unless the put replaces them.
         let (effect, mut context) = match cluster.get(key).await {
             Ok(got) => {
                 self.len += got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();

@@ -1,4 +1,5 @@
-//! A merge join of the keys of a file with those of the cluster. Both are sorted by section, then partition, then key.
+//! A merge join of the keys of a file with those of the cluster. Both are sorted by section (quorum keys, items, then
+//! each database), then by partition, then by key.
 
 use std::cmp::Ordering;
 use std::vec;
@@ -13,7 +14,9 @@ use crate::format::{Contents, Holds, Name, Section};
 /// A key that the file has, or the cluster, or both.
 pub(super) struct Pair {
     pub(super) name: Name,
+    /// The key's content in the file, if the file has the key.
     pub(super) saved: Option<Holds>,
+    /// Whether the cluster's listing has the key.
     pub(super) is_listed: bool,
 }
 

@@ -47,7 +47,8 @@ pub struct Restore {
 }
 
 impl Restore {
-    /// Verifies the file, and only then awaits `cluster`. The cluster's reads must find all acknowledged writes.
+    /// Verifies the file, and only then awaits `cluster`. The caller must give `cluster` a read quorum that finds all
+    /// acknowledged writes.
     pub async fn open<E: From<Error>>(
         input: Input,
         selection: Selection,
@@ -147,6 +148,8 @@ impl Restore {
             && !(db.is_some() && self.summary.header.registers_left_out)
     }
 
+    /// Whether the restore may touch this key. A key that the file lacks is left alone if the export may have missed
+    /// it.
     fn covers(&self, Pair { name, saved, .. }: &Pair) -> bool {
         let header = &self.summary.header;
         let may_be_missed = match name.section() {

@@ -107,14 +107,14 @@ impl Tally {
         wrapped(&rows).join("\n")
     }
 
-    /// `add 1, replace 2 and delete 3 keys`.
+    /// The changes of a plan, such as `add 1, replace 2 and delete 3 keys`.
     pub fn changes_in_words(&self) -> String {
         let [added, replaced, deleted] =
             [&self.added, &self.replaced, &self.deleted].map(|group| grouped(group.keys));
         format!("add {added}, replace {replaced} and delete {deleted} keys")
     }
 
-    /// `1 added, 2 replaced, 3 deleted, 4 unchanged`.
+    /// The result of a restore, such as `1 added, 2 replaced, 3 deleted, 4 unchanged`.
     pub fn in_words(&self) -> String {
         let always = [
             (self.added.keys, "added"),

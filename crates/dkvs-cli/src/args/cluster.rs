@@ -135,7 +135,7 @@ For a new disk in the same server, name it twice:
         /// Its address or host name
         #[arg(value_parser = host)]
         host: Host,
-        /// That of the new machine
+        /// The address or host name of the new machine
         #[arg(value_parser = host)]
         with_host: Host,
         /// The old disks are lost

@@ -103,7 +103,7 @@ pub(crate) enum ItemCommand {
         /// Begin after this state: a cursor of watch, or the context of a get or put
         #[arg(long, value_name = "CURSOR")]
         after: Option<String>,
-        /// End after so many states
+        /// End after this many states
         #[arg(long, value_name = "COUNT", value_parser = count::<u64>, allow_negative_numbers = true)]
         count: Option<u64>,
         /// Run this shell command for each state, instead of printing it
@@ -150,7 +150,7 @@ pub(crate) struct RangeArgs {
     /// Begin with the highest sort key
     #[arg(long)]
     pub(crate) reverse: bool,
-    /// End after so many items
+    /// End after this many items
     #[arg(long, value_name = "COUNT", value_parser = count::<usize>, allow_negative_numbers = true)]
     pub(crate) limit: Option<usize>,
     /// Go on where --limit has ended the same range

@@ -38,7 +38,7 @@ pub(super) fn database(text: &str) -> Result<u8, String> {
     db.ok_or_else(|| format!("it must be a whole number from 0 to {}", DATABASES - 1))
 }
 
-/// Like [`database`], with the bundles.
+/// Like [`database`], but also accepts the bundles, 16 to 31.
 pub(super) fn any_database(text: &str) -> Result<u8, String> {
     let db = text.parse().ok().filter(|db| *db < BUNDLES.end);
     db.ok_or_else(|| format!("it must be a whole number from 0 to {}", BUNDLES.end - 1))

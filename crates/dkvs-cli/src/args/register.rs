@@ -133,7 +133,7 @@ impl RegisterCommand {
     }
 }
 
-/// As [`dkvs::check_key`], but a register's key may be empty.
+/// Like [`dkvs::check_key`], but a register's key may be empty.
 pub(crate) fn check_key(key: &[u8]) -> Result<(), dkvs::Error> {
     if key.is_empty() { Ok(()) } else { dkvs::check_key(key) }
 }

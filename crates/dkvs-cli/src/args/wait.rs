@@ -57,7 +57,7 @@ pub(crate) struct WatchOp {
     /// Begin after this state: a cursor of watch, the context of a get or put, or a register's version
     #[arg(long, value_name = "CURSOR")]
     pub(crate) after: Option<String>,
-    /// End after so many states
+    /// End after this many states
     #[arg(long, value_name = "COUNT", value_parser = count::<u64>, allow_negative_numbers = true)]
     pub(crate) count: Option<u64>,
     /// Run this shell command for each state, instead of printing it
@@ -77,10 +77,10 @@ pub(crate) struct LockOp {
     /// The database of the register, 0 to 15
     #[arg(long, value_name = "DB", default_value = "1", value_parser = database, allow_negative_numbers = true)]
     pub(crate) db: u8,
-    /// The lease, from 100ms to 24h. Others wait so long for a holder that has died
+    /// The lease, from 100ms to 24h. Others wait this long for a holder that has died
     #[arg(long, value_name = "D", default_value = "10s", value_parser = timeout, allow_hyphen_values = true)]
     pub(crate) ttl: Duration,
-    /// Give up after waiting so long for the lock
+    /// Give up after waiting this long for the lock
     #[arg(long, value_name = "D", value_parser = timeout, allow_hyphen_values = true)]
     pub(crate) wait: Option<Duration>,
     /// Give up if the lock is held

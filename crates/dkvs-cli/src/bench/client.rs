@@ -41,8 +41,8 @@ const FILL_ATTEMPTS: usize = 3;
 /// Shortest sleep between operations. Those that become due meanwhile start together.
 const PACE_MIN: Duration = Duration::from_micros(50);
 
-/// A thread that lags behind the rate yields to process answers after this many operations, plus `BURST_EACH_MAX` for
-/// each client.
+/// A thread that lags behind the rate would never get to process answers. So it yields after this many operations, plus
+/// `BURST_EACH_MAX` for each client.
 const BURST_MAX: usize = 512;
 const BURST_EACH_MAX: usize = 2;
 
@@ -64,7 +64,7 @@ pub(super) struct Shared {
     start: OnceLock<Instant>,
     /// The number of the next operation.
     next: AtomicU64,
-    /// At a fixed rate: a permit for each operation that is due and has not started.
+    /// With `--rate`, this has a permit for each operation that is due and has not started.
     due: Semaphore,
     /// Becomes true when the user ends the benchmark.
     pub(super) stop: watch::Sender<bool>,
@@ -191,7 +191,8 @@ async fn measure(shared: Arc<Shared>, count: usize, sample: Rc<RefCell<Sample>>)
     Ok(())
 }
 
-/// Starts each operation in its own task when it is due. The clients go round-robin and share one pool of permits.
+/// Starts each operation in its own task when it is due. The clients are used round-robin. A second semaphore,
+/// `permits`, limits the operations that they have in flight together.
 async fn keep_rate(shared: &Shared, clients: &[Rc<Client>], start: Instant) {
     let Shared { schedule, next, due, op, common, .. } = shared;
     let permits_max = u32::try_from(clients.len() * op.outstanding()).unwrap_or(u32::MAX);

@@ -41,9 +41,9 @@ pub(super) struct Faults {
 
 #[derive(Clone, Debug)]
 pub(super) struct Sample {
-    /// Latencies in nanoseconds.
+    /// The latencies of gets, in nanoseconds.
     pub(super) gets: Histogram<u64>,
-    /// Latencies in nanoseconds.
+    /// The latencies of puts, in nanoseconds.
     pub(super) puts: Histogram<u64>,
     /// Failed operations by kind.
     pub(super) faults: BTreeMap<&'static str, Faults>,

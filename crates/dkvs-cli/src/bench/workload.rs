@@ -60,7 +60,8 @@ impl Chooser {
 /// Gray and others, *Quickly generating billion-record synthetic databases*, 1994.
 #[derive(Clone, Debug)]
 struct Zipfian {
-    /// The cumulative weight of the first two ranks. A share from 1 up to this has rank 1.
+    /// The sum of `1 / i^THETA` for the first two ranks. In `rank`, a `share` between 1 and this sum selects the second
+    /// rank.
     second: f64,
     eta: f64,
 }

@@ -1,7 +1,8 @@
 //! The commands that change membership.
 //!
-//! The client computes and checks the new layout before it sends a command. So most mistakes cost nothing, and
-//! `--dry-run` shows the same numbers as a real run.
+//! The client computes and checks the new layout, the *goal*, before it sends a command. So most mistakes cost nothing,
+//! and `--dry-run` shows the same numbers as a real run. A server is *lost* if the operator has declared that its disk
+//! will never return. An *epoch* is the number of a view.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -46,7 +47,7 @@ struct Plan {
 #[derive(Serialize)]
 struct ChangedJson {
     ok: bool,
-    /// `None` in a dry run.
+    /// The epoch of the view that the command has started. `None` in a dry run.
     epoch: Option<u64>,
     servers: usize,
     servers_becoming: usize,
@@ -88,7 +89,7 @@ pub(super) async fn run(
         };
         Some(begun(changed)?)
     };
-    // The servers have replaced the lost disk by themselves.
+    // An unchanged epoch means that the servers had already replaced the lost disk by themselves.
     let is_done = epoch == Some(view.epoch);
     match out.format() {
         Format::Text | Format::Raw if is_done => {
@@ -279,12 +280,14 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
         ClusterCommand::Status { .. } => unreachable!("it changes nothing"),
     };
     let goal = goal.map_err(|error| Failure::NotChanged(error.to_string()))?;
-    // Refuse only new clashes: a cluster that already has one must be able to change, not least to fix it.
+    // A *clash* is two zone names that differ only by case. Only new clashes are refused: a cluster that already
+    // has one must be able to change, not least to fix it.
     let known = latest.servers.zone_clashes();
     if let Some(clash) = goal.servers.zone_clashes().iter().find(|clash| !known.contains(clash)) {
         return Err(Failure::NotChanged(format!("{clash}: spell them alike")));
     }
-    // The old disks suffice for the plan: the servers add those of joining servers themselves.
+    // A view lists the disk of each server. The old list suffices for this plan, because the servers themselves add the
+    // disks of those that join.
     let next = view.changed(goal.clone(), &lost, view.disks.clone()).map_err(refused)?;
     Ok(Plan { operation: Operation::ChangeTo(goal), lost, next })
 }
@@ -335,7 +338,7 @@ fn in_words(Moving { keys, .. }: Moving, bytes: Option<u64>) -> String {
     format!("; {part} of the keys get another owner{size}")
 }
 
-/// `3.1 GB`, `12 kB`.
+/// Formats a size, such as `3.1 GB` or `12 kB`.
 fn size(bytes: u64) -> String {
     let mut number = bytes as f64;
     for unit in ["bytes", "kB", "MB", "GB"] {

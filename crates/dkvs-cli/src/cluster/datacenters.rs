@@ -54,7 +54,7 @@ pub(super) fn copies(layout: &Layout, words: &[CopiesWord]) -> Result<Layout, Er
     datacenters::copies(layout, &own)
 }
 
-/// The servers of a destroyed datacenter, none of which may answer.
+/// The servers of a destroyed datacenter. Fails if any of them still answers.
 pub(super) fn destroyed(
     ClusterStatus { view, members }: &ClusterStatus,
     name: &str,
@@ -77,7 +77,7 @@ pub(super) fn destroyed(
     }
 }
 
-/// `eu=3 us=2`.
+/// The copies in each datacenter, such as `eu=3 us=2`.
 pub(super) fn copies_in_words(layout: &Layout) -> String {
     Vec::from_iter(layout.datacenters().iter().map(|it| format!("{}={}", it.name, it.copies))).join(" ")
 }

@@ -29,8 +29,8 @@ pub(crate) async fn run(
     // The list of servers may be old, and name servers that have left.
     let refreshed = client.refresh().await;
     if let ClusterCommand::Status { wait } = op.command {
-        // With `--wait` a failed refresh is tolerated, if the client knows the view: then a server has answered a
-        // moment ago.
+        // With `--wait`, a failed refresh is tolerated if the client knows a view (its epoch is not 0). It can know one
+        // only if a server has answered a moment ago.
         if !wait || client.ring().epoch() == 0 {
             refreshed?;
         }
@@ -43,7 +43,7 @@ pub(crate) async fn run(
     change::run(&client, &op.command, op.dry_run, out).await
 }
 
-/// `the servers are changing: a:1 joins; 12 partitions to compare`.
+/// Describes a change in progress, such as `the servers are changing: a:1 joins; 12 partitions to compare`.
 pub(crate) fn under_way(status: &ClusterStatus) -> String {
     let list = |names: Vec<String>, one: &str, many: &str| {
         let verb = if names.len() == 1 { one } else { many };
@@ -62,7 +62,7 @@ pub(crate) fn under_way(status: &ClusterStatus) -> String {
     format!("the servers are changing: {}", parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
 }
 
-/// `3 servers, becoming 4; 1 copy of each key, becoming 3`.
+/// Compares two layouts, such as `3 servers, becoming 4; 1 copy of each key, becoming 3`.
 fn sizes(old: &Layout, new: Option<&Layout>) -> String {
     let counted = |number: usize, one: &str, many: &str| match number {
         1 => format!("1 {one}"),

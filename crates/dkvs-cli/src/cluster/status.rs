@@ -1,4 +1,5 @@
-//! `cluster status`: the members, and the progress of a membership change.
+//! `cluster status`: the members, and the progress of a membership change. The change's *goal* is its new layout. A
+//! server is *lost* if the operator has declared that its disk will never return.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -16,7 +17,8 @@ use crate::output::{Format, Output, uptime};
 /// The polling interval during a change.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// How long `--wait` tolerates getting no answer, or a new disk that no change fills. Servers may restart meanwhile.
+/// How long `--wait` tolerates getting no answer, because servers may restart. It waits as long for a change to begin
+/// if a server has another disk than the view lists.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Serialize)]
@@ -92,7 +94,8 @@ async fn ended(client: &Client) -> Result<ClusterStatus, Failure> {
             Ok(status) if status.view.new.is_none() => {
                 let wrong_disk = status.members.iter().find(|member| member.state == MemberState::OtherDisk);
                 let Some(member) = wrong_disk else { return Ok(status) };
-                // If its disk is empty, the servers are about to begin the change that fills it.
+                // This server has another disk than the view lists. If that disk is empty, the servers are about to
+                // begin the change that fills it, so the wait goes on for a while.
                 if heard.elapsed() > SILENCE_MAX {
                     return Err(Failure::Unhealthy(Vec::from_iter(advice(&status, member))));
                 }
@@ -157,7 +160,7 @@ fn shares(view: &View) -> impl Fn(&ServerName) -> f64 {
     move |server| view.goal().servers.position(server).map_or(0.0, |index| shares[index.as_usize()])
 }
 
-/// The server's nodes and zone, in the new layout if it is there.
+/// The server's number of virtual nodes and its zone, from the new layout if it is there.
 fn listed(view: &View, server: &ServerName) -> (u32, Option<String>) {
     let entry = |layout: &Layout| {
         let entry = &layout.servers[layout.servers.position(server)?];

@@ -1,4 +1,5 @@
-//! `explain --db`: the votes of a register's acceptors side by side. Reading them changes none.
+//! `explain --db`: the votes of a register's acceptors side by side. The *acceptors* are the register's owners, and a
+//! *vote* is the state that one of them has accepted in Paxos. Reading the votes changes none.
 
 use std::collections::BTreeSet;
 use std::io::Write;

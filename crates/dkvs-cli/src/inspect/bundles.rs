@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// The size of a bundle, as reported by the first of its owners that votes.
+/// The size of a bundle, as reported by the first of its owners that takes part in Paxos.
 #[derive(Serialize)]
 pub(super) struct BundleStatus {
     db: u8,

@@ -1,7 +1,8 @@
-//! The part of `explain` that reports what a name is, in each space that has it.
+//! The part of `explain` that reports what kinds of keys have a name: among the quorum keys, among the partition keys,
+//! and in each database.
 //!
-//! That needs reads, and a read triggers read repair. `explain` must leave differences as they are, so it reads its own
-//! key only if the copies that it has seen are equal.
+//! That needs reads, and a read triggers read repair. `explain` must leave differences as they are, so it reads the key
+//! that it explains only if the copies that it has seen are equal.
 
 use bytes::Bytes;
 use dkvs::Client;

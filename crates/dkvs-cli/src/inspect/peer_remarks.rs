@@ -42,7 +42,8 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
             format!("{name} and {other} differ in {partitions}, and copy missing records: {moved} so far"),
         );
     }
-    // Writes to another datacenter are always in flight, so such peers are seldom equal. The lag measures them instead.
+    // Writes to another datacenter are always in flight, so anti-entropy seldom finds such peers equal. The
+    // datacenter's lag, the age of the oldest write that it may lack, is reported instead.
     let is_far = ring.servers().position(name).is_some_and(|me| ring.is_far(me, peer.server));
     if !is_far
         && let Some(within) = status.converges
@@ -62,11 +63,12 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
     remarks
 }
 
-/// Finds the pairs of datacenters between which no server reaches any other. Removes their remarks from `cuts`, and
-/// returns one line for each pair.
+/// Finds the pairs of datacenters between which no server reaches any other. `cuts` has a remark for each server that
+/// cannot reach another. Removes the remarks of those pairs, and returns one line for each pair.
 pub(super) fn take_cut_links(ring: &Ring, cuts: &mut Vec<Remark<'_>>) -> Vec<String> {
     let size = |name| ring.servers().check_datacenter(name).unwrap_or_default();
     let mut counts = far_counts(ring, cuts);
+    // Each pair of servers gives two remarks, one from each side.
     counts.retain(|(_, one, other), count| *count == 2 * size(one) * size(other));
     cuts.retain(|cut| link(ring, cut).is_none_or(|link| !counts.contains_key(&link)));
     counts.into_keys().map(|(_, one, other)| format!("the link between {one} and {other} is cut")).collect()

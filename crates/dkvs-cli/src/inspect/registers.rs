@@ -76,7 +76,8 @@ pub(super) fn write_table(
     out.text(format_args!("Redis database 0: {}\n", db0.name()))
 }
 
-/// Names the servers that cannot vote until a server that does not answer has confirmed their disks.
+/// Names the servers that cannot vote on registers yet. After a start, a server waits for the others to confirm that
+/// its disk was not rolled back, and here one of those does not answer.
 pub(super) fn unconfirmed(ring: &Ring, statuses: &[Option<RegisterStatus>]) -> Option<String> {
     let names = |is_wanted: fn(Option<Voting>) -> bool| {
         let servers = ring.servers().iter().zip(statuses);

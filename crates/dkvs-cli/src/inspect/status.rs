@@ -1,4 +1,5 @@
-//! `status`: the health of each server.
+//! `status`: the health of each server. A *problem* makes the cluster unhealthy and fails the command, and a *remark*
+//! is a detail on stderr. A server *votes* if it takes part in Paxos for registers.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -49,7 +50,7 @@ pub(super) fn names(ring: &Ring) -> impl Iterator<Item = &ServerName> {
 
 pub(super) struct Answers {
     pub(super) ring: Arc<Ring>,
-    /// In the ring's order.
+    /// Each server's report, in the ring's order.
     pub(super) reports: Vec<ServerHealth>,
     pub(super) registers: Vec<Option<RegisterStatus>>,
     /// The progress of a membership change; `None` if there is none, or no server answers.
@@ -72,7 +73,8 @@ struct StatusJson {
     servers: Vec<ServerJson>,
 }
 
-/// Shows the status. If `--wait` has timed out (`has_waited_in_vain`), the conditions of [`unsettled`] fail it too.
+/// Shows the status. If `--wait` has timed out (`has_waited_in_vain`), whatever [`unsettled`] still reports counts as a
+/// problem too.
 pub(super) async fn run(
     client: &Client,
     has_waited_in_vain: bool,
@@ -144,7 +146,8 @@ pub(super) async fn run(
     failure.map_or(Ok(()), Err)
 }
 
-/// Returns when the cluster is healthy, or the command is wrong. It also waits for servers that have not started yet.
+/// Waits until the cluster is healthy, also if its servers have not started yet. Returns at once after any other
+/// failure to connect, such as an invalid option, which the caller then meets again and reports.
 pub(super) async fn await_health(common: &Common) {
     let start = Instant::now();
     let mut has_told = false;
@@ -170,9 +173,10 @@ pub(super) async fn await_health(common: &Common) {
 /// What `--wait` waits for besides health. After a start or a network partition, servers are healthy a moment before
 /// they vote, and before they see each other as up again.
 fn unsettled(Answers { ring, reports, registers, change }: &Answers) -> Option<String> {
-    // Registers, items and keys that merge need the first view. A cluster of old releases may never decide one.
+    // Registers, items and keys that merge work only once the servers have decided their first view (epoch 1). A
+    // cluster of old releases may never decide one, so it is not waited for.
     let is_this_release = |status: &Status| status.version == env!("CARGO_PKG_VERSION");
-    // A lone server needs no view.
+    // A cluster of one server needs no view.
     let lacks_view = ring.epoch() == 0
         && ring.servers().len() > 1
         && reports.iter().filter_map(member).all(is_this_release);
@@ -278,7 +282,7 @@ fn status_row(entry: &ServerEntry, report: &ServerHealth) -> Vec<String> {
         row.extend([
             version(status, report.commit.as_deref()),
             uptime(status.uptime),
-            agreed(status),
+            equal_since(status),
             grouped(status.keys),
             grouped(status.bytes),
             secret(status),
@@ -297,7 +301,7 @@ fn version(status: &Status, commit: Option<&str>) -> String {
     }
 }
 
-/// The use and the limit, as in `80/512 MiB`.
+/// The memory in use and its limit, as in `80/512 MiB`.
 fn memory(report: MemoryReport) -> String {
     let used =
         report.used.map_or_else(|| part_of(report.limit, None), |used| part_of(used, Some(report.limit)));
@@ -319,7 +323,8 @@ fn part_of(part: u64, whole: Option<u64>) -> String {
     }
 }
 
-/// The number of the secret in use, and of other secrets whose credentials callers still present.
+/// The column SECRET: the id of the cluster key's secret that the server uses, and the ids of other secrets whose
+/// credentials callers still present. A key has several secrets while it is rotated.
 fn secret(status: &Status) -> String {
     let Some(used) = status.secret else { return "-".into() };
     let others = status.secrets_shown.iter().filter(|shown| **shown != used);
@@ -336,8 +341,11 @@ pub(super) fn state(health: Option<&Health>) -> String {
     }
 }
 
-/// The longest time, over all peers, since anti-entropy last found this server in sync with the peer.
-pub(super) fn agreed(status: &Status) -> String {
+/// The column EQUAL: the longest time, over all peers, since anti-entropy last found this server's copies equal to the
+/// peer's.
+pub(super) fn equal_since(status: &Status) -> String {
+    // `converges` is the time within which anti-entropy should find the copies equal. It is `None` if anti-entropy is
+    // off.
     if status.converges.is_none() || status.peers.is_empty() {
         return "-".into();
     }

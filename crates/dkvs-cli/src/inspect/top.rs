@@ -19,7 +19,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use super::status::{Answers, agreed, ask_all, problems, state};
+use super::status::{Answers, equal_since, ask_all, problems, state};
 use super::{AT_A_GLANCE, registers, remove_column, top_activity};
 use crate::failure::Failure;
 use crate::output::uptime;
@@ -185,7 +185,7 @@ impl View {
         let mut rows: Vec<&Row> = self.rows.iter().collect();
         let number = |row: &Row, of: fn(&Status) -> u64| Reverse(row.status.as_ref().map(of));
         match self.order {
-            // The servers' own order.
+            // The rows are in the ring's order already.
             SortColumn::Server => {}
             SortColumn::Keys => rows.sort_by_key(|row| number(row, |status| status.keys)),
             SortColumn::Bytes => rows.sort_by_key(|row| number(row, |status| status.bytes)),
@@ -271,9 +271,9 @@ impl View {
     fn activity_lines(&self, width: usize, height: usize) -> Vec<(Look, String)> {
         let mut lines = Vec::new();
         let is_missing = |row: &&Row| self.activity.missing.iter().any(|name| name.to_string() == row.name);
-        let untold = self.rows.iter().filter(|row| row.status.is_some()).filter(is_missing).count();
-        if untold > 0 {
-            let servers = counted(untold as u64, "server");
+        let missing_count = self.rows.iter().filter(|row| row.status.is_some()).filter(is_missing).count();
+        if missing_count > 0 {
+            let servers = counted(missing_count as u64, "server");
             lines.push((
                 Look::Plain,
                 format!("No commands or keys from {servers}: too busy, or not all are upgraded"),
@@ -353,7 +353,7 @@ impl Row {
             self.registers.as_ref().map_or_else(|| "-".into(), |status| grouped(status.registers)),
             grouped(status.bytes),
             grouped(hints(status)),
-            agreed(status),
+            equal_since(status),
             grouped(differing),
             grouped(copied),
             format!("{:.1} ms", status.longest_turn.as_secs_f64() * 1e3),

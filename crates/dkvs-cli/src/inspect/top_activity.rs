@@ -41,9 +41,9 @@ pub(super) fn tables(activity: &Activity, now: Duration, width: usize, height: u
 
 fn slowest_table(activity: &Activity, now: Duration, width: usize, height: usize) -> Vec<String> {
     let Some((first_server, _)) = activity.slowest.first() else {
-        let is_told = activity.missing.is_empty() && height >= FRAME_HEIGHT;
+        let can_say_none = activity.missing.is_empty() && height >= FRAME_HEIGHT;
         let none = "No slow Redis commands in the last two minutes";
-        return if is_told { vec![cut(none.into(), width), String::new()] } else { Vec::new() };
+        return if can_say_none { vec![cut(none.into(), width), String::new()] } else { Vec::new() };
     };
     let mut heading = vec!["TIME", "AGO", "DB", "SLOWEST COMMANDS"];
     let mut rows = Vec::from_iter(activity.slowest.iter().map(|(_, command)| command_row(command, now)));
@@ -75,7 +75,8 @@ fn command_row(command: &SlowCommand, now: Duration) -> Vec<String> {
     vec![time, ago, command.db.to_string(), command_text(command)]
 }
 
-/// A script appears with its first key and its first words, since its hash or its source would fill the line.
+/// Formats a command. A script appears with its first key and its first words, since its hash or its source would fill
+/// the line.
 fn command_text(command: &SlowCommand) -> String {
     let mut words: Vec<String> = command.words.iter().map(|word| as_one_word(word)).collect();
     if let [name, script, key_count, rest @ ..] = &words[..]

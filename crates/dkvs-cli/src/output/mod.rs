@@ -155,7 +155,7 @@ impl<W: Write> Output<W> {
         }
     }
 
-    /// As [`summary`](Self::summary), but an import that has refused keys has failed.
+    /// Like [`summary`](Self::summary), but fails if the import has refused keys.
     pub(crate) fn report(&mut self, report: Report<impl Serialize>) -> Result<(), Failure> {
         let Report { words, json, refused } = report;
         if refused == 0 {
@@ -347,7 +347,7 @@ pub(crate) fn note_siblings(of: &str, got: &Got) {
     }
 }
 
-/// `2 owners, 1 stand-in`.
+/// Counts the servers that answered, such as `2 owners, 1 stand-in`. A *stand-in* answers for an owner that is down.
 fn owners_and_stand_ins(owners: usize, stand_ins: usize) -> String {
     format!("{}, {}", counted(owners as u64, "owner"), counted(stand_ins as u64, "stand-in"))
 }

@@ -17,8 +17,8 @@ use crate::failure::Failure;
 const CAUGHT: [Signal; 6] =
     [Signal::INT, Signal::QUIT, Signal::TERM, Signal::HUP, Signal::USR1, Signal::USR2];
 
-/// The signals to catch. One that this process was started with as ignored, as by `nohup`, is left out, because a
-/// program inherits only a signal that is still ignored.
+/// The signals to catch. A signal that was ignored when this process started, as under `nohup`, is left out. It must
+/// stay ignored, or the user's program would not inherit that.
 static HEEDED: LazyLock<Vec<Signal>> = LazyLock::new(|| {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask =

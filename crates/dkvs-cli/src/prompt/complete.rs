@@ -159,7 +159,7 @@ fn operation(command: &Command, words: &[String]) -> Option<usize> {
     Some(index)
 }
 
-/// Writes the names of operations in lower case, because users of Redis type `GET`. Keys and values keep their case.
+/// Converts the names of operations to lower case, because users of Redis type `GET`. Keys and values keep their case.
 pub(super) fn lower_operation(mut command: &Command, mut words: &mut [String]) {
     while let Some(index) = operation(command, words) {
         let name = words[index].to_ascii_lowercase();

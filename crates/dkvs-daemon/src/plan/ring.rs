@@ -15,7 +15,8 @@ pub(super) const IMBALANCE_MAX: f64 = 1.1;
 /// The COUNTs that are tried. A larger one costs memory, and time at each membership change.
 const COUNTS: [u32; 12] = [64, 96, 128, 160, 192, 256, 320, 384, 512, 640, 768, 1_024];
 
-/// Gives each machine `count` servers. Without `nodes`, they get the lowest COUNT that spreads the keys evenly enough.
+/// Gives each machine `count` servers, with `nodes` virtual nodes each. If `nodes` is `None`, they get the lowest of
+/// [`COUNTS`] that spreads the keys evenly enough.
 pub(super) fn servers(
     hosts: &ServerList,
     count: u16,

@@ -6,9 +6,10 @@ use crate::meter::VALUE_UNITS;
 use crate::native::{Call, Failure, Native, Outcome, VALUES_MAX, excerpt};
 use crate::proxy::{behind, writable};
 
-/// The cost of a coroutine: its allocation, and its last instructions, which end before its hook is due.
+/// The meter's charge for a coroutine. It covers the allocation, and the last instructions, which may end before the
+/// hook that counts them is due.
 const COROUTINE_UNITS: usize = 200;
-/// The heap's size depends on earlier scripts, so a collection has a fixed price.
+/// The meter's charge for a garbage collection. It is fixed, because the heap's size depends on earlier scripts.
 const COLLECTION_UNITS: usize = 100_000;
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[
@@ -26,7 +27,7 @@ pub(super) fn charge_coroutine(call: &Call<'_>) -> Outcome {
     call.returns(())
 }
 
-/// The collector is shared, so the options that tune it do nothing.
+/// All scripts share the collector, so the options that tune it do nothing.
 fn collectgarbage(call: &Call<'_>) -> Outcome {
     let option = if call.get(1).is_nil() { call.lua.create_string("collect")? } else { call.string(1)? };
     match &*option.as_bytes() {

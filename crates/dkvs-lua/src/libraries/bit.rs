@@ -18,7 +18,8 @@ pub(super) const FUNCTIONS: &[(&str, Native)] = &[
     ("tohex", tohex),
 ];
 
-/// Adding 2^52 + 2^51 rounds a number and leaves its low bits at the end of the mantissa.
+/// Converts an argument to 32 bits. Adding 2^52 + 2^51 rounds the number, and leaves its low bits at the end of the
+/// mantissa.
 fn bits(call: &Call<'_>, index: usize) -> Outcome<i32> {
     Ok(low_bits((call.number(index)? + (3_u64 << 51) as f64).to_bits().cast_signed()))
 }

@@ -16,7 +16,7 @@ const ESCAPE: u8 = 27;
 
 pub(super) const FUNCTIONS: &[(&str, Native)] = &[("load", load), ("loadstring", loadstring)];
 
-/// The inner error is a syntax error.
+/// Compiles `source`. The inner error is a syntax error.
 pub(crate) fn compile(call: &Call<'_>, source: &[u8], name: &[u8]) -> Outcome<Result<Function, LuaString>> {
     let lua = call.lua;
     call.meter.charge(COMPILE_UNITS)?;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use crate::meter::Meter;
 use crate::native::{Failure, Outcome, until_nul};
 
-/// The limit of later versions of Lua. Depth grows with the pattern, not with the subject.
+/// The recursion limit, as in later versions of Lua. Depth grows with the pattern, not with the subject.
 const DEPTH_MAX: usize = 200;
 const CAPTURES_MAX: usize = 32;
 

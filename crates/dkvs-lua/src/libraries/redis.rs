@@ -10,7 +10,7 @@ use crate::native::{Call, Failure, Native, Outcome, until_nul};
 use crate::number;
 use crate::script::sha1_hex;
 
-/// The cost of a command, without its arguments and its reply.
+/// The meter's charge for a command, without its arguments and its reply.
 const COMMAND_UNITS: usize = 40;
 const LOGGED_LINES_MAX: usize = 100;
 const LOGGED_LINE_LEN_MAX: usize = 1024;

@@ -22,7 +22,7 @@ struct Field {
     kind: FieldType,
     /// The bytes to skip before the field.
     padding: usize,
-    /// 0 for a string whose length is not in the format.
+    /// The field's size in bytes. 0 for a string whose length is not in the format.
     size: usize,
 }
 
@@ -31,11 +31,11 @@ enum FieldType {
     Signed,
     Unsigned,
     Float,
-    /// `x`.
+    /// The option `x`: a zero byte.
     Zero,
-    /// `c`.
+    /// The option `c`: a string of a given length.
     Characters,
-    /// `s`, which ends with a NUL.
+    /// The option `s`: a string that ends with a NUL.
     String,
 }
 

@@ -1,6 +1,7 @@
-//! The functions of `table` that write, or whose loops the hook would not see.
+//! The functions of `table` that write, or that loop in C, where the hook that counts a script's instructions would not
+//! see them.
 //!
-//! A table with 31 elements can have a length of a billion, so the heap's size does not bound these loops.
+//! Because of holes, `#` can be a billion for a table with 31 elements. So the heap's size does not bound these loops.
 
 use mlua::{Table, Value};
 
@@ -108,7 +109,7 @@ fn remove(call: &Call<'_>) -> Outcome {
     call.returns(removed)
 }
 
-/// Moves elements by one place. The loop is in the prelude, where it is several times faster than through mlua.
+/// Moves elements by one place. The loop is in `prelude.lua`, where it is several times faster than through mlua.
 fn shift(call: &Call<'_>, table: &Table, indexes: std::ops::Range<i64>, by: i64) -> Outcome<()> {
     let (from, to) = if by > 0 { (indexes.end - 1, indexes.start) } else { (indexes.start, indexes.end - 1) };
     let metatable = call.metatable(table)?;

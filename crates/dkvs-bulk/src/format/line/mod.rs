@@ -58,7 +58,7 @@ pub(crate) enum Holds {
 }
 
 impl Holds {
-    /// The bytes of its values.
+    /// The bytes of the key's values.
     pub(crate) fn value_len(&self) -> usize {
         let len = |value: &Sibling| if let Content::Value(bytes) = &value.content { bytes.len() } else { 0 };
         match self {
@@ -76,7 +76,7 @@ impl Holds {
     }
 }
 
-/// A register.
+/// The line of a register, or of a key in a bundle.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct RegisterLine {
     pub(crate) db: u8,
@@ -85,7 +85,7 @@ pub(crate) struct RegisterLine {
     /// The register's version. 0 in files from other programs.
     pub(crate) version: u64,
     pub(crate) expires: Option<WallMs>,
-    /// Set if the value has only some of the elements.
+    /// Set if the collection spans several lines, so that `value` has only some of its elements.
     pub(crate) part: Option<Part>,
     /// The elements of a stream. `value` is empty until a [`Joiner`](super::parts::Joiner) has encoded them.
     pub(crate) stream: Vec<StreamElement>,

@@ -20,15 +20,16 @@ pub(super) fn len_of(found: &Measured) -> u64 {
     found.len.saturating_mul(copies).saturating_add(KEY_OVERHEAD + 2 * found.key.len()) as u64
 }
 
-/// Chooses a bundle for each database that needs one and fits. Statistics do not say in which database a command has
-/// run, so `uses_several_keys` applies to all.
+/// Chooses a bundle for each database that needs one and fits. `uses_several_keys` says whether applications have run
+/// commands that may use several keys. It applies to all databases, because the statistics do not say where a command
+/// has run.
 pub(super) fn choose(databases: &BTreeMap<i64, Database>, uses_several_keys: bool) -> BTreeMap<i64, u8> {
     let fitting = databases.iter().filter(|(_, database)| database.bundled_len <= LEN_MAX);
     let numbers = fitting.filter_map(|(number, _)| u8::try_from(*number).ok());
     let mut numbers: Vec<_> = numbers
         .filter(|number| BUNDLES.contains(number) || (uses_several_keys && *number < DATABASES))
         .collect();
-    // Databases that can keep their number choose first.
+    // Database 0 and those from 16 on choose first, because applications can keep selecting them by the same number.
     numbers.sort_by_key(|number| (1..DATABASES).contains(number));
     let mut chosen = BTreeMap::new();
     for number in numbers {

@@ -28,8 +28,11 @@ pub(super) struct Calls(BTreeMap<String, u64>);
 /// The commands by how far DKVS supports them, the most frequent first.
 #[derive(Default, Serialize)]
 pub(super) struct Classes<'a> {
+    /// Commands that work in every database.
     pub(super) work: Vec<Used<'a>>,
+    /// Commands that need registers or a bundle.
     pub(super) atomic: Vec<Used<'a>>,
+    /// Commands that work on several keys only in a bundle.
     pub(super) one_key: Vec<Used<'a>>,
     pub(super) refused: Vec<Used<'a>>,
 }
@@ -38,7 +41,7 @@ pub(super) struct Classes<'a> {
 pub(super) struct Used<'a> {
     pub(super) name: &'a str,
     pub(super) calls: u64,
-    /// Why it is refused.
+    /// Why DKVS refuses the command, if it does.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) reason: Option<&'static str>,
 }
@@ -55,7 +58,8 @@ impl Calls {
     }
 
     pub(super) fn classes(&self) -> Classes<'_> {
-        // Each check begins a transaction that it never ends.
+        // Each earlier check has left a `MULTI`, and maybe a `WATCH`, in the statistics, but no `EXEC` or `DISCARD`. So
+        // the first two count only if one of the last two was used.
         let has_transactions = self.0.contains_key("exec") || self.0.contains_key("discard");
         let is_own = |name: &str| matches!(name, "multi" | "watch") && !has_transactions;
         let mut calls: Vec<_> = self.0.iter().filter(|(name, _)| !is_own(name)).collect();

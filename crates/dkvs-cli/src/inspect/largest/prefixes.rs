@@ -1,9 +1,9 @@
 //! Finds the prefixes of names that take the most space, in bounded memory.
 //!
-//! A name has a prefix for each of its separators: `bull:mail:17` has `bull:` and `bull:mail:`. Ids make most prefixes
-//! rare, so a full table drops its lighter half, as in lossy counting (Manku and Motwani, 2002). A prefix that returns
-//! is ranked as if it had had the largest sum that was ever dropped. So a heavy prefix stays, and its sum is too low by
-//! at most that amount.
+//! A name has a prefix for each of its separators: `bull:mail:17` has `bull:` and `bull:mail:`. A table sums the bytes
+//! of the keys with each prefix. Ids make most prefixes rare, so a full table drops the half with the smaller sums, as
+//! in lossy counting (Manku and Motwani, 2002). A prefix that returns is ranked as if it had had the largest sum that
+//! was ever dropped. So a prefix with many bytes stays, and its sum is too low by at most that amount.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
