@@ -129,7 +129,7 @@ impl Vm {
         if is_ok || value.is_table() {
             return convert::to_reply(&context, &value, version, 0);
         }
-        // The error handler returns a table, so it did not run or did not finish.
+        // The error is not the table that the handler returns, so the handler did not run or did not finish.
         let error = context.resolve(&value)?;
         Ok(Reply::Error(format!("ERR {}", error.to_string()?).into()))
     }

@@ -24,12 +24,12 @@ use crate::terminal::key_text;
 use crate::{has_expired, now_ms};
 
 /// The tag of a value that follows in the entry itself.
-const SHORT_TAG: u8 = 1;
+const INLINE_TAG: u8 = 1;
 /// The tag of a collection above 1 MiB. The values file has the entries of its tree.
-const LARGE_TAG: u8 = 2;
+const TREE_TAG: u8 = 2;
 /// The tag of a long *flat* value: a string, or a collection that is encoded as one byte string. The values file has it
 /// as one entry.
-const LONG_TAG: u8 = 3;
+const LONG_FLAT_TAG: u8 = 3;
 
 const SHORT_LEN_MAX: usize = 32 << 10;
 
@@ -138,13 +138,13 @@ impl BundleCollector {
         // `value.len()` includes a length prefix for each element of a list, and up to two for each of a stream. The
         // trees of these types do not count the prefixes, so the lower bound must leave them out.
         let count = usize::try_from(fingerprint.count).unwrap_or(0);
-        let lengths = match kind {
+        let prefix_count = match kind {
             Kind::LIST => count,
             Kind::STREAM => 2 * count,
             _ => 0,
         };
         self.totals.len_min +=
-            KEY_OVERHEAD_MIN + key.len() + value.len().saturating_sub(lengths * size_of::<u32>());
+            KEY_OVERHEAD_MIN + key.len() + value.len().saturating_sub(prefix_count * size_of::<u32>());
         if self.totals.len_min as u64 > BUNDLE_LEN_MAX {
             return Err(InputError::Invalid(format!(
                 "the keys for database {} have more than a bundle's {BUNDLE_LEN_MAX} bytes: delete some, or use \
@@ -155,12 +155,12 @@ impl BundleCollector {
         // Only an upload needs the values. A caller that verifies or compares keeps less than `Keep::Elements`.
         let bytes = match value {
             _ if self.keep != Keep::Elements => Vec::new(),
-            Payload::Flat(bytes) if bytes.len() <= SHORT_LEN_MAX => [&[SHORT_TAG], &bytes[..]].concat(),
+            Payload::Flat(bytes) if bytes.len() <= SHORT_LEN_MAX => [&[INLINE_TAG], &bytes[..]].concat(),
             Payload::Flat(bytes) => {
                 self.values.push(&bytes)?;
-                encode_place(LONG_TAG, self.values.end_run()?)
+                encode_place(LONG_FLAT_TAG, self.values.end_run()?)
             }
-            Payload::Large(large) => encode_place(LARGE_TAG, self.add_collection(&key, &large).await?),
+            Payload::Large(large) => encode_place(TREE_TAG, self.add_collection(&key, &large).await?),
         };
         let value = Value { kind, bytes: bytes.into(), expires };
         // A stored key's *revision* is a random number that changes with each write. The upload assigns it, so until
@@ -203,7 +203,7 @@ impl BundleCollector {
     /// Appends a large collection to the values file, and returns its byte range there.
     async fn add_collection(&mut self, key: &[u8], large: &Incoming) -> Result<Range<u64>, InputError> {
         let mut pacer = Pacer::default();
-        for entries in large.halves() {
+        for entries in large.tree_entries() {
             let mut reader = entries.reader()?;
             while let Some(entry) = reader.next()? {
                 pacer.passed(&entry).await;
@@ -267,12 +267,12 @@ impl IncomingBundle {
         while let Some(IncomingKey { name, mut record, .. }) = keys.next().await? {
             let tagged = std::mem::take(&mut record.value.bytes);
             match tagged.split_first() {
-                Some((&SHORT_TAG, flat)) => record.value.bytes = tagged.slice_ref(flat),
-                Some((&LONG_TAG, place)) => {
+                Some((&INLINE_TAG, flat)) => record.value.bytes = tagged.slice_ref(flat),
+                Some((&LONG_FLAT_TAG, place)) => {
                     let flat = self.values.reader_of_run(decode_place(place)?)?.next()?;
                     record.value.bytes = flat.ok_or_else(unreadable_spool)?.into();
                 }
-                Some((&LARGE_TAG, place)) => {
+                Some((&TREE_TAG, place)) => {
                     let mut elements = self.values.reader_of_run(decode_place(place)?)?;
                     while let Some(entry) = elements.next()? {
                         upload.push_element(entry).await?;

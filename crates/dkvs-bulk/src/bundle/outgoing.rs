@@ -24,7 +24,7 @@ pub(crate) struct OutgoingBundle<'a> {
 }
 
 pub(crate) struct OutgoingKey {
-    /// The key's position in the directory, a 52-bit number. Keys sort by this, and then by name.
+    /// The key's sort key in the directory, a 52-bit number. Keys sort by this, and then by name.
     pub(crate) order: u64,
     pub(crate) name: Bytes,
     pub(crate) value: Fetched<Outgoing>,

@@ -369,7 +369,7 @@ async fn read_bundle(
 ) -> Result<(), Error> {
     let mut bundle = OutgoingBundle::open(cluster, db).await.map_err(Error::of_registers)?;
     while let Some(key) = bundle.next().await.map_err(Error::of_registers)? {
-        // The 52-bit position in the directory is scaled to partitions, the unit of the progress bar.
+        // The directory's 52-bit sort key is scaled to partitions, the unit of the progress bar.
         let done = key.order / ((1 << 52) / PARTITIONS);
         lines_of(db, &key.name, key.value, |read| take(read, done)).await?;
     }

@@ -220,14 +220,14 @@ impl Sorting {
 
 impl Incoming {
     /// The entries of the collection's tree: first the ordered ones, then the hashed ones.
-    pub(crate) fn halves(&self) -> [&Sorted; 2] {
+    pub(crate) fn tree_entries(&self) -> [&Sorted; 2] {
         assert_eq!(self.keep, Keep::Elements, "a tree needs the elements");
         [&self.ordered, &self.hashed]
     }
 
     async fn upload(&self, register: &Register<impl Socket>) -> Result<Bytes, Error> {
         let mut upload = register.begin_upload().await?;
-        for entries in self.halves() {
+        for entries in self.tree_entries() {
             let mut reader = entries.reader()?;
             while let Some(entry) = reader.next()? {
                 upload.push(entry).await?;

@@ -13,7 +13,7 @@ pub(super) const WINDOW_LEN_MIN: usize = 16 << 10;
 const WINDOW_LEN_GUESSED: usize = 256 << 10;
 
 /// Replies may use a third of the free memory. The rest is for errors in our estimates, and for other clients.
-const SHARES: usize = 3;
+const FREE_MEMORY_DIVISOR: usize = 3;
 
 /// Free memory that is not for replies. Redis allocates about 25 kB of statistics at the first call of each command.
 const RESERVE_LEN: usize = 256 << 10;
@@ -62,7 +62,7 @@ impl Budget {
         let usable = free.saturating_sub(RESERVE_LEN);
         let eviction_len = (evicts && free != usize::MAX).then_some(usable);
         let harmless_len = eviction_len.unwrap_or(usize::MAX).min(buffer_max);
-        let window_len = (usable.min(buffer_max) / SHARES).max(WINDOW_LEN_MIN);
+        let window_len = (usable.min(buffer_max) / FREE_MEMORY_DIVISOR).max(WINDOW_LEN_MIN);
         Self {
             window_len: if maxmemory.is_some() { window_len } else { window_len.min(WINDOW_LEN_GUESSED) },
             // The allocator of Redis rounds a size up by as much as a quarter, so a reply may use only three quarters

@@ -26,19 +26,19 @@ use crate::terminal::one_line;
 const ELEMENT_LEN_MIN: usize = 4;
 
 /// `MEMORY USAGE` sums all elements of a collection up to this count. For a larger collection it takes a sample.
-const SUMMED_MAX: usize = 1 << 18;
+const SUMMED_ELEMENTS_MAX: usize = 1 << 18;
 
 /// A collection that uses less memory than this in Redis fits, and needs no probe. Redis packs a small number into two
 /// bytes, so our encoding can be several times larger. The divisor is a safe bound on that growth.
-const SHORT_MEMORY: usize = VALUE_LEN_MAX / 16;
+const FITTING_MEMORY_MAX: usize = VALUE_LEN_MAX / 16;
 
-/// Like [`SHORT_MEMORY`], but for a list that Redis may have compressed. Compression may shrink it to about a
+/// Like [`FITTING_MEMORY_MAX`], but for a list that Redis may have compressed. Compression may shrink it to about a
 /// ninetieth, so the divisor is larger.
-const SHORT_LIST_MEMORY: usize = VALUE_LEN_MAX / 128;
+const FITTING_LIST_MEMORY_MAX: usize = VALUE_LEN_MAX / 128;
 
 /// A collection is too long, and needs no probe, if its memory in Redis exceeds the length limit by this factor. The
 /// memory for bookkeeping is not counted.
-const LONG_MEMORY: usize = 4;
+const TOO_LONG_MEMORY_FACTOR: usize = 4;
 
 /// An upper bound on the memory that Redis needs to keep track of one element.
 const BOOKKEEPING_MAX: usize = 256;
@@ -145,7 +145,7 @@ impl Measured {
     }
 
     /// Whether the key is known not to fit, so that further measuring is useless.
-    fn is_settled(&self) -> bool {
+    fn is_ruled_out(&self) -> bool {
         self.is_too_long || self.has_long_element || self.lacks_memory
     }
 
@@ -172,7 +172,7 @@ pub(super) async fn measure(source: &Source, keys: &[Bytes], into: Keyspace) -> 
             others.push(found);
         }
     }
-    let unsure = settle_by_memory(source, others, into).await?;
+    let unsure = estimate_from_memory(source, others, into).await?;
     probe_all(source, unsure, into).await?;
     if into.is_registers() {
         add_pending(source, &mut measured, into).await?;
@@ -223,21 +223,22 @@ async fn counts(redis: &Redis, keys: &[&mut Measured]) -> Result<Vec<usize>, Err
 
 /// Estimates the lengths of collections from `MEMORY USAGE`. Returns probes for those where the estimate cannot decide
 /// whether they fit.
-async fn settle_by_memory<'a>(
+async fn estimate_from_memory<'a>(
     source: &Source,
     keys: Vec<&'a mut Measured>,
     into: Keyspace,
 ) -> Result<Vec<Probe<'a>>, Error> {
     // `SAMPLES 0` sums all elements, whereas a sample could miss one giant element. But summing blocks Redis, so the
     // largest collections are sampled.
-    let samples =
-        |found: &Measured| if found.kind().is_some() && found.elements <= SUMMED_MAX { b"0" } else { b"5" };
+    let samples = |found: &Measured| {
+        if found.kind().is_some() && found.elements <= SUMMED_ELEMENTS_MAX { b"0" } else { b"5" }
+    };
     let commands =
         keys.iter().map(|found| vec![&b"MEMORY"[..], b"USAGE", &found.key, b"SAMPLES", samples(found)]);
     let replies = source.redis.ask_all(&commands.collect::<Vec<_>>()).await?;
     let budget = source.budget().await?;
     let short_list = match source.settings.get("list-compress-depth") {
-        Some("0") | None => SHORT_LIST_MEMORY,
+        Some("0") | None => FITTING_LIST_MEMORY_MAX,
         // Lists are compressed, so their memory says too little about their length. Each one is probed.
         Some(_) => 0,
     };
@@ -253,23 +254,23 @@ async fn settle_by_memory<'a>(
             Kind::LIST => short_list,
             // A stream is always probed: Redis stores the field names of its entries once, and a reply repeats them.
             Kind::STREAM => 0,
-            _ => SHORT_MEMORY,
+            _ => FITTING_MEMORY_MAX,
         };
         let len_max = into.value_len_max(kind);
         found.is_too_long = count > len_max / ELEMENT_LEN_MIN;
         // The memory of a stream is no sign of its length: Redis reports about 1 kB for each pending entry.
         if kind != Kind::STREAM {
-            found.is_too_long |= found.len > LONG_MEMORY * len_max + count * BOOKKEEPING_MAX;
+            found.is_too_long |= found.len > TOO_LONG_MEMORY_FACTOR * len_max + count * BOOKKEEPING_MAX;
             found.has_long_element =
-                found.len > count.max(1).saturating_mul(LONG_MEMORY * into.element_len_max());
+                found.len > count.max(1).saturating_mul(TOO_LONG_MEMORY_FACTOR * into.element_len_max());
             found.check_memory(budget);
         }
-        if !found.is_settled() && memory.is_none_or(|memory| memory > short) {
+        if !found.is_ruled_out() && memory.is_none_or(|memory| memory > short) {
             let mut pieces = Pieces::new(found.key.clone(), kind, into, found.element_len, 0);
             // The memory bounds the elements' bytes only if it is a full sum, and the type is stored at about its real
             // length.
-            let is_told = count <= SUMMED_MAX && short > 0;
-            pieces.unseen_len = memory.filter(|_| is_told).unwrap_or(usize::MAX);
+            let is_memory_a_bound = count <= SUMMED_ELEMENTS_MAX && short > 0;
+            pieces.unseen_len_max = memory.filter(|_| is_memory_a_bound).unwrap_or(usize::MAX);
             unsure.push(Probe { found, kind, pieces });
         }
     }
@@ -333,6 +334,6 @@ impl Probe<'_> {
         found.has_long_element = pieces.has_long_element;
         found.is_too_long = len > into.value_len_max(*kind);
         found.check_memory(budget);
-        pieces.state == Walk::Unfinished && !found.is_settled()
+        pieces.state == Walk::Unfinished && !found.is_ruled_out()
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct Pieces {
     seen: usize,
     /// An upper bound on the total bytes of elements that may be longer than expected, because no walk has seen them
     /// yet. 0 if an earlier walk has seen all elements, and `usize::MAX` if no bound is known.
-    pub(super) unseen_len: usize,
+    pub(super) unseen_len_max: usize,
     /// The length of the longest element so far.
     pub(super) longest_len: usize,
     /// The total length of the elements so far, as DKVS encodes them.
@@ -89,7 +89,7 @@ impl Pieces {
             next_id: EntryId::default(),
             count: PIECE_FIRST,
             element_len,
-            unseen_len: 0,
+            unseen_len_max: 0,
             seen: 0,
             longest_len,
             len: 0,
@@ -112,16 +112,16 @@ impl Pieces {
         self.count = self.count.min(window_len / element_len).max(1);
         // Lists and streams must allow for the worst case. So must the first piece of a scan, if Redis has not reported
         // the collection's memory.
-        let is_blind = self.seen == 0 && self.unseen_len == usize::MAX;
+        let is_blind = self.seen == 0 && self.unseen_len_max == usize::MAX;
         let Some(eviction_len) = budget.eviction_len.filter(|_| is_ordered || is_blind) else {
             return (self.count * element_len).max(self.longest_len);
         };
-        if self.unseen_len > eviction_len / 2 {
+        if self.unseen_len_max > eviction_len / 2 {
             self.count = self.count.min(eviction_len / 4 * 3 / ELEMENT_LEN_FEARED).max(1);
         }
         // The worst case is charged at half its length, so it may take two windows. A window is only a third of the
         // free memory.
-        let feared_len = self.unseen_len.min(self.count * ELEMENT_LEN_FEARED);
+        let feared_len = self.unseen_len_max.min(self.count * ELEMENT_LEN_FEARED);
         (self.count * element_len).max(feared_len / 2)
     }
 
