@@ -19,7 +19,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use super::status::{Answers, equal_since, ask_all, problems, state};
+use super::status::{Answers, ask_all, equal_since, problems, state};
 use super::{AT_A_GLANCE, registers, remove_column, top_activity};
 use crate::failure::Failure;
 use crate::output::uptime;
