@@ -1,8 +1,9 @@
 //! Slows commits down to the pace at which WAL segments are flushed.
 //!
-//! A full segment stays in memory until its flush, so there is a limit to how many may wait. If commits ran at full
-//! speed up to that limit, each would then wait for a whole flush, and on a slow disk requests would time out. So
-//! commits are delayed before the limit is reached, each by the time that its own bytes take to flush.
+//! A *segment* is one file of the WAL. A full one stays in memory until it is *flushed* to the LSM trees, so there is a
+//! limit to how many may wait. If commits ran at full speed up to that limit, each would then wait for a whole flush,
+//! and on a slow disk requests would time out. So commits are delayed before the limit is reached, each by the time
+//! that its own bytes take to flush.
 //!
 //! | full segments | a commit waits |
 //! |---|---|
@@ -21,8 +22,7 @@ use std::time::{Duration, Instant};
 const BACKLOG_FREE: u32 = 1;
 const BACKLOG_MAX: u32 = 4;
 
-/// An overfull segment counts as one full segment for each `log_bytes_max` of its length, or for each this many bytes
-/// if that is more.
+/// An overfull segment counts as its length divided by `log_bytes_max`. The divisor is at least this many bytes.
 const OVERFLOW_LEN_MIN: u64 = 4 << 20;
 
 #[derive(Debug, Default)]

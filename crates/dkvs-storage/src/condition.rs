@@ -1,4 +1,5 @@
-//! State that all threads of a store share: failure, shutdown and backlog.
+//! State that all threads of a store share: failure, shutdown and backlog. After a failed write the store is
+//! *poisoned*: it refuses all writes until it is reopened.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
@@ -14,7 +15,7 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Condition {
     /// The first failure.
     pub(crate) poison: OnceLock<Arc<str>>,
-    /// Whether an `Interval` commit waits for a sync.
+    /// Whether a commit with `Durability::Interval` waits for a sync.
     pub(crate) is_unsynced: AtomicBool,
     /// Bytes of all WAL segments.
     pub(crate) wal_bytes: AtomicU64,

@@ -1,12 +1,20 @@
 //! A snapshot of the disk store.
 //!
 //! ```text
-//!   active memtable    the segment that is being written         newest
+//!   LAYER              HOLDS THE WRITES OF                       AGE
+//!   active memtable    the WAL segment that is being written     newest
 //!   full memtables     segments that wait for their flush
 //!   the engine         everything else                           oldest
 //! ```
-//! A key may occur in several layers, and the newest write wins. The engine needs no snapshot: a flush waits for the
-//! reads that began before its segment was full, so it only adds what a memtable above it already shows.
+//! A key may occur in several layers, and the newest write wins.
+//!
+//! nly the memtables are frozen in a snapshot. The engine (the LSM trees and blob files) may change under it, because a
+//! flush adds a segment's writes. That is safe. A snapshot taken after the segment was full has the same writes in a
+//! memtable, which hides the engine's copy. A snapshot taken earlier may lack some of them, so the flush first waits
+//! until all reads on such snapshots have ended.
+//!
+//!  long value is *separated*: the engine's trees hold only its first bytes, the [`Head`], and a blob file has the
+//! rest. A value is *lost* if its block in a table is corrupt. Its key is still known, but reading the value fails.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -42,7 +50,8 @@ impl DiskContents {
         self.failure.clone().map_or_else(|| Ok(self.engine.reader()), Err)
     }
 
-    /// A page of entries. `len` gives the bytes that a value is charged against the limit.
+    /// One page of a scan: the entries after `after` that fit `limit`. `len` gives the bytes that a value is charged
+    /// against the limit.
     fn page(
         &self,
         reader: &Reader<'_>,
@@ -91,6 +100,7 @@ impl Contents for DiskContents {
                 let start = Instant::now();
                 let get = || reader.get(keyspace, key)?.map(|value| reader.load(value)).transpose();
                 let found = self.engine.read_with_retry(get);
+                // The kernel does not say whether a read hit the page cache, so the duration tells a hit from a miss.
                 self.engine.hit_rate.saw(start.elapsed());
                 found
             }
@@ -106,6 +116,7 @@ impl Contents for DiskContents {
         let reader = self.reader()?;
         let whole = |value: Value| match value {
             Value::Inline(value) => Ok(Bytes::copy_from_slice(&value)),
+            // `load` reads the rest from the blob file, or fails for a lost value.
             Value::Separated { .. } | Value::Lost => reader.load(value),
         };
         self.engine.read_with_retry(|| {

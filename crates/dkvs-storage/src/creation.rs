@@ -1,4 +1,5 @@
-//! Creates an empty store. The manifest is written last, so a creation that is interrupted before that can be repeated.
+//! Creates an empty store. The manifest, the list of the store's files, is written last, so a creation that is
+//! interrupted before that can be repeated.
 
 use std::io::ErrorKind;
 
@@ -28,7 +29,8 @@ pub(crate) fn create(dir: &Dir) -> Result<(), StoreError> {
 /// Whether `dir` is empty, or has only what an interrupted [`create`] leaves.
 ///
 /// A store that has lost files must not be mistaken for a blank one. So the engine's directories are accepted only
-/// beside a sync mark, which is created before them, and which says that no commit was ever synced.
+/// beside a *sync mark*, the file that records how far the WAL is synced. It is created before them, and must say that
+/// no commit was ever synced.
 pub(crate) fn is_blank(dir: &Dir) -> Result<bool, StoreError> {
     let names = dir.names()?;
     let mut has_mark = false;

@@ -1,6 +1,8 @@
-//! The store on disk: a WAL for commits, and behind it an engine for everything else.
+//! The store on disk: a WAL for commits, and behind it the *engine*, LSM trees and blob files, for everything else. The
+//! WAL is a series of files, its *segments*.
 //!
 //! ```text
+//!   THREAD         WORK                                                                            MODULE
 //!   caller         commit ──> WAL ─────────────────────────────────> done, if it needs no sync     [writer]
 //!   sync thread                └──> fdatasync ─────────────────────> done                          [wal::sync]
 //!   follower thread            └──> memtable                                                       [follower]
@@ -101,7 +103,7 @@ impl DiskStore {
         Self::start(&dir, lock, config)
     }
 
-    /// Recovers a [claimed](claim) store of the present format, and starts its threads.
+    /// Recovers a [locked](claim) store of the present format, and starts its threads.
     pub(crate) fn start(dir: &Dir, lock: Box<dyn File>, config: &DiskConfig) -> Result<Self, StoreError> {
         let workers = Workers::recover(dir, &*lock, config)?;
         let (ended, end) = watch::channel(None);

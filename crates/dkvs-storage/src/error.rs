@@ -50,9 +50,9 @@ pub enum StoreError {
     Corrupt {
         /// The attempted action.
         what: &'static str,
-        /// The store's directory.
+        /// The corrupt file or directory.
         path: PathBuf,
-        /// The engine's message.
+        /// What is wrong with it.
         detail: Arc<str>,
     },
 

@@ -1,8 +1,9 @@
-//! The thread that changes the engine: it flushes full WAL segments, and collects the garbage in blob files.
+//! The thread that adds to the engine (the LSM trees and blob files): it flushes full WAL segments, and collects the
+//! garbage in blob files.
 //!
-//! After each flush, blob GC runs a number of slices in proportion to the flush's size, unless compactions are behind.
-//! So on a slow disk the flushes fall behind instead of the garbage collection, and [backpressure](crate::backpressure)
-//! slows the writers.
+//! Blob GC works in *slices* of a few files. After each flush it runs a number of them in proportion to the flush's
+//! size, unless compactions are behind. So on a slow disk the flushes fall behind instead of the garbage collection,
+//! and [backpressure](crate::backpressure) slows the writers.
 
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -34,7 +35,7 @@ pub(crate) struct Flusher<'a> {
     pub(crate) mark: &'a SyncMark,
     pub(crate) condition: &'a Condition,
     pub(crate) gc: BlobGc,
-    /// Whether the current shortage has been logged.
+    /// Whether the current series of failed attempts, as for lack of space, has been logged.
     pub(crate) is_logged: bool,
 }
 
@@ -66,6 +67,7 @@ impl Flusher<'_> {
         // Wait for the reads that began while this segment was active. Nothing is ever sent on this channel: it
         // closes when the last of them drops its sender.
         let Err(mpsc::RecvError) = early_reads.recv();
+        // The flush waits while compactions are too far behind.
         while self.engine.debt.is_too_high() {
             if !condition.pause(POLL) {
                 return false;

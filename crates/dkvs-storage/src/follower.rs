@@ -1,8 +1,9 @@
-//! The follower thread: it tails the WAL into memtables, and hands each read a snapshot of them.
+//! The follower thread: it tails the WAL into memtables, one for each *segment* (file) of the WAL, and hands each read
+//! a snapshot of them.
 //!
-//! Reads run in the [pool](crate::read_pool), so this thread never waits for the engine. When a segment is full, it
-//! hands its memtable to the [flush](crate::flush) thread. Readers find these writes in memory until the engine has
-//! them.
+//! Reads run in the [pool](crate::read_pool), so this thread never waits for the engine (the LSM trees and blob files).
+//! When a segment is full, this thread hands its memtable to the [flush](crate::flush) thread. Readers find these
+//! writes in memory until the engine has them.
 
 use std::convert::Infallible;
 use std::mem::{replace, take};

@@ -47,7 +47,8 @@ impl KeyRange {
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Head)>, StoreError> {
         let mut entries = Vec::new();
-        // A scan begins after a key, and a prefix of the start sorts before it.
+        // A scan starts strictly after a key, but `start` must be included. So it starts after `start` without its last
+        // byte, which sorts earlier.
         let mut after = self.start.slice(..self.start.len().saturating_sub(1));
         while after < self.end && (self.is_reverse || entries.len() < limit.entries_max) {
             let page = contents.scan_heads(keyspace, Some(&after), PAGE)?;

@@ -220,7 +220,7 @@ impl ScanLimit {
 /// A [`Head`] has at least this many bytes of its value.
 pub const HEAD_LEN: usize = 256;
 
-/// A prefix of a value, which a store can read without the rest.
+/// The *head* of a value: a prefix that a store can read cheaply, because the rest of a long value is in another file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Head {
     /// The first [`HEAD_LEN`] bytes or more, or the whole value. Empty if corruption has left only the key.
@@ -249,7 +249,7 @@ pub trait Contents {
     /// To read on, pass the last key that was returned.
     ///
     /// # Errors
-    /// As for [`get`](Self::get).
+    /// The same as for [`get`](Self::get).
     fn scan(
         &self,
         keyspace: Keyspace,
@@ -257,11 +257,12 @@ pub trait Contents {
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError>;
 
-    /// As [`scan`](Self::scan), without the cost of long values. The limit counts only the bytes that are returned.
+    /// Like [`scan`](Self::scan), but returns only the [`Head`] of each value, which saves reading long ones. The limit
+    /// counts only the bytes that are returned.
     ///
     /// # Errors
-    /// As for [`get`](Self::get). Corruption beyond the head is not detected. A corrupt entry whose key is known is
-    /// no error: its head is empty, and not whole.
+    /// The same as for [`get`](Self::get). Corruption beyond the head is not detected. A corrupt entry whose key is
+    /// known is no error: its head is empty, and not whole.
     fn scan_heads(
         &self,
         keyspace: Keyspace,
@@ -272,11 +273,11 @@ pub trait Contents {
         Ok(page.into_iter().map(|(key, bytes)| (key, Head { len: bytes.len(), bytes })).collect())
     }
 
-    /// As [`scan_heads`](Self::scan_heads), within a range and in its direction. The entries may share their memory
-    /// with many others, so do not keep them for long.
+    /// Like [`scan_heads`](Self::scan_heads), but within a range and in its direction. The entries may share their
+    /// memory with many others, so do not keep them for long.
     ///
     /// # Errors
-    /// As for [`scan_heads`](Self::scan_heads).
+    /// The same as for [`scan_heads`](Self::scan_heads).
     fn scan_range(
         &self,
         keyspace: Keyspace,
@@ -340,8 +341,8 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// About how many recent gets there were for each one that waited for the disk. One read should run no more gets
-    /// than this in a row.
+    /// About how many recent gets there were for each one that waited for the disk. The closure of one [`Store::read`]
+    /// should run no more gets than this, so that waits for the disk happen on different threads.
     fn gets_per_disk_read(&self) -> usize {
         usize::MAX
     }

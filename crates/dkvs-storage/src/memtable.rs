@@ -15,17 +15,17 @@ pub(crate) struct Memtable([BTreeMap<Key, Option<Bytes>>; Keyspace::ALL.len()]);
 
 /// The memtable of the active segment. Its clones are cheap snapshots.
 ///
-/// A layer that a snapshot shares is immutable, so later writes go to a new layer on top. Layers are merged once
-/// nothing shares them. If that never happens, they are merged by copying, so that each is less than half as large as
-/// the one below.
+/// A layer that a snapshot shares is immutable, so later writes go to a new layer on top. Layers are merged once no
+/// snapshot shares them. Shared layers are merged too, by copying, unless the upper one is less than half as large as
+/// the one below. That bounds their number.
 #[derive(Clone, Default)]
 pub(crate) struct LayeredMemtable {
     /// The layers, oldest first.
     layers: Vec<Arc<Memtable>>,
 }
 
-/// A key that sorts like its bytes. `head` holds the first eight, which decide most comparisons without a cache miss
-/// for the rest.
+/// A key that sorts like its bytes. `head` holds the first eight bytes, which decide most comparisons without a cache
+/// miss for the rest.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     head: u64,

@@ -43,7 +43,8 @@ impl Throttle {
 
     /// Answers at once, or has the thread answer later.
     pub(crate) fn pass(&self, answer: CommitNotice, result: Result<(), StoreError>) {
-        // A caller that has left needs no answer.
+        // A reply must queue behind those that are already held, to keep their order. Errors are ignored, because a
+        // caller that has left needs no answer.
         if self.condition.backpressure.is_on() || self.held.load(Ordering::Acquire) > 0 {
             self.held.fetch_add(1, Ordering::Relaxed);
             let _ = self.queue.send((answer, result));

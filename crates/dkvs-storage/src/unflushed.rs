@@ -1,4 +1,4 @@
-//! The keys that the WAL has and the engine lacks, as a Bloom filter for each segment.
+//! The keys that the WAL has and the engine (the LSM trees) still lacks, as a Bloom filter for each segment of the WAL.
 //!
 //! The memtables belong to the follower thread, so a caller cannot consult them. For a key that is in no filter, the
 //! engine alone has the answer, and the caller can [read it at once](crate::Store::get_now).
@@ -42,7 +42,7 @@ impl UnflushedKeys {
         self.full.push_back((next_commit, std::mem::replace(&mut self.active, empty)));
     }
 
-    /// Drops the segments that end before `next_commit`.
+    /// Drops the filters of the segments whose commits all come before `next_commit`.
     pub(crate) fn flushed(&mut self, next_commit: u64) {
         self.full.retain(|(end, _)| *end > next_commit);
     }

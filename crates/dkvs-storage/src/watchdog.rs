@@ -2,7 +2,7 @@
 //!
 //! - It notices that the store's files were removed or replaced. Writes to an open file succeed without its name, so
 //!   commits would go on into files that no start will find.
-//! - It syncs the [sync mark](crate::wal::mark).
+//! - It syncs the [sync mark](crate::wal::mark), the file that records how far the WAL is on the disk.
 //! - It ends a WAL segment that fills too slowly. Deletions free space only when they are flushed.
 //! - It tries again to end a segment whose successor could not be created.
 //! - It drops the filters of [unflushed](crate::unflushed) keys whose segments have been flushed.

@@ -64,8 +64,8 @@ impl Workers {
             engine: Arc::new(Engine::open(dir, manifest, config.cache_bytes_max)?),
             writer: Arc::default(),
             condition: Arc::default(),
-            // A store that flushes only because its segments get old should count as quiet, so the threshold is below
-            // that age.
+            // A *quiet* store, one without a recent flush, keeps less garbage. A store that flushes only because its
+            // segments get old should count as quiet, so the threshold is below that age.
             planner: Planner::new(dir.clone(), config.free_bytes_min, config.log_age_max * 2 / 3),
             mark: Arc::new(mark),
             segment_age_max: config.log_age_max,
@@ -125,7 +125,7 @@ impl Workers {
         Ok(Self { shared, syncer, sync_requests, follower, actions, full_segments, run_throttle })
     }
 
-    /// Gives each worker a thread. They end once the writer is dropped and the condition is closed.
+    /// Gives each worker a thread. They end once the writer is dropped and `Condition::close` is called.
     pub(crate) fn spawn(self) -> io::Result<Vec<JoinHandle<()>>> {
         let Self { shared, syncer, sync_requests, follower, actions, full_segments, run_throttle } = self;
         Ok(vec![

@@ -1,4 +1,7 @@
 //! The callers' side of the store on disk: appends commits to the WAL, and notifies the store's threads of them.
+//!
+//! he *follower* thread copies commits into the memtable. It normally reads them back from the WAL, but some batches
+//! are *handed* to it in memory. To *roll* is to end the WAL's current file, its *segment*, and begin the next.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -69,8 +72,8 @@ pub(crate) struct Writer {
     condition: Arc<Condition>,
     /// Whether the last attempt to create a segment has failed, which is logged once.
     has_roll_failed: bool,
-    /// The number of the last commit that began. Of the commits so far, `deferred` is the last that did not complete at
-    /// once, `asked` the last that the sync thread has to answer, and `done` the last whose caller knows its result.
+    /// Commit numbers. `begun` is the last commit that began. `deferred` is the last that did not complete at once.
+    /// `asked` is the last that the sync thread has to answer. `done` is the last whose caller knows its result.
     begun: u64,
     deferred: u64,
     asked: u64,
@@ -155,7 +158,8 @@ impl Writer {
             let _ = self.syncs.send(Sync::Soon);
         }
         let needs_sync = durability == Durability::Fsync;
-        // Commits end in the order in which they began.
+        // Commits end in the order in which they began. So this one ends at once only if no earlier one is still
+        // waiting.
         if !needs_sync && self.deferred <= self.done && !self.condition.backpressure.is_on() {
             return Ok((self.begun, None));
         }
@@ -208,7 +212,8 @@ impl Writer {
 
     /// Begins the next segment. Without a descriptor or space for it, commits continue in the present one.
     fn roll(&mut self) {
-        // An empty segment is not ended, because its successor would have the same name.
+        // An empty segment is not ended. Segments are named after their first commit, so its successor would have the
+        // same name.
         if self.first_commit.is_none() {
             return;
         }

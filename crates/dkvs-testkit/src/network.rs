@@ -1,4 +1,5 @@
-//! An in-memory network in which a test controls each link. An idle link costs nothing.
+//! An in-memory network in which a test controls each link. An idle link costs nothing. A *link* is the path between
+//! two addresses. A *far* link models the way to another datacenter.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -34,8 +35,8 @@ pub enum Link {
     NoTcp,
     /// Datagrams that are sent from now on have this latency.
     Slow(Duration),
-    /// Like `Slow`, but also for connections that open from now on, which stall while the link is cut. All bytes count
-    /// as [far](Network::far_bytes).
+    /// Like `Slow`, but TCP connections that open from now on have the latency too, and stall while the link is cut.
+    /// All bytes count as [far](Network::far_bytes).
     Far(Duration),
 }
 

@@ -1,4 +1,9 @@
-//! The configuration of a test cluster.
+//! The configuration of a test cluster. Most fields set the server's setting of the same name. Where that name is not
+//! the usual term, the comment gives both.
+//!
+//! here are two starting points. [`Plan::of`] is for tests that control everything: names are made up, clocks stand
+//! still, and neither anti-entropy nor tombstone GC runs. `Plan::from`, which `Cluster::start(3)` uses, behaves like a
+//! real cluster.
 
 use std::time::Duration;
 
@@ -20,21 +25,24 @@ pub struct Plan {
     pub faults: Faults,
     /// The seed of the faults.
     pub seed: u64,
-    /// Pause between two scrubs of a server; `None` turns scrubbing off.
+    /// The pause between two scrubs, the full scans for corruption. `None` turns them off.
     pub scrub_pause: Option<Duration>,
-    /// The size of a server's record cache, in bytes. The server reads other records from its store.
+    /// The size in bytes of a server's record cache, which the settings call its *table*. The server reads other
+    /// records from its store.
     pub table_bytes_max: usize,
-    /// Bytes of hints that a server keeps for another one.
+    /// The most bytes of hints that a server keeps for one other server.
     pub hint_bytes_max: u64,
-    /// The most bytes that answered requests may keep in memory for owners that have not answered yet.
+    /// A coordinator answers its client once it has a quorum, but keeps the request in memory until the remaining
+    /// owners have answered. This limits the bytes of such requests.
     pub background_bytes_max: usize,
-    /// Time between rounds of anti-entropy; `None` turns it off.
+    /// The time between rounds of anti-entropy, which the settings call *repair*. `None` turns it off.
     pub repair_interval: Option<Duration>,
-    /// Bytes of records that anti-entropy moves in a second; 0 for no limit.
+    /// The most bytes of records that anti-entropy moves in a second; 0 for no limit.
     pub repair_bytes_per_s_max: u64,
-    /// Time between rounds of tombstone GC; `None` for never.
+    /// The time between rounds of tombstone GC, which the settings call *reaping*. `None` turns it off.
     pub reap_interval: Option<Duration>,
-    /// Longest time that servers let requests take. Tombstones stay for longer than that.
+    /// The longest time that servers let a request take. Tombstones stay for longer, so that no request in flight can
+    /// bring a deleted value back.
     pub timeout_max: Duration,
     /// Time between pings to a silent server. It is short, so that servers soon notice one that is back.
     pub ping_interval: Duration,
@@ -43,11 +51,11 @@ pub struct Plan {
     pub is_real: bool,
     /// How many servers, at the end of the list, never answer.
     pub silent: usize,
-    /// Changes any setting of each server.
+    /// Is called on each server's configuration last, to change any other setting.
     pub configure: fn(&mut ServerConfig),
 }
 
-/// A plan for this many servers with real names and clocks, and with the background work of real servers.
+/// Like [`Plan::of`], but the servers have real names and clocks, and run anti-entropy and tombstone GC.
 impl From<u16> for Plan {
     fn from(count: u16) -> Self {
         let interval = Some(Duration::from_secs(10));
@@ -62,15 +70,15 @@ impl From<u16> for Plan {
 }
 
 impl Plan {
-    /// A plan for `count` equal servers. Their names are IP addresses reserved for documentation, which the cluster
-    /// maps to the real addresses.
+    /// A plan for `count` equal servers, with clocks that stand still, and without anti-entropy or tombstone GC. Their
+    /// names are IP addresses reserved for documentation, which the cluster maps to the real addresses.
     #[must_use]
     pub fn of(count: u16) -> Self {
         let entry = |number| ServerEntry::new(name(&format!("192.0.2.{number}"), 1234), 16);
         Self::with((1..=count).map(entry).collect())
     }
 
-    /// A plan for these servers.
+    /// Like [`Plan::of`], but with these servers.
     #[must_use]
     pub fn with(servers: Vec<ServerEntry>) -> Self {
         Self {

@@ -21,7 +21,7 @@ use crate::plan::Plan;
 pub type SimCluster = Cluster<Tasks>;
 pub type SimClient = Client<FaultySocket<Port>>;
 
-/// Starts the servers of a plan, and waits until they have met.
+/// Starts the servers of a plan, and waits until they have agreed on a view.
 pub async fn simulate(plan: Plan) -> SimCluster {
     Cluster::start_on_host(plan).await
 }

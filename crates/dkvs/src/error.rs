@@ -1,4 +1,5 @@
-//! Errors. Each variant tells the caller what to do.
+//! Errors. Each variant tells the caller what to do. A missed quorum comes with a [`QuorumReport`] of each server's
+//! answer.
 
 use std::time::Duration;
 use std::{fmt, io};
@@ -265,7 +266,8 @@ impl QuorumReport {
         self.kind == QuorumKind::NotSent || self.owners.iter().any(|(_, report)| is_busy(report))
     }
 
-    /// Whether a long step holds the register, so that the change may succeed afterwards.
+    /// Whether the change was refused because a long script or transaction has reserved the register. It may succeed
+    /// afterwards.
     #[doc(hidden)]
     #[must_use]
     pub fn is_held(&self) -> bool {
@@ -340,7 +342,7 @@ const DISK_FULL: &str = "disk full";
 
 const CORRUPT: &str = "its copy of the key is corrupt, and being repaired from the other owners";
 
-/// The reason that a proposer gives while a long step holds the register.
+/// The reason that a proposer gives while a long script or transaction has reserved the register.
 pub(crate) const HELD: &str = "a long script or transaction holds the key";
 
 /// The reason that a server gives when it sheds load.
@@ -362,7 +364,7 @@ fn is_overload(reason: &str) -> bool {
     reason == OVERLOADED || reason == TOO_MANY_WAITERS || reason == CallError::Full.to_string()
 }
 
-/// The reason that aborts a get whose answer exceeds a datagram. Callers never see it.
+/// The reason that aborts a `Get::if_short` whose answer exceeds a datagram. Callers never see it.
 pub(crate) const LONG_ANSWER: &str = "the answer does not fit a datagram";
 
 pub(crate) fn long_answer(server: ServerName) -> Error {

@@ -1,12 +1,15 @@
-//! A server's data directory: its lock, its owner, and detection of crashes and restores.
+//! A server's data directory: its lock, the server that it belongs to (its *owner* in this file), and detection of
+//! crashes and restores.
 //!
 //! Operators copy, restore and mix up data directories. [`DataDir::open`] refuses a wrong one before changing it.
 //!
 //! A restored backup cannot be refused, but the server would reuse dots (*Dotted Version Vectors*, Almeida et al.), and
 //! peers would discard its new writes as duplicates. So `open` reports how the last process ended. After any [`Start`]
-//! but [`Start::Clean`], the server draws a new *incarnation* for its dots.
+//! but [`Start::Clean`], the server draws a new *incarnation*: a number in its dots that sets them apart from all its
+//! earlier ones.
 //!
 //! ```text
+//!   FILE     HOLDS
 //!   LOCK     empty; locked by the running process; never rewritten, renamed or given other permissions
 //!   OWNER    one line: the name of the server that owns the data
 //!   FORMAT   one line: the version of the layout; written last, so a directory without it was never in use
@@ -24,16 +27,16 @@
 //! or tar of even one file, makes the start [`Start::Unclean`]. A false alarm costs only a new incarnation.
 //!
 //! **After a crash** there is no census. `RUN` then shows whether the directory [is a copy](DataDir::is_original). Here
-//! a false alarm stops the server's votes while any other server is down. So `RUN` leaves out what can change without a
-//! copy: the device number, which a new mount may change, and the ctime, which `chown -R` changes.
+//! a false alarm stops the server's votes on registers while any other server is down. So `RUN` leaves out what can
+//! change without a copy: the device number, which a new mount may change, and the ctime, which `chown -R` changes.
 //!
 //! **Formats 2 and 3** have other tables. `open` migrates them inside `store/`, and then raises the number to 4.
 //! **Format 5** gives some keys another meaning, so the server [raises that number](DataDir::raise_format). **Format
 //! 6** adds the trees of pages, and changes no other file. The later formats keep earlier releases from opening data
-//! that they would mishandle. **Format 7** may have records with parts, and **format 8** the pages of bundles, both of
-//! which would look corrupt. **Format 9** may have streams, whose trees would be misread. **Format 10** may have
-//! strings with pages, which would be read as collections. **Format 11** keeps the Merkle leaves up to date with each
-//! commit, which earlier releases would not do.
+//! that they would mishandle. **Format 7** may have the records of keys that merge, and **format 8** the pages of
+//! bundles, both of which would look corrupt. **Format 9** may have streams, whose trees would be misread. **Format
+//! 10** may have strings with pages, which would be read as collections. **Format 11** keeps the Merkle leaves up to
+//! date with each commit, which earlier releases would not do.
 //!
 //! **Invariants.** After a crash in `open` or `mark_clean`, the directory opens again. `CLEAN` is durably removed
 //! before `open` returns, unless the store has format 1. A refused directory gains at most an empty `LOCK`.
@@ -148,7 +151,7 @@ impl DataDir {
     /// clean directory may be marked clean again.
     ///
     /// # Errors
-    /// As [`DataDir::open`], and when there is no data directory at `path`.
+    /// The same as for [`DataDir::open`], and if there is no data directory at `path`.
     pub fn open_existing(path: &Path) -> Result<(Self, Start, String), DataDirError> {
         let format = path.join(FORMAT);
         if !exists(&format)? {
@@ -166,7 +169,7 @@ impl DataDir {
         if !self.is_legacy {
             return Ok(None);
         }
-        // Even a copied marker shows that no crash has torn the files.
+        // The census is not compared here: even a copied `CLEAN` shows that no crash has torn the files.
         let is_stopped = exists(&self.path.join(CLEAN))?;
         Ok(Some(LegacyStore::open(&self.store_path(), is_stopped)?))
     }
@@ -249,8 +252,8 @@ impl DataDir {
         noted.trim_end() == origin(&found) || without_device == Some(&inode_and_ctime(&found))
     }
 
-    /// Records this directory as the original, for [`DataDir::is_original`]. Call it once the server has stored whether
-    /// it was a copy.
+    /// Records this directory as the original, for [`DataDir::is_original`]. That erases the evidence of a copy, so
+    /// call it only once the server has stored what `is_original` returned.
     pub fn mark_running(&self) -> Result<(), DataDirError> {
         let path = self.store_path().join(RUN);
         let made = files::replace(&OsFileSystem, &path, b"").and_then(|()| fs::symlink_metadata(&path));

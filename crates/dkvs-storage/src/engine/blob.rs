@@ -1,11 +1,12 @@
 //! Blob files keep long values out of the trees, so that compactions do not rewrite them (*WiscKey*, Lu et al.).
 //!
 //! ```text
+//!   PART           FIELDS
 //!   blobs/N.blob   value value value ... | directory | u64 checksum of the directory | u64 offset of the directory
 //!   directory      for each value: u8 tree | u64 offset | u16 key length | key
 //! ```
 //! A file is written once. A value's checksum is in its [`Pointer`]. Only [garbage collection](super::blob_gc) reads
-//! the directory, which names the key to look up to see whether a value is live.
+//! the directory, which has each value's key. Looking that key up in its tree shows whether the value is still live.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufWriter, Write};
@@ -21,8 +22,8 @@ use crate::StoreError;
 use crate::file_system::{Access, File};
 use crate::files::{self, Dir};
 
-/// A file receives no more values beyond this length. Garbage collection works on whole files, so this bounds its
-/// slices.
+/// A file receives no more values beyond this length. Garbage collection works on whole files, so this bounds what it
+/// copies at a time.
 const FILE_LEN_MAX: u64 = 32 << 20;
 
 /// Longer values bypass the buffer.
@@ -73,7 +74,7 @@ impl Blobs {
         self.dir.fs.remove_file(&path).map_err(|e| StoreError::io("delete", path, e))
     }
 
-    /// Reads a whole value: its `head` from the tree, followed by the rest from a blob file.
+    /// Reads a whole value: its `head`, the first bytes, which the tree holds, followed by the rest from a blob file.
     pub(crate) fn read(&self, head: &[u8], pointer: Pointer) -> Result<Bytes, StoreError> {
         let mut value = vec![0; head.len() + pointer.len as usize];
         let (start, rest) = value.split_at_mut(head.len());
@@ -100,7 +101,7 @@ pub(crate) struct BlobReader {
 }
 
 impl BlobReader {
-    /// Reads the part of a value that follows its head. `into` must have the length in `pointer`.
+    /// Reads the part of a value that its tree does not hold. `into` must have the length in `pointer`.
     pub(crate) fn read_value(&self, pointer: Pointer, into: &mut [u8]) -> Result<(), StoreError> {
         self.read_at(pointer.offset, into)?;
         if xxh3_64(into) != pointer.checksum {
@@ -158,7 +159,7 @@ impl<'a> BlobWriter<'a> {
         Self { blobs, files: BTreeMap::new(), open: None }
     }
 
-    /// Appends the part of a value that follows its head. `checksum` is that of `rest`.
+    /// Appends `rest`, the part of a value that its tree does not hold. `checksum` is the checksum of `rest`.
     pub(crate) fn append(
         &mut self,
         tree: usize,

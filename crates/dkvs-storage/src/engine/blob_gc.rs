@@ -83,10 +83,12 @@ fn choose(files: &BTreeMap<u64, BlobFile>, gc: &BlobGc, budget: GarbageBudget) -
     if files.clone().map(|(_, file)| garbage(file)).sum::<u64>() <= garbage_max + gc.slack {
         return Vec::new();
     }
-    // Files with a smaller share of garbage than the budget allows are not worth copying.
+    // Files with a smaller share of garbage than the budget allows are not worth copying. `copies_max` is the most live
+    // bytes to copy for each byte that is freed.
     let copies_max = (live / garbage_max.max(1)).clamp(1, COPIES_MAX) + 1;
     let mut files: Vec<_> = files.map(|(&id, &file)| (id, file)).collect();
     files.retain(|(_, file)| file.live <= garbage(file) * copies_max);
+    // The emptiest files come first. The key is the live share in 1,024ths.
     files.sort_by_key(|(_, file)| (file.live << 10) / (file.len + FILE_COST));
     let mut chosen = Vec::new();
     let mut copied = 0;

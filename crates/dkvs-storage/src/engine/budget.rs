@@ -27,7 +27,8 @@ const FREE_BYTES_KEPT: u64 = 4 << 20;
 #[derive(Debug)]
 pub(crate) struct Planner {
     dir: Dir,
-    /// The server accepts no new data with less free space than this plus the reserve.
+    /// The server accepts no new data with less free space than this plus the space reserved for flushes and
+    /// compactions.
     free_bytes_min: u64,
     quiet_after: Duration,
     last_flush: Mutex<Instant>,

@@ -7,11 +7,13 @@
 //! | several tables of a similar length | these: see [`tiers`] |
 //! | a table with a corrupt block | it alone, but [not before](super::postponed) the block's keys are replaced |
 //!
-//! Most pages of a busy collection are deleted within seconds, so an early merge would copy them in vain. A tree of
-//! pages therefore accumulates more tables and garbage, for as long as each flush adds to it.
+//! The trees of the keyspace `Pages` hold the B-tree pages of large collections. Most pages of a busy collection are
+//! deleted within seconds, so an early merge would copy them in vain. Such a tree therefore accumulates more tables and
+//! garbage, for as long as each flush adds to it.
 //!
 //! A merge may take minutes, while flushes add tables. So after each slice of its input it pauses to run any much
-//! shorter merges that are due, and those pause likewise. Flushes wait if merges are too far in [`Debt`].
+//! shorter merges that are due, and those pause likewise. Flushes wait if merges are too far behind, as measured by the
+//! [`Debt`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -41,7 +43,8 @@ const SLACK: u64 = 1 << 20;
 const DEFERRED_TABLES_MAX: usize = 12;
 const DEFERRED_GARBAGE_MAX: u64 = 64 << 20;
 
-/// Range reads take about as long to skip removals of this many times a tree's size as it takes to merge the tree.
+/// A major compaction is due once range reads have skipped removals of this many times the tree's size. By then the
+/// skipping has taken about as long as the merge will.
 const SKIPS_PER_MERGE: u64 = 2;
 
 /// A merge reads this many bytes between two checks of the free space and of the other trees.
@@ -50,8 +53,8 @@ const SLICE_BYTES: u64 = 1 << 20;
 /// A merge pauses for other merges that are at least this many times shorter.
 const SHORTER: u64 = 4;
 
-/// The debt that each flushed byte adds. In a store of a terabyte it is merged eight times, and twice more for its
-/// garbage.
+/// The debt that each flushed byte adds. In a store of a terabyte each byte is merged eight times, and twice more for
+/// its garbage.
 const DEBT_PER_BYTE: u64 = 10;
 const DEBT_MAX: u64 = 1 << 30;
 
@@ -86,9 +89,9 @@ pub(crate) struct Compactor<'a> {
     /// How many of each tree's oldest tables are unavailable, because they are in a paused merge or below one.
     taken: [usize; TREES],
     postponed: [Option<Postponed>; TREES],
-    /// Whether a tree's shortage has been logged.
+    /// For each tree, whether its current series of failed merges, as for lack of space, has been logged.
     is_logged: [bool; TREES],
-    /// Whether a shortage during a save of the manifest has been logged.
+    /// Whether the current series of failed saves of the manifest has been logged.
     is_save_logged: bool,
 }
 
@@ -211,7 +214,8 @@ impl<'a> Compactor<'a> {
             }
             if entry.kind == EntryKind::Lost {
                 let key = entry.key.to_vec();
-                // The block may be readable again later. Merging it now would lose a value that nothing has replaced.
+                // The entry's value is *lost*: its block could not be read. The block may be readable again later, so
+                // the merge fails unless a newer table has replaced the value.
                 if let Some(table) = cursor.unreadable_table()
                     && !has_key(newer, &key)?
                 {

@@ -2,6 +2,9 @@
 //! writes, and counts what becomes garbage.
 //!
 //! A failed edit may be retried.
+//!
+//!  long value is *separated*: its tree keeps the first bytes, and a blob file the rest. Trees count their garbage in
+//! *weight*, an estimate of an entry's bytes on disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -61,8 +64,9 @@ impl Engine {
                     // No table has a value for this removal to hide.
                     continue;
                 }
-                // Compactions recount the garbage in trees, so a sample is enough there. Nothing corrects the count for
-                // blob files, so each separated value is looked up.
+                // Compactions recount the garbage in trees, so for that a sample is enough: one write in `stride`.
+                // Nothing corrects the count for blob files, so a write is always looked up if it may replace a
+                // separated value.
                 if has_blobs && may_have(KeyHash::of_separated(key)) {
                     edit.count_garbage(tree, key, 1)?;
                 } else if number % stride == 0 {

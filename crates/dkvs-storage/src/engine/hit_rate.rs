@@ -1,4 +1,5 @@
-//! Estimates how many gets find their blocks in the page cache. A get that may block counts as a miss if it is slow.
+//! Estimates how many gets find their blocks in the page cache. A blocking read does not report that, so it counts as a
+//! miss if it is slow.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;

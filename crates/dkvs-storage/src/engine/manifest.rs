@@ -1,12 +1,14 @@
 //! The manifest: the list of everything that the store needs, so that the loss of a file never goes unnoticed.
 //!
 //! ```text
+//!   FILE       FIELDS
 //!   MANIFEST   MAGIC | u64 first commit that is only in the WAL
 //!              for each tree: u64 live weight | u64 tables | for each, newest first: u64 number | u64 length
 //!              for each blob file: u64 number | u64 length | u64 live bytes
 //!              u64 checksum
 //! ```
-//! Live weights and bytes only steer garbage collection. They never cause data to be removed.
+//! A tree's *live weight* estimates the bytes of its entries that are not garbage. Live weights and live bytes only
+//! steer garbage collection. They never cause data to be removed.
 
 use std::collections::BTreeMap;
 
@@ -129,7 +131,8 @@ pub(crate) fn decode_blobs(mut bytes: &[u8]) -> Option<BTreeMap<u64, BlobFile>> 
             return None;
         }
         let len = bytes.try_get_u64_le().ok()?;
-        // The length is checked against the file, and that bounds all sums of live bytes.
+        // `live` is capped at `len`, which is later checked against the real file. So no sum of live bytes can
+        // overflow.
         let live = bytes.try_get_u64_le().ok()?.min(len);
         blobs.insert(id, BlobFile { len, live });
     }

@@ -1,6 +1,7 @@
 //! The engine: sorted, immutable files with everything that has left the WAL.
 //!
 //! ```text
+//!   FILE                HOLDS                                                                  MODULE
 //!   MANIFEST            which tables and blob files there are, and where the WAL begins        [manifest]
 //!   tables/9.records    part of an LSM tree: keys, short values, and the heads of long ones    [tables, tree, value]
 //!   blobs/17.blob       the rest of long values                                                [blob]
@@ -11,6 +12,8 @@
 //!
 //! Both threads sync their new files, change the state in memory, and then [save](Engine::save) the manifest. Replaced
 //! files stay until that has succeeded. So a crash finds all of a change or nothing, and a failed save may be repeated.
+//!
+//! he *head* of a long value is its first bytes. Such a value is *separated*: the rest is in a blob file.
 
 pub(crate) mod manifest;
 
@@ -73,7 +76,7 @@ pub(crate) struct Engine {
     blob_bytes: AtomicU64,
     /// Bytes that running compactions have written.
     unfinished_bytes: AtomicU64,
-    /// Set once the file system has refused to read without waiting, as tmpfs and overlayfs do.
+    /// Set once the file system has refused a non-blocking read, as tmpfs and overlayfs do.
     lacks_cached_reads: AtomicBool,
     /// Readers hold this lock from finding a blob pointer to reading its value. A blob file is deleted only after the
     /// readers that may point into it have ended.
@@ -189,7 +192,7 @@ impl Engine {
         for table in tables {
             table.file.keep(false);
         }
-        // Readers that begin after this find no pointer into these files.
+        // Taking the write lock waits for all current readers. Later readers find no pointer into these files.
         if !blobs.is_empty() {
             drop(self.pointers.write().unwrap_or_else(PoisonError::into_inner));
         }

@@ -1,6 +1,6 @@
 //! Keeps merges away from a table that they could not read.
 //!
-//! A merge deletes its inputs, so it must not continue without the values of a block: they may be readable later. It
+//! A merge deletes its inputs. So it must not skip an unreadable block, whose values may be readable later. The merge
 //! fails instead, and is retried after a pause. By then the block may be readable, or its keys written again. Meanwhile
 //! the newer tables are merged among themselves.
 

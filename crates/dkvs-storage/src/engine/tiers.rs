@@ -24,6 +24,7 @@ fn similar(lens: &[u64], bytes_max: u64) -> usize {
     let mut longest = lens.first().map_or(0, |len| LEN_MIN.max(*len));
     let mut sum = 0;
     let joins = |&&len: &&u64| {
+        // A table joins if it is at most twice the longest so far, or hardly longer than all of them together.
         let is_similar = len <= (2 * longest).max(sum + sum / 8);
         longest = longest.max(len);
         sum += len;

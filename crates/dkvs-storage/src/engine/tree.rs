@@ -2,6 +2,8 @@
 //!
 //! Each keyspace has a tree. Records, registers and pages have [`SHARDS`] of them, by the first bits of their keys. A
 //! major compaction rewrites a whole tree. With shards it needs only that share of the data as free space.
+//!
+//!  tree counts its live data in *weight*, an estimate of an entry's bytes on disk.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -94,7 +96,7 @@ impl Tree {
         self.entries(Seek::After(after), |_| true)
     }
 
-    /// As [`Tree::after`], for a range in its direction.
+    /// Like [`Tree::after`], but for a range, in its direction.
     pub(crate) fn range(&self, range: &KeyRange) -> impl Iterator<Item = Result<(Bytes, Value), StoreError>> {
         let KeyRange { start, end, is_reverse } = range;
         let seek = if *is_reverse { Seek::BackFrom(end) } else { Seek::At { start, end } };
@@ -145,6 +147,7 @@ impl Tree {
     pub(super) fn replace(&self, earlier: &TreeVersion, inputs: Range<usize>, output: Option<Arc<Table>>) {
         self.change(|version| {
             if inputs.len() == earlier.tables.len() {
+                // A major compaction has counted the live weight exactly, which corrects the estimate.
                 let counted = output.as_ref().map_or(0, |table| table.weight());
                 version.live = version.live.saturating_add(counted).saturating_sub(earlier.live);
                 self.skipped.store(0, Ordering::Relaxed);

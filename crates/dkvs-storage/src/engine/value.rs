@@ -1,6 +1,8 @@
-//! A value as a tree holds it: the value itself, or its head and a pointer to the rest.
+//! A value as a tree holds it. A short value is *inline*. A long one is *separated*: the tree has its *head*, the first
+//! bytes, and a pointer to the rest in a blob file.
 //!
 //! ```text
+//!   VALUE       FIELDS
 //!   separated   u64 blob file | u64 offset | u32 length | u64 checksum | the value's first HEAD_LEN bytes
 //! ```
 
@@ -34,7 +36,7 @@ pub(crate) enum Value {
         head: Bytes,
         rest: Pointer,
     },
-    /// The value was in a corrupt block.
+    /// The value was in a corrupt block of a table. Only its key is known, and reading it fails.
     Lost,
 }
 
@@ -44,7 +46,8 @@ impl Value {
         StoreError::corrupt("reading", path, "the value was in a block that could not be read")
     }
 
-    /// The length of the whole value. A lost one counts as a byte, so that its empty head is not whole.
+    /// The length of the whole value. A lost value counts as one byte, so that callers do not mistake its empty head
+    /// for a complete, empty value.
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Inline(value) => value.len(),
@@ -66,7 +69,7 @@ impl Value {
         Head { bytes: Bytes::copy_from_slice(self.head()), len: self.len() }
     }
 
-    /// As [`Value::to_head`], without a copy.
+    /// Like [`Value::to_head`], but without a copy.
     pub(crate) fn into_head(self) -> Head {
         let len = self.len();
         let bytes = match self {
@@ -76,7 +79,7 @@ impl Value {
         Head { bytes, len }
     }
 
-    /// The [weight](BlockEntry::weight) of its entry.
+    /// The [weight](BlockEntry::weight) of the value's entry: about its bytes in a table.
     pub(crate) fn weight(&self, key: &[u8]) -> u64 {
         let pointer_len = if matches!(self, Self::Separated { .. }) { POINTER_LEN } else { 0 };
         BlockEntry::weight(key.len(), pointer_len + self.head().len())

@@ -70,7 +70,7 @@ pub(crate) trait File: Read + Write + Debug + Send + Sync {
     /// Makes the bytes and the length durable. After a failure, no later sync makes the same writes durable.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// As [`File::sync_data`], with all metadata. For a directory it makes the names durable.
+    /// Like [`File::sync_data`], but with all metadata. For a directory it makes the names durable.
     fn sync_all(&self) -> io::Result<()>;
 
     fn metadata(&self) -> io::Result<Metadata>;

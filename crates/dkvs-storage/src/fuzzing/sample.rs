@@ -1,7 +1,7 @@
 //! A small store on a simulated file system, whose files a fuzz target replaces.
 //!
 //! The store has four tables in one tree, which makes a merge due, and a blob file for each. Its WAL has one commit.
-//! The corpus names these files by their numbers and lengths.
+//! The fuzzer's corpus names these files by their numbers and lengths.
 
 use std::sync::LazyLock;
 

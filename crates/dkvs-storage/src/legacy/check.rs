@@ -5,6 +5,7 @@
 //! allocate so much memory that the process ends:
 //!
 //! ```text
+//!   FILE        HOLDS, AND WHAT THE LIBRARY TRUSTS
 //!   current     the number and the checksum of the current version. The checksum is not compared
 //!   vN          the version: a list of tables. A table that is not listed any more is deleted
 //!   tables/T    a table. Its end says where its parts are, and is used before it is checked

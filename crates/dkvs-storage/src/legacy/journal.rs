@@ -1,6 +1,7 @@
 //! Checks the journals of fjall, which treats whatever it cannot parse as a torn end, and drops all batches after it.
 //!
 //! ```text
+//!   PART     FIELDS
 //!   N.jnl    batch batch ... zeros
 //!   batch    u8 START | u32 items | u64 sequence number | item ... | u8 END | u64 checksum of the items | MAGIC
 //!   item     u8 ITEM | u8 kind | u8 compression | u64 keyspace | u16 key length | u32 value length |

@@ -4,10 +4,11 @@
 //! on data of the first.
 //!
 //! ```text
+//!   LAYOUT    FILES                                 HOLDS                                        MODULE
 //!   first     store/0.jnl, store/keyspaces/ ...     fjall with its journal                       [journal]
 //!   second    store/engine/, store/log/             fjall with an empty journal, behind a WAL    [wal]
 //! ```
-//! fjall mistakes many kinds of corruption for the traces of a crash, so the files are checked before it sees them.
+//! fjall mistakes many kinds of corruption for the traces of a crash, so the files are checked before fjall sees them.
 //! Whatever happens here, the release that wrote the store can still open it.
 
 pub(crate) mod trees;
@@ -55,7 +56,8 @@ pub struct LegacyLayout {
 }
 
 impl LegacyStore {
-    /// Opens the store. `is_stopped` says that it was stopped cleanly, in which case a torn end is corruption.
+    /// Opens the store. `is_stopped` says that it was stopped cleanly, in which case a partial last commit is
+    /// corruption.
     pub(crate) fn open(dir: &Path, is_stopped: bool) -> Result<Self, StoreError> {
         let names = Dir::os(dir).names()?;
         let is_first = |name: &&String| DATABASE.contains(&name.as_str()) || name.ends_with(journal::ENDING);

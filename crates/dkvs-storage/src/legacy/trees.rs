@@ -1,6 +1,7 @@
 //! Migrates a store of format 2 or 3, whose trees are those of the crate `lsm-tree`. Each becomes one table.
 //!
 //! ```text
+//!   FILE          HOLDS
 //!   MANIFEST      magic | u64 first commit that is only in the WAL
 //!                 for each tree: u8 whether it exists | u64 live bytes
 //!                 blob files and checksum, as today

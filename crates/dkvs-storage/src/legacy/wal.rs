@@ -1,4 +1,5 @@
-//! The WAL of format 1. It has today's frames, and no sync mark.
+//! The WAL of format 1. It encodes commits as today's does, but has no *sync mark*, the file that records how far the
+//! WAL is synced.
 //!
 //! Without a mark, only the very end of the WAL may be torn, as a kill leaves it. Anything else might be corruption,
 //! and is refused.

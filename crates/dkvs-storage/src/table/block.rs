@@ -1,7 +1,8 @@
 //! The entries of a table's blocks. A block is a sequence of entries, sorted by key.
 //!
 //! ```text
-//!   entry   varint key length | key | varint 4 × value length + kind | value
+//!   PART    FIELDS
+//!   entry   varint key length | key | varint (4 × value length + kind) | value
 //! ```
 
 use super::varint;
@@ -13,7 +14,7 @@ const ENTRY_OVERHEAD: usize = 12;
 pub(crate) enum EntryKind {
     /// The entry has the whole value.
     Inline = 0,
-    /// The entry has the value's head, and a pointer into a blob file.
+    /// The entry has the value's first bytes, and a pointer to the rest in a blob file.
     Separated = 1,
     /// The key is removed.
     Removal = 2,
@@ -43,7 +44,7 @@ impl EntryKind {
 }
 
 impl<'a> BlockEntry<'a> {
-    /// The unit in which trees count their garbage. It is close to the bytes on disk.
+    /// An entry's *weight*: an estimate of its bytes on disk, and the unit in which trees count their garbage.
     pub(crate) fn weight(key_len: usize, value_len: usize) -> u64 {
         (key_len + value_len + ENTRY_OVERHEAD) as u64
     }

@@ -2,6 +2,8 @@
 //!
 //! An entry shows where the next one begins, but not the previous one. So a backward cursor first lists the offsets of
 //! all entries in a block.
+//!
+//!  table is divided into *sections*: runs of blocks, each with its own index.
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -51,7 +53,8 @@ struct TableCursor {
     block: usize,
     read_ahead: usize,
     entries: Bytes,
-    /// Whether `entries` come from the key list, because their block could not be read.
+    /// Whether `entries` were rebuilt without values from the table's backup list of keys, because their block could
+    /// not be read.
     is_salvaged: bool,
     /// For a backward cursor, the offsets of the entries that precede the current one in its block.
     earlier: Option<Vec<usize>>,

@@ -1,7 +1,7 @@
 //! The file of a table: verified reads of its parts, its descriptor, and its removal.
 //!
-//! A part ends with its XXH3 hash, mixed with the table's number and the part's offset. So whole parts in a wrong
-//! place count as corrupt too.
+//! A *part* is a block, an index, a key list or the footer. Each ends with its XXH3 hash, mixed with the table's number
+//! and the part's offset. So an intact part in a wrong place counts as corrupt too.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;

@@ -1,9 +1,15 @@
 //! The footer of a table: the list of its sections. The file's last eight bytes are the footer's offset.
 //!
+//! A *section* is about a megabyte of the table's blocks, with its own index and *key list*, a backup of its keys. Its
+//! *separator* is a short key that sorts after all earlier sections, and not after its own first key. An entry's
+//! *weight* estimates its bytes on disk.
+//!
 //! ```text
-//!   u64 weight of all entries
-//!   for each section: varint length | separator | u64 offset of its blocks | its index | its key list
-//!   index, key list   u64 offset | varint length
+//!   PART      FIELDS
+//!   footer    u64 weight of all entries | section | section | ...
+//!   section   varint length of the separator | separator | u64 offset of the first block |
+//!             extent of the index | extent of the key list
+//!   extent    u64 offset | varint length
 //! ```
 
 use bytes::{Buf, BufMut};
@@ -18,6 +24,7 @@ const LEN_MAX: usize = 1 << 30;
 
 #[derive(Default)]
 pub(super) struct Footer {
+    /// The sum of the entries' [weights](BlockEntry::weight).
     pub(super) weight: u64,
     pub(super) sections: Vec<Section>,
     /// The [`sort_prefix`] of each separator. They are contiguous, so that a search touches little memory.
@@ -25,7 +32,9 @@ pub(super) struct Footer {
 }
 
 pub(super) struct Section {
+    /// Sorts after all keys of earlier sections, and not after this section's first key.
     separator: Box<[u8]>,
+    /// Where the section's first block begins in the file.
     pub(super) offset: u64,
     pub(super) index: Extent,
     pub(super) key_list: Extent,
@@ -57,7 +66,8 @@ impl Footer {
         let fits = |section: &Section| {
             section.offset <= len && is_inside(section.index) && is_inside(section.key_list)
         };
-        // An entry of a single byte has the most weight per byte, which bounds the total weight.
+        // A total weight that the file cannot hold is corrupt. Each entry takes at least a byte of the file, and none
+        // weighs more per byte than one with a one-byte key and no value.
         self.weight / BlockEntry::weight(1, 0) <= len && self.sections.iter().all(fits)
     }
 
@@ -65,6 +75,7 @@ impl Footer {
     pub(super) fn section_of(&self, key: &[u8]) -> Option<usize> {
         let prefix = sort_prefix(key);
         let below = self.prefixes.partition_point(|other| *other < prefix);
+        // Whole separators are compared only if one has the same first eight bytes as the key.
         if self.prefixes.get(below) != Some(&prefix) {
             return below.checked_sub(1);
         }

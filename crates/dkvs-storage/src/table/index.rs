@@ -1,10 +1,10 @@
-//! The index of a table's section: a Bloom filter, and where each block begins. It is searched in its on-disk form,
-//! without decoding.
+//! The index of a *section*, which is about a megabyte of a table's blocks: a Bloom filter, and where each block
+//! begins. It is searched in its on-disk form, without decoding.
 //!
 //! ```text
-//!   u32 blocks | u32 filter length | filter
-//!   for each block, and for the end: u32 offset in the section | u32 offset of its separator
-//!   separators
+//!   PART    FIELDS
+//!   index   u32 number of blocks | u32 filter length | filter | rows | separators
+//!   rows    one for each block, and one for the end: u32 offset in the section | u32 offset of its separator
 //! ```
 //! A block's *separator* is the shortest prefix of its first key that sorts after the keys before.
 

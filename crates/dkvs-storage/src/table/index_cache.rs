@@ -1,4 +1,4 @@
-//! The cache of indexes.
+//! The cache of indexes. A table has one index, with a Bloom filter, for each *section* of its blocks.
 //!
 //! A get probes a filter of every table, and most of its time goes to CPU cache misses. So the cache has no hash table:
 //! each table has a slot for each of its sections. The cache only queues the full slots, and evicts them by CLOCK.

@@ -1,8 +1,11 @@
-//! The key list of a section: a second copy of its keys, which shows what a corrupt block or index has held.
+//! The key list of a *section*, a run of a table's blocks with one index. It is a second copy of the section's keys,
+//! from which a corrupt index is rebuilt, or a corrupt block without its values.
 //!
 //! ```text
-//!   for each block   varint its length in the file | varint length of its keys | keys
-//!   key              varint bytes shared with the key before | varint 4 × length of the rest + kind | the rest
+//!   PART       FIELDS
+//!   key list   block | block | ...
+//!   block      varint length of the block in the file | varint length of its keys | key | key | ...
+//!   key        varint bytes shared with the key before | varint (4 × length of the rest + kind) | the rest
 //! ```
 
 use super::block::{BlockEntry, EntryKind};

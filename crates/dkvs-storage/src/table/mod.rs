@@ -4,6 +4,7 @@
 //!   section 0               section 1                       the end
 //!   blocks | index          blocks | index | key list 0     zeros | last key list | footer
 //!
+//!   PART       HOLDS                                                                     MODULE
 //!   block      about 4 KiB of entries                                                    [block]
 //!   index      a Bloom filter of a section's keys, and where its blocks begin            [index, filter]
 //!   key list   a section's keys once more. It is read only after corruption              [key_list]
@@ -12,9 +13,10 @@
 //! Each part has a checksum ([`mod@file`]). Only indexes are cached, so a get takes one read. Blocks are left to the
 //! page cache.
 //!
-//! A corrupt block reads as [lost](block::EntryKind::Lost) entries with the keys from its key list. So it hides no
-//! other key, and uncovers no older value. A merge drops it once all these keys are written again. A corrupt index is
-//! rebuilt from the key list. No 4 KiB sector has both a key list and a part that it is the backup for.
+//! A corrupt block reads as [lost](block::EntryKind::Lost) entries: the keys from its key list, without values. So the
+//! corruption affects no other key, and no older value of these keys reappears. A merge drops the block once all these
+//! keys are written again. A corrupt index is rebuilt from the key list. No 4 KiB sector has both a key list and a part
+//! that it is the backup for.
 
 pub(crate) mod block;
 
@@ -84,7 +86,7 @@ impl Table {
         &self.file.path
     }
 
-    /// The sum of the entries' [weights](block::BlockEntry::weight).
+    /// The sum of the entries' [weights](block::BlockEntry::weight), which estimate their bytes on disk.
     pub(crate) fn weight(&self) -> u64 {
         self.footer.weight
     }

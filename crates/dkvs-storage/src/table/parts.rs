@@ -1,4 +1,5 @@
-//! Locates the parts of a table without verifying their checksums, so that a [fuzzer](crate::fuzzing) can repair those.
+//! Locates the parts of a table (blocks, indexes, key lists and the footer) without verifying their checksums, so that
+//! a [fuzzer](crate::fuzzing) can repair those.
 
 use std::ops::Range;
 

@@ -1,8 +1,8 @@
 //! Writes a [table](super) in one pass over its sorted entries.
 //!
-//! Entries fill a block, and blocks fill a section, which ends with its index. A section's key list is the backup for
-//! its blocks and its index if these are corrupt, so it must not share a disk sector with them. It is therefore held
-//! back, and written after the next section:
+//! Entries fill a block, and blocks fill a section, which ends with its index. A section's *key list*, a second copy of
+//! its keys, is the backup for its blocks and its index if these are corrupt, so it must not share a disk sector with
+//! them. It is therefore held back, and written after the next section:
 //!
 //! ```text
 //!   blocks 0 | index 0 | blocks 1 | index 1 | key list 0 | zeros | key list 1 | footer | the footer's offset

@@ -1,8 +1,9 @@
-//! One commit in the WAL.
+//! A *frame*: the encoding of one commit in the WAL. It is a head followed by a body.
 //!
 //! ```text
+//!   PART    FIELDS
 //!   head    u8 BEGIN | u32 length of the body | u64 checksum of the body | u64 checksum of all this
-//!   body    for each write: u8 2 × keyspace + has value | u16 key length | u32 value length | key | value
+//!   body    for each write: u8 (2 × keyspace + has value) | u16 key length | u32 value length | key | value
 //!           u8 END
 //! ```
 //! Integers are little-endian, and checksums are XXH3.

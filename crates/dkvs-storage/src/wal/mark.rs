@@ -3,8 +3,9 @@
 //! ```text
 //!   log/SYNCED    u64 number of the first commit that may not be synced | u64 checksum
 //! ```
-//! The WAL alone cannot distinguish a torn end from corruption: a page of zeros or a short file may be either. The mark
-//! can. It is overwritten after each sync and before any acknowledgement, so it is exact after a kill or a stop.
+//! The WAL alone cannot distinguish a write that a crash has torn from corruption: a page of zeros or a short file may
+//! be either. The mark decides: damage before it is corruption. It is overwritten after each sync and before any
+//! acknowledgement, so it is exact after a kill or a stop.
 //!
 //! Commits do not wait for a sync of the mark itself, which would double their latency. It is synced once a
 //! second. So after a power cut it may be that much behind, but it is never ahead.

@@ -93,7 +93,8 @@ impl Segment {
     /// neither the file's length nor its blocks, and takes half the time. Without space for the zeros, commits simply
     /// append.
     pub(crate) fn preallocate(&self) -> u64 {
-        // Short writes keep the page cache's folios small, which each sync has to scan.
+        // The zeros are written in short pieces. That keeps the page cache's folios small, and each sync has to scan
+        // those that it writes.
         static ZEROS: [u8; 32 << 10] = [0; 32 << 10];
         let end = self.len() + PREALLOCATED_LEN;
         let _ = (self.len()..end).step_by(ZEROS.len()).try_for_each(|at| self.file.write_all_at(&ZEROS, at));

@@ -1,7 +1,7 @@
 //! Reads the WAL at a start.
 //!
 //! Recovery keeps all commits up to the first one that is not whole, whatever is wrong with it. Then it consults the
-//! [sync mark](super::mark):
+//! [sync mark](super::mark), which records how far the WAL was synced:
 //!
 //! - If that commit was synced, it may have been acknowledged as durable. This is corruption: the store does not open,
 //!   and nothing is changed.

@@ -16,7 +16,7 @@ use crate::throttle::{CommitNotice, Throttle};
 pub(crate) enum Sync {
     /// Answers a commit, after a sync if it needs one.
     CommitNotice { needs_sync: bool, answer: CommitNotice },
-    /// Asks for a sync within the flush interval.
+    /// Asks for a sync within the flush interval, for a commit with `Durability::Interval`.
     Soon,
     /// Commits are written to this segment now.
     Next(Arc<Segment>),
@@ -83,7 +83,8 @@ impl Syncer {
                 Sync::Next(segment) => {
                     result = result.and_then(|()| self.sync()).and_then(|()| self.sync_dir());
                     self.segment = segment;
-                    // The new segment may have commits whose request for a sync came before it.
+                    // The new segment may already have commits whose `Soon` arrived before this message. The sync above
+                    // has not covered them, so another is scheduled.
                     self.due = Some(Instant::now() + self.flush_interval);
                 }
             }

@@ -1,4 +1,4 @@
-//! A cluster with frequent tombstone GC.
+//! A cluster with frequent tombstone GC, which the settings call *reaping*.
 
 use std::time::Duration;
 

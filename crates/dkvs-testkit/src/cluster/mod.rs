@@ -47,7 +47,7 @@ struct Member<R> {
     running: Option<R>,
     skew_ms: Arc<AtomicI64>,
     starts: u64,
-    /// The protocol that it speaks.
+    /// The number of the protocol that the server speaks, which stands for its release.
     protocol: u16,
     /// Whether its store was restored from a backup since its last start.
     is_copy: bool,
@@ -72,7 +72,7 @@ pub struct Cluster<H: Host = Threads> {
 }
 
 impl Cluster {
-    /// Starts this number of servers, or those of a [`Plan`], and waits until they have met.
+    /// Starts this number of servers, or those of a [`Plan`], and waits until they have agreed on a view.
     pub async fn start(plan: impl Into<Plan>) -> Self {
         Self::start_on_host(plan.into()).await
     }
@@ -140,7 +140,8 @@ impl<H: Host> Cluster<H> {
         cluster
     }
 
-    /// Waits until all servers serve in one view that names their disks, with no change under way.
+    /// Waits until all servers serve requests in the same view, which records the ids of their disks, and has no
+    /// membership change under way.
     pub async fn settle(&mut self) {
         let view = eventually("all servers to serve in one view", || async {
             let standings = join_all(self.servers().into_iter().map(|server| self.standing(server))).await;
@@ -250,7 +251,7 @@ impl<H: Host> Cluster<H> {
         }
     }
 
-    /// Stops a server cleanly, without waiting for requests that wait for others.
+    /// Stops a server cleanly, without waiting for its clients' requests in flight.
     ///
     /// # Panics
     /// If the server is not running, or its store fails.
@@ -358,7 +359,7 @@ impl<H: Host> Cluster<H> {
 
     /// Offsets a server's wall clock by `ms`.
     pub fn skew_clock(&self, server: ServerIndex, ms: i64) {
-        // The skew also cancels `advance_clocks` so far for this server.
+        // The offset is from the original time, so it also cancels all `advance_clocks` so far for this server.
         let skew_ms = ms - self.advanced_ms.load(Ordering::Relaxed);
         self.members[server.as_usize()].skew_ms.store(skew_ms, Ordering::Relaxed);
     }

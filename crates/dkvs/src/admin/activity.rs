@@ -40,7 +40,7 @@ pub struct BusyKey {
     pub space: KeySpace,
     /// The key, or a prefix of it.
     pub key: Bytes,
-    /// Whether `key` is only a prefix.
+    /// Whether `key` is truncated, and so only a prefix.
     pub is_cut: bool,
     /// The estimated rate of its operations.
     pub per_minute: u64,
@@ -50,6 +50,7 @@ impl BusyKey {
     /// The rate, rounded to one decimal.
     #[must_use]
     pub fn per_second(&self) -> f64 {
+        // Dividing by 6 and not by 60 gives tenths, which are then rounded.
         (self.per_minute as f64 / 6.0).round() / 10.0
     }
 
@@ -63,9 +64,9 @@ impl BusyKey {
         }
     }
 
-    /// Estimates a key's rate. Owners cannot distinguish the requests of a front end from those of native clients. So
-    /// each front-end command is assumed to cause one read and one write, and only the remaining requests count as
-    /// native.
+    /// Estimates a key's rate. Owners cannot distinguish the requests of a front end from those of *native* clients,
+    /// which use this library directly. So each front-end command is assumed to cause one read and one write, and only
+    /// the remaining requests count as native.
     fn of(KeyTraffic { space, key, cut_hash, commands, reads, writes }: KeyTraffic) -> Self {
         let native = reads.saturating_sub(commands).saturating_add(writes.saturating_sub(commands));
         Self { space, key, is_cut: cut_hash.is_some(), per_minute: commands.saturating_add(native) }

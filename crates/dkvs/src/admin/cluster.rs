@@ -1,7 +1,7 @@
 //! Cluster membership: its status, and the commands that change it while clients read and write.
 //!
-//! A command derives a new [`Layout`] from the latest one and submits it as the goal. The servers copy keys to their
-//! new owners, and then retire the old layout:
+//! A command derives a new [`Layout`], the list of servers with the number of copies, from the latest one. It submits
+//! that as the *goal* of a change. The servers copy keys to their new owners, and then retire the old layout:
 //!
 //! ```no_run
 //! # use std::collections::BTreeSet;
@@ -140,9 +140,9 @@ impl<S: Socket> Client<S> {
         self.core.cluster().await
     }
 
-    /// Starts a membership change to `goal`; `None` aborts the change in progress. `epoch` is that of the view from
-    /// which `goal` was derived: the servers refuse if the view has changed since. `lost` names servers whose disks are
-    /// lost. Writes that only those servers had are lost too.
+    /// Starts a membership change to `goal`; `None` aborts the change in progress. `epoch` is the number of the view
+    /// from which `goal` was derived: the servers refuse if the view has changed since. `lost` names servers whose
+    /// disks are lost. Writes that only those servers had are lost too.
     ///
     /// Returns the new epoch once the change has begun; [`Client::cluster`] reports its progress. The epoch stays the
     /// same if the servers have already replaced the lost disks and the command asks for nothing else.
@@ -171,7 +171,7 @@ impl<S: Socket> Client<S> {
     /// others. Writes that only those had are lost too. If one of them is in fact running, the cluster splits in two.
     ///
     /// # Errors
-    /// As [`Client::change`].
+    /// The same as for [`Client::change`].
     pub async fn recover(&self, epoch: u64, lost: &BTreeSet<ServerName>) -> Result<u64, Error> {
         let is_done = |view: &View| lost.iter().all(|name| view.goal().servers.position(name).is_none());
         self.core.command(AdminRequest::Recover { epoch, lost: reports(lost) }, epoch, is_done).await
@@ -251,8 +251,8 @@ impl ClientCore {
         };
         // The command may have succeeded with its answer lost, and the retry then refused for its stale epoch.
         match self.cluster().await {
-            // The epoch grew only because the cluster recorded its first disks. Servers still accept the command in
-            // that view, so it is sent again.
+            // The epoch grew only because the cluster recorded the ids of its first disks, and the servers are the
+            // same. They still accept the command in that view, so it is sent again.
             Ok(ClusterStatus { view, .. }) if view.epoch > epoch && view.is_first_layout() => {
                 self.give(command).await
             }
@@ -343,7 +343,8 @@ fn reports(names: &BTreeSet<ServerName>) -> Vec<NameReport> {
     names.iter().map(|name| NameReport(name.to_string())).collect()
 }
 
-/// The servers to ask, in order: those that stay before those that leave, and suspects last.
+/// The servers to ask, in order: those that stay before those that leave. *Suspects*, which have recently failed to
+/// answer, come last.
 fn members(snapshot: &Snapshot) -> Vec<ServerIndex> {
     let mut servers = snapshot.best_first();
     servers.sort_by_key(|server| !snapshot.ring.stays(*server));

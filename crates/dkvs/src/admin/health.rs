@@ -1,6 +1,7 @@
 //! Health checks.
 //!
-//! Each server computes its own state. An older release refuses the request, so its state is derived from its status.
+//! Each server computes its own state. The request is an `Explain` of the empty key. An older release refuses that, so
+//! its state is derived from its status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,7 +146,7 @@ fn judge(
     };
     let ours = ring.id().to_string();
     Ok(match status {
-        // An excluded server follows no ring, and its own state says why.
+        // A server that is excluded from its cluster follows no ring. Its own state says why, so that state is kept.
         Ok(Status { ring: theirs, .. }) if *theirs != ours && !health.state.is_excluded() => {
             Health::new(HealthState::OtherRing, format!("it has {theirs}, and this client {ours}"))
         }
@@ -165,7 +166,8 @@ fn of_older_release(ring: &Ring, refusal: Refusal, status: &Status) -> Health {
     if let Some(failure) = &status.poisoned {
         Health::new(HealthState::StoreFailed, failure)
     } else if let Refusal::Storage(reason) = refusal {
-        // Only a server that has detected a rollback refuses like this before it looks at the key.
+        // Only a server that has detected a rollback of its disk refuses like this before it looks at the request's
+        // key.
         Health::new(HealthState::OlderCopy, reason)
     } else if let Some(free) = status.disk_free
         && status.is_full()

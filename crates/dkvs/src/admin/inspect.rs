@@ -56,11 +56,11 @@ impl From<&ServerName> for ServerRef {
 /// The status of one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// Its version of DKVS.
+    /// The server's version of DKVS.
     pub version: String,
     /// The id of its ring: a digest of 16 hexadecimal digits.
     pub ring: String,
-    /// Time since its start.
+    /// The time since the server started.
     pub uptime: Duration,
     /// Keys with a value. An expired value counts until its bytes are dropped.
     pub keys: u64,
@@ -68,7 +68,7 @@ pub struct Status {
     pub tombstones: u64,
     /// Bytes of keys and values stored.
     pub bytes: u64,
-    /// Its data directory; empty if the data is in memory.
+    /// The server's data directory; empty if the data is in memory.
     pub data_dir: String,
     /// The largest lead of another server's clock that this server has ignored.
     pub clock_skew: Duration,
@@ -97,17 +97,18 @@ pub struct Status {
     /// An upper bound on the time from the last fault until all replicas agree. It is computed from the configuration
     /// and the amount of data, and assumes that requests leave time for anti-entropy. `None` if anti-entropy is off.
     pub converges: Option<Duration>,
-    /// The number of the cluster secret in use. `None` if it has no secrets, and 0 if it has some but uses none.
+    /// The number of the cluster key's secret that the server uses. `None` if the server has no secrets, and 0 if it
+    /// has some but uses none.
     pub secret: Option<u16>,
     /// The numbers of the secrets behind the credentials that callers presented in the last minute.
     pub secrets_shown: Vec<u16>,
     /// Clients' requests since its start, by operation.
     pub requests: Vec<RequestsReport>,
-    /// Its view of the other servers.
+    /// What the server knows of each other server.
     pub peers: Vec<Peer>,
 }
 
-/// One server's view of another one.
+/// What one server knows of another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     /// The other server.
@@ -125,7 +126,7 @@ pub struct Peer {
     /// Always 0. Anti-entropy finds the writes for which no hint was kept.
     #[deprecated(note = "use `differing_partitions`")]
     pub dirty_partitions: u64,
-    /// Time since anti-entropy last found the two in sync; `None` if it has not since the start.
+    /// The time since anti-entropy last found the two servers in sync; `None` if it has not since the start.
     pub agreed: Option<Duration>,
     /// Partitions that differ, and wait for repair.
     pub differing_partitions: u64,

@@ -36,7 +36,7 @@ pub fn servers(layout: &Layout, host: &Host) -> Result<Vec<ServerName>, Error> {
 /// zone in that datacenter.
 ///
 /// # Errors
-/// As [`cluster::add`].
+/// The same as for [`cluster::add`].
 pub fn add(
     layout: &Layout,
     servers: &[ServerName],

@@ -1,7 +1,8 @@
 //! Sends an admin request to one server, and checks that the answer comes from that server.
 //!
-//! Admin requests name no recipient, and a stale host name may resolve to another server of the ring. A status
-//! identifies its sender, because it lists all servers except the sender.
+//! Admin requests name no recipient, and a stale host name may resolve to another server of the ring. So a request for
+//! a server's own data is sent together with a status request. A status identifies its sender, because it lists all
+//! servers except the sender.
 
 use std::net::SocketAddr;
 
@@ -99,6 +100,7 @@ impl ClientCore {
     }
 }
 
+/// Whether the sender of the answer must be verified, because the answer describes that server's own data.
 fn asks_for_own_data(request: &AdminRequest) -> bool {
     match request {
         AdminRequest::Scan { after, .. } => after.is_none(),

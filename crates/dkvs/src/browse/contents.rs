@@ -24,7 +24,8 @@ pub enum Contents {
     Values(Vec<Sibling>),
     /// Sort keys in their order, each with its siblings.
     Items(Vec<(Bytes, Vec<Sibling>)>),
-    /// A row for each element: field and value, member, index and element, or member and score.
+    /// A row for each element. Its cells are field and value for a hash, the member for a set, index and value for a
+    /// list, and member and score for a sorted set.
     Elements(Vec<Vec<Bytes>>),
     /// The entries and groups of a stream.
     Stream(StreamPage),
@@ -63,7 +64,7 @@ pub struct StreamEntry {
     pub fields: Vec<[Bytes; 2]>,
 }
 
-/// A group, as in `XINFO GROUPS`.
+/// A consumer group of a stream, as in `XINFO GROUPS`.
 #[derive(Debug)]
 pub struct ConsumerGroup {
     /// The group's name, which may be any bytes.

@@ -1,4 +1,4 @@
-//! Fills a page of keys. It scans names, and reads only the keys that match.
+//! Fills one page of a listing of keys. It scans the keys' names, and reads only the keys that match.
 
 use std::time::Duration;
 
@@ -209,7 +209,8 @@ impl Browser {
             let count = if matches!(list.filter, Filter::All) { list.free() } else { BUNDLE_SCAN_COUNT };
             let mut part = bundle.scan(cursor, count).await?;
             if let Some(&surplus) = list.matching(&part.keys).get(list.free()) {
-                // Only a shorter scan yields the cursor just before the surplus key. Its pages are already fetched.
+                // More keys match than fit. Only a shorter scan yields the cursor just before the first surplus key.
+                // That scan is cheap, because the B-tree pages that it needs are already fetched.
                 part = bundle.scan(cursor, surplus).await?;
             }
             for index in list.matching(&part.keys) {
@@ -290,8 +291,8 @@ async fn retry_scan(client: &Client, db: u8, cursor: u64) -> Result<DirectoryPar
     }
 }
 
-/// An upper bound on the bytes read for a summary. It is 0 for a collection above `VALUE_LEN_MAX`, because only its
-/// descriptor was read.
+/// An upper bound on the bytes read for a summary. It is 0 for a collection above `VALUE_LEN_MAX`, because only the
+/// descriptor of its B-tree was read.
 fn read_len_of(summary: &Summary) -> usize {
     let len = usize::try_from(summary.bytes.unwrap_or(0)).unwrap_or(usize::MAX);
     if len > VALUE_LEN_MAX && !matches!(summary.kind, KeyKind::String | KeyKind::Items) { 0 } else { len }

@@ -1,6 +1,7 @@
 //! The data browser: lists keys with their kind, size and expiry, and reads one page of any key.
 //!
-//! It is built on ordinary listings and reads, so it needs only the role read, and servers know nothing of it.
+//! It is built on ordinary listings and reads. So it works with a credential that has only the role `read`, and servers
+//! know nothing of it.
 //!
 //! # Invariants
 //! - Browsing changes no value.
@@ -8,6 +9,9 @@
 //!   limit returns a shorter page, and a cursor that lies beyond the one that it was given.
 //!
 //! Keys are stored in the order of their hashes, and there is no index. So a prefix or a pattern is a filter on a scan.
+//!
+//!  *page* here is one batch of results, not a page of a B-tree. An *element* is one piece of a key's contents: a field
+//! of a hash, a member of a set, a value in a list, an entry of a stream, or an item of a partition key.
 
 // What a browser returns.
 mod contents;
@@ -17,7 +21,8 @@ mod summary;
 mod listing;
 mod ring_cursor;
 
-// Reading one key of each kind. Registers and the keys of bundles are read through `version`.
+// Reading one key of each kind. The module `version` takes the snapshot of a register or a bundle, on which `registers`
+// and `streams` run their commands.
 mod quorum_keys;
 mod registers;
 mod streams;
@@ -62,7 +67,7 @@ pub struct Browser {
     space: Space,
 }
 
-/// Which page of a key is wanted.
+/// Which page of a key's elements is wanted.
 #[derive(Clone, Copy, Debug)]
 pub struct Paging<'a> {
     /// The `next` of the previous page, which must have had the same `reverse` and `element`.
@@ -71,8 +76,8 @@ pub struct Paging<'a> {
     pub limit: usize,
     /// Begins at the end of a list, a sorted set, a stream or items. Other kinds have no order, and ignore it.
     pub reverse: bool,
-    /// Limits the page to this field or member, the entries with this id, or the items whose sort keys have this
-    /// prefix.
+    /// A filter that selects elements by name: the name of a field or member, the id of a stream's entry, or a prefix
+    /// of the items' sort keys.
     pub element: Option<&'a Bytes>,
 }
 
@@ -111,7 +116,8 @@ impl Browser {
         self.open_page(key, Paging { cursor, limit, reverse: false, element: None })
     }
 
-    /// Like [`Browser::open`], from either end or for one element. The summary is still that of the whole key.
+    /// Like [`Browser::open`], but `paging` may also reverse the order, or select elements by name. The summary is
+    /// still that of the whole key.
     pub fn open_page<'a>(
         &'a self,
         key: Bytes,

@@ -1,4 +1,5 @@
-//! Opens registers and the keys of bundles, with the commands that a Redis client would send.
+//! Opens registers and the keys of bundles, with the commands that a Redis client would send. All commands for one page
+//! of results run on the same snapshot, a `RegisterVersion`.
 
 use std::slice;
 
@@ -74,7 +75,7 @@ impl RegisterVersion {
         Ok(ContentsPage { summary, contents: string_or_lock(value), next: None })
     }
 
-    /// Reads the key as it is stored: the value itself, or the descriptor of its pages.
+    /// Reads the key as it is stored: the value itself, or the descriptor of its B-tree.
     async fn stored(&mut self, key: &Bytes) -> Result<Option<Value>, Error> {
         let Reply::Timed(value, _) = self.ask(key, Command::FetchStored).await? else {
             return Err(unreadable());

@@ -1,4 +1,5 @@
 //! The cursor at which a listing of the ring resumes. Its text is the partition's number and the last name, in base64.
+//! A *name* is a key as servers store it: for a register, it begins with a byte for the database.
 
 use std::fmt;
 use std::str::FromStr;

@@ -9,7 +9,8 @@ use super::summary::{Summary, unreadable};
 use super::version::{RegisterVersion, command};
 use crate::error::Error;
 
-/// The most groups that a page lists. Beyond that they are only counted, because `XINFO GROUPS` cannot be paged.
+/// The most consumer groups that a page lists. Beyond that they are only counted, because `XINFO GROUPS` cannot be
+/// paged.
 const GROUPS_MAX: i64 = 100;
 
 impl RegisterVersion {
@@ -32,6 +33,7 @@ impl RegisterVersion {
         // The read asks for one extra entry, whose id becomes the cursor of the next page.
         let range = |count: usize| command(onward, &[&first, &end, &"COUNT", &(count + 1)]);
         let mut entries = entries_in(&items_of(self.ask_some(key, paging.limit, &range).await?)?)?;
+        // A read of long entries may stop short of its count. The range's last entry shows whether more follow.
         let read_end = command(back, &[&end, &start, &"COUNT", &1])?;
         let at_end = self.ask(key, read_end).await?;
         let at_end = entries_in(&items_of(at_end)?)?.pop().map(|entry| entry.id);

@@ -9,13 +9,13 @@ use crate::error::Error;
 /// A key without its contents.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Summary {
-    /// Its name.
+    /// The key's name.
     pub key: Bytes,
-    /// What it holds.
+    /// The type of the key's value.
     pub kind: KeyKind,
-    /// The length of its values, as limits count it.
+    /// The length of the key's values, as the size limits count it.
     pub bytes: Option<u64>,
-    /// The number of its siblings, elements, entries, items or contenders.
+    /// The number of the key's siblings, elements or items. For a lock, it counts the holder and the waiters.
     pub count: Option<u64>,
     /// Whether `bytes` and `count` cover only the first items of a partition key.
     pub has_more: bool,

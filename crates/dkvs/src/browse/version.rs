@@ -1,8 +1,8 @@
-//! Runs reads on one version of a register or a bundle, and fetches the pages that they need.
+//! Runs read commands on a snapshot of a register or a bundle, and fetches the B-tree pages that they need.
 //!
 //! An element may be a megabyte long, so a limit on the count does not bound the bytes. A read therefore begins with
-//! one element, and doubles its count until [`READ_LEN_MAX`] bytes are fetched. At most about half of those bytes are
-//! wasted.
+//! one element, and doubles its count until [`READ_LEN_MAX`] bytes are fetched. The last attempt may exceed that limit
+//! and be discarded, which wastes at most about half of those bytes.
 
 use std::future::ready;
 

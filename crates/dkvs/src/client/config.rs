@@ -25,7 +25,8 @@ pub struct ClientConfig {
     /// The client fails over to the next server after this much silence, or a quarter of the timeout if that is less. A
     /// far server gets two and a half round trips, if that is more.
     ///
-    /// A coordinator that waits for other datacenters gets more than that quarter, if one retransmission needs it.
+    /// If a coordinator has to wait for other datacenters, the limit is raised above that quarter so that one
+    /// retransmission fits.
     pub silence_max: Duration,
     /// The maximum of writes in flight, and separately of reads. Further operations queue in the client for up to half
     /// their timeout, and then fail without any effect. The client sends fewer while servers report that they are busy.

@@ -32,10 +32,10 @@ impl Client {
         Self::connect_with(servers, ClientConfig::default()).await
     }
 
-    /// [`Client::connect`] with settings.
+    /// Like [`Client::connect`], but with these settings.
     ///
     /// # Errors
-    /// As [`Client::connect`].
+    /// The same as for [`Client::connect`].
     pub async fn connect_with(servers: &str, config: ClientConfig) -> Result<Self, Error> {
         ClientCore::connect(servers, config).await.map(Self::of)
     }
@@ -67,7 +67,7 @@ impl ClientCore {
             if may_be_far {
                 client.measure_distances().await;
             }
-            // If this fails, the first operation tries again.
+            // The client chooses its own datacenter now. If that fails, the first operation tries again.
             let _ = client.find_home(&names, Instant::now() + client.timeout()).await;
             Ok(client)
         })
@@ -100,7 +100,8 @@ async fn ask_for_ring(servers: &[ServerName], config: &ClientConfig) -> Result<R
     if servers.len() == 1 || report.ring.view.epoch > 0 || report.ring.view.old.servers.len() > 1 {
         return Ok(report);
     }
-    // A member that has lost its disk may not have heard from its cluster yet. Prefer the view of another server.
+    // The answer names a single server, and no view. It may come from a member that has lost its disk, and has not
+    // heard from its cluster yet. So another server's view is preferred.
     let ask_member = |server| async move {
         let report = ask(server).await?;
         if report.ring.view.epoch > 0 {

@@ -3,6 +3,9 @@
 //! [`Client`](crate::Client) and its builders are generic over the socket, and generic code is compiled again in each
 //! crate that uses it. So each of them only wraps a non-generic *core*, such as [`ClientCore`], which does the work and
 //! is compiled here. An `async fn` is likewise compiled where it is awaited, so the cores box their larger futures.
+//!
+//! wo terms recur. A *snapshot* is the cluster as the client knows it: ring, addresses and defaults. A *window* limits
+//! the operations in flight.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -57,9 +60,9 @@ pub(crate) const NONSENSE: &str = "it answered another question; is it of anothe
 pub(crate) struct ClientCore {
     inner: Arc<Inner>,
     scope: Option<Scope>,
-    /// Whether a key may be the name of an item.
+    /// Whether a key may be the *name* of an item: its partition key and sort key, encoded as one key.
     takes_item_names: bool,
-    /// Whether a get may return a collection that merges.
+    /// Whether a get may return the set or hash of a key that merges.
     takes_collections: bool,
 }
 
@@ -72,7 +75,7 @@ impl std::fmt::Debug for ClientCore {
 struct Inner {
     /// The latest snapshot. Once operations may run, only the holder of `asked` replaces it.
     snapshot: RwLock<Arc<Snapshot>>,
-    /// Held during a fetch of the ring, so that concurrent failures share one fetch.
+    /// The last fetch of the ring. The lock is held during a fetch, so that concurrent failures share one.
     asked: tokio::sync::Mutex<Option<RingFetch>>,
     endpoint: Endpoint,
     config: ClientConfig,
@@ -299,6 +302,7 @@ impl ClientCore {
         self.inner.progress_limits.get().map(|limits| limits.extension(start, timeout))
     }
 
+    /// Returns `deadline`, or a later time while a front end's servers may still be starting.
     pub(crate) fn allow_for_start(&self, deadline: Instant) -> Instant {
         self.inner.progress_limits.get().map_or(deadline, |limits| limits.allow_for_start(deadline))
     }
@@ -352,7 +356,7 @@ impl ClientCore {
         Ok(self.inner.endpoint.ask_owned(to, Request::Client(request), options).with_failover(has_failover))
     }
 
-    /// As [`ClientCore::call`], with a deadline that signs of life may extend.
+    /// Like [`ClientCore::call`], but signs of life from the server may extend the deadline.
     pub(crate) fn call_extended(
         &self,
         snapshot: &Snapshot,
@@ -369,6 +373,7 @@ impl ClientCore {
     }
 }
 
+/// The report for a server whose call has ended without an answer.
 pub(crate) fn silent(error: &CallError) -> OwnerReport {
     match error {
         CallError::Silent(_) | CallError::Absent(_) | CallError::TimedOut => OwnerReport::TimedOut,

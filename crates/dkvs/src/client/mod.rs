@@ -101,7 +101,7 @@ impl<S: Socket> Client<S> {
         self.core.timeout()
     }
 
-    /// The current level and the high-water mark of each bounded resource.
+    /// The current use and the high-water mark of each bounded resource, such as a queue.
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {
         self.core.levels()

@@ -1,7 +1,8 @@
 //! Reads from the [read cache](crate::read::cache) in separate phases, so that a pipeline's hits share one wait.
 //!
-//! A front end finds a [`Hit`] for each read, polls the barriers of all hits, and then confirms each. A *barrier* asks
-//! the owners which keys they have changed since the entry was cached.
+//! A front end first finds a [`Hit`], a cached result, for each read. It then waits for the barriers of all hits, and
+//! confirms each hit. A *barrier* is a request that asks an owner which keys it has changed since the result was
+//! cached.
 
 use std::task::{Context, Poll};
 

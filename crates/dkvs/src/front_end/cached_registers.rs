@@ -1,7 +1,8 @@
 //! Finds registers and the keys of bundles in the read cache, for [`cached_reads`](super::cached_reads).
 //!
-//! Like a register, a bundle has one cache entry: its root, which serves the reads of all its keys. A read that misses
-//! becomes a transaction. So does a read of an expired key, because the key's deletion must be committed.
+//! Like a register, a bundle has one cache entry: the root of its B-tree, which serves the reads of all its keys. A
+//! read that misses becomes a transaction. So does a read of an expired key, because the key's deletion must be
+//! committed.
 
 use dkvs_commands::transaction::{CachedRun, find_cached, run_cached};
 use dkvs_commands::{Command, Reply};
@@ -71,7 +72,7 @@ impl ClientCore {
 }
 
 impl RegisterCore {
-    /// Counts a miss of a bundle's root, and reads that in the background if it is worth caching.
+    /// Counts a cache miss of a bundle's root. If the root is worth caching, reads it in the background.
     fn fill_for_later(self) {
         let client = self.client.clone();
         if client.with_cache(|cache| cache.count_miss(CacheKey::Register(&self.name))) == Some(true)

@@ -23,8 +23,8 @@ impl<S: Socket> Client<S> {
 }
 
 impl<S: Socket> Register<S> {
-    /// Makes changes fail at once while a long step holds the register. The caller can then wait without occupying
-    /// memory and a slot in the write window, which other keys need.
+    /// Makes changes fail at once while a long script or transaction has reserved the register. The caller can then
+    /// wait without occupying memory and a slot among the client's writes in flight, which other keys need.
     #[doc(hidden)]
     #[must_use]
     pub fn unless_held(mut self) -> Self {

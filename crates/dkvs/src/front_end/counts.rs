@@ -34,7 +34,7 @@ impl<S: Socket> Client<S> {
         let servers = join_all(snapshot.ring.servers().indices().map(ask)).await;
         let mut sizes = estimate(&servers, snapshot.ring.copies())?;
         for db in BUNDLES {
-            // The first owner that is up proposes, so its copy is the newest.
+            // The first owner that is up is the bundle's proposer, so its copy is the newest.
             let owners = &snapshot.ring.group(Partition::of_key(&bundle_key(db))).owners;
             let counts = owners.iter().find_map(|owner| servers[owner.as_usize()].as_ref());
             sizes.push(counts.map_or(0, |counts| count_of(counts, db)));
@@ -63,6 +63,7 @@ fn estimate(servers: &[Option<RegisterCounts>], copies: usize) -> Option<Vec<u64
     let all = servers.len() as u128 * u128::from(PARTITIONS);
     let size = |db: u8| {
         let held: u128 = servers.iter().flatten().map(|counts| u128::from(count_of(counts, db))).sum();
+        // `held` is scaled from the counted partitions to all of them. Each key was counted once for each copy.
         u64::try_from((held * all).div_ceil(counted * copies as u128)).unwrap_or(u64::MAX)
     };
     if counted == 0 {

@@ -1,4 +1,5 @@
-//! Asks the owners of a bundle how much of it a front end has to evict.
+//! Asks the owners of a bundle how much of it a front end has to evict. An owner answers with a *goal*: a size to
+//! shrink to, and the last expiry that may be evicted.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Reads and copies values that may have [pages](crate::register::pages), for blocked commands and `COPY`.
+//! Reads and copies values that may be stored as a B-tree of [pages](crate::register::pages), for blocked commands and
+//! `COPY`.
 
 use dkvs_commands::Slot;
 use dkvs_core::register::Value;
@@ -10,8 +11,8 @@ use crate::register::pages::upload::UploadSource;
 use crate::register::{Opened, PageReader, Register};
 
 impl<S: Socket> Register<S> {
-    /// Like [`open`](Self::open) without a request, for a value that a read or a watch has returned. The result's
-    /// version and time are 0.
+    /// Like [`open`](Self::open), but sends no request: `value` is what a read or a watch has already returned. The
+    /// result's version and time are 0.
     #[doc(hidden)]
     #[must_use]
     pub fn open_known(&self, value: Option<Value>) -> Opened {

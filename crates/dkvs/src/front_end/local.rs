@@ -46,8 +46,8 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// Lets gets with R = 1 read from an owner in this process, because other clients use that owner to coordinate
-    /// their puts.
+    /// Lets gets with R = 1 read from an owner in this process. Call it if other clients of the process prefer that
+    /// owner as the coordinator of their puts, so that it has their writes.
     #[doc(hidden)]
     pub fn expect_local_puts(&self) {
         self.core.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);

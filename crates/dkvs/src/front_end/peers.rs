@@ -13,8 +13,8 @@ use crate::client::Client;
 use crate::error::Error;
 
 impl<S: Socket> Client<S> {
-    /// Returns the servers of the ring that are neither lost nor in this process, and the number of servers in this
-    /// process.
+    /// Returns the servers of the ring that are not in this process, except those whose disks are declared lost. Also
+    /// returns the number of servers in this process.
     #[doc(hidden)]
     #[must_use]
     pub fn remote_servers(&self) -> (Vec<ServerName>, usize) {

@@ -6,8 +6,9 @@
 //!                                                      it has changed            write the target
 //!                                                               └─── delete the source <┘
 //! ```
-//! The names may have different owners, so a rename is not atomic. Changes of the source wait only while it is
-//! reserved, and then find no value. A reservation may end early, so safety rests on conditional writes alone.
+//! The two names may have different owners, so a rename is not atomic. A *reservation* makes the source's proposer hold
+//! back other changes for a short time. These changes then find no value. A reservation may end early, so safety rests
+//! on conditional writes alone.
 //!
 //! # Invariants
 //! - The source is deleted only in the version that the target has received, so no change is lost.
@@ -31,12 +32,13 @@ use crate::register::pages::reader::PageReader;
 use crate::register::pages::upload::{Receivers, UploadSource};
 use crate::register::{Decided, Register, RegisterCore, Renamed, nonsense, unexpected};
 
-/// The copy has caught up with the writers once a pass takes at most this long.
+/// A *pass* copies the B-tree pages that the target's owners lack. The copy has caught up with the writers once a pass
+/// takes at most this long.
 const CAUGHT_UP: Duration = Duration::from_millis(20);
 const PASSES_MAX: usize = 8;
 
-/// Bounds on a reservation's length. It also allows for `PASSES_IN_HOLD` passes like the last one, and doubles with
-/// each attempt.
+/// Bounds on the length of a reservation. Within them, it leaves time for `PASSES_IN_HOLD` passes like the last one,
+/// and doubles with each attempt.
 const HOLD_MIN: Duration = Duration::from_millis(100);
 const HOLD_MAX: Duration = Duration::from_secs(2);
 const PASSES_IN_HOLD: u32 = 8;
@@ -117,12 +119,13 @@ impl Rename<'_> {
         // The write of the target may have to fail over from a server that has just crashed.
         let failover = self.target.client.silence(self.target.timeout);
         let mut hold = HOLD_MIN + failover + self.catch_up(seen).await? * PASSES_IN_HOLD;
-        // Two renames in opposite directions wait for each other's reservation. One of them must outlast the other.
+        // Two renames in opposite directions wait for each other's reservation. One must outlast the other, and the
+        // order of the names decides which.
         if self.source.name < self.target.name {
             hold *= 2;
         }
-        // All requests of the rename share one permit, because changes that wait for the reservation may take all other
-        // permits.
+        // All requests of the rename share one slot of the write window, which limits the client's writes in flight.
+        // Otherwise the changes that wait for the reservation could take all slots, and block the rename.
         let window = self.source.client.window(QuorumKind::Write);
         let _permit = window.enter(Instant::now(), self.source.timeout).await?;
         for _ in 0..ATTEMPTS_MAX {

@@ -1,7 +1,8 @@
 //! Writes many keys with few messages, for restores, imports and `FLUSHDB`.
 //!
-//! A *run* is a batch of writes for one server, the first owner of all its keys. A run handles only the easy cases, and
-//! makes one attempt. The caller writes the remaining keys one by one, which also reveals what is wrong with them.
+//! A *run* is a batch of writes for one server, the first owner of all its keys. A run makes one attempt, and handles
+//! only the easy cases, such as a new value for a key that has none. The caller writes the remaining keys one by one,
+//! which also reveals what is wrong with them.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +40,8 @@ pub struct RunChange {
     pub key: Bytes,
     /// The value for a key that has none, or `None` to delete the key.
     pub value: Option<NewValue>,
-    /// As in [`Put::named`](crate::Put::named). A put that repeats the change must have the same name.
+    /// The idempotency key, as in [`Put::named`](crate::Put::named). A put that retries the change must use the same
+    /// one.
     pub name: Option<u128>,
 }
 
@@ -146,7 +148,8 @@ impl ClientCore {
             Ok(Answer::Client(ClientAnswer::RunWritten(outcomes))) if outcomes.len() == count => {
                 return outcomes;
             }
-            // The requests for single keys will report the reason, or follow another view.
+            // Nothing was written. The caller now writes each key alone, and those requests report the reason or fetch
+            // a newer view.
             Ok(Answer::Client(ClientAnswer::Failed(_))) => return vec![RunOutcome::Untouched; count],
             Ok(_) => return vec![RunOutcome::Unknown; count],
             Err(error) => error,
@@ -156,7 +159,8 @@ impl ClientCore {
             return vec![RunOutcome::Untouched; count];
         }
         if has_deletions && matches!(error, CallError::Broken(_)) {
-            // Until its lease ends, the run may still delete what is written after the caller has finished.
+            // The server may still start the run until its lease ends. This waits for that, or the run could delete
+            // what is written after the caller has finished.
             sleep_until(limit.min(Instant::now() + timeout)).await;
         }
         vec![RunOutcome::Unknown; count]

@@ -1,5 +1,7 @@
 //! Where the next page of a range begins.
 //!
+//! A cursor's bytes are:
+//!
 //! ```text
 //!   the last sort key of the page before | 8 bytes of checksum
 //! ```

@@ -66,12 +66,12 @@ impl<S: Socket> Range<S> {
     /// Deletes the items of one [page](Range::page), for a caller that shows progress or has little time.
     ///
     /// # Errors
-    /// As [`Range::delete`].
+    /// The same as for [`Range::delete`].
     pub async fn delete_page(&self) -> Result<DeletedPage, DeleteError> {
         self.delete_page_by(|_, delete| delete.into_future()).await
     }
 
-    /// [`Range::delete_page`] for the simulator, which sends each delete itself in order to record it.
+    /// Like [`Range::delete_page`], but `send` sends each delete, so that the simulator can record it.
     #[doc(hidden)]
     pub async fn delete_page_by<F: Future<Output = Result<Written, Error>>>(
         &self,

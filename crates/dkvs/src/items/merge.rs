@@ -67,7 +67,7 @@ pub(super) fn merge(mut answers: Vec<OwnRange>, direction: Direction) -> MergedR
     MergedRanges { items, reached }
 }
 
-/// The copy with the values, if another owner has the same record.
+/// Returns `whole`, the copy that includes the values, if `other` is the same record.
 fn agreed(whole: Option<OwnCopy>, other: Option<OwnCopy>) -> Option<OwnCopy> {
     let (whole, other) = whole.zip(other)?;
     let is_agreed = whole.fingerprint == other.fingerprint && !hides_value(other.has_dropped, &whole);

@@ -46,11 +46,11 @@ use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::get::Get;
 use crate::quorum_keys::put::{Put, Written};
 
-/// How many writes of one call are in flight at once. More would queue for the write window, and use up their timeouts
-/// there.
+/// How many writes of one call are in flight at once. More would queue in the client, and use up their timeouts there.
 const WRITES_AT_ONCE: usize = 128;
 
-/// The checked name of an item, for a client [with item names](Client::with_item_names).
+/// Encodes an item's partition key and sort key as one key, the item's *name*, for a client [with item
+/// names](Client::with_item_names).
 ///
 /// # Errors
 /// [`Error::Usage`] if one of the keys is empty or too long.
@@ -75,8 +75,8 @@ impl<S: Socket> Client<S> {
         Items { client: self.with_item_names(), partition_key: partition_key.into_bytes() }
     }
 
-    /// Whether all servers are known to be new enough for items, which requires that they have all met.
-    /// [`Client::refresh`] updates the answer.
+    /// Whether all servers are known to be new enough for items, which requires that they have all been in contact
+    /// once. [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn has_items(&self) -> bool {
         self.core.snapshot().ring.features().speaks(ITEMS_PROTOCOL)

@@ -209,8 +209,8 @@ impl PageRead {
         })
     }
 
-    /// Rejects an answer that stops early without an item in the unread range. The client would otherwise
-    /// repeat the same request forever.
+    /// Rejects an answer that claims more items, but does not end with an item of the unread range. The client would
+    /// otherwise repeat the same request forever.
     fn range_in(&self, answer: ClientAnswer) -> Result<OwnRange, OwnerReport> {
         let has_come_forward =
             |range: &OwnRange| range.items.last().is_some_and(|last| self.rest.contains(&last.sort_key));

@@ -12,6 +12,9 @@
 //! During a membership change the client asks the owners in the old layout, because they have all keys.
 //!
 //! A key's partition depends only on the key, so any client can resume a listing at any time.
+//!
+//!  *name* is a key as servers store it. A register's name begins with its database, and an item's has both its
+//! partition key and its sort key.
 
 pub(crate) mod pace;
 pub(crate) mod runs;
@@ -67,7 +70,7 @@ pub enum Listing {
     Keys,
     /// Quorum keys whose last write is a value.
     LastWrites,
-    /// The registers of a database. Servers list their names.
+    /// The registers of this database.
     Registers(u8),
     /// The names of the items that have any value. A page may end within a partition, and the next page resumes there.
     Items,
@@ -142,12 +145,12 @@ impl<S: Socket> Client<S> {
     /// deletion, even if an older sibling remains.
     ///
     /// # Errors
-    /// As [`Client::keys`].
+    /// The same as for [`Client::keys`].
     pub async fn keys_by_last_write(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
         self.core.one_page(from, records, Listing::LastWrites).await
     }
 
-    /// [`Client::keys`] for the registers of a database.
+    /// Like [`Client::keys`], but lists the registers of a database.
     ///
     /// # Errors
     /// [`Error::Unavailable`] without a majority of the owners.
@@ -230,7 +233,8 @@ impl ClientCore {
             };
             let is_whole = next != Some(from);
             if is_whole && let Some((partition, _)) = &reached {
-                // The next page lists this partition from its start.
+                // The lists stop inside a later partition. Its keys are dropped here, because the next page lists that
+                // partition from its start.
                 found.split_off(&(*partition, Bytes::new()));
             }
             keys.extend(self.existing(found, r, listing).await?);
@@ -253,7 +257,7 @@ impl ClientCore {
         }
     }
 
-    /// The quorums of a listing in the old layout.
+    /// The quorums that a listing needs in the old layout. Each `Count` is a set of owners, of which R must answer.
     fn counts(&self, snapshot: &Snapshot, from: Partition, listing: Listing) -> Result<Vec<Count>, Error> {
         if let Listing::Registers(_) = listing {
             let acceptors = snapshot.ring.group(from).settled();
@@ -274,7 +278,8 @@ impl ClientCore {
         deadline: Instant,
     ) -> Result<Vec<Listed>, Error> {
         let r = count.quorum.r();
-        // With fewer than R owners no key counts as agreed, so gets decide.
+        // If there are fewer than R owners, all are asked. No key can then have R equal digests, so a get decides for
+        // each.
         let wanted = r.min(owners.len());
         let readers_without = |failed: &[ServerIndex]| {
             let readers: Owners =
@@ -364,7 +369,7 @@ fn list_in(answer: ClientAnswer) -> Result<Listed, OwnerReport> {
     }
 }
 
-/// The end of the run of partitions that starts at `from` and has the same owners.
+/// The last of the consecutive partitions that begin at `from` and have the same owners.
 fn last_with_owners_of(ring: &Ring, from: Partition, counts: &[Count]) -> Partition {
     let old = &ring.layouts()[0];
     let servers = |count: &Count| {

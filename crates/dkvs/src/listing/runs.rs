@@ -76,7 +76,8 @@ struct PageRequest<'a> {
 }
 
 impl<S: Socket> Client<S> {
-    /// Creates a reader for a listing. Readers with different `lane` numbers prefer different owners.
+    /// Creates a reader for a listing. Give concurrent readers different `lane` numbers, so that they prefer different
+    /// owners.
     #[doc(hidden)]
     #[must_use]
     pub fn run_reader(&self, listing: Listing, lane: usize) -> RunReader {
@@ -168,6 +169,7 @@ impl RunReader {
         source: ServerIndex,
         run: &OwnRun,
     ) -> Result<bool, Error> {
+        // The hash of a run is the XOR of its keys' digests.
         let sum = run.listed.keys.iter().fold(EntryHash::ZERO, |sum, listed| sum ^ listed.fingerprint);
         for &count in &request.counts {
             let owners = readers(request.snapshot, request.from.0, count, self.rotation);

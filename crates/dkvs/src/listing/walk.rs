@@ -55,13 +55,13 @@ impl<S: Socket> Client<S> {
         self.stream(Listing::Keys)
     }
 
-    /// [`Client::key_stream`] for the registers of a database.
+    /// Like [`Client::key_stream`], but for the registers of a database.
     pub fn register_key_stream(&self, db: u8) -> BoxStream<'static, Result<Bytes, Error>> {
         self.stream(Listing::Registers(db))
     }
 
-    /// [`Client::key_stream`] for the partition keys that have [items](crate::items). It skips most items of a large
-    /// partition.
+    /// Like [`Client::key_stream`], but for the partition keys that have [items](crate::items). It skips most items of
+    /// a large partition.
     pub fn partition_key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
         self.stream(Listing::PartitionKeys)
     }

@@ -3,6 +3,8 @@
 //!
 //! [`Route`] decides when a write may fail over. An *edit*, which changes a key that merges, may fail over only while
 //! no server can have begun it, because an increment must not be applied twice.
+//!
+//!  server that fails to answer is *suspected*: for a while, the client asks it last.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,8 +33,9 @@ pub(crate) struct Task {
     pub(crate) chosen: Chosen,
     pub(crate) sloppy: Option<bool>,
     pub(crate) deadline: Instant,
+    /// Set if signs of life from a slow server may extend the deadline.
     pub(crate) extension: Option<Extension>,
-    /// Whether a long answer ends the operation with [`long_answer`].
+    /// Whether an answer that exceeds a datagram ends the operation with [`long_answer`].
     pub(crate) is_short_only: bool,
     /// Whether an owner in this process is preferred to the first owner as the coordinator.
     pub(crate) prefers_local: bool,
@@ -95,7 +98,7 @@ impl ClientCore {
         let n = snapshot.copies(task.chosen);
         let is_sloppy = self.is_sloppy(task.sloppy, &snapshot);
         let left = deadline.saturating_duration_since(Instant::now());
-        // If all owners are silent, a stand-in still needs its share of the time.
+        // If all N owners are silent, a stand-in still needs time. So each of these N + 1 servers gets an equal share.
         let shares = if is_sloppy { u32::try_from(n + 1).unwrap_or(u32::MAX) } else { 1 };
         let mut silence = self.silence(left).min(left / shares);
         if snapshot.ring.datacenters().len() > 1 && snapshot.scoped(task.chosen).scope != Scope::Local {
@@ -168,6 +171,7 @@ where
         let Task { partition, kind, chosen, extension, is_short_only, is_edit, .. } = self.task;
         let is_forwarded =
             kind == QuorumKind::Write && !self.candidates.snapshot.coordinates(server, partition, chosen);
+        // These requests must not be sent again after the server restarts, because the first copy may have survived.
         let passed_on = is_forwarded || is_edit;
         if passed_on && !self.candidates.snapshot.has_answered_lately(server) {
             // An invalid N, R or W is refused before anything is sent, even a ping.
@@ -189,14 +193,15 @@ where
             Err(error) => return Attempt::Outdated(snapshot.clone(), error),
         };
         let has_failover = Some(server) != *last && !is_edit;
-        // Giving up early gains nothing if the write is already in doubt, or if the server is in this process and so
-        // cannot be dead.
+        // Giving up early gains nothing if signs of life extend the deadline, or the write's outcome is already
+        // unknown. Nor does it if the server is in this process, and so cannot be dead.
         let is_worth_waiting = || {
             extension.is_some()
                 || attempts.maybe_done
                 || self.client.local_servers(snapshot).contains(&server)
         };
-        // A silent server may only be busy. Neither an edit nor a last attempt has another server to save time for.
+        // A silent server may only be busy. Giving up early would save time for the next server, but an edit or a last
+        // attempt has none.
         let waits_out_silence = is_edit || !has_failover && is_worth_waiting();
         let options = CallOptions {
             silence: if waits_out_silence { None } else { Some(*silence) },
@@ -235,9 +240,9 @@ where
 }
 
 impl<Q, R> Coordination<'_, Q, R> {
-    /// Checks that a server answers. An edit or a put to be forwarded is never resent to a restarted server, so without
-    /// this check it would end as unknown. The answer also obliges the server to give [notice](dkvs_net::STOP_NOTICE)
-    /// before it stops.
+    /// Checks that a server is up, before it is sent an edit or a put that it has to forward. Neither is resent to a
+    /// restarted server, so without this check its outcome would be unknown. A server that answers also promises to
+    /// [keep answering for a while](dkvs_net::STOP_NOTICE) if it shuts down.
     async fn ping(&mut self, server: ServerIndex, attempts: &mut Attempts) -> bool {
         let Candidates { snapshot, last, silence, has_overloaded, .. } = &mut self.candidates;
         let nothing =
@@ -295,8 +300,9 @@ impl Candidates {
             self.snapshot.suspect(server);
         }
         let (reply, error) = self.snapshot.failed(server, kind, failure);
-        // The server may have applied the write before it restarted. It forwarded nothing, or the call would have
-        // failed. So treat it as a silent server, which allows failover.
+        // The server has restarted during the call, and may have applied the write before. It cannot have forwarded the
+        // write, because a restart ends the call of a forwarded put. So it is treated like a silent server, which
+        // allows failover.
         if maybe_done_before {
             self.route.heard(MAYBE_DONE, false);
         }
@@ -322,7 +328,7 @@ impl Candidates {
             return Attempt::Failed(long_answer(self.snapshot.name(server)));
         }
         self.has_overloaded |= matches!(error, CallError::Overloaded { .. } | CallError::Full);
-        // A busy server is not suspected: writing one key through two coordinators adds work.
+        // A busy server is not suspected, because writing one key through two coordinators would add work.
         if !matches!(error, CallError::Overloaded { is_busy: true, .. }) {
             self.snapshot.suspect(server);
         }

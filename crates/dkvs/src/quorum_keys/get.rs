@@ -60,7 +60,7 @@ impl<S: Socket> Client<S> {
     /// [`Client::get`] would return, and has its own timeout. Together they are not a snapshot.
     pub async fn get_many<K>(&self, keys: impl IntoIterator<Item: IntoBytes<K>>) -> Vec<Result<Got, Error>> {
         let gets: Vec<_> = keys.into_iter().map(|key| self.get(key)).collect();
-        // More concurrent gets would queue for the read window, and use up their timeouts there.
+        // More concurrent gets would queue in the client, and use up their timeouts there.
         let at_once = self.core.config().operations_max.min(BATCH_KEYS_MAX);
         stream::iter(gets).map(Get::into_future).buffered(at_once).collect().await
     }
@@ -79,7 +79,7 @@ impl<S: Socket> Client<S> {
         found
     }
 
-    /// As [`Client::try_get_many`], but calls `found` with each key's index and result as soon as that is known. So a
+    /// Like [`Client::try_get_many`], but calls `found` with each key's index and result as soon as that is known. So a
     /// short value does not wait for a long one.
     pub async fn try_get_each(
         &self,
@@ -143,7 +143,7 @@ impl ClientCore {
         let done = |index: usize, outcome| {
             missed += usize::from(matches!(outcome, ReadOutcome::Alone));
             let outcomes = std::iter::repeat_n(outcome, waiters[index].len());
-            // A get may have been dropped.
+            // The send may fail, because the caller may have dropped its get.
             waiters[index].drain(..).zip(outcomes).for_each(|((_, get), outcome)| drop(get.send(outcome)));
         };
         self.read(&self.snapshot(), &keys, earliest, done).await;
@@ -213,7 +213,7 @@ impl<S: Socket> Get<S> {
     /// `None`. So a program can read many keys of unknown length at once, and the long ones a few at a time.
     ///
     /// # Errors
-    /// As any get.
+    /// The same as for any get.
     pub async fn if_short(self) -> Result<Option<Got>, Error> {
         self.core.if_short().await
     }
@@ -304,7 +304,8 @@ impl GetCore {
                 ReadOutcome::Failed(error)
                     if !is_alone && error.kind() != ErrorKind::Overloaded && Instant::now() < deadline => {}
                 ReadOutcome::Coordinate | ReadOutcome::Alone => break,
-                // Only a coordinator waits for slow owners.
+                // This client waits for owners that are slow but alive. A direct read cannot do that, so a coordinator
+                // takes over.
                 ReadOutcome::Failed(Error::Unavailable(_)) if self.client.waits_for_progress() => {
                     break;
                 }

@@ -78,7 +78,8 @@ impl Got {
             Version { value, written, expires }
         };
         let mut versions: SmallVec<[Version; 1]> = values.into_iter().map(version).collect();
-        // Concurrent rewrites of a value with its old timestamp leave duplicates of one write.
+        // Several clients may rewrite a value with its old timestamp, as when they extend its TTL. Such siblings are
+        // duplicates of one write, so only one is kept.
         versions.dedup_by(|copy, first| {
             copy.written == first.written && copy.value.is_some() && copy.value == first.value
         });
@@ -92,7 +93,8 @@ impl Got {
         }
     }
 
-    /// The type of the value. Only a client [with collections](crate::Client::with_collections) gets any but strings.
+    /// The type of the value. It is always a string, unless the client [accepts
+    /// collections](crate::Client::with_collections).
     #[doc(hidden)]
     #[must_use]
     pub fn kind(&self) -> Kind {
@@ -143,8 +145,9 @@ impl Got {
         self.siblings.iter().flatten().count()
     }
 
-    /// Hides the values that an earlier get has found expired, perhaps by another server's clock. Values that expire
-    /// after `horizon` stay visible, because that clock must have been wrong.
+    /// Hides the values that an earlier get has found expired, perhaps by another server's clock. `horizon` is the
+    /// latest time that a correct clock can show now. Values that expire after it stay visible, because the earlier
+    /// get's clock must have been wrong.
     pub(crate) fn keep_expired(&mut self, earlier: &Self, horizon: WallMs) {
         let is_due = |version: &&Version| version.has_expired() && version.expires <= Some(horizon);
         for expired in earlier.versions.iter().filter(is_due) {

@@ -313,6 +313,7 @@ impl<S: Socket> IntoFuture for Put<S> {
     }
 }
 
+/// The operation id for an idempotency key.
 pub(crate) fn named(name: u128) -> OpId {
     let halves = [name >> u64::BITS, name & u128::from(u64::MAX)];
     let [client, sequence] = halves.map(|half| u64::try_from(half).expect("it has 64 bits"));

@@ -8,7 +8,8 @@ use dkvs_proto::limits::COPIES_LEN_MAX;
 /// The longest key that may join a batch. A longer key is read alone.
 pub(crate) const BATCH_KEY_LEN_MAX: usize = 200;
 
-/// If owners leave out more than a quarter of a batch, this many gets are sent alone for each key that was left out.
+/// If owners leave out more than a quarter of a batch's keys, which are long or not in their caches, this many gets are
+/// sent alone for each key that was left out.
 const PAUSE_PER_MISS: usize = 64;
 
 pub(crate) struct Batching {

@@ -7,6 +7,9 @@
 //! Ranges and listings have [a simpler loop](super::scan), with one quorum and one message for each owner. Gets cannot
 //! use it: here each key has its own quorum, and is hedged, fails over and finishes independently of the other keys in
 //! its message.
+//!
+//!  read is *hedged* by asking one more owner if an answer is late. `Rules` has what differs between quorum keys and
+//! registers.
 
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
@@ -112,13 +115,13 @@ pub(crate) struct DirectRead<'a> {
     /// The bytes that a request for values needs in addition to its keys.
     pub(crate) command_len: usize,
     pub(crate) deadline: Instant,
-    /// As in [`CallOptions`].
+    /// Whether an answer that exceeds a datagram fails its call, as in [`CallOptions`].
     pub(crate) is_short_only: bool,
 }
 
 impl DirectRead<'_> {
-    /// Calls `done` once for each key, with its index, as soon as its outcome is known. The caller holds a permit of
-    /// the read window.
+    /// Calls `done` once for each key, with its index, as soon as its outcome is known. The caller must hold a slot of
+    /// the read window, which limits the client's reads in flight.
     pub(crate) async fn run<R: Rules>(
         self,
         client: &ClientCore,

@@ -40,8 +40,8 @@ pub(crate) async fn next_event(call: Result<Calling, CallError>, may_be_late: bo
 }
 
 impl ClientCore {
-    /// Lets calls that lost to their hedges finish in the background. While they are pending, other reads avoid their
-    /// owners. Their outcomes also distinguish a silent owner from a distant one.
+    /// Lets the calls that a hedged read no longer needs finish in the background. While they are pending, other reads
+    /// avoid their owners. Their outcomes also distinguish a silent owner from a distant one.
     pub(super) fn follow_stragglers(
         &self,
         snapshot: &Snapshot,

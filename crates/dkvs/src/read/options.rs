@@ -27,7 +27,8 @@ pub(crate) enum ReadOutcome {
     Agreed(Got),
     /// A server has to coordinate the get: the owners differ, or too few of them answer.
     Coordinate,
-    /// The key needs a read of its own. An owner left it out of a batch, because it is long, or not in its cache.
+    /// The key needs a read of its own. An owner left it out of a batch, because the value is long, or not in that
+    /// owner's cache.
     Alone,
     Failed(Error),
 }

@@ -1,4 +1,4 @@
-//! Which owners a read asks, and in which order.
+//! Which owners a read asks, and in which order. The owners that it asks are its *readers*.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -25,6 +25,7 @@ pub(crate) struct OwnerOrder {
     pub(super) offset: usize,
     /// Whether the offset is [the same for all reads](ClientCore::steady_offset) instead of rising.
     pub(super) is_steady: bool,
+    /// The servers whose answers to earlier calls are late. They are asked last.
     pub(super) overdue: Vec<SocketAddr>,
 }
 
@@ -72,7 +73,7 @@ impl OwnerOrder {
         let ([count], [key, _, ..]) = (quorums.counts(), keys) else { return None };
         let layout = &snapshot.ring.layouts()[count.layout];
         let servers = count.datacenter.map_or(layout.servers(), |index| layout.datacenters()[index].servers);
-        // With R = 1, each key has its own first owner.
+        // With R = 1, each key is read from its own first owner, so the keys share no readers.
         let is_common = count.quorum.n() >= servers && count.quorum.r() > 1;
         if is_common { self.readers(snapshot, key, quorums, true) } else { None }
     }
@@ -91,7 +92,8 @@ impl OwnerOrder {
         let quorum = count.quorum;
         let mut owners = Owners::from_iter(count.owners(&snapshot.ring, Partition::of_key(key)));
         let shares_owners = is_batch || self.is_steady;
-        // With R = 1 nothing shows that a copy is stale, so the owner that coordinates this client's puts comes first.
+        // `kept` is 1 if the key's first owner stays in front. With R = 1 it must: no second copy would expose a stale
+        // one, and that owner coordinates this client's puts.
         let kept = usize::from(quorum.r() == 1 || !shares_owners && self.local.is_empty());
         if kept > 0 {
             snapshot.nearest_first(&mut owners);

@@ -63,9 +63,11 @@ struct KeyRead {
     whole: Option<OwnCopy>,
     digest: Option<EntryHash>,
     differ: bool,
+    /// Whether some owner has dropped the bytes of an expired value.
     has_dropped: bool,
     failed: Vec<(ServerIndex, OwnerReport)>,
     has_overloaded: bool,
+    /// Set if the result is to be stored in the read cache.
     fill: Option<Box<Fill>>,
 }
 
@@ -144,7 +146,8 @@ impl Rules for QuorumRules<'_> {
         let own_readers = || self.order.readers(self.snapshot, key, quorums, self.is_batch);
         let readers = self.common_readers.clone().or_else(own_readers);
         let (mut spare, r) = readers.ok_or(ReadOutcome::Coordinate)?;
-        // With R = 1, reads must return at once to the owner that coordinates this client's puts.
+        // With R = 1, only a local owner's answer is cached. An entry from another owner would keep reads away from the
+        // owner that coordinates this client's puts.
         let fill = if r > 1 || self.order.local.contains(&spare[0]) { self.begin_fill(key) } else { None };
         // If the read needs several quorums, a coordinator may still find other owners.
         let has_failover = quorums.counts().len() > 1 || spare.len() > r;
@@ -176,7 +179,7 @@ impl Rules for QuorumRules<'_> {
         mut keys: impl Iterator<Item = Bytes>,
     ) -> ClientRequest {
         let ring = self.snapshot.ring.id();
-        // An owner waits for a slow disk only for a single key.
+        // A single key is sent as a `Read`, because only for that request does an owner wait for a slow disk.
         if !self.is_batch
             && let Some(key) = keys.next()
         {
@@ -250,7 +253,8 @@ impl QuorumRules<'_> {
     }
 
     fn end_fill(&self, read: &mut KeyRead, got: &Got) {
-        // After a hedge or a failover, hits would need barriers to further owners.
+        // After a hedge or a failover, the result is not cached. Each hit would have to be confirmed by owners that
+        // reads do not usually ask.
         if let Some(fill) = read.fill.take()
             && !read.has_hedged
             && read.failed.is_empty()
@@ -327,8 +331,9 @@ impl KeyRead {
     }
 }
 
-/// Whether an owner may hide a value that `whole` shows, although their digests are equal. An owner that has dropped
-/// the bytes of an expired value hides it, whatever another owner's clock says.
+/// Whether some owner may treat a value as expired that `whole`, the copy with the values, still shows. Equal digests
+/// do not rule that out: an owner that has dropped the bytes of an expired value hides it, whatever another owner's
+/// clock says.
 #[inline]
 pub(crate) fn hides_value(has_dropped: bool, whole: &OwnCopy) -> bool {
     has_dropped && whole.values.iter().any(|found| found.expires.is_some())

@@ -3,7 +3,7 @@
 //! The *readers* are the fewest owners that form a quorum. When one fails, the readers are chosen again without it, and
 //! the new ones are asked. The caller says how readers are chosen, and compares their answers.
 //!
-//! A scan does not hedge: it waits for a slow owner until that answers or counts as silent.
+//! A scan asks no extra owner if one is slow. It waits until that owner answers, or has been silent for too long.
 
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallOptions;
@@ -93,7 +93,8 @@ impl QuorumScan<'_> {
                     return Ok(progress.into_answers());
                 }
             } else if has_second_chance {
-                // An owner that has restarted is silent until the client's new handshake.
+                // Owners that timed out get a second chance, because one that has restarted is silent only until the
+                // client's new handshake.
                 progress.replies.retain(|(_, reply)| !matches!(reply, Err(OwnerReport::TimedOut)));
                 has_second_chance = false;
             } else {

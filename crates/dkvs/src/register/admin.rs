@@ -21,9 +21,9 @@ use crate::into_bytes::IntoBytes;
 pub struct RegisterStatus {
     /// Whether the server votes as an acceptor.
     pub voting: Voting,
-    /// The number of its copies that have a value.
+    /// The number of registers with a value that the server stores.
     pub registers: u64,
-    /// The number of its copies that are tombstones.
+    /// The number of deleted registers that the server stores.
     pub tombstones: u64,
     /// The bytes of values and tombstones together.
     pub bytes: u64,
@@ -87,8 +87,8 @@ impl RegisterStatus {
 }
 
 impl<S: Socket> Client<S> {
-    /// Whether all servers are known to be new enough for registers, which requires that they have all met.
-    /// [`Client::refresh`] updates the answer.
+    /// Whether all servers are known to be new enough for registers, which requires that they have all been in contact
+    /// once. [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn has_registers(&self) -> bool {
         self.core.snapshot().ring.features().has_registers()
@@ -173,7 +173,7 @@ impl<S: Socket> Client<S> {
     /// new epoch.
     ///
     /// # Errors
-    /// As [`Client::change`].
+    /// The same as for [`Client::change`].
     pub async fn recover_registers(&self, epoch: u64) -> Result<u64, Error> {
         let before = self
             .core

@@ -1,8 +1,8 @@
 //! Reads of registers that the [cache](crate::read::cache) may answer.
 //!
 //! An entry holds the register's state, and the front end runs each command on that. So all commands share one entry.
-//! The command runs before its barriers are answered: if it lacks a page, it goes to the owners at once, and the page
-//! is fetched for later reads.
+//! The command runs before the owners have confirmed the entry. If it lacks a page of a large collection, it can thus
+//! go to the owners at once, and the page is fetched for later reads.
 
 use dkvs_commands::transaction::{CachedRun, pages_to_cache, run_cached};
 use dkvs_commands::{Command, Reply};

@@ -127,8 +127,8 @@ impl RegisterCore {
         self.check()?;
         let mut permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
         let (stamp, _waiting) = client.stamp(&self.name, id);
-        // The proposer picks a version, in microseconds, that is greater than `sent_ms`. So raising `sent_ms` makes it
-        // exceed `above`.
+        // Versions are times in microseconds, and the proposer picks one that is later than `sent_ms`. So raising
+        // `sent_ms` to `above`, converted to milliseconds, makes the new version exceed `above`.
         let stamp = Stamp { sent_ms: stamp.sent_ms.max(above.div_ceil(1_000)), ..stamp };
         let action = Action::Change { command: command.encode(), condition, stamp };
         let executed = self.submit(action, permit.start, !permit.is_only(), None).await;

@@ -1,7 +1,8 @@
 //! Lets quick changes end before a slow one that shares their message.
 //!
-//! A message has one answer, which waits for all its changes. One change may search a long list, queue behind a
-//! reservation, or wait for a slow owner. So if the answer is overdue, the client polls for the outcomes so far.
+//! A message has one answer, which waits for all its changes. One change may search a long list, wait for a transaction
+//! that has reserved its register, or wait for a slow owner. So if the answer is overdue, the client polls for the
+//! outcomes so far.
 //!
 //! A poll only reads. The message stays under way with its lease, so no change is sent again or loses its place, and a
 //! poll that fails does no harm. A message that is answered in the usual time causes no poll.
@@ -24,7 +25,8 @@ use crate::client::core::ClientCore;
 type Caller = Option<oneshot::Sender<ProposerAnswer>>;
 
 impl ClientCore {
-    /// Awaits the `answer` to a message, and meanwhile sends their outcomes to the callers whose changes are decided.
+    /// Awaits the `answer` to a message. Meanwhile it polls, and sends each change that is already decided its outcome
+    /// through `callers`.
     pub(super) async fn with_early_outcomes<A>(
         &self,
         to: &Destination,
@@ -78,7 +80,8 @@ fn tell_decided(callers: &mut [Caller], outcomes: Vec<Outcome>) -> bool {
     }
     let mut has_told = false;
     for (caller, outcome) in callers.iter_mut().zip(outcomes) {
-        // Only the message's own call can prove that nothing was done: it knows whether the server has restarted.
+        // Only successes are delivered early. A poll cannot prove that nothing was done, because only the message's own
+        // call knows whether the server has restarted.
         if matches!(outcome, Outcome::Done { .. })
             && let Some(caller) = caller.take()
         {

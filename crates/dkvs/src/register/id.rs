@@ -1,5 +1,6 @@
 //! The ids by which a repeated change takes effect only once. A register lists the ids of its recent changes until
-//! their client *acknowledges* that it has their outcomes.
+//! their client *acknowledges* that it has their outcomes. Each change carries a *stamp*: its id, the time when it was
+//! sent, and that acknowledgement.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hasher};
@@ -92,10 +93,10 @@ impl ClientCore {
         self.id().wrapping_add(numbers.last)
     }
 
-    /// Ids for the new pages of one run.
+    /// Ids for the new B-tree pages that one run of a transaction, or one upload, creates.
     pub(super) fn page_ids(&self) -> PageIds {
-        // The page counter of a very long run carries into this number. The spacing keeps it from reaching the number
-        // of the next run.
+        // Page ids count up from a start number, and after very many pages the count overflows into that number. So
+        // start numbers are spaced apart, to keep the ids of different runs distinct.
         const SPACING: u64 = (1 << 16) + 1;
         PageIds::new(self.wall_ms(), self.unique_id().wrapping_mul(SPACING))
     }

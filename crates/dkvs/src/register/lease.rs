@@ -1,7 +1,9 @@
-//! Holds a lock: renews its lease, reports when it is lost, and releases it.
+//! Holds a lock: renews its lease, reports when it is lost, and releases it. A *contender* is a client that holds the
+//! lock or waits in its queue, and its *standing* says which of the two, if any.
 //!
-//! The holder measures a lease from when its request was sent, on the monotonic clock. The servers measure it from a
-//! later moment. So the holder gives up before anybody else can get the lock, unless its process is frozen.
+//! The holder measures a lease from when its request was sent, on the monotonic clock. The servers measure it from when
+//! they run the request, which is later. So the holder gives up before anybody else can get the lock, unless its
+//! process is frozen.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Acquires a lock: joins its queue, and watches the contender's *standing* (holding, waiting, or outside the queue).
-//! [`LockCommand`] has the queue's rules.
+//! Acquires a lock. A *contender* is a client that wants the lock. It joins the lock's queue, and watches its own
+//! *standing*: holding, waiting, or outside the queue. [`LockCommand`] has the queue's rules.
 //!
 //! A release hands the lock to the next contender in the same change, and the owners notify only that contender. So a
 //! handover takes one sync, however many wait.
@@ -132,7 +132,7 @@ impl LockCore {
             };
             joined = match waited? {
                 granted if granted.standing == LockStanding::Holding => granted,
-                // The queue has expired with its holder.
+                // The holder's lease has expired, and the queue with it, so the contender joins again.
                 _ => contender.run(&self.join(&contender, since)).await?,
             };
         }
@@ -175,7 +175,7 @@ impl LockCore {
                 Ok(Some(granted)) if granted.standing == LockStanding::Holding => {
                     return Ok(Some(contender.hold(granted)));
                 }
-                // The queue has expired with its holder.
+                // The holder's lease has expired, and the queue with it, so the loop joins again.
                 Ok(Some(_)) => contender.has_left = true,
                 Ok(None) | Err(_) => {
                     // If leaving fails, the contender's place blocks the others for one lease.

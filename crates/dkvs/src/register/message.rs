@@ -102,8 +102,8 @@ impl ClientCore {
     ) -> Result<Vec<Outcome>, CallError> {
         let len = commands.len();
         let left = deadline.saturating_duration_since(Instant::now());
-        // The lease lasts as long as the server may be silent, so that limit must also cover the request's travel time
-        // and a prepare.
+        // The request's lease, the time within which the server must start it, equals the limit on silence. So that
+        // limit must also cover the request's travel time and a Paxos prepare.
         let silence = self.silence(*timeout);
         let leeway = if *was_late { silence } else { (snapshot.distances.of(*owner) * 2).min(silence) };
         let options = CallOptions {

@@ -105,7 +105,8 @@ pub(crate) struct RegisterCore {
     /// The register's name: one byte for the database, then the key.
     pub(crate) name: Bytes,
     pub(crate) timeout: Duration,
-    /// Whether a change waits for another client's long step, until its timeout.
+    /// Whether a change waits, until its timeout, while another client's long script or transaction has reserved the
+    /// register.
     pub(crate) waits_if_held: bool,
 }
 
@@ -115,9 +116,9 @@ pub(crate) struct RegisterCore {
 pub struct Versioned {
     /// The value, if it is a string. [`Versioned::collection`] decodes the other types, except streams.
     pub value: Bytes,
-    /// Its type.
+    /// The type of the value.
     pub kind: Kind,
-    /// Rises with each change, also across deletions.
+    /// The register's version, which rises with each change, also across deletions.
     pub version: u64,
     /// When it expires, in milliseconds since 1970.
     pub expires: Option<WallMs>,
@@ -198,8 +199,8 @@ impl<S: Socket> Client<S> {
     /// The register with this key in database `db`, from 0 to 15. Database 1 is the first that Redis clients reach by
     /// default. The key may be empty.
     pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register<S> {
-        // No key may address the register that holds a bundle. So the key becomes the empty one, which operations
-        // refuse in such a database.
+        // A caller must not be able to address the register that holds a bundle. So in a bundle's database the key is
+        // replaced by the empty one, which operations refuse there.
         let key = if BUNDLES.contains(&db) { Bytes::new() } else { key.into_bytes() };
         Register { core: self.core.register(db, key), socket: PhantomData }
     }

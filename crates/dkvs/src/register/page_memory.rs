@@ -1,4 +1,5 @@
-//! The memory that the transactions and long reads of a front end have for pages.
+//! The memory that the transactions and long reads of a front end have for the B-tree pages of large collections and
+//! bundles.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,9 +18,10 @@ const BACKGROUND_FETCHES_MAX: usize = 4;
 pub struct PageMemory {
     pub(crate) cache: PageCache,
     pub(super) limits: PageLimits,
-    /// Only one reader at a time may keep pages up to the limit of a transaction.
+    /// A reader that needs more memory than `shared_budget` gives it must hold this permit. So only one reader at a
+    /// time keeps pages up to the limit of a transaction.
     pub(super) large_permit: Arc<Semaphore>,
-    /// The budget of bytes that the other readers share.
+    /// The budget of bytes that the readers without `large_permit` share.
     pub(super) shared_budget: Budget,
     /// Limits the background fetches of pages and roots that cached reads have missed.
     pub(crate) background_fetches: Budget,

@@ -1,12 +1,17 @@
 //! Sends a command to its register's proposer, and retries it until its timeout. The reaction to each failure:
 //!
 //! ```text
+//!   FAILURE                                     REACTION
 //!   the owner is silent, or cannot propose      ask the next one, and name the first, so that it does not redirect
 //!   the owner knows that an earlier one is up   go there
 //!   a long step holds the register              ask the same owner again
 //!   the command may have been proposed          go on, and mark it as repeated
 //!   its first copy may still begin              wait until it cannot: the outcome is unknown
 //! ```
+//!
+//!  change's *first copy* is the one that is not marked as repeated. It must begin at most once. An owner is *passed
+//! over* once it has failed this command, and *suspected* if the client asks it last for all commands. A *reservation*
+//! makes a proposer hold back other changes for a transaction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,7 +37,7 @@ use crate::routing::failover::{Attempt, Attempts, Operation};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
-/// The pause after all owners have failed, or while a long step holds the register.
+/// The pause after all owners have failed, or while a long script or transaction has reserved the register.
 const ROUND_PAUSE: Duration = Duration::from_millis(20);
 
 /// The pause before the same proposer is asked again, or after two redirections in a row.
@@ -70,6 +75,7 @@ struct Submission<'a> {
     hint: Option<ProposerHint>,
     /// Whether the next attempt may share its message.
     is_batched: bool,
+    /// Whether an attempt has reached its proposer only after its lease had ended.
     was_late: bool,
     route: Route,
 }
@@ -215,6 +221,7 @@ impl Submission<'_> {
     ) -> Attempt<Executed> {
         let is_redirected = std::mem::take(&mut self.route.is_redirected);
         match answer {
+            // A proposer redirects to itself while a long script or transaction has reserved the register.
             Ok(Outcome::Elsewhere(other)) if other == owner => {
                 self.route.snapshot.trust(owner);
                 self.report(owner, OwnerReport::Failed(HELD.into()), attempts);
@@ -358,8 +365,8 @@ impl Submission<'_> {
         }
         self.report(owner, silent(error), attempts);
         if may_begin {
-            // The first copy must be unable to begin before this returns, because the caller may repeat the change
-            // under its id.
+            // The caller may repeat the change under its id once this returns. So this waits until the lease has ended,
+            // after which the first copy cannot begin.
             sleep_until(attempts.leases_end()).await;
         }
         if matches!(error, CallError::Overloaded { is_busy: true, .. } | CallError::Full) && attempts.extend()

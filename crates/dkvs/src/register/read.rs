@@ -5,8 +5,9 @@
 //!          ──> B   ballot ──────────────────────────────┴── equal: done
 //!                                                           otherwise the proposer reads
 //! ```
-//! A state that a quorum holds under one ballot is decided, and any later decision would show at one of them. Reads
-//! that begin at the same time share messages, and those of one register share their result.
+//! A state that a quorum holds under one ballot is decided, and any later decision would show at one of these owners,
+//! because quorums overlap. Reads that begin at the same time share messages, and those of one register share their
+//! result.
 
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
@@ -52,7 +53,7 @@ struct RegisterRules<'a> {
     command: &'a Bytes,
     /// All servers, the best one first. All registers use this same order, so that a batch needs few messages.
     servers: Vec<ServerIndex>,
-    /// The group of owners that all registers of the batch share. Set only if every server is an owner.
+    /// The owners that all registers of the batch share. Set only if every server is an owner.
     common_group: Option<&'a Group>,
 }
 
@@ -66,6 +67,7 @@ struct RegisterRead<'a> {
     tally: Tally,
     /// The answer of the owner that has run the command.
     held: Option<(Held, ProposerHint)>,
+    /// Set if the result is to be stored in the read cache.
     fill: Option<Box<Fill>>,
     /// The owners that were asked first. They are a quorum.
     asked: Owners,
@@ -148,8 +150,8 @@ impl ClientCore {
             deadline,
             is_short_only: false,
         };
-        // Groups that contain all servers differ only in their proposers, which most reads do not need. So one group
-        // can serve the whole batch.
+        // A `Group` is a register's list of owners. If every server is an owner, these lists differ only in their
+        // order, which decides the proposer. Most reads need no proposer, so one list can serve the whole batch.
         let may_share = names.len() > 1 && !snapshot.ring.is_changing() && !tells_time(command);
         let common_group = if may_share { Some(snapshot.ring.group(Partition::new(0))) } else { None };
         let common_group = common_group.filter(|group| group.owners.len() == servers.len());
@@ -209,7 +211,7 @@ impl<'a> Rules for RegisterRules<'a> {
     ) -> Option<Question> {
         let needs_proposer = late.with_values && tells_time(self.command);
         let owner = reading.spare.take_if(|_| !needs_proposer && is_allowed())?;
-        // A hedged read fills no cache entry, because that would name an owner that has not answered.
+        // The result of a hedged read is not cached, because the entry would name an owner that has not answered.
         reading.fill = None;
         Some(Question { owner, ..late })
     }

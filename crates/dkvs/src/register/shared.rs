@@ -83,7 +83,7 @@ pub(crate) enum ProposerHint {
 #[derive(Default)]
 pub(super) struct Numbers {
     pub(super) last: u64,
-    /// The changes that wait for their outcome: a hash of the register's name, and the number.
+    /// The changes that wait for their outcome, each as a hash of the register's name and the change's sequence number.
     pub(super) waiting: BTreeSet<(u64, u64)>,
     /// Operation ids that no change has used yet.
     pub(super) unused: BTreeSet<u64>,

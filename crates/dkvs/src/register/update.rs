@@ -80,8 +80,8 @@ impl RegisterCore {
         }
     }
 
-    /// A transaction that begins with a reservation. Nothing is known about other writers, and the reservation keeps
-    /// the work from running twice.
+    /// A transaction that first reserves the register, so that other writers wait. Nothing is known about them, and a
+    /// conflict would make the work run twice.
     fn contended(&self) -> Transaction {
         self.transaction(Forecast::CONTENDED)
     }

@@ -1,4 +1,5 @@
-//! Estimates when the answer to a message is overdue, so that the client [polls](super::early) for its outcomes.
+//! Estimates when the answer to a message with several changes is overdue, so that the client [polls](super::early) for
+//! their outcomes.
 
 use std::sync::Mutex;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Watchers of registers. Versions order their states, and a read is always current.
+//! Watchers of registers. Versions order a register's states, and a read always returns the current one. All watchers
+//! of one register and command share a *feed*, the task that follows its state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ struct RegisterWatcher<T> {
     decode: Decode<T>,
     /// The command's reply when the register has no value.
     absent: Bytes,
-    /// The last state that the reader has seen. Its reply is empty if the reader has only named its version.
+    /// The last state that the caller has seen. Its reply is empty if the caller has only named its version.
     shown: Option<RegisterState>,
 }
 
@@ -94,8 +95,8 @@ impl<T: Send + 'static> Watcher for RegisterWatcher<T> {
     async fn begin(&mut self, _: Duration) -> Result<(Subscription, Arc<State>), Error> {
         self.register.check()?;
         let subscription = self.register.client.subscribe(&self.topic, None)?;
-        // Version 0 does not identify which deletion the reader has seen, and the feed may still be at an earlier one.
-        // So it always needs a fresh read.
+        // Version 0 only says that the caller has seen no value. The feed may be at an earlier deletion than the
+        // caller, so this case always needs a fresh read.
         let named = self.shown.as_ref().map(|shown| shown.version).filter(|version| *version > 0);
         let is_recent = |state: &Arc<State>| named.is_some_and(|named| state.register().version >= named);
         let state = match subscription.current().filter(is_recent) {

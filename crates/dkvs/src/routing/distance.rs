@@ -68,6 +68,7 @@ impl Distances {
         let distance = |server| measured.get(&server).map_or(0, |it| micros(it.round_trip));
         let mut ranked: SmallVec<[_; 8]> = servers.iter().map(|&server| (distance(server), server)).collect();
         let nearest = ranked.iter().map(|&(distance, _)| distance).min().unwrap_or_default();
+        // Distances fall into bands that double in width. The sort is stable, so servers in one band keep their order.
         let band_width = micros(NEAR) + nearest / 2;
         ranked.sort_by_key(|(distance, _)| ((distance - nearest) / band_width).checked_ilog2());
         for (slot, (_, server)) in servers.iter_mut().zip(ranked) {

@@ -44,7 +44,8 @@ pub(crate) struct Attempts {
     /// When the present attempt began, or the search for its server.
     phase_began: Instant,
     pub(crate) deadline: Instant,
-    /// Set if the operation [waits for progress](crate::routing::progress).
+    /// Set if signs of life from a slow server extend the deadline: the operation [waits for
+    /// progress](crate::routing::progress).
     pub(crate) extension: Option<Extension>,
     /// Whether some attempt may have taken effect.
     pub(crate) maybe_done: bool,
@@ -121,9 +122,9 @@ impl Attempts {
         self.extension.map_or(self.deadline, |extension| extension.apply(self.deadline, Instant::now()))
     }
 
-    /// Ends a phase: an attempt, or the search for its server. A phase lasts for most of a timeout only if the server
-    /// showed signs of life or this process was paused, and the next phase must not be charged for that. Returns
-    /// whether the timeout was restarted.
+    /// Ends a *phase*: an attempt, or the search for its server. If the phase took most of a timeout, the timeout is
+    /// restarted. A phase lasts that long only if the server showed signs of life or this process was paused, and the
+    /// next phase must not be charged for that. Returns whether the timeout was restarted.
     fn allow_for_slow_phase(&mut self) -> bool {
         let Some(extension) = self.extension else { return false };
         let now = Instant::now();

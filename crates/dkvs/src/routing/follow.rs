@@ -4,6 +4,7 @@
 //! server's view ([`dkvs_core::membership::view`]):
 //!
 //! ```text
+//!   CASE                         REACTION
 //!   the server's view is newer   the client adopts it and retries
 //!   the client's view is newer   the server will catch up: the client pauses and retries
 //!   same epoch, different rings  these are two clusters: the operation fails
@@ -14,6 +15,9 @@
 //! The client also fetches the view if N exceeds the servers that it knows, and to learn W before its first put.
 //!
 //! A membership change fails many operations at once. Their fetches are coalesced: one asks, and all use the answer.
+//!
+//!  view lists the ids of its servers' disks, and its *epoch* is a number that grows with each change. A view of
+//! another cluster is called *foreign*.
 
 use std::cmp::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -311,14 +315,16 @@ impl ClientCore {
         match report.ring.view.epoch.cmp(&known.epoch) {
             Ordering::Less => Outcome::Behind,
             Ordering::Equal if ring.id() == known.ring.id() => {
-                // A lone server has its features in epoch 0, where the ring id does not cover them.
+                // A cluster of one server may gain features while its epoch stays 0. Its ring id does not change then,
+                // so the features are compared too.
                 if known.lacks_defaults() || ring.features() != known.ring.features() {
                     self.replace_snapshot(known.next(ring, report));
                 }
                 Outcome::Same
             }
             Ordering::Equal => Outcome::Foreign,
-            // That cluster never had a membership change, so the client's list cannot be an earlier layout of it.
+            // The server's cluster never had a membership change, so the client's list cannot be an earlier layout of
+            // it.
             Ordering::Greater if ring.is_first_layout() && ring.servers() != known.ring.servers() => {
                 Outcome::Foreign
             }
@@ -377,8 +383,8 @@ pub(crate) async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerR
     }
 }
 
-/// [`first_answer`] with a delay so short that the last server, or at most the [`HEDGED_MAX`]th, still gets half of the
-/// time.
+/// Like [`first_answer`], but with a delay so short that the last server, or at most the [`HEDGED_MAX`]th, still gets
+/// half of the time.
 pub(crate) async fn hedged<A, F: Future<Output = Result<A, OwnerReport>>>(
     servers: Vec<ServerIndex>,
     deadline: Instant,

@@ -12,6 +12,7 @@ use dkvs_core::ring::servers::ServerIndex;
 #[derive(Clone, Default)]
 pub(crate) struct Home {
     name: Option<Arc<str>>,
+    /// Whether the user has set the datacenter, which then never changes.
     is_told: bool,
     /// The datacenter's number on the snapshot's ring.
     number: Option<u8>,
@@ -39,7 +40,7 @@ impl Home {
         self.name.is_none() && ring.datacenters().len() > 1
     }
 
-    /// Adapts to a ring, on which `local` are the servers of this process.
+    /// Updates the datacenter for a new ring. `local` are the servers of this process.
     pub(crate) fn follow(&mut self, ring: &Ring, local: &[ServerIndex]) {
         let only = if let [only] = ring.datacenters() { Some(only.as_str()) } else { None };
         let own = local.first().and_then(|&server| ring.servers()[server].datacenter());

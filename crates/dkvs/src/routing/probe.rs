@@ -1,4 +1,4 @@
-//! Probes that measure the [distance](super::distance) to a server.
+//! Probes that measure the [distance](super::distance) to a server. A *probe* is a read of no keys.
 
 use std::future::ready;
 use std::net::SocketAddr;
@@ -45,15 +45,16 @@ impl ClientCore {
         }
     }
 
-    /// The servers that a new operation avoids because earlier ones wait for them longer than their distance explains.
-    /// Reads switch early, as any owner will do. Writes keep their coordinator longer, because writes through two
-    /// coordinators may become siblings.
+    /// The servers that a new operation avoids, because earlier calls have waited for them longer than their distance
+    /// explains. Reads switch early, as any owner will do. Writes keep their coordinator longer, because writes through
+    /// two coordinators may become siblings.
     pub(crate) fn overdue(&self, snapshot: &Snapshot, kind: QuorumKind) -> Vec<SocketAddr> {
         let share = if kind == QuorumKind::Write { 1 } else { OVERDUE_SHARE };
         let silence = self.config().silence_max / share;
         let mut overdue = self.endpoint().overdue(silence);
         if kind == QuorumKind::Read {
-            // A read whose barrier is late must not wait for the same owner again.
+            // The read cache's checks of an owner may be late too. A read that gave up on such a check must not wait
+            // for the same owner again.
             self.with_cache(|cache| overdue.extend(cache.late_owners()));
         }
         if !snapshot.distances.has_far() {
@@ -88,6 +89,7 @@ impl ClientCore {
     /// Probes a server in the background, if that is due.
     fn measure(&self, snapshot: &Snapshot, server: ServerIndex, now: Instant) {
         let Some(before) = snapshot.distances.begin(server, now) else { return };
+        // One probe is enough if it takes at most an eighth longer than the last measurement.
         let probed = self.probe(snapshot, server, (before * 9 / 8).max(NEAR));
         let distances = Arc::clone(&snapshot.distances);
         self.window(QuorumKind::Read).runtime.spawn(async move {

@@ -14,7 +14,7 @@ use tokio::time::Instant;
 /// The pause before an overloaded server is asked again.
 pub(crate) const OVERLOAD_PAUSE: Duration = Duration::from_millis(50);
 
-/// The time after the client's start by which servers that started with it can vote.
+/// Servers that started together with the client can vote on registers at most this long after the start.
 const START_MAX: Duration = Duration::from_secs(10);
 
 /// The limits of a client that waits for progress.

@@ -1,7 +1,8 @@
 //! Waits until the cluster speaks the protocol of a feature.
 //!
-//! A cluster speaks a protocol once all its servers have met, and run a release that has the feature. A new cluster
-//! takes a moment for that.
+//! A *protocol* is a number that rises with releases. A cluster speaks one once all its servers have *met*, that is,
+//! have been in contact and agreed on a view, and all run a release that has the feature. A new cluster takes a moment
+//! for that.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,6 @@
 //! Which owners a request waits for and asks, on a ring with datacenters. [`dkvs_core::quorum::scope`] has the rules.
+//!
+//!  request's *scope* names the datacenters in which it needs a quorum. The client's own datacenter is its *home*.
 
 use std::net::SocketAddr;
 
@@ -53,7 +55,7 @@ impl Snapshot {
         }
     }
 
-    /// [`Snapshot::candidates`] for a ring with datacenters.
+    /// Like [`Snapshot::candidates`], but for a ring with datacenters.
     pub(crate) fn scoped_candidates(
         &self,
         partition: Partition,
@@ -65,7 +67,7 @@ impl Snapshot {
         let ring = &*self.ring;
         let mut owners = self.owners_in_scope(partition, chosen);
         self.nearest_first(&mut owners);
-        // A coordinator that leaves cannot finish its last puts.
+        // Owners that are leaving the cluster come last, because they cannot finish their last puts as coordinators.
         owners.sort_by_key(|&owner| !ring.stays(owner));
         if let Some(at) = owners.iter().position(|owner| local.contains(owner))
             && !ring.is_changing()
@@ -92,7 +94,8 @@ impl Snapshot {
             && let Some(owner) = candidates.iter().position(|server| owners.contains(server))
             && far < owner
         {
-            // If one far server is silent, the link may be cut. A suspected owner is then a better bet than the next.
+            // If the first far server is silent, the link between the datacenters may be cut. So a suspected owner is
+            // tried next, and not another far server.
             candidates[far + 1..=owner].rotate_right(1);
         }
         candidates

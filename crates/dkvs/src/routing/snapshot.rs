@@ -3,6 +3,9 @@
 //! Membership changes while a client runs, so the ring, the servers' addresses and the cluster's defaults are bundled
 //! in a [`Snapshot`]. A newer view replaces it as a whole ([`mod@super::follow`]). Each attempt uses one snapshot
 //! throughout, because a [`ServerIndex`] may mean another server in the next.
+//!
+//!  snapshot also ranks the servers. A *suspect* has recently failed to answer, and is asked last. An *overdue* server
+//! is late with the answer to a call in flight, and is asked just before the suspects.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -80,7 +83,8 @@ pub(crate) struct Snapshot {
     /// Servers to ask last, and until when. Bounded by the size of the ring.
     suspects: Mutex<BTreeMap<ServerIndex, Instant>>,
     suspects_gauge: Gauge,
-    /// For each server, when the last edit or ping that it answered was sent. Suspecting a server removes its entry.
+    /// For each server, when the last request that it answered was sent. Only pings and edits of keys that merge count.
+    /// Suspecting a server removes its entry.
     answered: Mutex<BTreeMap<ServerIndex, Instant>>,
     pub(crate) distances: Arc<Distances>,
 }
@@ -233,7 +237,7 @@ impl Snapshot {
         }
         let defaults = self.defaults_for(self.copies(chosen));
         let Chosen { n, r, w, .. } = chosen;
-        // The cluster's R is a floor only if the caller has chosen none.
+        // The cluster's R is the minimum for both layouts, unless the caller has chosen an R.
         let r_min = if r.is_none() { defaults.map_or(1, Quorum::r) } else { 1 };
         let at_least =
             |quorum: Quorum| Quorum::new(quorum.n(), quorum.r().max(r_min.min(quorum.n())), quorum.w());
@@ -428,8 +432,8 @@ impl Snapshot {
         lock(&self.suspects).remove(&server);
     }
 
-    /// Records the answer to an edit or a ping. The server's stop notice runs from the request's arrival, so `sent` is
-    /// a safe lower bound.
+    /// Records the answer to an edit or a ping. A server keeps answering for `STOP_NOTICE` after such a request
+    /// arrives. The arrival time is unknown here, so the earlier time `sent` is used.
     pub(crate) fn note_answered(&self, server: ServerIndex, sent: Instant) {
         lock(&self.answered).entry(server).and_modify(|at| *at = sent.max(*at)).or_insert(sent);
     }

@@ -82,7 +82,7 @@ struct WindowState {
     pace: Duration,
     /// Whether an operation has timed out in the queue since one last found a free slot on arrival.
     is_overloaded: bool,
-    /// Whether the `watch` task is running.
+    /// Whether the task that expires queued operations is running.
     is_watched: bool,
     waits_for_progress: bool,
     /// Since when all operations have failed because servers were unavailable or overloaded.
@@ -224,7 +224,8 @@ impl Window {
             drop(state);
             let unwanted = next.admit.send(self.permit(start, false)).err();
             state = lock(&self.state);
-            // The caller has given up. Dropping the armed permit would recurse once per such operation.
+            // The caller has given up. The slot is released here, because dropping the permit as it is would call
+            // `admit` again, and so recurse once for each such operation.
             if let Some(mut permit) = unwanted {
                 permit.window = None;
                 state.taken -= 1;
@@ -240,7 +241,8 @@ impl Window {
             let late = state.take_late(Instant::now());
             let is_watched = !state.queue.is_empty();
             state.is_watched = is_watched;
-            // Every slot of a small window may be waiting for a dead server.
+            // The window may return to its full size here too. Otherwise it could stay small while all its slots wait
+            // for a dead server.
             state.forget_busy(Instant::now());
             self.admit(state);
             drop(late);
@@ -278,8 +280,8 @@ impl WindowState {
         f64::from(self.taken) + 1.0 <= self.size
     }
 
-    /// Shrinks the window. Unused slots are dropped first and do not count, because removing them does not relieve the
-    /// server.
+    /// Shrinks the window. It shrinks from the slots in use, because removing unused ones does not relieve the server.
+    /// It also cancels the growth that this operation's end will cause.
     fn shrink(&mut self, now: Instant) {
         let smaller = self.size.min(f64::from(self.taken) + 1.0) - SHRINKING - self.growth();
         self.size = smaller.max(SIZE_MIN).min(self.size_max);

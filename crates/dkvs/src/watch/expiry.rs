@@ -1,8 +1,8 @@
 //! Keeps one server's wrong clock from expiring a value for its watchers.
 //!
-//! A read hides expired values by the clock of one server. So a feed accepts an expiry only if a quorum of the owners
-//! has reported it, or if this client's own clock does not contradict it. If a false expiry gets through anyway, as at
-//! the start of a watch, it is reverted later: the value reappears.
+//! A read hides expired values by the clock of one server. So a *feed*, the task that follows a watched key, accepts an
+//! expiry only if a quorum of the owners has reported it, or if this client's own clock does not contradict it. If a
+//! false expiry gets through anyway, as at the start of a watch, it is reverted later: the value reappears.
 
 use dkvs_core::causal::hlc::WallMs;
 

@@ -1,4 +1,7 @@
-//! The task that follows one key for all its watchers in this client.
+//! A *feed*: the task that follows one key for all its watchers in this client.
+//!
+//! he client has a *session* with each owner, on which the owner sends a *notice* when its copy changes. The feed
+//! adopts a state that a quorum's notices agree on, and otherwise reads the key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +30,8 @@ use crate::routing::snapshot::Snapshot;
 /// After one owner's notice, the feed waits this long for the others to report the same state, before it reads the key.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// The pause between reads that settle nothing doubles up to this. Without a quorum of sessions, the feed polls at this
-/// interval.
+/// The pause between reads that leave the state in doubt doubles up to this. Without a quorum of sessions, the feed
+/// polls at this interval.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// An outage is reported to watchers after this time.
@@ -42,7 +45,7 @@ pub(super) struct FeedTask {
     feed: Arc<Feed>,
     placement: Option<Placement>,
     read_at: Option<Instant>,
-    /// Spaces out reads that settle nothing. Without one, the next read may begin at once.
+    /// Spaces out reads that leave the state in doubt. If it is `None`, the next read may begin at once.
     backoff: Option<Backoff>,
     failing_since: Option<Instant>,
     ends_at: Option<Instant>,
@@ -197,7 +200,7 @@ impl FeedTask {
         }
     }
 
-    /// Whether to adopt the result of a read, which may differ from the feed's state only because of one server's
+    /// Whether to adopt the result of a read. It may differ from the feed's state only because of one server's
     /// [clock](super::expiry).
     fn believes(&self, status: &FeedStatus, next: &State) -> bool {
         let (State::Key(next), Some(State::Key(current))) = (next, status.current.as_deref()) else {

@@ -1,8 +1,8 @@
 //! Watchers of quorum keys, and gets that are no older than a context.
 //!
-//! Both must first *catch up* with what their reader has seen, perhaps in another datacenter. Usually the feed catches
-//! up by itself. A read of all owners runs concurrently: it fetches a write that is stuck, or proves that the write was
-//! deleted and its tombstone collected.
+//! Both must first *catch up* with what their caller, the *reader*, has seen, perhaps in another datacenter. Usually
+//! the key's *feed*, the task that follows it, catches up by itself. A read of all owners runs concurrently: it fetches
+//! a write that is stuck, or proves that the write was deleted and its tombstone collected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -143,7 +143,7 @@ impl WatchedKey {
     }
 
     /// Asks a server whether the context is valid for this key. Only servers can distinguish another key's context from
-    /// one whose events were collected.
+    /// one whose writes tombstone GC has erased.
     async fn check(&self, context: &Context) -> Result<(), Error> {
         let snapshot = &self.client.snapshot();
         let start = Instant::now();

@@ -6,9 +6,9 @@
 //!   watcher ─┘                      └─> session ── parked ──> owner C
 //! ```
 //! A *session* keeps a request parked at one owner, which answers with a *notice* when its copy of a key changes. A
-//! key's [`feed`] adopts a state once a read quorum has reported it. If the owners differ for long, or too few of them
-//! are reachable, the feed reads the key instead. So notices only save time and traffic: a lost owner, a new ring or an
-//! older release causes more reads, but loses no state.
+//! key's [`feed`], the task that follows it for all its watchers, adopts a state once a read quorum has reported it. If
+//! the owners differ for long, or too few of them are reachable, the feed reads the key instead. So notices only save
+//! time and traffic: a lost owner, a new ring or an older release causes more reads, but loses no state.
 //!
 //! Invariants:
 //! - A feed moves only to a state that [`order`] proves to be later, or that all owners hold. [`expiry`] has the rules
@@ -50,7 +50,7 @@ use crate::error::Error;
 /// The pause before a watch that could not begin tries again.
 const BEGIN_PAUSE: Duration = Duration::from_millis(500);
 
-/// How long a confirmation waits for the state that its reader has seen elsewhere.
+/// How long [`Watch::confirm`] waits for a state that its caller has already seen elsewhere.
 const CONFIRM_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The states of a key, as a [`Stream`]. It may skip states, but never misses the last one. It goes back only if all

@@ -1,8 +1,8 @@
 //! Orders two states of a quorum key.
 //!
 //! Version vectors order them, with two exceptions. An expiry changes no vector, so if the vectors are equal, the state
-//! with fewer values is later. And tombstone GC erases a vector: a state that lacks some events may be later, or may
-//! not have received them yet. Only a read of all owners can decide which.
+//! with fewer values is later. And tombstone GC erases a vector: a state that lacks some *events*, the writes that a
+//! vector counts, may be later, or may not have received them yet. Only a read of all owners can decide which.
 
 use dkvs_core::causal::version::VersionVector;
 use dkvs_proto::context;
@@ -43,7 +43,8 @@ impl StateVersion {
         } else if known.events.descends_from(&self.events) {
             Order::Earlier
         } else if known.live == 0 && has_new_actors_only() {
-            // The new state loses no known value, and contains none that was replaced.
+            // The known state has no value to lose. The new one has only writes by coordinators that the known state
+            // has never seen, so none of them can have been replaced.
             Order::Later
         } else {
             Order::Unproven

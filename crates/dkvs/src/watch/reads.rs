@@ -1,4 +1,5 @@
-//! The reads of feeds, for when notices cannot settle a state.
+//! The reads by which a *feed*, the task that follows a watched key, finds the key's state when the owners'
+//! notifications leave it in doubt.
 
 use bytes::Bytes;
 use dkvs_core::quorum::scope::Scope;
@@ -40,7 +41,7 @@ impl ClientCore {
     ) -> Result<Option<State>, Error> {
         let _permit = self.watching().reads.acquire().await;
         if self.snapshot().view.is_none() {
-            // A ring from a list of servers does not include their protocol.
+            // A ring that came from a list of servers does not say which features they support, so it is fetched.
             self.refresh().await?;
         }
         match &topic.interest {

@@ -1,4 +1,6 @@
-//! The task that keeps one request parked at an owner, for all keys that this client watches there.
+//! A *session*: the task that keeps one request waiting (*parked*) at an owner, for all keys that this client watches
+//! there. The owner answers with *notices* of their changes, which go to each key's *feed*, the task that follows that
+//! key.
 //!
 //! After any failure it begins a new session, which adds all keys again. Meanwhile their feeds get no notices from this
 //! owner.
@@ -29,7 +31,7 @@ const SILENCE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// The removal of a key is delayed this long, so that it can share a request with other edits.
+/// The removal of a key is delayed this long, so that it can share a request with other additions and removals.
 const REMOVAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Keeps a feed in the sessions of some owners until it is dropped.

@@ -1,4 +1,5 @@
-//! What the watchers, feeds and sessions of one client share.
+//! What the watchers, feeds and sessions of one client share. A *feed* follows one key for all its watchers. A
+//! *session* receives one owner's *notices*, which report changes of its watched keys.
 //!
 //! Lock order: the [`Registry`] is always locked first.
 
@@ -18,8 +19,8 @@ use crate::routing::snapshot::Chosen;
 
 const WATCHERS_MAX: usize = 131_072;
 
-/// The most concurrent reads of all feeds. When thousands of feeds begin together, they must leave room in the read
-/// window for other gets.
+/// The most concurrent reads of all feeds. When thousands of feeds begin together, they must leave room for the
+/// client's other gets.
 const READS_MAX: usize = 128;
 
 pub(crate) struct Watching {

@@ -1,4 +1,5 @@
-//! A watched key's state, and how an owner's notice relates to it.
+//! A watched key's state, and how an owner's notice relates to it. A *notice* reports the owner's current copy of the
+//! key.
 
 use bytes::Bytes;
 use dkvs_commands::{CommandError, Reply};
@@ -79,8 +80,9 @@ impl State {
         }
     }
 
-    /// The state in a notice that a quorum of `owners` agrees on, if the notice has its values and is certainly later.
-    /// `None` if this state has no record: the notice may be from before its tombstone's GC, so a read must decide.
+    /// The state in `notice`, on which `owners` agree, if the notice has its values and is certainly later than this
+    /// state. `None` also if this state has no record at all. The notice might then be older than a deletion whose
+    /// tombstone was collected, so a read must decide.
     pub(super) fn successor(
         &self,
         notice: &Notice,

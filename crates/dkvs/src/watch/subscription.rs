@@ -1,4 +1,4 @@
-//! One watcher's subscription to a feed.
+//! One watcher's subscription to a *feed*, the task that follows a key for all its watchers.
 
 use std::sync::{Arc, Mutex};
 
@@ -14,7 +14,7 @@ use crate::lock;
 
 pub(crate) struct Subscription {
     feed: Arc<Feed>,
-    /// The edition of the feed that [`Subscription::next`] has returned last.
+    /// The feed's *edition*, a count of its changes, when [`Subscription::next`] last returned.
     edition: u64,
     _permit: Permit,
 }

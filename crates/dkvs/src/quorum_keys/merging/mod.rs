@@ -68,7 +68,8 @@ impl<S: Socket> Client<S> {
         }
     }
 
-    /// A clone whose gets return a collection in the encoding of registers.
+    /// A clone whose gets also accept sets and hashes that merge. They return them encoded like the collections of
+    /// registers.
     #[doc(hidden)]
     #[must_use]
     pub fn with_collections(&self) -> Self {

@@ -1,7 +1,9 @@
-//! Sends the read barriers that the [cache](super) wants, and lets hits wait for them.
+//! Sends the read barriers that the [cache](super) wants, and lets hits wait for them. A *barrier* asks an owner which
+//! keys it has changed, and so confirms cached results.
 //!
-//! A barrier has no hedge and no failover. If it is late, its reads fall back to ordinary reads, which have both. The
-//! fallback spends the hedge budget: when all owners are slow, ordinary reads would only add to their load.
+//! A barrier is not sent to a second owner if the first is late or fails. If it is late, its reads fall back to
+//! ordinary reads, which can ask other owners. That fallback spends the budget for hedged requests, because when all
+//! owners are slow, ordinary reads would only add to their load.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -50,7 +52,8 @@ impl ClientCore {
         Some(local.first().map_or(0, |server| server.as_usize() + 1))
     }
 
-    /// Ends a fill with what `owners` have agreed on. `cached` is `None` if that cannot be cached.
+    /// Ends a *fill*, a read whose result is to be cached, with what `owners` have agreed on. `cached` is `None` if
+    /// that cannot be cached.
     pub(crate) fn end_fill(
         &self,
         snapshot: &Snapshot,

@@ -1,4 +1,7 @@
 //! What the cache keeps of a read, and the handles of reads that use or fill it.
+//!
+//!  `Fill` is a read whose result is to be cached. A `Hit` is a read that has found an entry. It is valid once
+//! *barriers*, requests that ask the owners what they have changed, have confirmed it.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -58,6 +61,7 @@ pub(super) struct CacheEntry {
 /// An entry that a read has found. It may be used only once its barriers have confirmed it.
 pub struct Hit {
     pub(super) entry: Arc<CacheEntry>,
+    /// The number of the first batch of barriers that can confirm this hit.
     pub(super) round: u64,
     /// The entry's expiry or, in a bundle, that of the key that was read if it is earlier.
     pub(super) expires: WallMs,
@@ -100,9 +104,9 @@ impl<'a> CacheKey<'a> {
 
 /// Both constructors copy the bytes, so that a small value does not keep a whole message in memory.
 impl Cached {
-    /// Copies a get's result for the cache. `None` if it is long, or if an owner's clock may change it before any
-    /// expiry that it shows: the parts of a value that merges expire one by one, and a value that a wrong clock hides
-    /// reappears when the clock is set back.
+    /// Copies a get's result for the cache. `None` if it is long, or if time alone may change it before its stated
+    /// expiry. That can happen in two ways: the parts of a key that merges expire one by one, and a value that looks
+    /// expired reappears if a wrong clock is set back.
     pub(crate) fn of_quorum_key(got: &Got) -> Option<Self> {
         let depends_on_clock = got.is_merged() || got.versions().iter().any(Version::has_expired);
         if depends_on_clock || got.heap_len() > CACHED_LEN_MAX as usize {

@@ -1,5 +1,5 @@
-//! A *feed* tracks the changes that one owner has reported in its answers to barriers, from some moment on and without
-//! a gap.
+//! A *feed* tracks the changes that one owner has reported, from some moment on and without a gap. The cache requests
+//! them by *barriers*. Those that it sends together form a numbered *round*.
 //!
 //! Several barriers may be under way, so that no read waits for more than one round trip. Their answers may overlap,
 //! and arrive in any order.
@@ -28,6 +28,7 @@ pub(super) struct Feed {
     /// The owner's clocks for quorum keys and for registers, as of the round `passed`.
     quorum_time: Option<WallMs>,
     register_time: Option<WallMs>,
+    /// Whether the last answer had too many changes for a datagram.
     was_long: bool,
     /// Counts the gets that wait for the next barrier, which reports them to the owner.
     gets: CachedGets,
@@ -40,6 +41,7 @@ pub(crate) struct SentBarrier {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) owner: ServerIndex,
     pub(crate) since: Option<ChangeCursor>,
+    /// The cached gets that wait for this barrier. The owner adds them to its metrics.
     pub(crate) stands_for: CachedGets,
     pub(crate) expects_long_answer: bool,
     round: u64,

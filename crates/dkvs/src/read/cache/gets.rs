@@ -1,4 +1,5 @@
-//! Gets that the [cache](super) may answer.
+//! Gets that the [cache](super) may answer. A cached result is used only after its *barriers*, which ask the owners
+//! whether the key has changed.
 
 use std::future::poll_fn;
 use std::sync::Mutex;
@@ -69,7 +70,7 @@ impl ClientCore {
         }
         let keys: Vec<_> = indices.iter().map(|&index| keys[index].clone()).collect();
         let done = |position: usize, outcome| lock(done)(indices[position], outcome);
-        // Even a single key is read as a batch, so that its owners leave out a long value, for which the caller has no
+        // Even a single key is read as a batch. Its owners then leave out a long value, for which the caller has no
         // memory budget.
         Box::pin(self.read_keys(snapshot, &keys, true, options, done)).await;
     }

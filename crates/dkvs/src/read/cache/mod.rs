@@ -9,8 +9,9 @@
 //!                          └─> barrier to B: since 902?  ──> now 903; changed: b
 //!                    the cache answers for a, and an ordinary read for b
 //! ```
-//! A hit is thus equivalent to an ordinary read of the same quorum. There is no lease, and no writer waits for a
-//! reader. An ordinary read whose result is to be cached is a *fill*.
+//! A hit is thus equivalent to an ordinary read of the same quorum. Entries have no lease, and no writer waits for a
+//! reader. An ordinary read whose result is to be cached is a *fill*. An owner's *feed* is the unbroken series of
+//! changes that it has reported.
 //!
 //! Invariants:
 //! 1. A hit waits for a barrier to each owner of its entry. These barriers are sent after the read arrived.
@@ -49,8 +50,8 @@ use self::payoff::Payoff;
 use self::table::{Content, Table};
 use crate::routing::snapshot::Snapshot;
 
-/// The age at which an entry is read anew. It names the owners that were best when it was filled, perhaps far ones
-/// during an outage.
+/// The age at which an entry is read anew. An entry stays tied to the owners that answered its fill, which may have
+/// been far ones during an outage.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The settings of a read cache.
@@ -118,7 +119,8 @@ impl ReadCache {
         if self.feeds_of(&entry).any(Feed::is_late) {
             return None;
         }
-        // The commands on a bundle are counted by their front end.
+        // The next barrier reports these hits for the owner's metrics. Commands on a bundle are left out, because their
+        // front end counts them.
         if !matches!(key, CacheKey::Register(name) if is_bundle(name)) {
             for (rank, owner) in entry.owners.iter().enumerate() {
                 self.feeds[owner.as_usize()].count_get(rank == 0);
@@ -209,7 +211,8 @@ impl ReadCache {
             return false;
         }
         if !self.payoff.is_paused() && !self.table.repay(key.hash()) {
-            // The cache spends nothing on this key, so a pause would save nothing.
+            // The key has wasted too many fills, and is not cached for now. Its miss is not counted towards a pause of
+            // the whole cache, which would save nothing for this key.
             return false;
         }
         if self.is_active() && self.usable_entry(key).is_some() {

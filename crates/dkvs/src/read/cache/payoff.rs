@@ -3,7 +3,8 @@
 //! A read whose entry turns out to be stale takes two round trips. Its key then has a [`Debt`], which later reads
 //! repay. So a key that changes often is mostly read in the ordinary way.
 //!
-//! If few reads hit, fills and barriers are wasted. The whole cache then pauses, and tries again later.
+//! If few reads hit, storing results and asking the owners about changes is wasted work. The whole cache then pauses,
+//! and tries again later.
 
 /// The debt for a second round trip. So at most one in this many reads of a key needs two round trips.
 const PENALTY: u16 = 16;

@@ -1,5 +1,8 @@
 //! The read cache's hash table. It has one slot, a `Place`, for each key's hash, and evicts slots to stay within a
 //! budget of bytes.
+//!
+//!  slot also keeps its key's *debt*: a penalty for wasted caching, which each read of the key reduces. A key with too
+//! much debt is not cached.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -29,7 +32,8 @@ pub(super) struct Table {
 
 pub(super) enum Content {
     Empty,
-    /// A fill has begun at this logical time, and no barrier has named the key since.
+    /// A read that will fill this slot has begun at this logical time, and no owner has reported a change of the key
+    /// since.
     Placeholder {
         began: u64,
     },

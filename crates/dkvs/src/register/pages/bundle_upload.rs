@@ -1,6 +1,7 @@
 //! Uploads a whole bundle: its directory, and the collections that each leaf names, which are sent before that leaf.
 //!
-//! All these trees share one pin, so each request renews the pin for everything that was uploaded so far.
+//! Owners delete pages that no register names, unless a *pin* protects them. All these trees share one pin, so each
+//! request renews it for everything that was uploaded so far.
 
 use bytes::Bytes;
 use dkvs_commands::transaction::{KeyRecord, describe_bundle, paginate};
@@ -54,8 +55,8 @@ impl BundleUpload {
         self.add(batches).await
     }
 
-    /// Adds a key. Its value consists of the elements pushed since the previous key, or is the flat value in `record`
-    /// if there were none.
+    /// Adds a key. Its value consists of the elements pushed since the previous key, or is the value in `record` if
+    /// there were none.
     pub async fn push_key(&mut self, name: &[u8], mut record: KeyRecord) -> Result<(), Error> {
         let value = &mut record.value;
         let may_have_pages = value.kind != Kind::STRING || self.client.has_paged_strings();

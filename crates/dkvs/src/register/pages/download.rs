@@ -18,11 +18,11 @@ use super::reader::PageReader;
 use crate::error::Error;
 use crate::register::Versioned;
 
-/// One request covers at most this many of the next pieces.
+/// One request covers at most this many of the next [`Piece`]s.
 const WINDOW_LEN: usize = 256;
 
-/// A download in progress. Each request renews the pin of the tree. After a pause of ten seconds, the next request may
-/// fail.
+/// A download in progress. Each request renews the tree's *pin*, which keeps the owner from deleting this version.
+/// After a pause of ten seconds, the next request may fail.
 #[derive(Debug)]
 pub struct Download {
     /// The register as it is stored. Its value is the descriptor.
@@ -37,6 +37,7 @@ pub struct Download {
     pieces: VecDeque<Piece>,
 }
 
+/// A stretch of the download: entries that are ready, or a subtree that still has to be fetched.
 #[derive(Debug)]
 enum Piece {
     Entries(Vec<Bytes>),
@@ -82,7 +83,7 @@ impl Download {
     /// How many entries the download of a collection yields. `None` unless the value has pages.
     #[must_use]
     pub fn element_count(value: &Value) -> Option<usize> {
-        // The second half of a sorted set repeats the first.
+        // A sorted set's tree has each member twice, in two orders. Only the first half is downloaded.
         Some(Descriptor::of(value)?.root.count / if value.kind == Kind::SORTED_SET { 2 } else { 1 })
     }
 

@@ -21,11 +21,11 @@ pub struct KeySizes {
 /// A key of a bundle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySize {
-    /// Its name.
+    /// The key's name.
     pub key: Bytes,
-    /// Its type.
+    /// The type of the key's value.
     pub kind: Kind,
-    /// Its part of the bundle's bytes: its name, its expiry, and its value as that is stored.
+    /// The key's share of the bundle's bytes: its name, its expiry, and its value as that is stored.
     pub len: u64,
     /// The bytes of its value, as users see them.
     pub value_len: u64,

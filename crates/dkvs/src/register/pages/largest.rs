@@ -31,13 +31,13 @@ pub struct LargestCollections {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LargeCollection {
-    /// Its database.
+    /// The collection's database.
     pub db: u8,
-    /// Its key.
+    /// The collection's key.
     pub key: Bytes,
-    /// Its type.
+    /// The collection's type.
     pub kind: Kind,
-    /// Its bytes, as [`COLLECTION_LEN_MAX`](crate::register::COLLECTION_LEN_MAX) counts them.
+    /// The collection's size in bytes, as [`COLLECTION_LEN_MAX`](crate::register::COLLECTION_LEN_MAX) counts it.
     pub len: u64,
 }
 

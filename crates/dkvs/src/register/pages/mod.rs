@@ -2,7 +2,8 @@
 //!
 //! A large collection is a tree of [pages](dkvs_proto::page), and its register holds only a *descriptor*, which names
 //! the root. Pages never change. So once a descriptor is known to be decided, any owner may serve its pages. Owners
-//! sweep away a tree that no register names, so long reads and uploads *pin* their tree, for ten seconds at a time.
+//! *sweep* (delete) a tree that no register names. So long reads and uploads *pin* their tree, which exempts it for ten
+//! seconds at a time.
 //!
 //! - [`reader`] fetches the pages that a command needs, or all of them.
 //! - [`download`] streams all entries in their order. [`pin_keeper`] renews its pins, so that it may take any time.
@@ -43,9 +44,9 @@ use crate::error::Error;
 pub struct Opened {
     /// The value or its descriptor.
     pub slot: Slot,
-    /// Its version.
+    /// The register's version.
     pub version: u64,
-    /// Fetches its pages.
+    /// Fetches the pages of the value.
     pub reader: PageReader,
     /// The time of the read by a server's clock, or 0 if the server has not reported one.
     pub(crate) read_at: WallMs,

@@ -1,7 +1,8 @@
 //! Keeps one version of a tree at all its owners, for a download of any length.
 //!
-//! A pin ends ten seconds after its last use. A download may pause for longer, as when its program blocks on a pipe. So
-//! a thread with a client of its own renews the pins. Since all owners have one, the download survives a failover.
+//! A *pin* keeps an owner from deleting a replaced tree. It ends ten seconds after its last use. A download may pause
+//! for longer, as when its program blocks on a pipe. So a thread with a client of its own renews the pins. Since all
+//! owners have a pin, the download survives a failover.
 
 use std::thread;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::client::Client;
 use crate::register::RegisterCore;
 
 /// The interval between renewals. It is slightly shorter than the time after which a newly started server begins to
-/// sweep.
+/// delete replaced trees.
 const RENEWAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// The handle of the renewing thread. The pins are renewed until this is dropped.

@@ -1,4 +1,7 @@
 //! Fetches the pages of one version of a collection, from any of its owners.
+//!
+//!  *run* is one execution of a command or script on the pages fetched so far. If it misses a page, it is repeated
+//! after a fetch. A *pin* keeps an owner from deleting this version of the tree after a change has replaced it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -35,7 +38,7 @@ const PIN_AFTER: Duration = Duration::from_millis(200);
 /// A reader that waits for memory renews its pin this often.
 const PIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// A reader that keeps more bytes than this needs a share of memory.
+/// A reader that keeps more bytes than this must reserve them in the front end's memory budget.
 const FREE_LEN_MAX: usize = 512 << 10;
 
 /// A reader that keeps more bytes than this is *large*, and bypasses the cache.
@@ -114,7 +117,7 @@ impl PageReader {
         self.fetched.pages.clone()
     }
 
-    /// Like [`pages`](Self::pages), with the client's cache and with ids for new pages. Each commit needs its own.
+    /// Like [`pages`](Self::pages), but adds the client's cache and ids for new pages. Each commit needs fresh ids.
     pub(in crate::register) fn run_pages(&self) -> RunPages {
         let client = &self.register.client;
         let has_page_commits = client.snapshot().ring.features().speaks(PAGE_COMMITS_PROTOCOL);
@@ -285,7 +288,8 @@ impl PageReader {
             return Ok(());
         }
         let Some(memory) = self.memory().cloned() else { return Ok(()) };
-        // A large reader leaves the shared memory to others, unless the permit is taken: its holder may be slow.
+        // A large reader should take `large_permit`, and leave the shared budget to small readers. It uses that budget
+        // only if another reader has the permit, because that reader may be slow.
         if (len <= SMALL_LEN_MAX || memory.large_permit.available_permits() == 0)
             && let Some(share) = memory.shared_budget.try_take(added_len)
         {
@@ -321,7 +325,7 @@ impl PageReader {
     }
 }
 
-/// The mean length of a collection's elements, if that is more than a flat value may have.
+/// The mean length of a collection's elements, if that exceeds the limit for a whole value without pages.
 fn long_element_len(value: &Value) -> Option<usize> {
     // A bundle needs no such reservation of memory, because it has only one transaction at a time.
     let root = Descriptor::of(value).filter(|_| value.kind != Kind::BUNDLE)?.root;

@@ -1,7 +1,8 @@
 //! Uploads a whole tree to a majority of a register's owners, children first.
 //!
-//! No state names the pages yet, so an upload changes nothing, and holds up no command. If its descriptor is never
-//! stored, the owners sweep it away. An owner that drops out pulls the tree later.
+//! No register names the pages yet, so an upload changes nothing, and holds up no command. A *pin* protects the pages
+//! for ten seconds after each request. If the tree's descriptor is never stored, the owners then *sweep* (delete) them.
+//! An owner that drops out pulls the tree later.
 //!
 //! A silent owner may only be busy. It drops out at once if the others are a majority, and otherwise after the timeout.
 
@@ -33,7 +34,7 @@ use crate::routing::snapshot::Snapshot;
 pub struct Upload {
     receivers: Receivers,
     builder: TreeBuilder,
-    /// Names the pin while the root is unknown. No page has this id.
+    /// The id of the pin while the root is unknown. A pin is usually named after its root, but no page has this id.
     pin: PageId,
 }
 
@@ -189,7 +190,7 @@ impl Receivers {
 }
 
 impl RegisterCore {
-    /// Uploads a flat collection or string, and replaces it by its descriptor.
+    /// Splits a collection or string into pages, uploads them, and replaces `value` by its descriptor.
     pub(in crate::register) async fn upload_value(&self, value: &mut Value) -> Result<(), RegisterError> {
         let ids = self.new_page_ids().await?;
         let (root, pages) = paginate(value, ids).map_err(RegisterError::Rejected)?;

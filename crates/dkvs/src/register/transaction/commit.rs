@@ -1,4 +1,8 @@
-//! Ends a run of a [transaction](super): commits its changes, or releases its reservation if it has none.
+//! Ends a run of a [transaction](super): commits its changes, or releases its reservation if it has none. A *run* is
+//! one execution of the transaction's code on a snapshot.
+//!
+//!  *reservation* makes other writers wait. A *guess* is a snapshot that was not read, but assumed to be what this
+//! client wrote last. The *forecast* says which of these the next run should use.
 
 use std::time::Duration;
 
@@ -31,8 +35,8 @@ pub(super) struct Commit {
 }
 
 impl Transaction {
-    /// Ends a run, and commits its slot if that has changed. Returns the register's version if the run has taken
-    /// effect, and `None` if it has to be repeated.
+    /// Ends a run, and commits the value in `slot` if the run has changed it. Returns the register's version if the run
+    /// has taken effect, and `None` if it has to be repeated.
     ///
     /// # Errors
     /// [`Error::Unknown`] if the run may still take effect. After other errors nothing was done.
@@ -115,7 +119,8 @@ impl Transaction {
 
     /// Returns the version that the run has read, or `None` if it ran on a guess.
     async fn end_unchanged(&mut self, run: TransactionRun) -> Option<u64> {
-        // A run on a guess is invalid, because nothing has verified the guess.
+        // A run without a timekeeper, the owner that supplied its snapshot, ran on a guess. Only a commit verifies a
+        // guess, so this run is invalid.
         run.timekeeper?;
         self.release(&run).await;
         self.forecast = Forecast::default();
@@ -148,7 +153,8 @@ impl Transaction {
             None => client.commit_stamp(&self.register.name),
         };
         let command = self.encode_commit(run, command);
-        // `has_your_time` is a placeholder: each attempt sets it according to whether it goes to the timekeeper.
+        // `has_your_time` is a placeholder: each attempt sets it according to whether it goes to the owner that
+        // supplied the run's time.
         let action = if let Some(effect) = effect
             && client.snapshot().ring.features().speaks(EFFECTS_PROTOCOL)
         {
@@ -164,8 +170,9 @@ impl Transaction {
         self.send_commit(commit, is_batched, run.timekeeper).await
     }
 
-    /// Encodes a commit. A huge page commit is copied several times on its way, so the run frees what it can. After a
-    /// conflict it keeps the fetched pages, because a further run has to finish within a reservation.
+    /// Encodes a commit. A huge page commit is copied several times on its way, so the run frees what it can. If the
+    /// register is contended it keeps the fetched pages, because a further run is likely, and has to finish within a
+    /// reservation.
     fn encode_commit(&self, run: &mut TransactionRun, command: &mut Command) -> Bytes {
         let encoded = command.encode();
         if let Command::Graft(page_commit) = command
@@ -197,8 +204,8 @@ impl Transaction {
         }
         if let Reply::Error(error) = stored.reply()? {
             if may_lack_pages && error == CommandError::Malformed {
-                // The proposer has flattened the guessed tree, or the uploaded pages were swept during an outage. Both
-                // call for another run.
+                // The proposer lacks pages that the commit names. Either it has replaced the guessed tree by a value
+                // without pages, or it has deleted the uploaded pages during an outage. Both call for another run.
                 return Ok(None);
             }
             return Err(rejected(error));

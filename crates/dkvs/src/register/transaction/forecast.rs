@@ -14,6 +14,7 @@ pub struct Forecast {
 pub(super) enum SnapshotSource {
     #[default]
     Read,
+    /// Reserve the register at its proposer, so that other writers wait.
     Reservation,
     /// Assume that the register still has this value, which was written as the version `written`.
     Guess(Option<Value>),

@@ -1,8 +1,9 @@
 //! What a [transaction](super) needs from the owners while it runs for seconds or minutes.
 //!
-//! Such a transaction renews its reservation, so that other writers wait. It fetches and uploads pages as its run
-//! requests, and renews their pins. None of this is needed for safety. If the reservation expires, the commit fails
-//! with a conflict. If a pin expires, the owners refuse the parents of the pages that they have swept.
+//! Such a transaction renews its *reservation*, which makes other writers wait. It fetches and uploads pages as its
+//! code requests them, and renews their *pins*, which keep the owners from deleting them. None of this is needed for
+//! safety. If the reservation expires, the commit fails with a conflict. If a pin expires, the owners delete those
+//! pages, and then refuse their parents.
 
 use std::time::Duration;
 

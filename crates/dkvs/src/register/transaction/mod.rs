@@ -5,8 +5,9 @@
 //!     ^                    └─ changed ────> commit, if the register still has that version ──> done
 //!     └───────────────────────────────────────── otherwise ──┘
 //! ```
-//! The result stays in the client until the commit is decided, so a transaction takes effect only once, however long
-//! its result. The copy, a [`RegisterSnapshot`](snapshot::RegisterSnapshot), comes from one of three sources:
+//! Each execution of the code is a *run*. The result stays in the client until the commit is decided, so a transaction
+//! takes effect only once, however long its result. The copy, a [`RegisterSnapshot`](snapshot::RegisterSnapshot), comes
+//! from one of three sources:
 //!
 //! | source | costs | when |
 //! |---|---|---|
@@ -26,8 +27,8 @@
 //!   client's own time.
 //! - A run that changes nothing takes effect at that moment. So it is never valid on a guess.
 //! - A run that changes the value takes effect at its commit, which proves that the snapshot was still current.
-//! - The proposer applies an expiry without a grace period only if the expiry is based on a time that it reported
-//!   itself.
+//! - The proposer adds a grace period to a new expiry, for clocks that differ, unless the run took its time from that
+//!   proposer.
 
 mod commit;
 pub(super) mod forecast;
@@ -63,7 +64,7 @@ const HOLD_MS: u16 = 100;
 pub struct Transaction {
     register: RegisterCore,
     rules: &'static StepRules,
-    /// Where the next run gets its snapshot. After the last run, it advises the register's next transaction.
+    /// Where the next run gets its snapshot. After the last run, this is advice for the register's next transaction.
     forecast: Forecast,
     /// Whether other clients are known to write the register too.
     is_contended: bool,
@@ -73,7 +74,8 @@ pub struct Transaction {
     hold_ms: u16,
     /// How many runs have ended or were given up.
     runs: usize,
-    /// The slot in the write window. The first reservation or commit acquires it.
+    /// The slot in the write window, which limits the client's writes in flight. The first reservation or commit
+    /// acquires it.
     permit: Option<WindowPermit>,
     run: Option<TransactionRun>,
     /// The reader of a run that met a conflict, kept for the pages that it has fetched.
@@ -98,9 +100,9 @@ struct TransactionRun {
 /// A reservation that the proposer has granted.
 struct Reservation {
     reserved: Executed,
-    /// The reservation's stamp. The commit has the same id, and so skips the proposer's queue.
+    /// The reservation's id and time. The commit reuses the id, and so skips the proposer's queue.
     stamp: Stamp,
-    /// Keeps the stamp unacknowledged. The commit takes this over, because it has the same stamp.
+    /// Keeps the register from forgetting that id. The commit takes this over, because it has the same id.
     waiting: Option<PendingChange>,
 }
 
@@ -165,7 +167,8 @@ impl Transaction {
             return Ok(code(pages).await.ok());
         };
         match reader.run(|pages| code(Some(pages))).await {
-            // The owners may have swept the snapshot away while this client was held up.
+            // The owners may have deleted the snapshot's pages while this client was held up, so the transaction reads
+            // again, once.
             Err(Error::Unavailable(_)) if self.runs == 0 => {
                 self.runs += 1;
                 self.start = Instant::now();

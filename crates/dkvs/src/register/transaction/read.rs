@@ -1,4 +1,6 @@
-//! Begins a run of a [transaction](super): takes its snapshot, by a guess, a direct read or a reservation.
+//! Begins a *run* of a [transaction](super), one execution of its code, by taking its snapshot. That comes from a
+//! direct read, from a *reservation*, which also makes other writers wait, or from a *guess* that the register still
+//! has what this client wrote last.
 
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_core::register::Value;

@@ -17,7 +17,8 @@ pub struct RegisterSnapshot {
     pub slot: Slot,
     /// The version of the value.
     pub version: u64,
-    /// Whether it is a guess. The caller must then throw away a run that has used the slot's time.
+    /// Whether the value was not read, but guessed from this client's last write. The time in `slot` is then only the
+    /// client's own, so the caller must discard a run that has used it.
     pub is_guess: bool,
     /// The clock reading that the slot's time comes from. A bundle needs it, because its transactions expire its keys.
     pub clock: Reading,

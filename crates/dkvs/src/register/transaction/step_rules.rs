@@ -1,5 +1,5 @@
 //! How a short and a [long](super::long_step) step reserve their register and count their timeout. The rest of a
-//! transaction follows the rules that it is given.
+//! transaction follows the rules that it is given. A *run* is one execution of the step's code.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ const UNTIMED_RUNS: usize = 3;
 pub(super) struct StepRules {
     /// Makes the request that reserves the register.
     pub(super) reservation: fn(op: OpId, hold_ms: u16, has_pages: bool) -> Action,
-    /// Starts whatever must keep the reservation and the pages while this run lasts.
+    /// Starts the renewals of the reservation and of the pages' pins, if this kind of step needs them.
     pub(super) start_renewals: fn(&RegisterCore, &TransactionRun) -> Option<Box<LongRunState>>,
     /// Returns the time from which the timeout counts after a run. `runs` includes that run.
     pub(super) timeout_start: fn(start: Instant, run_time: Duration, runs: usize) -> Instant,
