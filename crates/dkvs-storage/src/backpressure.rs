@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-const BACKLOG_FREE: u32 = 1;
+const BACKLOG_UNDELAYED_MAX: u32 = 1;
 const BACKLOG_MAX: u32 = 4;
 
 /// An overfull segment counts as its length divided by `log_bytes_max`. The divisor is at least this many bytes.
@@ -73,7 +73,7 @@ impl Backpressure {
 
     /// Whether commits are delayed at all.
     pub(crate) fn is_on(&self) -> bool {
-        self.unflushed() > BACKLOG_FREE
+        self.unflushed() > BACKLOG_UNDELAYED_MAX
     }
 
     /// Whether one more full segment would stop all commits.
@@ -100,7 +100,8 @@ fn delay(backlog: u32, seconds_per_byte: f64, len: usize) -> Duration {
     if backlog >= BACKLOG_MAX {
         return Duration::MAX;
     }
-    let seconds = f64::from(backlog.saturating_sub(BACKLOG_FREE).pow(2)) * seconds_per_byte * len as f64;
+    let seconds =
+        f64::from(backlog.saturating_sub(BACKLOG_UNDELAYED_MAX).pow(2)) * seconds_per_byte * len as f64;
     Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX)
 }
 

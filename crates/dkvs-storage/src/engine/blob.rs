@@ -32,7 +32,7 @@ const BUFFER_LEN: usize = 64 << 10;
 const ENDING: &str = ".blob";
 
 /// The bytes that a value takes in its file, including its directory entry.
-pub(crate) fn share(key: &[u8], pointer: Pointer) -> u64 {
+pub(crate) fn stored_len(key: &[u8], pointer: Pointer) -> u64 {
     u64::from(pointer.len) + (1 + 8 + 2 + key.len()) as u64
 }
 
@@ -178,7 +178,7 @@ impl<'a> BlobWriter<'a> {
             open.directory.put_u16_le(u16::try_from(key.len()).map_err(io::Error::other)?);
             open.directory.put_slice(key);
             file.len += u64::from(len);
-            file.live += share(key, pointer);
+            file.live += stored_len(key, pointer);
             if file.live < FILE_LEN_MAX {
                 self.open = Some(open);
             } else {

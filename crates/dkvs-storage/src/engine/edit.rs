@@ -106,7 +106,7 @@ impl<'a> EngineEdit<'a> {
     pub(super) fn add_garbage(&mut self, tree: usize, key: &[u8], old: &Value, count: u64) {
         self.trees[tree].replaced += count * old.weight(key);
         if let Value::Separated { rest, .. } = old {
-            *self.replaced_blobs.entry(rest.file).or_default() += blob::share(key, *rest);
+            *self.replaced_blobs.entry(rest.file).or_default() += blob::stored_len(key, *rest);
         }
     }
 

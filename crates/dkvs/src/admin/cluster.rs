@@ -245,7 +245,7 @@ impl ClientCore {
         epoch: u64,
         is_done: impl Fn(&View) -> bool,
     ) -> Result<u64, Error> {
-        let error = match self.give(command.clone()).await {
+        let error = match self.submit_command(command.clone()).await {
             Err(error @ (Error::Refused { .. } | Error::Unknown(_))) => error,
             ended => return ended,
         };
@@ -254,7 +254,7 @@ impl ClientCore {
             // The epoch grew only because the cluster recorded the ids of its first disks, and the servers are the
             // same. They still accept the command in that view, so it is sent again.
             Ok(ClusterStatus { view, .. }) if view.epoch > epoch && view.is_first_layout() => {
-                self.give(command).await
+                self.submit_command(command).await
             }
             Ok(ClusterStatus { view, .. }) if view.epoch > epoch && is_done(&view) => Ok(view.epoch),
             Ok(_) | Err(_) => Err(error),
@@ -262,7 +262,7 @@ impl ClientCore {
     }
 
     /// Tries one server after another until one accepts the command.
-    async fn give(&self, command: AdminRequest) -> Result<u64, Error> {
+    async fn submit_command(&self, command: AdminRequest) -> Result<u64, Error> {
         let start = Instant::now();
         let snapshot = self.snapshot();
         let deadline = start + self.timeout().max(COMMAND_TIME_MIN);

@@ -63,7 +63,8 @@ impl ClientCore {
             let view = View::try_from(&report.ring.view).map_err(unusable)?;
             let ring = Ring::of(&view).map_err(|error| unusable(error.to_string()))?;
             let (addresses, port) = reach(ring.servers()).await?;
-            let client = Self::new(DynSocket::new(port), Snapshot::told(ring, addresses, &report), config)?;
+            let client =
+                Self::new(DynSocket::new(port), Snapshot::from_report(ring, addresses, &report), config)?;
             if may_be_far {
                 client.measure_distances().await;
             }

@@ -31,7 +31,7 @@ const MESSAGES_AT_ONCE: usize = 4;
 
 /// A run yields to other clients' requests, so it may take this many times the client's timeout while its server shows
 /// signs of life.
-const TIMEOUTS: u32 = 5;
+const TIMEOUT_FACTOR: u32 = 5;
 
 /// A change of one key in a run.
 #[derive(Clone, Debug)]
@@ -133,7 +133,7 @@ impl ClientCore {
     async fn send_run(&self, snapshot: &Snapshot, run: WriteRun) -> Vec<RunOutcome> {
         let start = Instant::now();
         let timeout = self.timeout();
-        let limit = start + timeout.saturating_mul(TIMEOUTS);
+        let limit = start + timeout.saturating_mul(TIMEOUT_FACTOR);
         let silence = Some(self.silence(timeout));
         // The run must not be repeated at a restarted server, which would find the keys written and report them as
         // untouched.

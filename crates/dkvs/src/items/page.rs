@@ -212,10 +212,10 @@ impl PageRead {
     /// Rejects an answer that claims more items, but does not end with an item of the unread range. The client would
     /// otherwise repeat the same request forever.
     fn range_in(&self, answer: ClientAnswer) -> Result<OwnRange, OwnerReport> {
-        let has_come_forward =
+        let has_advanced =
             |range: &OwnRange| range.items.last().is_some_and(|last| self.rest.contains(&last.sort_key));
         if let ClientAnswer::Range(range) = answer
-            && (!range.has_more || has_come_forward(&range))
+            && (!range.has_more || has_advanced(&range))
         {
             return Ok(range);
         }

@@ -40,7 +40,7 @@ impl<S: Socket> Client<S> {
                 .check_datacenter(name)
                 .map_err(|fault| Error::Usage(fault.to_string()))?;
         }
-        self.core.replace_snapshot(snapshot.with_home(Home::told(name)));
+        self.core.replace_snapshot(snapshot.with_home(Home::set_by_user(name)));
         Ok(())
     }
 
@@ -58,15 +58,15 @@ impl<S: Socket> Client<S> {
 impl ClientCore {
     /// Chooses the nearest datacenter, unless the client has one. A tie goes to the datacenter of `contacts`.
     pub(crate) async fn find_home(&self, contacts: &[ServerName], deadline: Instant) -> Result<(), Error> {
-        let is_open = |snapshot: &Snapshot| snapshot.home.is_open(&snapshot.ring);
-        if is_open(&self.snapshot()) && self.snapshot().lacks_defaults() {
+        let is_undecided = |snapshot: &Snapshot| snapshot.home.is_undecided(&snapshot.ring);
+        if is_undecided(&self.snapshot()) && self.snapshot().lacks_defaults() {
             self.learn_defaults(deadline).await;
         }
         let start = Instant::now();
         let found = async {
             let _asked = self.asked().lock().await;
             let snapshot = self.snapshot();
-            if is_open(&snapshot) {
+            if is_undecided(&snapshot) {
                 let name = snapshot.ring.datacenters()[usize::from(self.nearest(&snapshot, contacts).await?)]
                     .as_str();
                 self.replace_snapshot(snapshot.with_home(Home::found(name)));

@@ -147,7 +147,7 @@ impl ClientCore {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             if matches!(refused, Error::Usage(_)) {
-                if snapshot.home.is_open(&snapshot.ring) {
+                if snapshot.home.is_undecided(&snapshot.ring) {
                     return self.find_home(&[], deadline).await;
                 }
                 // The cluster may have grown.

@@ -13,14 +13,14 @@ use dkvs_core::ring::servers::ServerIndex;
 pub(crate) struct Home {
     name: Option<Arc<str>>,
     /// Whether the user has set the datacenter, which then never changes.
-    is_told: bool,
+    is_set_by_user: bool,
     /// The datacenter's number on the snapshot's ring.
     number: Option<u8>,
 }
 
 impl Home {
-    pub(crate) fn told(name: &str) -> Self {
-        Self { is_told: true, ..Self::found(name) }
+    pub(crate) fn set_by_user(name: &str) -> Self {
+        Self { is_set_by_user: true, ..Self::found(name) }
     }
 
     pub(crate) fn found(name: &str) -> Self {
@@ -36,7 +36,7 @@ impl Home {
     }
 
     /// Whether the client has yet to choose a datacenter.
-    pub(crate) fn is_open(&self, ring: &Ring) -> bool {
+    pub(crate) fn is_undecided(&self, ring: &Ring) -> bool {
         self.name.is_none() && ring.datacenters().len() > 1
     }
 
@@ -45,7 +45,7 @@ impl Home {
         let only = if let [only] = ring.datacenters() { Some(only.as_str()) } else { None };
         let own = local.first().and_then(|&server| ring.servers()[server].datacenter());
         if let Some(name) = own.or(only)
-            && !self.is_told
+            && !self.is_set_by_user
         {
             self.name = Some(name.into());
         }

@@ -22,7 +22,7 @@ impl Snapshot {
     /// A request's quorums. Fails while the client has yet to [find its datacenter](super::home), which
     /// [`mod@super::follow`] then does.
     pub(crate) fn scoped_quorums(&self, chosen: Chosen) -> Result<Quorums, Error> {
-        if self.home.is_open(&self.ring) {
+        if self.home.is_undecided(&self.ring) {
             return Err(Error::Usage("the client has not found its datacenter yet".into()));
         }
         Ok(self.quorums(chosen)?)

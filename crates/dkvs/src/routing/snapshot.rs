@@ -136,7 +136,7 @@ impl Snapshot {
     }
 
     /// Builds a snapshot from a server's report. `ring` must be the ring of the report's view.
-    pub(crate) fn told(
+    pub(crate) fn from_report(
         ring: Ring,
         addresses: Addresses,
         Reported { ring: report, scoped }: &Reported,
@@ -147,8 +147,8 @@ impl Snapshot {
         let defaults = Quorum::new(n, r, w).ok();
         let scope = scoped.map_or_else(Scope::default, |scoped| scoped.scope);
         let view = View::try_from(&report.view).ok();
-        let untold = Self::new(ring, addresses, None);
-        Self { epoch: report.view.epoch, view, defaults, scope, is_sloppy: report.sloppy, ..untold }
+        let base = Self::new(ring, addresses, None);
+        Self { epoch: report.view.epoch, view, defaults, scope, is_sloppy: report.sloppy, ..base }
     }
 
     /// The snapshot for a newer view. Remaining servers keep their addresses and distances, and suspects stay suspects.
@@ -164,7 +164,7 @@ impl Snapshot {
             suspects: Mutex::new(suspects),
             distances,
             home: self.home.clone(),
-            ..Self::told(ring, addresses, report)
+            ..Self::from_report(ring, addresses, report)
         }
     }
 

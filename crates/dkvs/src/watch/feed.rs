@@ -206,17 +206,17 @@ impl FeedTask {
         let (State::Key(next), Some(State::Key(current))) = (next, status.current.as_deref()) else {
             return true;
         };
-        let is_told = |state: &KeyState| {
+        let has_quorum = |state: &KeyState| {
             let tells = |owner| {
                 let mut notices = status.notices.iter().filter(|(other, _)| *other == owner);
                 notices.any(|(_, notice)| version_of(notice).as_ref() == Some(&state.version))
             };
             self.placement.as_ref().is_some_and(|placement| placement.is_quorum(tells))
         };
-        if next.version.events != current.version.events || is_told(next) {
+        if next.version.events != current.version.events || has_quorum(next) {
             return true;
         }
-        !is_told(current) && !is_premature(&next.got, self.client.expiry_horizon())
+        !has_quorum(current) && !is_premature(&next.got, self.client.expiry_horizon())
     }
 }
 

@@ -144,10 +144,10 @@ impl<W: Watcher> Follower<W> {
                 None => Box::pin(self.begin(OUTAGE_MIN)).await,
             };
             let item = state.and_then(|state| self.watcher.show(&state));
-            let is_told = std::mem::replace(&mut self.has_failed, item.is_err());
+            let was_reported = std::mem::replace(&mut self.has_failed, item.is_err());
             match item {
                 Ok(Some(item)) => return Ok(item),
-                Err(error) if !is_told || error.ends_watch() => return Err(error),
+                Err(error) if !was_reported || error.ends_watch() => return Err(error),
                 Ok(None) | Err(_) => {}
             }
         }
