@@ -106,8 +106,8 @@ impl Secrets {
         Self(vec![Secret { number: 1, key: Zeroizing::new(key) }])
     }
 
-    /// The first secret of a cluster that is running without one. Servers still make and accept unauthenticated calls.
-    /// `key` must be random.
+    /// The first secret of a cluster that is running without one. It stands behind `0 open`, so servers still make and
+    /// accept unauthenticated calls. `key` must be random.
     #[must_use]
     pub fn beside_open(key: [u8; KEY_LEN]) -> Self {
         Self(vec![Secret::open(), Secret { number: 1, key: Zeroizing::new(key) }])
@@ -201,7 +201,7 @@ impl Secrets {
         true
     }
 
-    /// Drops an inactive secret. Returns false if it is active, unknown, or the last real secret.
+    /// Drops an inactive secret. Returns false if it is active, unknown, or the last secret other than `0 open`.
     pub fn drop_unused(&mut self, number: u16) -> bool {
         if self.numbers().all(|other| other == 0 || other == number) {
             return false;
@@ -210,7 +210,7 @@ impl Secrets {
         found.map(|at| self.0.remove(at + 1)).is_some()
     }
 
-    /// Derives a client's credential from the first real secret.
+    /// Derives a client's credential from the first secret other than `0 open`.
     #[must_use]
     pub fn credential(&self, role: Role, name: &str) -> Credential {
         let first = self.0.iter().find(|secret| !secret.is_open());
@@ -235,7 +235,7 @@ impl Secrets {
         Some(credential).filter(|credential| credential.role == role && credential.name == name)
     }
 
-    /// Derives the keys that authenticate contexts.
+    /// Derives the keys that authenticate *contexts*, the version vectors that clients send back with a put.
     pub(super) fn contexts(&self) -> ContextKeys {
         let first = &self.0[0];
         let others = &self.0[1..];

@@ -85,7 +85,8 @@ impl std::fmt::Debug for Keys {
 }
 
 impl Keys {
-    /// The keys of a cluster without secrets. Datagrams are sealed, but anyone who can reach the port has full access.
+    /// The keys of a cluster without secrets. Datagrams are encrypted, but anyone who can reach the port has full
+    /// access.
     #[must_use]
     pub fn open() -> Self {
         Self(KeyHolder::Open)
@@ -163,7 +164,8 @@ impl Keys {
         }
     }
 
-    /// The credential that a caller with this claim must hold. `None` if the claim is not accepted.
+    /// The credential that a caller must hold if it claims this role, name and number of a secret. `None` if that claim
+    /// is not accepted.
     #[must_use]
     pub fn accepted(&self, role: Role, name: &str, secret: u16) -> Option<Credential> {
         match &self.0 {
@@ -176,7 +178,7 @@ impl Keys {
         }
     }
 
-    /// The keys that authenticate the contexts in a server's answers.
+    /// The keys that authenticate the *contexts*, or version vectors, in a server's answers.
     #[must_use]
     pub fn contexts(&self) -> Arc<ContextKeys> {
         static OPEN: LazyLock<Arc<ContextKeys>> = LazyLock::new(|| Arc::new(ContextKeys::open()));

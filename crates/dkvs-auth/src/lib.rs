@@ -241,7 +241,8 @@ impl Secret {
         Credential { role, name: name.into(), secret: self.number, key: derive(&self.key, &info) }
     }
 
-    /// The key that authenticates contexts: the first half of a derived key.
+    /// The key that authenticates *contexts*, the version vectors that clients get with a value and send back with a
+    /// put. It is the first half of a derived key.
     fn context_key(&self) -> Zeroizing<[u8; CONTEXT_KEY_LEN]> {
         let mut key = Zeroizing::new([0; CONTEXT_KEY_LEN]);
         if self.is_open() {

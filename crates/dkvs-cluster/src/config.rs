@@ -25,7 +25,7 @@ pub const TABLE_BYTES_MAX_DEFAULT: usize = 256 << 20;
 /// Queues a request for a front end, in the order of the calls. The result is `None` if the front end has not run it.
 pub type AskFrontEnd = Arc<dyn Fn(FrontEndAsk) -> BoxFuture<'static, Option<FrontEndAnswer>> + Send + Sync>;
 
-/// The time since some fixed moment.
+/// A monotonic clock: it returns the time since some fixed moment.
 pub type SteadyClock = Arc<dyn Fn() -> Duration + Send + Sync>;
 
 /// Everything a server needs to start, except its socket and its store.
@@ -49,7 +49,7 @@ pub struct ServerConfig {
     pub durability: Durability,
     /// Free disk bytes required for puts. Below a quarter of this, only deletes are accepted. 0 for no limit.
     pub disk_free_bytes_min: u64,
-    /// Bytes per second that the scrubber checks for corruption; 0 disables it.
+    /// Bytes per second that the *scrub*, a background read of all stored data, checks for corruption; 0 disables it.
     pub scrub_bytes_per_s: u64,
     /// Pause between two full scrubs.
     pub scrub_pause: Duration,

@@ -117,7 +117,7 @@ impl Budget {
         self.permit(amount)
     }
 
-    /// Whether charges exceed the limit.
+    /// Whether the budget is *overdrawn*: [`Budget::charge`] has taken more than the limit.
     #[must_use]
     pub fn is_overdrawn(&self) -> bool {
         self.taken() > self.0.limit
@@ -189,7 +189,7 @@ impl Permit {
         is_added
     }
 
-    /// As [`Permit::try_grow`], but caps the permit at the budget's limit.
+    /// Like [`Permit::try_grow`], but caps the permit at the budget's limit.
     pub fn try_grow_capped(&mut self, more: usize) -> bool {
         self.try_grow(more.min(self.budget.limit().saturating_sub(self.amount)))
     }

@@ -1,7 +1,8 @@
 //! Finds the busiest keys of the last seconds, in bounded memory.
 //!
 //! Samples of the requests feed a Space-Saving summary (Metwally, Agrawal and El Abbadi, 2005). It has a fixed number
-//! of counters, and a new key takes over the lowest one. A key with more than one counter's share of the traffic stays.
+//! of counters, and a new key takes over the lowest one. With n counters, a key that has more than 1/n of the traffic
+//! never loses its counter.
 //!
 //! Each period has its own summary, and a report covers the current period and the one before. A period begins by
 //! counting every request, and samples ever fewer of them. So light traffic is counted exactly, and in heavy traffic
@@ -19,7 +20,7 @@ const PERIOD: Duration = Duration::from_secs(5);
 const COUNTERS_MAX: usize = 128;
 /// A longer key is truncated to this length.
 const KEY_LEN_MAX: usize = 128;
-/// The stride doubles after this many samples, up to its limit.
+/// One in *stride* uses is sampled. The stride doubles after this many samples, up to its limit.
 const SAMPLES_PER_STRIDE: u64 = 512;
 const STRIDE_MAX: u64 = 256;
 
@@ -174,6 +175,7 @@ impl Period {
 
 impl Counter {
     fn traffic(&self, elapsed_ms: u64) -> KeyTraffic {
+        // The rates are per minute.
         let [commands, reads, writes] = self.uses.map(|uses| uses * 60_000 / elapsed_ms);
         let cut_hash = self.is_cut.then_some(self.hash.0);
         KeyTraffic { space: self.space, key: self.key.clone().into(), cut_hash, commands, reads, writes }

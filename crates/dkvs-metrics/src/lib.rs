@@ -91,7 +91,8 @@ impl Histogram {
         self.sum.load(Ordering::Relaxed)
     }
 
-    /// The histogram as a metric, with its bounds and sum divided by `one`.
+    /// The histogram as a metric, with its bounds and sum divided by `one`, the number of sample units in one unit of
+    /// the metric, such as [`US`].
     #[must_use]
     pub fn value(&self, one: f64) -> Value {
         let bounds = self.bounds.iter().map(|bound| to_f64(*bound) / one).chain([f64::INFINITY]);
@@ -115,9 +116,9 @@ pub struct Metric {
 /// The value of a metric.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// Only grows, until a restart.
+    /// A value that only grows, until a restart.
     Counter(f64),
-    /// Can rise and fall.
+    /// A value that can rise and fall.
     Gauge(f64),
     /// A distribution of samples.
     Histogram {
@@ -221,7 +222,7 @@ impl Outcome {
     /// All outcomes, in declaration order.
     pub const ALL: [Self; 5] = [Self::Ok, Self::NotFound, Self::Unknown, Self::Unavailable, Self::Refused];
 
-    /// Its value as a label.
+    /// The outcome's name, as the value of a label.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {

@@ -66,7 +66,7 @@ impl<R> AdmissionQueue<R> {
         self.gauge.set(self.waiting.len());
     }
 
-    /// Sets this tick's quota. `is_emptied` says whether the tick has drained the socket.
+    /// Sets this tick's quota. `is_emptied` says whether the tick has read all datagrams that waited in the socket.
     pub(crate) fn tick(&mut self, now: Instant, is_emptied: bool) {
         self.allowed = if is_emptied { TICK_LEN } else { TICK_LEN_BEHIND };
         let is_behind = !is_emptied || self.waiting.len() > self.allowed;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use dkvs_auth::Keys;
 use dkvs_proto::limits::{DATAGRAM_LEN_DEFAULT, DATAGRAM_LEN_MAX, DATAGRAM_LEN_MIN};
 
-/// The clients' budget is at least this, if `stream_bytes_max` is: four values of the default maximum length.
+/// The least budget for clients' long messages, unless `stream_bytes_max` itself is lower. It fits four values of the
+/// default maximum length.
 const CLIENT_STREAM_BYTES_MIN: usize = 32 << 20;
 
 /// An endpoint's settings. The defaults suit servers and clients in one data centre.
@@ -27,7 +28,7 @@ pub struct EndpointConfig {
     /// Has no effect.
     #[deprecated(note = "`calls_max` and `requests_max` limit waiting messages")]
     pub outbox_len_max: usize,
-    /// Callers whose puts are remembered for deduplication.
+    /// The most callers whose puts are remembered for deduplication.
     pub sessions_max: usize,
     /// Inbound TCP connections. At the limit, a new one evicts the one that has been silent longest. Messages of up to
     /// 320 KiB share one connection to each server. For longer puts a client opens up to 1/128 of this number to each
@@ -35,9 +36,9 @@ pub struct EndpointConfig {
     pub streams_max: usize,
     /// Outbound TCP connections, idle ones included; at least 1. Further calls wait for one.
     pub outgoing_streams_max: usize,
-    /// Bytes buffered for other servers' requests and answers by TCP. Clients get a separate budget: as much up to
-    /// 32 MiB, or an eighth if that is more. A request over budget is answered as overloaded. Also limits the bytes of
-    /// answers that a caller reads at once.
+    /// Bytes buffered for other servers' requests and answers by TCP. Clients get a separate budget: an eighth of this
+    /// number, but at least the lesser of this number and 32 MiB. A request over budget is answered as overloaded. Also
+    /// limits the bytes of answers that a caller reads at once.
     pub stream_bytes_max: usize,
     /// The least retransmission timeout. Above it, the timeout follows the round trips measured to each peer.
     pub retransmit_min: Duration,
@@ -88,7 +89,7 @@ impl Default for EndpointConfig {
 pub struct ConfigError {
     /// The setting.
     pub name: &'static str,
-    /// Its value.
+    /// The setting's value.
     pub value: String,
     /// The values that it may have.
     pub allowed: String,
@@ -129,6 +130,8 @@ pub(crate) fn client_stream_bytes(stream_bytes_max: usize) -> usize {
 #[doc(hidden)]
 #[must_use]
 pub fn stream_bytes_within(bytes: usize) -> usize {
+    // With a result `x`, the budgets add up to `3x` while `x` is below 32 MiB, then to `2x` + 32 MiB, and to `17x / 8`
+    // once the clients' eighth exceeds 32 MiB. The three terms solve these cases.
     let beside_clients = bytes.saturating_sub(CLIENT_STREAM_BYTES_MIN) / 2;
     beside_clients.max(bytes / 3).min(bytes / 17 * 8)
 }

@@ -16,11 +16,11 @@ pub struct Counters {
     pub sent: AtomicU64,
     /// Datagrams that were foreign, corrupt or malformed, and answers that matched no call.
     pub junk: AtomicU64,
-    /// Hellos that were answered.
+    /// Hellos, the first messages of handshakes, that were answered.
     pub greeted: AtomicU64,
     /// Retransmissions of requests.
     pub retransmitted: AtomicU64,
-    /// Messages dropped locally: the outbox was full, there was no channel, or the socket refused them.
+    /// Messages dropped locally: the outbox was full, no handshake had succeeded, or the socket refused them.
     pub unsent: AtomicU64,
     /// Requests answered as overloaded.
     pub overloaded: AtomicU64,

@@ -94,8 +94,9 @@ impl Shared {
 
     /// Runs until the port is closed, and closes the port if dropped earlier.
     ///
-    /// `requested` gets the requests of each datagram. `all_taken` runs after that, once per tick, with a flag for
-    /// whether the socket was drained. If it returns true, it has work left, and the next tick starts without waiting.
+    /// `requested` is called with the requests of each datagram. `all_taken` is called after the last datagram, once
+    /// per tick, with a flag for whether the socket was drained. If it returns true, it has work left, and the next
+    /// tick starts without waiting.
     pub(crate) async fn run_event_loop(
         &self,
         mut requested: impl FnMut(Instant, &Requests<'_>),
@@ -133,6 +134,7 @@ impl Shared {
                 // A new timer is armed only once it is polled, which happens only while calls are in flight. `reset`
                 // would arm it at once, and wake an idle thread.
                 timer.set(sleep_until(next));
+                // The timer was overdue by a whole period, so the loop must have slept through it without calls.
                 was_idle = began - due >= next - began;
             }
             if has_waited {
@@ -254,7 +256,8 @@ impl Shared {
             match next {
                 None => return,
                 Some(Leaving::Hello(to, local, hello)) => {
-                    // The machine may have lost that local address, so a failed hello is retried from any address.
+                    // The machine may have lost that local address, so a failed *hello*, which begins a handshake, is
+                    // retried from any address.
                     if !self.send(local, to, &hello, hello.len()) && local.is_some() {
                         self.send(None, to, &hello, hello.len());
                     }

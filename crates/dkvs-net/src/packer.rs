@@ -1,7 +1,7 @@
 //! Packs the items of a batch into messages that each fit a datagram.
 //!
-//! A message costs far more than one more item in it. Items that are too long for a datagram get messages of their
-//! own, so a short item never waits for a link.
+//! A message costs far more than one more item in it. Items that are too long for a datagram get messages of their own,
+//! so a short item never has to go by TCP.
 
 use dkvs_proto::datagram::ENVELOPE_LEN;
 use dkvs_proto::frame::{EXPIRY_LEN, FRAME_HEADER_LEN};

@@ -16,7 +16,8 @@ use crate::udp::watched::Watched;
 /// Socket buffer size requested for each direction: enough for a burst of a few thousand datagrams. The kernel caps it.
 const KERNEL_BUFFER_LEN: usize = 4 << 20;
 
-/// Receive buffers per system call. With receive offload (GRO), each holds a run of datagrams from one sender.
+/// Receive buffers per system call. With receive offload (GRO), each holds a *run*: consecutive datagrams from one
+/// sender.
 const BUFFERS: usize = 8;
 const BUFFER_LEN: usize = 64 * 1024;
 
@@ -96,7 +97,7 @@ impl Port {
     /// Binds UDP and TCP to one address, on the current runtime; see [`Bound::new`].
     ///
     /// # Errors
-    /// As [`Bound::new`].
+    /// Fails like [`Bound::new`].
     pub fn bind(address: SocketAddr) -> io::Result<Self> {
         Bound::new(address)?.open()
     }

@@ -1,7 +1,8 @@
 //! A scripted peer for tests, which control every datagram that it sends.
 //!
-//! The peer seals and opens datagrams like a real port, but has no socket and follows no protocol rules: it neither
-//! retransmits nor deduplicates. Its keys are derived from its session, so they are not secret.
+//! The peer *seals* (encrypts) and opens datagrams like a real port, but has no socket and follows no protocol rules:
+//! it neither retransmits nor deduplicates. Its keys are derived from its *session*, the id of its process, so they are
+//! not secret.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,7 +29,7 @@ pub struct Scripted(Channels);
 pub enum Heard {
     /// A caller begins a handshake. Send these bytes back to complete it.
     Hello(Vec<u8>),
-    /// The other side has answered our hello.
+    /// The other side has answered our *hello*, the first message of a handshake.
     Answer,
     /// Messages, perhaps none.
     Messages(Vec<Message>),
@@ -90,7 +91,8 @@ impl Scripted {
         }
     }
 
-    /// A datagram with these messages for `to`. `None` if there was no handshake.
+    /// A datagram with these messages for `to`. `None` if there was no handshake. `oldest` is the lowest request id
+    /// that this peer still waits for.
     pub fn says(&mut self, to: SocketAddr, oldest: u64, frames: &[Frame<'_>]) -> Option<Vec<u8>> {
         let mut sealer = self.0.sealer(to, 1, Instant::now())?;
         let mut datagram = vec![0; HEADER_LEN];
@@ -106,7 +108,7 @@ impl Scripted {
     /// Runs the client's handshake on a TCP connection, and returns the sealed stream.
     ///
     /// # Errors
-    /// Also if the server does not answer the hello.
+    /// Fails on an I/O error, or if the server does not answer the hello.
     pub async fn connect<T: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         stream: T,
@@ -117,7 +119,7 @@ impl Scripted {
     /// Runs the server's handshake on a TCP connection, and returns the sealed stream.
     ///
     /// # Errors
-    /// Also if the hello is invalid.
+    /// Fails on an I/O error, or if the hello is invalid.
     pub async fn accept<T: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         mut stream: T,

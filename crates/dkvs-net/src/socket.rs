@@ -26,11 +26,11 @@ pub trait Socket: Send + Sync + 'static {
     /// Any error counts as packet loss: a full buffer, a firewall, no route.
     fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> io::Result<()>;
 
-    /// As [`Socket::send`], from a local address that [`Socket::try_recv_at`] has reported. `None` leaves the choice
-    /// to the kernel.
+    /// Like [`Socket::send`], but sends from a local address that [`Socket::try_recv_at`] has reported. `None` leaves
+    /// the choice to the kernel.
     ///
     /// # Errors
-    /// As [`Socket::send`].
+    /// Fails like [`Socket::send`].
     fn send_from(
         &self,
         _local: Option<IpAddr>,
@@ -54,11 +54,11 @@ pub trait Socket: Send + Sync + 'static {
     /// [`io::ErrorKind::WouldBlock`] when there are none. Another error concerns one datagram at most.
     fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> io::Result<()>;
 
-    /// As [`Socket::try_recv`], with the local address that each datagram arrived on. Callers accept answers only from
-    /// that address. It is `None` if the port has no choice of addresses.
+    /// Like [`Socket::try_recv`], but also passes the local address that each datagram arrived on. Callers accept
+    /// answers only from that address. It is `None` if the port has no choice of addresses.
     ///
     /// # Errors
-    /// As [`Socket::try_recv`].
+    /// Fails like [`Socket::try_recv`].
     fn try_recv_at(&self, each: &mut EachDatagram<'_>) -> io::Result<()> {
         self.try_recv(&mut |from, datagram| each(from, None, datagram))
     }

@@ -3,9 +3,9 @@
 //! Each attempt first reads the record again, as the fault may have passed.
 //!
 //! A write in the lost record may survive on only W - 1 other owners, and this server cannot tell which. So a quorum is
-//! not enough: the repair merges the records of *all* other owners. While one of them is down the key stays incomplete,
-//! and reads take their quorum from the rest. Non-owners that are up are asked too, because requests with a larger N
-//! may have left copies there.
+//! not enough: the repair merges the records of *all* other owners. While one of them is down the key stays
+//! *incomplete* (its record has only the writes since the corruption), and reads take their quorum from the rest.
+//! Non-owners that are up are asked too, because requests with a larger N may have left copies there.
 //!
 //! An owner whose own copy is corrupt sends the writes it has received since. It will never know more, so two such
 //! owners do not wait for each other. If *no* owner has an intact record, this server refuses reads of the key until
@@ -48,6 +48,7 @@ pub(crate) async fn run(owners: Rc<Owners>) {
 }
 
 async fn all(owners: &Rc<Owners>) -> Result<(), ReplicaError> {
+    // The third counter is the number of records that wait for a repair.
     if owners.replica.damage()[2] == 0 {
         return Ok(());
     }
@@ -73,6 +74,7 @@ async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
     if replica.delist_if_whole(&key).await? {
         return Ok(());
     }
+    // The second counter is how often corruption was found again before its repair.
     let [_, again, _] = replica.damage();
     let others = placement::other_holders(&peers.ring, peers.me, Partition::of_key(&key));
     let nothing = Record::new();
@@ -86,6 +88,7 @@ async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
     let asked = peers.others().filter(|server| others.contains(server) || peers.is_up(*server));
     let mut copies: FuturesUnordered<_> = asked.map(&ask).collect();
     let mut theirs = Record::new();
+    // What non-owners hold. It is merged in the end, but is no evidence that the record is whole.
     let mut beyond = Record::new();
     let mut is_whole_somewhere = false;
     let mut is_lost_elsewhere = false;

@@ -1,5 +1,6 @@
 //! Switches requests to a new [`Dispatcher`] when the view changes, and holds them back at startup until
-//! [`crate::membership::rollback_detection`] lets the server serve.
+//! [`crate::membership::rollback_detection`] lets the server serve, which *opens* it. That check finds a disk that was
+//! restored from an older copy.
 //!
 //! A request may be the first news that the next view is decided. It then waits until the server has entered that view.
 
@@ -51,9 +52,8 @@ impl CurrentDispatcher {
         self.opened.cancel();
     }
 
-    /// Waits until requests are admitted. Fails if the server has long been waiting for another datacenter. Held
-    /// requests would otherwise use up its capacity, and it could not send its own view to the servers that are waiting
-    /// for that.
+    /// Waits until requests are admitted. Fails if the server has long been waiting for another datacenter's view. Held
+    /// requests would otherwise use up its capacity, so it could not answer the servers that wait for its own view.
     async fn until_open(&self) -> Result<(), Refusal> {
         while !self.dispatcher().owners.peers.far.are_views_overdue() {
             if timeout(POLL, self.opened.cancelled()).await.is_ok() {

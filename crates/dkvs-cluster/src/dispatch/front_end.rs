@@ -15,8 +15,8 @@ impl Dispatcher {
         let Some(front_end) = &self.status.config.front_end else {
             return reply.send(ClientAnswer::FrontEnd(FrontEndAnswer::Absent));
         };
-        // A publish whose lease has ended could arrive after a later message of the same publisher, and no message may
-        // be delivered twice.
+        // Refuse a publish that is late or may be a duplicate. If its lease has ended, it could arrive after a later
+        // message of the same publisher. And no message may be delivered twice.
         if ask.is_publish() && (!lease.holds() || reply.may_be_repeated()) {
             return reply.send(NOT_DONE);
         }

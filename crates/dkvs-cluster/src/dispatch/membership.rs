@@ -1,4 +1,5 @@
-//! Handles the requests of peers about views, and about the tombstone GC counts that rollback detection compares.
+//! Handles the requests of peers about views and GC counts. A disk's *GC count* is the number of tombstone GC rounds
+//! that it took part in. Peers store it, so a disk with a lower count than they know was rolled back.
 
 use std::rc::Rc;
 
@@ -38,7 +39,8 @@ impl Dispatcher {
 
     pub(super) fn count_gc_round(self: &Rc<Self>, reply: Responder) {
         if self.membership.is_count_frozen() {
-            // Until this disk is checked, a peer with a newer count would make it look rolled back.
+            // The count must not rise until this disk is checked. A peer that stored the new count would report it, and
+            // the disk would look rolled back.
             return answer(reply, Err(Refusal::Overloaded));
         }
         self.later(reply, async move |dispatcher| {

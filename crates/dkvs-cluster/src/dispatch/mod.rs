@@ -126,8 +126,9 @@ impl Dispatcher {
     // ---------------------------------------------------------------------------------------------- clients
 
     fn client(self: &Rc<Self>, mut request: ClientRequest, lease: Lease, reply: Responder) {
-        // A client that knows only `servers.txt` sends the ring id of epoch 0. Accept it for requests that this server
-        // coordinates: the whole quorum is then counted on the current ring.
+        // A client that knows only `servers.txt` sends the ring id of epoch 0, the view before any was decided. Accept
+        // that id for requests that this server coordinates, which is safe because the whole quorum is then counted on
+        // the current ring.
         if let ClientRequest::Put(Put { ring, forwarded: false, .. })
         | ClientRequest::Get(Get { ring, .. })
         | ClientRequest::ScopedPut(Put { ring, forwarded: false, .. }, _)
@@ -137,6 +138,7 @@ impl Dispatcher {
             *ring = self.owners.peers.ring.id();
         }
         if is_foreground(&request) {
+            // `pieces` is the throttle of background work, which gives way while clients are active.
             self.owners.replica.pieces.client_asked();
         }
         let reply = ClientReply::new(reply, &request, &self.metrics.requests, &self.owners.replica);
@@ -191,7 +193,7 @@ impl Dispatcher {
             ClientRequest::WritePagesFor(write, effect) => self.write_pages(write, effect, reply),
             ClientRequest::LargestCollections => self.largest_collections(reply),
 
-            // Runs, barriers and watches apply to both kinds of keys. Front end requests apply to neither.
+            // Sorted runs, barriers and watches apply to both kinds of keys. Front end requests apply to neither.
             ClientRequest::ReadRun(read) => self.read_run(read, reply),
             ClientRequest::WriteRun(run) => self.write_run(run, lease, reply),
             ClientRequest::Barrier(barrier) => self.barrier(barrier, reply),
@@ -243,8 +245,9 @@ impl Dispatcher {
         });
     }
 
-    /// In a cluster with datacenters, refuses requests that may come from a client that predates them, with a message
-    /// that says why. A newer client responds by fetching the ring.
+    /// Passes on the result `checked`, except in a cluster with datacenters if the request may come from a client that
+    /// predates them. Such a request is refused with a message that says why. A newer client responds by fetching the
+    /// ring.
     fn for_datacenters(&self, request: &ClientRequest, checked: Result<(), Refusal>) -> Result<(), Refusal> {
         let is_plain = matches!(request, ClientRequest::Put(_) | ClientRequest::Get(_));
         let is_read = matches!(request, ClientRequest::Read(_) | ClientRequest::ReadMany(_));
@@ -275,6 +278,8 @@ impl Dispatcher {
             if let Some(source) = reply.datagram_source() {
                 self.owners.peers.note_call_from(from, source);
             }
+            // No record may go to another datacenter until a server there has confirmed that this disk was not rolled
+            // back.
             if fetches_records(&ask) && self.owners.peers.is_barred(from) {
                 return answer(reply, Err(Refusal::Overloaded));
             }
@@ -294,8 +299,8 @@ impl Dispatcher {
                 self.merge_all(address, without_digests(entries), options, lease, reply);
             }
             Ask::MergeDigested { entries, durability, cause, copies } => {
-                // Before protocol 18, sorted runs arrive in this message. Batches of puts and deletes are shorter than
-                // a run.
+                // Before protocol 18, sorted runs arrive in this message. Only their length identifies them: batches of
+                // puts and deletes have fewer than `PIECE_LEN` entries.
                 if entries.len() >= PIECE_LEN {
                     self.owners.peers.note_run(RecordKind::QuorumKey);
                 }
@@ -373,6 +378,7 @@ impl Dispatcher {
         self.coordinator.tasks.spawn_local(stopping.run_until_cancelled_owned(work));
     }
 
+    /// Answers a peer from a task, with the result of `work`.
     fn later(
         self: &Rc<Self>,
         reply: Responder,

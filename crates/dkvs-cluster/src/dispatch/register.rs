@@ -1,4 +1,5 @@
-//! Routes the requests about registers. The caller has checked role and ring.
+//! Routes the requests about registers. The caller has checked role and ring. Many carry the sender's *vote counter*
+//! (`count`), which peers store so that they can detect a disk that has lost votes.
 
 use std::rc::Rc;
 
@@ -153,6 +154,7 @@ impl Dispatcher {
         self.spawn(async move { reply.send(work.await.unwrap_or_else(refused)) });
     }
 
+    /// Runs `work` in a task, and answers with a plain acknowledgement.
     fn confirm(
         self: &Rc<Self>,
         reply: Responder,
@@ -162,8 +164,8 @@ impl Dispatcher {
     }
 }
 
-/// The operation under which an order appears in the request metrics. Commands on a bundle are counted by their front
-/// end instead.
+/// The operation under which an *order*, one action on one register, appears in the request metrics. Commands on a
+/// bundle are counted by their front end instead.
 fn operation_of(Order { name, action }: &Order) -> Option<Operation> {
     if is_bundle(name) {
         None

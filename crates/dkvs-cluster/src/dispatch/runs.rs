@@ -127,7 +127,8 @@ impl Dispatcher {
         self.later(reply, async move |dispatcher| dispatcher.registers.take_copies(from, states).await);
     }
 
-    /// Replies to a peer with the register states of its run that this acceptor does not hold.
+    /// Compares the `digests` of a peer's run with this acceptor's register states. Replies with the indices of those
+    /// that it does not hold.
     pub(super) fn tell_lacking(
         self: &Rc<Self>,
         after: Bytes,

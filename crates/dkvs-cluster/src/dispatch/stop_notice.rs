@@ -7,8 +7,8 @@
 //!   client   ping ─────── edits without a ping ───────┤ must ping again
 //!   server     └─ answers ── stops ── refuses ─────────────── in transit ──┤ closes
 //! ```
-//! The notice period is a lease, so it depends on no message that could be lost. An idle server has granted none, and
-//! stops at once.
+//! That time is the *notice period*. It works like a lease: it ends by itself, so it depends on no message that could
+//! be lost. An idle server has promised none, and stops at once.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use tokio::time::Instant;
 /// The time allowed for a client's last request to arrive, even from far away or after some retransmissions.
 const TRANSIT: Duration = Duration::from_millis(500);
 
-/// The notice period after writes other than edits. They fail over by themselves, but only after a timeout, which a
-/// refusal spares a steady writer.
+/// The notice period after writes other than edits. Their clients fail over even without a refusal, but only after a
+/// timeout. A refusal spares a steady writer that wait.
 const WRITER_NOTICE: Duration = Duration::from_millis(200);
 
 pub(crate) struct StopNotice {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{ANSWER_MAX, Membership, Undecided};
 
 impl Membership {
-    /// Returns the current view, provided that the operator has seen its epoch.
+    /// Returns the current view, provided that the operator has seen its *epoch*, the view's number.
     fn seen(&self, epoch: u64) -> Result<Rc<View>, Refusal> {
         let view = self.views.view();
         if epoch > view.epoch {

@@ -1,4 +1,5 @@
-//! Assigns each server's disk in the next view, and replaces an empty disk automatically.
+//! Assigns each server's disk in the next view, and replaces an empty disk automatically. A view names each disk by its
+//! id. A server on another disk is *excluded*: it refuses all work.
 //!
 //! ```text
 //!   C starts empty ──> C learns the view, and is excluded ──> all others are up: a change retires the old disk
@@ -8,7 +9,8 @@
 //! because the old disk may then hold the only copy of an acknowledged write.
 //!
 //! Invariants:
-//! - A disk enters a view either empty or in epoch 1. So a retired disk cannot resurrect a value.
+//! - A disk enters a view either empty or with the cluster's first decided view (epoch 1). So a retired disk cannot
+//!   resurrect a value.
 //! - A disk serves in one cluster only. So the disks are the cluster's identity.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +32,7 @@ use super::{ANSWER_MAX, Membership, POLL};
 const LOOKUP_TRIES: u32 = 20;
 const LOOKUP_PAUSE: Duration = Duration::from_millis(100);
 
-/// Each server's report of its view and disk.
+/// Each server's *standing*: its report of its view and disk.
 pub(super) type Standings = BTreeMap<ServerName, Standing>;
 
 impl Membership {
@@ -53,7 +55,7 @@ impl Membership {
         let name = peers.name(server);
         let is_ready = |other: ServerIndex, standing: Standing| {
             let is_known = view.disks.get(peers.name(other)) == Some(&standing.disk);
-            // The empty server is excluded in this view, so it cannot receive data after this check.
+            // The empty server is excluded in this view, so it cannot receive data after this check, and stays empty.
             standing.view.epoch == view.epoch
                 && if other == server {
                     !is_known && standing.entries == 0
@@ -109,8 +111,8 @@ impl Membership {
             standings.extend(standing.map(|standing| (name, standing)));
         }
         if view.epoch == 0 {
-            // All servers have answered, so this view can already upgrade the protocol. Registers then need not wait
-            // for the end of the first change.
+            // A server's *wish* names the newest protocol that it speaks. All servers have answered, so this view can
+            // already upgrade the protocol. Registers then need not wait for the end of the first change.
             let wishes = standings.values().map(|standing| Wish::from_bits(standing.protocol));
             next.protocol = next.settings().granted(wishes.fold(self.wish, Wish::and)).encode();
         }
@@ -130,7 +132,8 @@ impl Membership {
     }
 }
 
-/// A server's disk in the next view, or why it cannot be a member. `is_lost`: the command retires its current disk.
+/// A server's disk in the next view, or why it cannot be a member. `is_lost` says whether the command retires its
+/// current disk.
 fn disk_of(
     view: &View,
     next: &View,
@@ -139,6 +142,7 @@ fn disk_of(
     standing: Option<&Standing>,
 ) -> Result<DiskId, String> {
     let known = view.disks.get(name);
+    // A server is settled if it is in the old layout, with the disk that it had there.
     let is_settled = view.is_settled(name);
     // The disk joined in the current change, so it may already hold copies.
     let is_filling = !is_settled && view.goal().has(name);

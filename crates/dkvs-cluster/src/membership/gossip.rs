@@ -9,8 +9,8 @@
 //! of that view's ring.
 //!
 //! A *stranger* is a server that has the name of a peer, but is a member of another cluster. Views are not exchanged
-//! with a stranger, and neither side can stop the other. A server excludes itself if most servers of its ring are
-//! strangers.
+//! with a stranger, and neither side can stop the other. A server *excludes* itself, and so refuses all work, if most
+//! servers of its ring are strangers.
 
 use dkvs_core::membership::neighbors::NEIGHBORS_MAX;
 use dkvs_core::membership::view::View;
@@ -165,8 +165,8 @@ impl Membership {
         Ok(Standing { view, disk, entries, is_done, left, protocol, bytes, free })
     }
 
-    /// Counts records, hints and registers. Initial keys do not count: GC never collects them, so they resurrect
-    /// nothing.
+    /// Counts records, hints and registers. Initial keys, which the command line gives, do not count: tombstone GC
+    /// never collects them, so they resurrect nothing.
     pub(crate) fn entries(&self) -> u64 {
         let replica = &self.owners.replica;
         let totals = all_totals(replica);
@@ -227,7 +227,7 @@ impl Membership {
         Ok(ReplicaAnswer::Alive)
     }
 
-    /// Excludes this server, which is not a member of the ring `next`.
+    /// Excludes this server, which is not a member of the ring `next`. `seat` says why it is not.
     pub(crate) fn leave(&self, seat: Seat, next: RingId) {
         self.owners.peers.end(next);
         self.exclude(match seat {

@@ -1,10 +1,11 @@
 //! Before an old server confirms a membership change, it transfers three things that anti-entropy does not cover.
 //!
-//! - **GC counts**, which a new server needs for [`crate::membership::rollback_detection`].
+//! - **GC counts**, the number of tombstone GC rounds that each disk took part in. A new server needs them for
+//!   [`crate::membership::rollback_detection`].
 //! - **Two bounds of its registers**: the highest round that it has promised, and the *floor*, the highest version of a
 //!   tombstone that it has collected. The new owners must continue above both.
-//! - **Extra copies.** If a put's N exceeds the cluster's, its W copies may all be extra ones. So each extra copy goes
-//!   to as many servers of the new layout as the put asked for.
+//! - **Extra copies**, which non-owners hold because a put's N exceeded the cluster's. All W copies of such a put may
+//!   be extra ones. So each extra copy goes to as many servers of the new layout as the put asked for.
 
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::shared::owners::{Owners, to_owner_answer};
 
-/// Keys in flight. They share group commits at the receivers.
+/// How many keys are sent concurrently. They share group commits at the receivers.
 const KEYS_AT_ONCE: usize = 32;
 
 const RETRY: Duration = Duration::from_millis(200);
@@ -31,6 +32,7 @@ const RETRY: Duration = Duration::from_millis(200);
 /// Returns once everything is on the new servers' disks. `answer_max` is the timeout of each call.
 pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
     let Owners { peers, replica, .. } = owners;
+    // During a change, `layouts()` has the old layout at index 0, and the new one at index 1.
     if !peers.ring.is_changing() || !peers.ring.layouts()[0].has(peers.me) {
         return;
     }
@@ -40,8 +42,9 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
         until_done(|| peers.ask(server, Ask::Counts(views.counts()), deadline())).await;
     }
     if ring.features().has_registers() {
-        // Sending them once is enough. The floor cannot rise, since no tombstone is collected during a change. And
-        // later promises reach the new owners anyway, since each proposal needs a quorum of the new layout too.
+        // Sending the two bounds once is enough. The floor cannot rise, since no tombstone is collected during a
+        // change. And later promises reach the new owners anyway, since each proposal needs a quorum of the new layout
+        // too.
         let Highest { promise, floor, .. } = replica.highest_promises();
         let inherit = Ask::Register(RegisterAsk::Inherit { promise, floor });
         let is_heir = |server| peers.is_partner(server) || !ring.stays(server);

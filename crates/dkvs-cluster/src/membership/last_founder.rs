@@ -2,10 +2,10 @@
 //! of that file have been replaced.
 //!
 //! The members push their view to the founder, but the view and the founder's list have only its own name in common. So
-//! it could just as well be founding a new cluster, at an address that an earlier cluster still claims. It trusts the
-//! view only if
+//! the founder could just as well be founding a new cluster, at an address that an earlier cluster still claims. It
+//! trusts the view only if
 //! - no other server of its list answers, as the founders of a new cluster would,
-//! - the view is not that of a first layout, whose members would all have the same list, and
+//! - the view has had a membership change (until then, all members have the same list), and
 //! - most other servers of the view answer with that view, and on the disks that it names. So a single leftover server
 //!   cannot take over a new cluster.
 //!

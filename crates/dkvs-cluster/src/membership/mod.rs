@@ -2,7 +2,8 @@
 //!
 //! If servers switched to a new ring one by one, a put on the old owners and a get on the new ones could miss each
 //! other. So a change passes through a *view* with both *layouts*, in which every request needs a quorum in each. Views
-//! are numbered by epoch. The old layout's servers choose each view by single-decree Paxos.
+//! are numbered by *epoch*. In a ring's `layouts()`, the old layout comes first. The old layout's servers choose each
+//! view by single-decree Paxos.
 //!
 //! ```text
 //!   view e       old layout
@@ -11,8 +12,9 @@
 //!      │           anti-entropy copies the data to the new owners; all servers confirm; Paxos
 //!   view e + 2   new layout
 //! ```
-//! A change has no fixed leader, because the next phase follows from the view and the servers' reports. The first old
-//! server that is up proposes it. If two servers do so at once, Paxos gives both the same view.
+//! A change has no fixed leader, because the next phase follows from the view and the servers' *standings*: their
+//! reports of their view, disk and progress. The first old server that is up proposes it. If two servers do so at once,
+//! Paxos gives both the same view.
 //!
 //! [`command`] validates commands, [`gossip`] spreads views, [`disks`] tracks each server's disk, and [`hand_over`]
 //! transfers what anti-entropy does not cover. [`voters`] deals with servers that do not vote on registers.
@@ -73,7 +75,7 @@ const POLL: Duration = Duration::from_secs(1);
 /// Polling interval during a change. It is short, because a new disk counts in no quorum until the change ends.
 const FINISH_POLL: Duration = Duration::from_millis(250);
 
-/// Minimum delay between attempts at the first view.
+/// The least delay between two attempts at an upgrade, such as the first view, which records the servers' disks.
 const GREETING_PAUSE: Duration = Duration::from_millis(50);
 
 /// A server resumes a stalled Paxos round after one to two times this delay.
@@ -116,7 +118,7 @@ pub(crate) struct Membership {
     pub(crate) metrics: Arc<MembershipMetrics>,
     /// The newest protocol that this server speaks, and the mode of Redis database 0 that its settings request.
     pub(crate) wish: Wish,
-    /// The number of initial keys. A disk with nothing else counts as empty.
+    /// The number of initial keys, which the server's command line gives. A disk with nothing else counts as empty.
     pub(crate) initial_keys: u64,
     /// Notified when a peer asks for the view. It may be the last server that the first view waits for.
     pub(crate) greeted: Notify,
@@ -125,7 +127,8 @@ pub(crate) struct Membership {
     /// Whether the change can end without this server voting on registers. Only computed while the server does not
     /// vote.
     pub(crate) is_dispensable: Cell<bool>,
-    /// Whether [`crate::membership::rollback_detection`] is still comparing the GC count of this disk.
+    /// Whether [`crate::membership::rollback_detection`] is still comparing the *GC count* of this disk, the number of
+    /// tombstone GC rounds that it took part in, with what the peers have stored.
     pub(crate) is_count_frozen: Cell<bool>,
     /// When [`last_founder`] has last examined a pushed view.
     pub(crate) claim_checked_at: Cell<Option<Instant>>,
@@ -141,7 +144,7 @@ impl Membership {
         self.metrics.epoch.store(peers.ring.epoch(), Ordering::Relaxed);
         self.metrics.is_changing.store(peers.ring.is_changing(), Ordering::Relaxed);
         if peers.ring.epoch() > 0 && !peers.is_large() {
-            // Some peers may not know this view yet.
+            // Some peers may not know this view yet, so exchange views with all of them.
             self.meet_all(peers.others()).await;
         }
         let meet = async {
@@ -226,6 +229,7 @@ impl Membership {
         if !old.has(peers.me) {
             return ChangeProgress { is_done: !lacks_vote, left: 0 };
         }
+        // A peer is open until anti-entropy has had a complete round with it, for each kind of record.
         let is_open = |&server: &ServerIndex| {
             kinds.iter().any(|&kind| !self.anti_entropy[kind].with(server).is_settled.get())
         };
@@ -445,13 +449,14 @@ impl Membership {
             MemberState::Silent { since_ms: ms(since) }
         };
         let Some(standing) = self.fetch_standing(server).await else { return silent() };
-        // Report such a server as silent. The advice for `OtherDisk` is to empty the disk, which would destroy the data
-        // of a working cluster.
+        // Report a member of another cluster as silent. The advice for `OtherDisk` is to empty the disk, which would
+        // destroy the data of that cluster.
         if self.serves_another_cluster(server, &standing).await {
             return silent();
         }
         let epoch = standing.view.epoch;
-        // A rolled-back disk has the right id, so only its exclusion reveals it.
+        // A rolled-back disk has the right id. The only sign of it is that its server is *excluded*: it refuses all
+        // work.
         let is_older_copy = peers.is_excluded(server) && epoch == view.epoch && standing.entries > 0;
         if is_older_copy || view.disks.get(peers.name(server)).is_some_and(|disk| *disk != standing.disk) {
             MemberState::OtherDisk

@@ -39,7 +39,8 @@ impl Membership {
         check_space(view, next, standings, &bundles)
     }
 
-    /// Fetches the sizes of the bundles from the members in `standings` that hold data.
+    /// Fetches the sizes of the bundles from the members that hold data. `standings` has each server's report of its
+    /// disk.
     async fn bundle_lens(&self, standings: &Standings) -> BundleLens {
         let servers = self.owners.peers.ring.servers();
         let holding = standings.iter().filter(|(_, standing)| standing.bytes > 0);
@@ -58,6 +59,7 @@ fn check_space(view: &View, next: &View, standings: &Standings, bundles: &Bundle
     let ring = Ring::of(next).map_err(|error| error.to_string())?;
     let old = &ring.layouts()[0];
     let new = ring.layouts().last().expect("a ring has a layout");
+    // `all` is the size of one copy of the data, and `spread` is the part of it that is not in bundles.
     let all = estimate_stored(view, next, standings) / view.old.all_copies() as u128;
     let spread = all.saturating_sub(bundles.values().map(|len| u128::from(*len)).sum());
     let has_nothing =

@@ -1,8 +1,10 @@
-//! Keeps a membership change from relying on a server whose disk has lost votes on registers.
+//! Keeps a membership change from relying on a server whose disk has lost votes on registers. That happens when a disk
+//! is restored from an older copy.
 //!
 //! Such a server neither sends nor receives registers. A change may leave it out only if the servers that do vote are a
-//! quorum of every key's owners, in both layouts. Then some voter has each decided state, and a quorum of the new
-//! owners receives it. Otherwise the command is refused, and a change that is under way waits.
+//! quorum of every key's owners, in both layouts. In the old layout, that ensures that some voter has each decided
+//! state. In the new one, it ensures that a quorum receives the state. Without these quorums the command is refused,
+//! and a change that is under way waits.
 
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::Ring;

@@ -55,7 +55,8 @@ impl Activity {
             ClientRequest::Propose(propose) => {
                 propose.orders.iter().for_each(|order| self.count_order(order));
             }
-            // Another server counts these.
+            // Another server counts these: a forwarded put where it arrived first, and a read of digests where the
+            // value is read.
             ClientRequest::Put(_)
             | ClientRequest::ScopedPut(..)
             | ClientRequest::Read(_)

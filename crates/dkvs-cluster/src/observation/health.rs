@@ -55,10 +55,10 @@ const CERTIFICATE_LEFT_MS_MIN: u64 = 14 * 86_400_000;
 /// new setting have switched the cluster's mode by then.
 const VOTE_TIME: Duration = Duration::from_secs(3);
 
-/// Ping intervals between two rounds of TCP probes.
+/// The time between two rounds of TCP probes, in ping intervals.
 const PROBE_PINGS: u32 = 10;
 
-/// Long enough to survive one lost SYN.
+/// The timeout of a TCP probe. It is long enough to survive one lost SYN.
 const CONNECT_TIME_MAX: Duration = Duration::from_millis(2_500);
 
 /// Caps the servers named in a reason, so that the report fits a datagram and needs no TCP.
@@ -73,11 +73,13 @@ pub(crate) struct Findings {
     pub(crate) health: Health,
     pub(crate) certificate_expires: Option<WallMs>,
     pub(crate) lags: Vec<LagReport>,
-    /// Whether this server cannot tell yet if its state is `filling`.
+    /// Whether this server cannot tell yet if its state is `filling`, which means that it is still getting data from
+    /// the others.
     pub(crate) is_unsure: bool,
     /// Servers that answered by UDP and not by TCP when they were last probed.
     tcp_blocked: BTreeSet<ServerName>,
-    /// The oldest long step of the Redis front end, if it is overdue.
+    /// The oldest *long step* of the Redis front end, if it is overdue: a command or script so large that other clients
+    /// of its key or bundle wait for it.
     long_step: Option<LongStepReport>,
 }
 
@@ -101,6 +103,7 @@ pub(crate) struct Monitor {
 
 #[derive(Default)]
 struct Facts<'a> {
+    /// Why this server refuses all work, if it does.
     exclusion: Option<Exclusion>,
     /// Whether this server's disk is empty, and some other datacenter has not answered since startup.
     awaits_far_views: bool,
@@ -121,7 +124,8 @@ struct Facts<'a> {
     is_behind: bool,
     largest: Largest,
     has_lost_votes: bool,
-    /// The witnesses whose confirmation of this server's disk is overdue. The server does not vote without it.
+    /// The *witnesses*, peers that must confirm that this server's disk has lost no votes, whose answers are overdue.
+    /// The server does not vote on registers without them.
     overdue_witnesses: Vec<&'a ServerName>,
     /// The cluster's mode of Redis database 0, if this server is set to another.
     other_db0: Option<Db0>,

@@ -44,6 +44,7 @@ pub(crate) struct Status {
     pub(crate) membership: Rc<Membership>,
     pub(crate) registers: Rc<Registers>,
     pub(crate) config: Rc<ServerConfig>,
+    /// The number of completed *scrubs*, which read all stored data to find corruption.
     pub(crate) scrubs: Rc<Cell<u64>>,
     pub(crate) start: Instant,
     pub(crate) metrics: Arc<Metrics>,
@@ -52,6 +53,7 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) async fn answer(&self, request: AdminRequest) -> AdminAnswer {
+        // A client that knows about datacenters wraps its requests about the view in `Aware`.
         let (request, is_aware) = if let AdminRequest::Aware(request) = request {
             (request.into(), true)
         } else {
@@ -130,7 +132,8 @@ impl Status {
         }
     }
 
-    /// Whether an excluded server has a ring that clients must not mistake for the cluster's.
+    /// Whether an *excluded* server, one that refuses all work, has a ring that clients must not mistake for the
+    /// cluster's.
     fn has_wrong_ring(&self, why: Exclusion) -> bool {
         let view = self.membership.views.view();
         match why {
@@ -198,7 +201,8 @@ impl Status {
         }
     }
 
-    /// Worst-case time to convergence once all faults have ended: this server was empty, or all others were.
+    /// Worst-case time to convergence once all faults have ended. The worst case is that this server was empty, or that
+    /// all others were.
     fn converges_in(&self) -> Option<Duration> {
         let has_far = self.owners.peers.ring.datacenters().len() > 1;
         let noticed = self.config.ping_interval * 2 + if has_far { ALL_AFTER } else { Duration::ZERO };

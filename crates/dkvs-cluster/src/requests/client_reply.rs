@@ -19,11 +19,11 @@ pub(crate) struct ClientReply {
     reply: Responder,
     requests: Arc<Requests>,
     /// The operation to count in the metrics. `None` for a forwarded request, which the forwarding server counts, and
-    /// for registers and runs, which are counted per key.
+    /// for registers and bulk writes, which are counted per key.
     operation: Option<Operation>,
     arrived: Instant,
-    /// Receives the request's latency, by which it throttles background work. Empty for requests that inherently wait
-    /// or scan.
+    /// The replica's throttle of background work (`pieces`) follows the latency of requests, so it is given this one's.
+    /// The reference is empty for requests that inherently wait or scan.
     replica: Weak<Replica>,
 }
 

@@ -89,9 +89,9 @@ impl<S: Socket, T: Store> Hosted<S, T> {
         Ok(Self { work, local_addr, local, metrics })
     }
 
-    /// Waits until a lone server accepts commands on registers. On a new or copied store it first waits for a cluster
-    /// that may claim it as a member, which takes longer than a client's default timeout. Call this before admitting
-    /// clients.
+    /// Waits until a *lone* server, a cluster of one, accepts commands on registers. On a new or copied store it first
+    /// waits for a cluster that may claim it as a member, which takes longer than a client's default timeout. Call this
+    /// before admitting clients.
     pub async fn settle_alone(&self) {
         self.with(|server| async move { server.settle_alone().await }).await;
     }
@@ -137,7 +137,7 @@ impl<S: Socket, T: Store> Hosted<S, T> {
     /// Shuts down gracefully; see [`Server::stop`].
     ///
     /// # Errors
-    /// As [`Server::stop`], and when the server's thread has ended.
+    /// Fails like [`Server::stop`], and also when the server's thread has ended.
     pub async fn stop(&self, grace: Duration) -> Result<(), StoreError> {
         let stopped = self.with(move |server| async move { server.stop(grace).await }).await;
         stopped.unwrap_or(Err(StoreError::Closed))

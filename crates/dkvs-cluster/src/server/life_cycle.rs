@@ -32,7 +32,8 @@ use crate::dispatch::current::CurrentDispatcher;
 use crate::observation::metrics::Metrics;
 use crate::shared::datacenters::lag::Lags;
 
-/// Caps the wait of a lone server's start, whatever the ping interval is.
+/// The longest time for which a *lone* server, a cluster of one, waits at startup for a cluster to claim it, whatever
+/// the ping interval is.
 const SETTLE_MAX: Duration = Duration::from_secs(3);
 const SETTLE_POLL: Duration = Duration::from_millis(5);
 
@@ -216,7 +217,8 @@ impl ServerCore {
         })
     }
 
-    /// Answers the open requests, and refuses new ones until the stop notice ends.
+    /// Answers the open requests, and refuses new ones until the *notice period* ends, during which clients may assume
+    /// that this server is up.
     async fn drain(&self, deadline: Instant) {
         let notice = self.net.service().notice.left();
         self.net.finish(deadline).await;

@@ -63,8 +63,8 @@ impl<S: Socket, T: Store> Server<S, T> {
         Ok(Self { core: starting.await?, types: PhantomData })
     }
 
-    /// Waits until a lone server accepts commands on registers. It first waits for a cluster that may claim it as a
-    /// member.
+    /// Waits until a *lone* server, a cluster of one, accepts commands on registers. It first waits for a cluster that
+    /// may claim it as a member.
     pub(crate) async fn settle_alone(&self) {
         self.core.settle_alone().await;
     }

@@ -47,7 +47,7 @@ use crate::shared::peers::Peers;
 pub(super) const CALL_MIN: Duration = Duration::from_secs(1);
 const CALL_MAX: Duration = Duration::from_secs(5);
 
-/// How often the lag of other datacenters is stored.
+/// How often the *lag* of each other datacenter is stored: the age of the oldest write that it may lack.
 const LAG_NOTE_PAUSE: Duration = Duration::from_secs(30);
 
 /// The background tasks of the current ring.
@@ -72,8 +72,9 @@ pub(super) struct ServerParts {
     pub(super) views: Rc<Views>,
     pub(super) lags: Rc<Lags>,
     pub(super) metrics: OnceCell<Arc<Metrics>>,
+    /// The number of completed *scrubs*, which read all stored data to find corruption.
     pub(super) scrubs: Rc<Cell<u64>>,
-    /// The number of initial keys.
+    /// The number of initial keys, which the server's command line gives.
     pub(super) initial_keys: u64,
     pub(super) random: RefCell<StdRng>,
     pub(super) start: Instant,
@@ -200,7 +201,8 @@ impl ServerParts {
             remove_parts,
             is_first_owner,
         ));
-        // Until the view names the disks, an empty disk could approve GC for a server whose real one has old values.
+        // Until the view names the disks, an empty disk could approve tombstone GC for a server whose real disk still
+        // has old values.
         if !views.view().lacks_disks() {
             let interval = config.reap_interval;
             let life = message_life(config.timeout_max);
@@ -262,6 +264,7 @@ impl ServerParts {
         loop {
             let dispatcher = current.dispatcher();
             let peers = &dispatcher.owners.peers;
+            // A server in another datacenter must also confirm that this disk was not rolled back.
             let awaits_far_witness = peers.check().is_ok() && !peers.far.confirmed.is_set();
             tokio::select! {
                 biased;
@@ -305,7 +308,8 @@ impl ServerParts {
         }
     }
 
-    /// Switches to the newest known view. `is_proven` says whether background tasks may start.
+    /// Switches to the newest known view. `is_proven` says whether the disk is known not to be rolled back, so that
+    /// background tasks may start.
     fn enter(&self, current: &CurrentDispatcher, background: &Background, is_proven: bool) {
         let view = self.views.view();
         let dispatcher = current.dispatcher();
@@ -321,7 +325,8 @@ impl ServerParts {
                 return dispatcher.membership.leave(seat, ring.id());
             }
         };
-        // The disk check must be repeated if it had no witnesses, or only those of a long outdated view.
+        // The check that this disk has lost no votes must be repeated if there were no peers to ask, or only those of a
+        // long outdated view.
         let entered = &dispatcher.membership.entered;
         let is_copy = entered.skips_a_change(&view, &self.views.name);
         if is_copy || entered.is_alone() {

@@ -32,7 +32,8 @@ pub(super) fn invalid(reason: impl ToString) -> ReplicaError {
 pub(super) fn first_view(config: &ServerConfig) -> View {
     let listed = config.ring.servers();
     let view = View::first(Layout { copies: first_copies(config), servers: listed.clone() });
-    // A lone server needs no vote. It stays in epoch 0, so that it is free to join a cluster.
+    // A *lone* server, a cluster of one, needs no vote to use the features that it wants. It keeps the view number
+    // (epoch) 0, so that it is free to join a cluster.
     let features = if listed.len() == 1 { view.features().granted(config.wish()) } else { view.features() };
     View { protocol: features.0, ..view }
 }
@@ -144,7 +145,8 @@ pub(super) fn first_dispatcher(
     let lease_max = config.timeout_max.max(CALL_MIN);
     let peers = Peers::new(ring, me, endpoint, addresses, config.ping_interval, lease_max);
     if start == Start::New {
-        // No peer has a GC count for a new disk, so there is nothing to confirm.
+        // Rollback detection compares a disk's count of tombstone GC rounds with what peers have stored. No peer has
+        // one for a new disk, so there is nothing to confirm.
         peers.far.confirmed.set();
     }
     let dispatcher = parts.dispatcher(peers, None);

@@ -1,8 +1,8 @@
 //! How long a server works on a client's request, and waits for other servers.
 //!
 //! A request names its timeout. A client that waits for progress keeps renewing the request's lease beyond that
-//! timeout, and the server then works *overtime*. A lease that is long from the start does not request overtime: it
-//! only leaves time for the answer.
+//! timeout, and the server then works *overtime*. Only a renewal requests overtime. A lease that is long from the start
+//! merely leaves time for the answer.
 //!
 //! # Invariants
 //! - Overtime ends `timeout_max` after the request's arrival, so tombstone GC and membership changes keep their bounds.
@@ -33,7 +33,8 @@ pub(crate) struct Deadline {
     pub(crate) regular: Instant,
     /// When the client gives up, unless it waits for progress.
     asked: Instant,
-    /// The length of the regular time, and the latest end of overtime.
+    /// Its `step` is the length of the *regular time*, from the arrival to `regular`. Its `limit` is the latest end of
+    /// overtime.
     extension: Extension,
 }
 

@@ -1,4 +1,5 @@
-//! Why a running server refuses all work. Clients and peers treat an excluded server as down.
+//! Why a running server is *excluded*, which means that it refuses all work. Clients and peers treat an excluded server
+//! as down.
 
 use dkvs_core::ring::servers::ServerName;
 use dkvs_proto::message::Refusal;

@@ -2,7 +2,8 @@
 //! cluster.
 //!
 //! A round calls every server, however few keys it has. So in a large cluster each leader has one *time slot* in a
-//! cycle, and waits until it has several keys for each server. A few tombstones take little space, and can wait.
+//! *cycle* of GC intervals, and waits until it has several keys for each server. A few tombstones take little space,
+//! and can wait.
 //!
 //! ```text
 //!   servers   a slot every   keys that fill a round   fewer keys wait for at most    (with the default interval)
@@ -18,7 +19,8 @@ const KEYS_PER_SERVER: usize = 8;
 /// The keys of a batch in a small cluster.
 const BATCH_KEYS_MIN: usize = 2_048;
 
-/// The keys of a batch if some peer is distant, because the path to it may have little bandwidth.
+/// The keys of a batch if some peer is distant (in another datacenter, or at least 20 ms away), because the path to it
+/// may have little bandwidth.
 const DISTANT_BATCH_KEYS_MIN: usize = 512;
 
 /// The most concurrent calls in one phase. Each holds a copy of its batch's keys.

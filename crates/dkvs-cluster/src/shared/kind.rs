@@ -26,7 +26,8 @@ pub(crate) fn is_known_on(kind: RecordKind, ring: &Ring) -> bool {
     }
 }
 
-/// Whether this server's copies of a kind may be used. Its registers may not while it does not vote.
+/// Whether this server's copies of a kind may be used. Its registers may not be used while it does not vote, because
+/// its disk may have lost votes.
 pub(crate) fn is_trusted_in(kind: RecordKind, replica: &Replica) -> bool {
     match kind {
         RecordKind::QuorumKey => true,
@@ -49,7 +50,7 @@ pub(crate) fn repair_of(kind: RecordKind) -> Repair {
     }
 }
 
-/// The sum over all kinds.
+/// The counts of keys, tombstones and bytes, summed over all kinds.
 pub(crate) fn all_totals(replica: &Replica) -> Totals {
     let mut sum = Totals::default();
     for Totals { keys, tombstones, bytes } in RecordKind::ALL.map(|kind| replica.totals_of(kind)) {

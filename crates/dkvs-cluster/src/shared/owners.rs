@@ -49,7 +49,7 @@ pub(crate) struct Owners {
     pub(crate) run_len_max: usize,
 }
 
-/// The answer of a [relay](crate::requests::coordinator::relay).
+/// The answer of a [relay](crate::requests::coordinator::relay), an owner that passes records on within its datacenter.
 #[derive(Default)]
 pub(crate) struct Relayed {
     pub(crate) holders: Vec<ServerIndex>,
@@ -76,7 +76,8 @@ impl Owners {
         if let Answer::Client(ClientAnswer::LargestCollections(sizes)) = answer { Some(sizes) } else { None }
     }
 
-    /// Has a server merge and commit a record. Returns the dots that a blind put's second event has to cover.
+    /// Has a server merge and commit a record. Returns the dots of that server's values that the record lacked, which a
+    /// put without a context must also replace.
     pub(crate) async fn merge(
         &self,
         server: ServerIndex,
@@ -88,7 +89,7 @@ impl Owners {
         self.merge_entry(server, DigestedEntry { key, record, digest: None }, options, deadline).await
     }
 
-    /// [`Self::merge`] for a record whose digest may be known.
+    /// Like [`Self::merge`], but for a record whose digest may be known.
     pub(crate) async fn merge_entry(
         &self,
         server: ServerIndex,
@@ -195,8 +196,8 @@ impl Owners {
         shares
     }
 
-    /// Counts a write towards the lag of the datacenter of `to`, until the result is dropped. `None` if `to` is in this
-    /// datacenter.
+    /// Counts a write as not yet received by the datacenter of `to`, until the result is dropped. The age of the oldest
+    /// such write is that datacenter's *lag*. `None` if `to` is in this datacenter.
     pub(crate) fn crossing(&self, to: ServerIndex, since: Instant) -> Option<Crossing> {
         self.lags.begin(self.peers.far_datacenter(to)?, since)
     }
@@ -210,8 +211,8 @@ impl Owners {
         self.lags.report(|target| self.replica.hints_for(target).hints > 0)
     }
 
-    /// What this server knows of a key as a stand-in: its hints, and its record if it is an owner in another
-    /// datacenter.
+    /// What this server knows of a key as a *stand-in* for an owner in a sloppy quorum: its hints, and its record if it
+    /// is an owner in another datacenter.
     pub(crate) async fn stand_in_record(&self, key: &Bytes) -> Result<Record, ReplicaError> {
         let mut record = self.replica.fetch_hints(key).await?;
         let ring = &self.peers.ring;
@@ -339,6 +340,7 @@ impl Owners {
             return self.load_and_merge(from, entries, options, lease).await;
         }
         let mut merged = Merged::NOTHING;
+        // So large a batch is background work. `pieces`, its throttle, chooses the chunk size and the pauses.
         for piece in entries.chunks(self.replica.pieces.bulk_len()) {
             merged.add(self.replica.pieces.next(self.load_and_merge(from, piece, options, lease)).await?);
         }
@@ -394,8 +396,8 @@ impl Owners {
         Ok(merged)
     }
 
-    /// The number of copies to store with a record. If the sender has `asked` for none and this server is not an owner,
-    /// the number is inferred from the ring.
+    /// The N to store with a record, where 0 means the cluster's. A server that is not an owner holds an extra copy for
+    /// a request with a larger N. If the sender has not given that N in `asked`, it is inferred from the ring.
     fn copies_here(&self, key: &[u8], asked: u16) -> u16 {
         let Peers { ring, me, .. } = &*self.peers;
         if asked > 0 || ring.owns_partition(*me, || self.replica.partition_of(key)) {

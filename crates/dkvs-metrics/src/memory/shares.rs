@@ -9,7 +9,8 @@ const MIB: u64 = 1 << 20;
 /// The sizes for which [`Share::mib`] has a column. The last is what the kernel leaves of 24 GiB.
 const SIZES_MIB: [u64; 5] = [512, 1 << 10, 4 << 10, 16 << 10, 23 << 10];
 
-/// How many long steps run at a time, at each size in `SIZES_MIB`.
+/// How many *long steps* run at a time, at each size in `SIZES_MIB`. A long step is a Redis command, script or
+/// transaction that is too large for the ordinary limits.
 const LONG_STEPS: [u64; 5] = [1, 1, 2, 2, 4];
 
 /// The least memory for two concurrent long steps. It is below 4 GiB, so that a machine of 4 GiB runs two, although its
@@ -40,11 +41,11 @@ pub enum Share {
     Streams,
     /// The values of coordinated gets.
     Gets,
-    /// The pages of proposals that wait while their owner pulls missing pages.
+    /// The pages of proposals that wait while this server copies missing pages from other owners.
     Backlog,
     /// Watched keys.
     Watches,
-    /// The keys and watches of tombstone GC.
+    /// The keys in the rounds of tombstone GC, both those that this server leads and those of its peers.
     TombstoneGc,
     /// The pages of short commands on large collections.
     ShortCommands,
@@ -100,7 +101,7 @@ pub struct Memory {
 }
 
 impl Share {
-    /// Its holder, and its MiB at each of [`SIZES_MIB`].
+    /// The share's holder, and its size in MiB at each of [`SIZES_MIB`].
     fn mib(self) -> (Holder, [u64; 5]) {
         use Holder::{FrontEnds, LongStep, Server};
         match self {

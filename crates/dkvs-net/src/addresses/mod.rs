@@ -82,7 +82,7 @@ impl Addresses {
         Self::look_up_with(servers, Arc::new(system_resolver)).await
     }
 
-    /// [`Addresses::look_up`] with another resolver.
+    /// Like [`Addresses::look_up`], but with another resolver.
     pub async fn look_up_with(servers: &ServerList, resolver: Resolver) -> Self {
         let now = Instant::now();
         let none = Self::none(resolver);

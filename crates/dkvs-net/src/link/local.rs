@@ -30,13 +30,14 @@ pub(crate) struct LocalRequest {
     pub(crate) id: u64,
     /// When the request's lease ends. Both sides have the same clock.
     pub(crate) until: Instant,
+    /// Whether the caller accepts only an answer that would fit a datagram.
     pub(crate) is_short_only: bool,
     pub(crate) request: Arc<Request>,
     /// The length that the request would have if it were encoded.
     pub(crate) len: usize,
 }
 
-/// An answer or a notice that is not encoded.
+/// An answer on its way back, or a *notice*: a reply of the transport itself, such as `Working` or `Overloaded`.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) id: u64,

@@ -12,7 +12,7 @@ const MEDIUM_LEN_MAX: usize = 16 << 10;
 /// A record takes messages from each queue until it has this many bytes of them.
 pub(crate) const SHARE_LEN: usize = 96 << 10;
 
-/// Bytes added to each message's length, for its frame header and that of a notice before it.
+/// Bytes added to each message's length, for its frame header and that of a `Busy` frame before it.
 pub(crate) const OVERHEAD_LEN: usize = 64;
 
 #[derive(Debug)]

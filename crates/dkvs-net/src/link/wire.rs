@@ -1,4 +1,6 @@
-//! A link's bytes on TCP: sealed records, with the same contents as datagrams.
+//! A link's bytes on TCP: *records*, which are sealed (encrypted and authenticated) batches of messages, with the same
+//! contents as datagrams. Each *frame* is one message, and `oldest` is the lowest request id that the sender still
+//! waits for.
 //!
 //! ```text
 //!   | length u32 | oldest u64 | frames ... | tag |        the length counts all bytes after it
@@ -21,11 +23,13 @@ use super::queue::{OVERHEAD_LEN, SHARE_LEN};
 use crate::seal::handshake::ChannelKeys;
 use crate::tcp::framing::malformed;
 
-/// The channel number in the hello of a link. A connection for single calls has 0.
+/// The channel number by which the first message of a handshake, the *hello*, asks for a link. A connection for single
+/// calls has 0.
 pub(crate) const LINK_INDEX: u32 = 1;
 
-/// An incomplete record is a sign of life each time it has grown by this many bytes. Less is not enough: a record with
-/// a corrupt length swallows pings and their answers, and these must not keep its link open.
+/// An incomplete record is a sign of life each time it has grown by this many bytes. Smaller growth does not count: a
+/// record with a corrupt length swallows all later pings and their answers, and their bytes must not keep the link
+/// open.
 pub(crate) const PROGRESS_LEN_MIN: usize = 512;
 
 const LENGTH_LEN: usize = 4;

@@ -57,7 +57,8 @@ impl Drop for Open {
 
 impl<S: Socket> Endpoint<S> {
     /// A client-only endpoint. Its event loop is a task on the current runtime; if that shuts down, all calls end as
-    /// [closed](crate::CallError::Closed). `seed` determines the session and the jitter, and must be unpredictable.
+    /// [closed](crate::CallError::Closed). `seed` determines the *session*, by which servers know this endpoint, and
+    /// the jitter, and must be unpredictable.
     ///
     /// Must be called within a Tokio runtime.
     pub fn start(socket: S, config: EndpointConfig, seed: u64) -> Self {
@@ -121,7 +122,7 @@ impl<S: Socket> Endpoint<S> {
     /// Opens a TCP connection to `to`, and closes it. A pooled connection would not reveal a new firewall rule.
     ///
     /// # Errors
-    /// As [`Socket::connect`].
+    /// Fails like [`Socket::connect`].
     pub async fn probe_tcp(&self, to: SocketAddr) -> std::io::Result<()> {
         self.shared.socket.connect(to).await.map(drop)
     }

@@ -34,7 +34,7 @@ const SENT_AHEAD_MAX: Duration = Duration::from_secs(1_800);
 
 const _: () = assert!(SENT_AHEAD_MAX.as_secs() < AHEAD_MAX.as_secs(), "a server believes what callers send");
 
-/// The expiry in a frame that means "never".
+/// The expiry in a message that means "never".
 pub(crate) const NEVER: u64 = 0;
 
 /// A server's lease clock, in microseconds. Each process starts it at a random offset, so that expiries meant for a

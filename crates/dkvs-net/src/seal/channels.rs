@@ -1,4 +1,5 @@
-//! The channels of one port.
+//! The *channels* of one port: the pairs of keys that handshakes have produced. A handshake begins with a *hello*, and
+//! tells each side the other's *session*, the random id of its process.
 //!
 //! ```text
 //!   Incoming, by number:   key to open, window ────> session and role of the sender
@@ -38,11 +39,11 @@ const HELLO_LIFE: Duration = Duration::from_secs(5);
 const HELLOS_PER_TICK_MAX: u32 = 8;
 const HELLOS_PER_SECOND_MAX: u32 = 1_000;
 
-/// The share reserved for addresses that already have a channel.
+/// How many of each second's hellos are reserved for addresses that already have a channel.
 const HELLOS_PER_SECOND_KEPT: u32 = 200;
 
-/// The share for callers whose channel is still good. All callers of a slow server suspect a restart, and their
-/// handshakes would slow it further.
+/// The most hellos per second from callers whose channel is still good. All callers of a slow server suspect a restart,
+/// and their handshakes would slow it further.
 const NEEDLESS_HELLOS_PER_SECOND_MAX: u32 = 50;
 
 /// The most channels: enough for all handshakes that the rate limit allows in a channel's lifetime.
@@ -329,6 +330,8 @@ impl Channels {
     /// one.
     fn open(&mut self, to: SocketAddr, channel: Outgoing) -> bool {
         let present = self.outgoing.get(&to);
+        // The present peer had started by `opened`, and the new one was alive after `made`. One address has one process
+        // at a time, so the new one is not older.
         let is_latest = present.is_none_or(|it| it.session == channel.session || it.opened <= channel.made);
         if is_latest {
             self.outgoing.insert(to, channel);
@@ -468,7 +471,8 @@ impl Channels {
         }
         self.swept = now;
         self.incoming.retain(|_, channel| now - channel.made < CHANNEL_LIFE);
-        // Half-open channels older than this have expired too, so no older process can take the entry's place.
+        // An entry must stay while a half-open channel from an older process could replace it. After this time, all
+        // such channels have expired.
         self.outgoing.retain(|_, channel| now - channel.opened < CHANNEL_LIFE);
         self.half_open.retain(|answered| self.incoming.contains_key(&answered.index));
         self.channels_gauge.set(self.incoming.len());

@@ -1,4 +1,5 @@
-//! The two directions of a channel: each has a key of its own.
+//! The two directions of a *channel*, the encrypted connection that one handshake sets up. Each direction has a key of
+//! its own.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub(crate) struct Sender {
     pub(crate) role: Role,
 }
 
-/// Seals datagrams to one address.
+/// *Seals*, or encrypts and authenticates, the datagrams to one address.
 #[derive(Debug)]
 pub(crate) struct Sealer {
     key: Arc<SealKey>,

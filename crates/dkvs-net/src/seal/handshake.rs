@@ -1,4 +1,5 @@
-//! The two-message handshake that establishes a channel's keys.
+//! The two-message handshake that establishes a channel's keys. The caller sends a *hello*, and the server an *answer*.
+//! In the hello, `secret` is the number of the cluster secret from which the caller's credential was derived.
 //!
 //! ```text
 //!   hello:  header | secret u16 | role u8 | name length u8 | name | Noise message 1

@@ -8,8 +8,8 @@
 //!     │ <───────────────────── sealed: answers ─ │
 //! ```
 //! One [`handshake`] makes a **channel**: two [keys](key), one for each direction. The first sealed datagram proves
-//! that the caller received the answer, and so owns its address. The handshake also exchanges both sides' sessions and
-//! lease clocks ([`crate::rpc::lease`]).
+//! that the caller received the answer, and so owns its address. The handshake also exchanges both sides' *sessions*,
+//! the random ids of their processes, and their lease clocks ([`crate::rpc::lease`]).
 //!
 //! A channel lives for a minute at most, so a datagram delayed for longer is never accepted. A caller rekeys after half
 //! that time, and the old channel keeps working meanwhile.

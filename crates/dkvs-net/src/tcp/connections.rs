@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 /// A connection that stalls this long within a request or an answer is closed if others need its memory.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// How long a [shield](StreamPermit::shield) lasts at most: longer than any round trip.
+/// How long a [shield](StreamPermit::shield), the protection of a new connection from eviction, lasts at most: longer
+/// than any round trip.
 pub(crate) const SHIELD_MAX: Duration = Duration::from_secs(1);
 
 /// All slots. The gauge counts how often none was free.
@@ -57,7 +58,7 @@ pub(crate) struct StreamPermit {
 }
 
 impl StreamPermits {
-    /// `max` slots, with an idle timeout of `idle_max`.
+    /// Creates `max` slots, with an idle timeout of `idle_max`.
     pub(crate) fn new(max: usize, idle_max: Duration) -> Rc<Self> {
         Rc::new(Self { gauge: Gauge::new(max), idle_max, served: RefCell::default() })
     }

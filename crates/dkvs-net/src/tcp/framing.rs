@@ -4,7 +4,7 @@
 //!   caller: request | request ...
 //!   server:         | answer | answer ...        one for each request, in order
 //! ```
-//! A connection carries one request at a time, so concurrent requests use several. The bytes are sealed
+//! A connection carries one request at a time, so concurrent requests use several. The bytes are encrypted
 //! ([`crate::seal::stream`]).
 
 use std::io;
@@ -32,7 +32,7 @@ pub(crate) async fn write_answer<W: AsyncWrite + Unpin>(to: &mut W, answer: &Fra
 pub(crate) struct FramePrefix {
     pub(crate) frame: FrameHeader,
     pub(crate) expires: u64,
-    /// The lowest id that the request's session still waits for.
+    /// The lowest id that the caller still waits for. It acknowledges all answers below that.
     pub(crate) oldest: u64,
 }
 

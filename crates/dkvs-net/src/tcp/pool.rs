@@ -104,12 +104,14 @@ impl<T: AsyncRead + Unpin> IdleStreams<T> {
         stream
     }
 
-    /// Closes the idle connections to a server. The path that has lost a link has probably lost them too.
+    /// Closes the idle connections to a server. Call this when the link to that server has broken, since they have
+    /// probably broken too.
     pub(crate) fn close(&self, to: SocketAddr) {
         while self.take_any(to).is_some() {}
     }
 
-    /// Closes the idle connections to a server for which `is_worn` returns true.
+    /// Closes the idle connections to a server for which `is_worn` returns true, because their keys have reached their
+    /// limits.
     pub(crate) fn close_worn(&self, to: SocketAddr, is_worn: impl Fn(&T) -> bool) {
         let kept = &mut *lock(&self.kept);
         let Some(of_peer) = kept.by_peer.get_mut(&to) else { return };

@@ -1,4 +1,5 @@
-//! From datagrams to messages and back, without a socket.
+//! From datagrams to messages and back, without a socket. A *channel* holds the keys for one peer. It comes from a
+//! handshake, which begins with a *hello*.
 //!
 //! ```text
 //!   datagram ──> channels ──> answers ──> calls in flight
@@ -48,7 +49,8 @@ pub(crate) enum Leaving {
     /// A hello. It is sent from the local address of the channel that it renews, so that the peer can keep calling us
     /// there.
     Hello(SocketAddr, Option<IpAddr>, Vec<u8>),
-    /// A run of datagrams, its sealer (`None` if there is no channel), and the `oldest` id that still awaits an answer.
+    /// A *run*, all datagrams to one address, with the sealer that encrypts them (`None` if there is no channel), and
+    /// the oldest id that still awaits an answer.
     Messages(SocketAddr, DatagramRun, Option<Sealer>, u64),
 }
 

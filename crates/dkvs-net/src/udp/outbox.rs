@@ -1,4 +1,5 @@
-//! The outbox: coalesces a tick's messages into one run of datagrams for each destination.
+//! The outbox: coalesces a tick's messages, called *frames*, into one *run* of consecutive datagrams for each
+//! destination.
 //!
 //! A datagram costs the kernel microseconds, almost regardless of its length. So a tick's messages share datagrams, and
 //! all datagrams to one destination share a system call (segmentation offload). There is no Nagle-style delay:
@@ -8,7 +9,7 @@
 //!   frames to A, B, A, A ──> A: [f1 f3 ..padding][f4]   one send, cut into segments of equal length
 //!                            B: [f2]                    one send
 //! ```
-//! Frames are encoded straight into the buffer that the kernel gets, and sealed in place.
+//! Frames are encoded straight into the buffer that the kernel gets, and *sealed* (encrypted) in place.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -74,7 +75,8 @@ impl DatagramRun {
         self.bytes.len().div_ceil(self.datagram_len)
     }
 
-    /// Seals all datagrams, and calls `send` with slices that fit one system call.
+    /// Seals all datagrams, and calls `send` with slices that fit one system call. Each datagram carries `oldest`, the
+    /// lowest request id that this port still waits for.
     pub(crate) fn send(&mut self, mut sealer: Sealer, oldest: u64, mut send: impl FnMut(&[u8], usize)) {
         let datagram_len = self.datagram_len;
         self.bytes.resize(self.bytes.len() + TAG_LEN, 0);
@@ -93,7 +95,7 @@ impl DatagramRun {
 #[derive(Debug)]
 pub(crate) struct Outbox {
     runs: BTreeMap<SocketAddr, DatagramRun>,
-    /// Servers that get a hello, before anything else is sent.
+    /// Servers that get a *hello*, which begins a handshake, before anything else is sent.
     greeted: BTreeSet<SocketAddr>,
     len: usize,
     pub(crate) paths: PathMtus,

@@ -1,7 +1,8 @@
 //! The Merkle descent: from the root to the partitions that differ, and within those to the keys.
 //!
-//! This server sends its hashes, and the peer names those that differ from its own. A leaf covers a partition. Below
-//! it there is no tree, so the two compare the digests of single records, a page at a time.
+//! This server sends its hashes, and the peer names those that differ from its own. A leaf covers a partition. Below it
+//! there is no tree, so the two compare the digests of single records, a *page* at a time: as many consecutive digests
+//! as one message carries.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +52,8 @@ impl AntiEntropyRound<'_> {
         stream::iter(nodes.chunks(NODES_MAX)).map(&compare).buffered(at_once).try_concat().await
     }
 
-    /// Finds and repairs the differing keys in a run of partitions.
+    /// Finds and repairs the differing keys in a range of partitions. `range` lists the Merkle leaves that differ in
+    /// it.
     pub(super) async fn compare_keys(&self, run: &[Node]) -> Result<(), Halt> {
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
         let until = partition_of(last);
@@ -60,9 +62,10 @@ impl AntiEntropyRound<'_> {
             let partition = partition_at(&reached);
             let has_filled_page = partition == partition_at(&after);
             after = reached;
+            // A partition that fills a whole page is large, so XOR sums of digests compare its remainder faster.
             if has_filled_page && self.has_sums() {
-                // A partition outside `run` is equal or resting. It was only scanned because it lies between two that
-                // differ.
+                // A partition that `range` does not list is equal, or is skipped for now. It was only scanned because
+                // it lies between two that differ.
                 if run.iter().any(|leaf| partition_of(leaf) == partition) {
                     self.compare_large(after).await?;
                 }

@@ -1,4 +1,5 @@
-//! Limits the concurrent record exchanges of one anti-entropy round.
+//! Limits the concurrent record exchanges of one anti-entropy round. An *exchange* sends records to the peer or fetches
+//! them, and holds permits while it is under way.
 
 use std::cell::Cell;
 

@@ -58,6 +58,7 @@ impl Rests {
 
 impl AntiEntropyRound<'_> {
     /// Whether this kind of record and the cluster's protocol support comparing XOR sums of digests.
+    /// [`Self::compare_large`] needs that.
     pub(super) fn has_sums(&self) -> bool {
         self.kind == RecordKind::QuorumKey && self.owners.peers.ring.features().speaks(ITEMS_PROTOCOL)
     }

@@ -1,8 +1,8 @@
 //! Anti-entropy: pairs of servers compare Merkle trees, and exchange what differs (DeCandia et al. 2007, §4.7).
 //!
 //! Hinted handoff misses a write if the coordinator crashes, a disk is lost, or the hints exceed their budget.
-//! Anti-entropy catches those. A round between equal servers costs one datagram each way. Otherwise the cost grows with
-//! the difference, not with the data:
+//! Anti-entropy catches those. A *round* is one comparison with one peer. Between servers with equal data it costs one
+//! datagram each way. Otherwise the cost grows with the difference, not with the data:
 //!
 //! ```text
 //!   root hash ──equal──> done
@@ -75,11 +75,12 @@ const COMPARE_MAX: Duration = Duration::from_secs(1);
 /// The approximate size of one hash in a comparison message, in bytes.
 const HASH_LEN: usize = 20;
 
-/// Attempts while the peer is busy with a third server. Together they outlast most rounds. With fewer, servers on the
-/// same schedule would collide every time.
+/// The most attempts at one comparison while the peer is busy with a third server. Together the attempts outlast most
+/// rounds. With fewer, servers on the same schedule would collide every time.
 const VISIT_TRIES: u32 = 10;
 
-/// How many ranges of partitions, or messages of hashes, are compared concurrently with a distant peer.
+/// How many ranges of partitions, or messages of hashes, are compared concurrently with a *distant* peer: one that is
+/// in another datacenter, or at least 20 ms away.
 const DISTANT_AT_ONCE: usize = 16;
 
 /// The approximate top speed of repairing keys one by one, however high the rate limit is.
@@ -134,7 +135,7 @@ struct AntiEntropyRound<'a> {
     unwanted: &'a RefCell<Unwanted>,
     rests: &'a Rests,
     /// Whether a record was skipped, because one side could not send or accept it or because its partition is
-    /// [resting](large).
+    /// [resting](large), which means that rounds skip it for a while.
     has_left_out: Cell<bool>,
     /// Whether this server had the newer record for most keys of its last pull from a distant peer. Hashes do not show
     /// which of two records is newer, and a wrong guess about the direction transfers a value twice.

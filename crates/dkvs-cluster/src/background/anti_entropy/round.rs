@@ -1,4 +1,4 @@
-//! Runs one anti-entropy round with a peer: decides which partitions to compare, which to skip, and how many to compare
+//! One anti-entropy round with a peer: decides which partitions to compare, which to skip, and how many to compare
 //! concurrently.
 //!
 //! A *far* peer is in another datacenter, and rounds with such peers [are
@@ -14,14 +14,14 @@ use tokio::time::{Instant, sleep};
 use super::{AntiEntropyRound, CONFIRM_PAUSE, DISTANT_AT_ONCE, Halt, partition_of};
 use crate::shared::datacenters::stagger::Extent;
 
-/// Nearby differing partitions are compared as one run of at most `RUN_MAX`. A run may bridge a gap of a few equal
-/// partitions, which are often empty.
+/// Nearby differing partitions are compared together, as a *range* of at most this many. A range may bridge a gap of up
+/// to `GAP_MAX` equal partitions, which are often empty.
 const RUN_MAX: usize = 256;
 const GAP_MAX: u16 = 8;
 const RUNS_AT_ONCE: usize = 4;
 
-/// With a distant peer, a round trip costs more than the digests of this many keys. So a run may bridge a gap of equal
-/// partitions that holds about that many.
+/// With a distant peer, a round trip costs more than the digests of this many keys. So a range may bridge a gap of
+/// equal partitions that holds about that many.
 const DISTANT_GAP_KEYS: u64 = 64;
 const DISTANT_GAP_MAX: u16 = 256;
 
@@ -75,6 +75,7 @@ impl AntiEntropyRound<'_> {
         }
     }
 
+    /// Which of the shared partitions may be compared now. Only a far pair has to wait, or to begin with a part.
     async fn extent(&self) -> Result<Extent, Halt> {
         Ok(if self.pair.is_far {
             self.stagger.extent(&self.owners.peers, self.server).await?
@@ -94,11 +95,12 @@ impl AntiEntropyRound<'_> {
         }
     }
 
-    /// The longest gap of equal partitions that one run may bridge.
+    /// The longest gap of equal partitions that one range may bridge.
     fn gap_max(&self) -> u16 {
         let ring = &self.owners.peers.ring;
         let totals = self.owners.replica.totals_of(self.kind);
         let owned = (PARTITIONS * ring.copies() / ring.servers().len()) as u64;
+        // This many partitions hold about `DISTANT_GAP_KEYS` keys.
         let gap = u16::try_from(DISTANT_GAP_KEYS * owned / (totals.keys + totals.tombstones + 1))
             .unwrap_or(u16::MAX);
         if self.is_distant() { gap.clamp(GAP_MAX, DISTANT_GAP_MAX) } else { GAP_MAX }
@@ -120,7 +122,7 @@ impl AntiEntropyRound<'_> {
         }
         self.pair.differing.set(differing.len());
         let gap_max = self.gap_max();
-        // The peer supplied this list, so it may be unsorted.
+        // The peer supplied `differing`, so it may be unsorted, and the subtraction is checked.
         let is_run = |a: &Node, b: &Node| {
             let gap = b.digits().checked_sub(a.digits());
             gap.is_some_and(|gap| gap <= gap_max)

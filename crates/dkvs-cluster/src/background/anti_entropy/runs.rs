@@ -1,17 +1,18 @@
-//! Bulk transfer for anti-entropy. A peer that lacks most keys of a range is sent *runs*: batches of consecutive
-//! entries, in their order on disk.
+//! Bulk transfer for anti-entropy. A peer that lacks most keys of a range of partitions is sent *sorted runs*: batches
+//! of consecutive entries, in their order on disk.
 //!
 //! ```text
 //!   compare a page of digests ──the peer lacks most──> push a run that begins with that page ──> compare the next page
 //! ```
-//! With short records, a run covers about ten pages of digests, so it saves most comparisons and all point reads. The
-//! comparison after each run checks again that the peer lacks most keys, which bounds the data sent needlessly. Keys
-//! that only the peer has are left to the next round.
+//! A *page* is the digests of one comparison. With short records, a run covers about ten pages, so it saves most
+//! comparisons and all point reads. The comparison after each run checks again that the peer lacks most keys, which
+//! bounds the data sent needlessly. Keys that only the peer has are left to the next round.
 //!
 //! The peer merges the records of quorum keys. A register's state is [copied](crate::requests::register) only if it is
 //! decided, and is proposed again otherwise.
 //!
-//! Distant peers get no runs, because sending them needless bytes costs more than the reads that runs save.
+//! Distant peers (in another datacenter, or at least 20 ms away) get no runs, because sending them needless bytes costs
+//! more than the reads that runs save.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

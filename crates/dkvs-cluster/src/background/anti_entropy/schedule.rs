@@ -1,4 +1,6 @@
-//! Schedules the anti-entropy rounds with one peer: periodic rounds, extra rounds on request, and retries.
+//! Schedules the anti-entropy rounds with one peer: periodic rounds, extra rounds on request, and retries. A *round*
+//! compares the two Merkle trees once, and repairs what differs. A *far* peer is in another datacenter, and a *near*
+//! one is in this one.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -90,6 +92,7 @@ impl AntiEntropySchedule {
                 needs_extra_round = again_in.is_some();
                 pause = again_in.unwrap_or(pause);
             }
+            // A pair is settled once it has had the complete round that the membership change needs.
             let is_unsettled = is_partner && !pair.is_settled.get();
             if is_unsettled {
                 pause = pause.min(RETRY);
@@ -104,7 +107,8 @@ impl AntiEntropySchedule {
         }
     }
 
-    /// Runs one round. A complete round is reported to the lag tracker, and counts towards a membership change.
+    /// Runs one round. A complete round is reported to the tracker of how far other datacenters lag behind, and it
+    /// counts towards a membership change.
     async fn round(&self, memory: &RoundMemory) -> Result<RoundEnd, Halt> {
         let pair = self.anti_entropy.with(self.server);
         let round = AntiEntropyRound {
@@ -154,7 +158,7 @@ impl AntiEntropySchedule {
         }
     }
 
-    /// The peer's datacenter, if it is another one and this kind is relayed there.
+    /// The name of the peer's datacenter, if that is another one and this kind of record is relayed there.
     fn far_datacenter(&self) -> Option<&str> {
         if !self.anti_entropy.with(self.server).is_far {
             return None;

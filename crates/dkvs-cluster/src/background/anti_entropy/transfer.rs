@@ -1,7 +1,8 @@
 //! Transfers differing records: in batches if only one side has the key, and one by one if both do.
 //!
-//! With a distant peer, all records go in batches. Those pulled from another datacenter are relayed to the owners in
-//! this one. Single registers are not copied, but proposed again.
+//! With a *distant* peer (in another datacenter, or at least 20 ms away), all records go in batches. Records that are
+//! pulled from another datacenter are relayed to the owners in this one. Single registers are not copied, but proposed
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +27,7 @@ use crate::shared::peers::{CAPACITY_PAUSE, Transfer, another_question};
 /// The most attempts at one request while the peer is overloaded.
 const CAPACITY_TRIES: u32 = 50;
 
-/// Exchange permits that one batch takes.
+/// How many of the round's permits for concurrent exchanges one batch takes. A single record takes one.
 const PERMITS_PER_BATCH: u32 = 4;
 
 /// Per-record overhead charged to the rate limit, in bytes.
@@ -35,7 +36,7 @@ pub(super) const RECORD_LEN: usize = 256;
 /// How many records are pulled from a distant peer as a sample, to learn which side has the newer ones.
 const SAMPLE_LEN: usize = 5;
 
-/// The keys of one page whose digests the other side lacks.
+/// The keys of one *page*, the digests of one comparison, whose digests the other side lacks.
 pub(super) struct Differences<'a> {
     pub(super) here: BTreeSet<Bytes>,
     pub(super) at_peer: BTreeSet<Bytes>,
@@ -110,6 +111,7 @@ impl AntiEntropyRound<'_> {
         self.push_all(newer).await
     }
 
+    /// Pulls and merges the peer's records of `keys`, and calls `note` with each record that arrives.
     async fn pull_and_note(&self, keys: &[Bytes], mut note: impl FnMut(&Entry)) -> Result<(), Halt> {
         let Ok(from) = self.owners.peers.addresses.current(self.server) else { return Ok(()) };
         let mut rest_of_keys = keys;
@@ -187,6 +189,7 @@ impl AntiEntropyRound<'_> {
             return Err(Halt::NotAnswered(OwnerAnswer::TimedOut));
         }
         self.anti_entropy.pace.spend(len).await;
+        // `pieces` is the throttle of background work. While clients are active, pause to give way to them.
         if self.owners.replica.pieces.has_clients() {
             rest(began).await;
         }

@@ -1,8 +1,8 @@
 //! Decides how much of an eviction falls on each bundle.
 //!
 //! Only front ends write a bundle, so a server cannot delete its keys. Instead it orders the keys that expire first in
-//! its bundles together with its other victims, and sets a [goal](EvictionGoal) for each bundle. The front ends fetch
-//! the goals, and delete the keys.
+//! its bundles together with its other *victims*, the values that it has chosen to evict. It then sets a
+//! [goal](EvictionGoal) for each bundle: a size to shrink to. The front ends fetch the goals, and delete the keys.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,8 @@ use super::{Evictor, len_of};
 pub(super) struct CacheBundle {
     db: u8,
     descriptor: Descriptor,
-    /// The evictable keys that expire first, in groups. `None` if this server cannot determine them.
+    /// The evictable keys that expire first, in groups, each with an expiry and a size. `None` if this server cannot
+    /// determine them.
     runs: Option<Vec<ExpiryRun>>,
 }
 
@@ -53,9 +54,9 @@ impl Evictor {
         bundles
     }
 
-    /// Finds the first `len` bytes that each bundle would lose. Returns the total size of the bundles for which that
-    /// fails, as it does while this server catches up. Those bundles are left to their other owners, and no other cache
-    /// is shrunk to make up for them.
+    /// Fills in each bundle's `runs` with the `len` bytes of keys that expire first. Returns the total size of the
+    /// bundles for which that fails, as it does while this server catches up. Those bundles are left to their other
+    /// owners, and no other cache is shrunk to make up for them.
     pub(super) async fn read_runs(&self, bundles: &mut [CacheBundle], len: u64) -> u64 {
         let mut unknown_len = 0;
         for bundle in bundles {

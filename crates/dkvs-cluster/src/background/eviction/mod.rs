@@ -1,4 +1,5 @@
-//! Eviction: keeps the caches of this server within their budget, by deleting the values that would expire first.
+//! Eviction: keeps the caches of this server within their budget, by deleting the values that would expire first. Each
+//! *pass* measures the caches, chooses such values, the *victims*, and deletes them.
 //!
 //! A *cache* here is stored data that `evict_from` names, not the replica's cache in memory.
 //!
@@ -41,7 +42,8 @@ use crate::requests::register::Registers;
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The pause while too little can be evicted. It is longer, because such a pass reads all expiries.
+/// The pause while eviction is *stuck*: too little can be evicted to meet the budget. It is longer, because such a pass
+/// reads all expiries.
 const STUCK_PAUSE: Duration = Duration::from_secs(2);
 
 /// How long this server waits for a value's first owner to evict it, before it does so itself.
@@ -95,7 +97,8 @@ impl Evictor {
         Caches { records, bundles }
     }
 
-    /// Sets the eviction goals of the bundles, and returns the victims outside bundles.
+    /// Sets the eviction goals of the bundles, the sizes to which they must shrink, and returns the victims outside
+    /// bundles.
     async fn choose(&self, caches: &Caches) -> Result<Vec<Victim>, ReplicaError> {
         let replica = &self.coordinator.owners.replica;
         let bytes_max = self.config.eviction.bytes_max;
@@ -149,6 +152,7 @@ impl Evictor {
         Ok(evicted_len)
     }
 
+    /// Whether this server is the victim's first owner that is up, and so deletes it without waiting.
     fn leads(&self, Victim { name, seen, .. }: &Victim) -> bool {
         match seen {
             Seen::Record { .. } => self.coordinator.is_first_owner(name),

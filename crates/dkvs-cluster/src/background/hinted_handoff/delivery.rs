@@ -1,4 +1,5 @@
-//! Delivers one hint, and deletes it when all its receivers have acknowledged it.
+//! Delivers one hint, and deletes it when all its receivers have acknowledged it. The usual receiver is the hint's
+//! *target*, the owner that missed the write.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -66,7 +67,8 @@ impl Courier<'_> {
         let options = WriteOptions { durability, ..self.owners.catch_up() };
         let entry = Entry { key: key.clone(), record: record::to_vec(&record).into() };
         let receivers = self.receivers(&key).await?;
-        // Sequential: under a tight limit on calls, concurrent copies of one hint would starve each other forever.
+        // The receivers are called one after another. Under a tight limit on calls, concurrent sends of one hint would
+        // starve each other forever.
         for &to in &receivers {
             match self.send(to, entry.clone(), options, receivers.len() == 1).await {
                 Ok(()) => {}
@@ -106,7 +108,8 @@ impl Courier<'_> {
         let ring = &self.owners.peers.ring;
         let mut receivers = Vec::from_iter(hint_receivers(ring, self.server, key));
         if !ring.is_first_layout() && receivers.last().is_some_and(|&last| !ring.owns(last, key)) {
-            // The target may no longer own the key. It gets an extra copy only if a put asked for one.
+            // The target may no longer own the key. It gets an extra copy only if a put asked for one, with an N above
+            // the cluster's.
             let copies = self.owners.replica.fetch(key).await?.entry().copies;
             receivers.retain(|&to| {
                 ring.owns(to, key) || ring.holders(key, copies.into()).any(|holder| holder == to)
@@ -115,8 +118,9 @@ impl Courier<'_> {
         Ok(receivers)
     }
 
-    /// Sends a hint to one receiver. `may_relay` must be set only for a hint's sole receiver: a relay may store hints
-    /// of its own, and each of those would be sent to all owners again.
+    /// Sends a hint to one receiver. `may_relay` must be set only for a hint's sole receiver: a *relay*, which passes
+    /// the record on to the other owners in its datacenter, may store hints of its own, and each of those would be sent
+    /// to all owners again.
     async fn send(
         self,
         to: ServerIndex,

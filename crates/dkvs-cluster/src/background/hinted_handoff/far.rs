@@ -1,11 +1,12 @@
 //! Hinted handoff to another datacenter: many hints per message, and several messages in flight.
 //!
-//! One hint serves all owners in its target's datacenter, because the receiver relays it to them. If the target is
-//! down, another owner there receives the hint, and stores a hint of its own for the target.
+//! A hint's *target* is the owner that missed the write. One hint serves all owners in the target's datacenter, because
+//! its receiver, the *relay*, passes it on to them. If the target is down, another owner there receives the hint, and
+//! stores a hint of its own for the target.
 //!
 //! A hint may be one of the W copies of a sloppy quorum. Moving it to a disk that already has the write would then lose
-//! a copy. So a server sends a hint to an owner other than its target only if it holds the key itself, and it merges
-//! the hint into its own record first.
+//! a copy. So a server sends a hint to an owner other than its target only if the sender holds the key too. It merges
+//! the hint into its own record first, which keeps the copy on this disk.
 
 use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
@@ -22,10 +23,11 @@ use super::HintPage;
 use super::delivery::{Courier, Delivery};
 use crate::shared::owners::Owners;
 
-/// Pages of hints that are read ahead for one target. The peer's send window decides how much of them is in flight.
+/// How many pages (batches) of hints are read ahead for one target. The peer's send window decides how many of their
+/// bytes are in flight.
 pub(super) const PAGES_AT_ONCE: usize = 16;
 
-/// Sends the hints for a far server.
+/// Sends the hints for a server in another datacenter.
 pub(super) struct BatchSender<'a> {
     pub(super) courier: Courier<'a>,
     pub(super) server: ServerIndex,

@@ -1,7 +1,7 @@
 //! Hinted handoff: delivers the writes that an owner missed, as soon as it is back (DeCandia et al. 2007, §4.6).
 //!
 //! A *hint* is a record stored on behalf of another server, its *target*. A coordinator stores one when an owner does
-//! not acknowledge a put. A stand-in stores one when it takes an owner's place in a sloppy quorum.
+//! not acknowledge a put. So does a *stand-in*, a server that takes an owner's place in a sloppy quorum.
 //!
 //! ```text
 //!   put ──> B is down ──> A stores a hint ──> B is up ──> B merges and commits it ──> A deletes the hint
@@ -12,9 +12,9 @@
 //! After a membership change, the target may have left or no longer own the key. The hint may be the only copy of a
 //! write, so it then goes to all current owners.
 //!
-//! This server runs one task for each peer, which makes [passes](pass) over the hints for it. A [`near`] peer gets
-//! them [one by one](delivery), and a [`far`] one in batches. While a peer is down, its hints are kept
-//! [small](shrinking).
+//! This server runs one task for each peer, which makes [passes](pass) over the hints for it. A [`near`] peer, in this
+//! datacenter, gets them [one by one](delivery). A [`far`] peer, in another one, gets them in batches. While a peer is
+//! down, its hints are kept [small](shrinking).
 
 mod near;
 
@@ -45,7 +45,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// Cap of the exponential backoff for refused hints, which starts at [`RETRY`]. Each attempt costs the target work.
 const REFUSED_RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// Keys and their hints. A corrupt hint is `None`.
+/// One batch of a pass: keys and their hints. A corrupt hint is `None`.
 type HintPage = Vec<(Bytes, Option<Hint>)>;
 
 /// Delivers one peer's hints whenever it is up, until dropped.

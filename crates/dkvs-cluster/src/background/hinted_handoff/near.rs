@@ -11,8 +11,8 @@ use super::delivery::{Courier, Delivery};
 
 const WINDOW_MAX: usize = 16;
 
-/// How many hints may be under way to one target. Overload or a timeout shrinks it to 1, and each acknowledgement
-/// grows it by 1. With a fixed window, the first hints would always starve the rest.
+/// How many hints may be under way to one peer. Overload or a timeout shrinks the window to 1, and each acknowledgement
+/// grows it by 1. With a fixed window, the first hints would always fill an overloaded peer, and starve the rest.
 pub(super) struct Window(Cell<usize>);
 
 impl Window {

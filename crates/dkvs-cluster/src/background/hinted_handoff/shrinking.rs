@@ -1,8 +1,8 @@
 //! Shrinks the hints for a peer that is down, by dropping values that have become obsolete.
 //!
 //! A hint is stored at the coordinator of its put. If another server evicts or replaces the value, or it expires, the
-//! hint would keep those bytes until the target is back. So a periodic pass merges this server's own records into the
-//! hints.
+//! hint would keep those bytes until that peer, the hint's *target*, is back. So a periodic pass merges this server's
+//! own records into the hints.
 //!
 //! A pass reads all hints of its target. It is due when their size has doubled, or after a pause that grows with their
 //! size.
@@ -54,6 +54,7 @@ impl Shrinking {
                     break;
                 }
             }
+            // `pieces` is the throttle of background work. It pauses here if clients need the time.
             replica.pieces.give_way(began).await;
         }
         *self = Self { last_pass: Instant::now(), bytes_left: replica.hints_for(courier.target).bytes };

@@ -1,8 +1,8 @@
 //! Tombstone GC: removes a tombstone once it is proven that no older value of its key exists anywhere.
 //!
 //! If an older value outlives the tombstone, replication resurrects it. A grace period cannot rule that out, because a
-//! copy, a hint or a message may be arbitrarily old. So the key's first owner collects a proof from *all* servers of
-//! the ring. Each phase starts when every server has answered the previous one:
+//! copy, a hint or a message may be arbitrarily old. So the key's first owner leads a *round*, which collects a proof
+//! from *all* servers of the ring. Each phase starts when every server has answered the previous one:
 //!
 //! ```text
 //!   Watch     each server holds exactly this tombstone record or nothing, and no hint; it starts watching the key
@@ -13,8 +13,8 @@
 //!   (count)   every server records that all disks took part, for rollback detection
 //!   Forget    each server removes the record if it is unchanged; the first owner goes last
 //! ```
-//! Any other write to the key breaks the watch, and drops the key from the round. The full argument is in
-//! docs/internals/decisions/0013.
+//! A *watch* is a server's mark on a key, unrelated to the watches of clients. Any other write to the key breaks the
+//! watch, and drops the key from the round. The full argument is in docs/internals/decisions/0013.
 //!
 //! The pause lasts about a minute, so a round must take all keys deleted during the previous one, possibly millions.
 //! They are pipelined in [`batches`]: the first batch's pause runs while later batches are being watched. In a large
@@ -25,7 +25,8 @@
 //!   phase may run late or twice.
 //! - A key that is written meanwhile has a different record, and keeps it.
 //!
-//! Nothing is collected while a server is down. Initial keys are never collected, as a restart would restore them.
+//! Nothing is collected while a server is down. Initial keys, which the server's command line gives, are never
+//! collected, as a restart would restore them.
 
 mod batches;
 
@@ -151,7 +152,8 @@ impl GcRound<'_> {
         let everybody = [&[me][..], &others].concat();
         let (fenced, is_full) = self.fence_all(&everybody, after).await?;
         let confirm = async |(fenced_at, keys): (Instant, PackedKeys)| {
-            // The extra eighth lets work in flight finish. Keys with slower work wait for another round.
+            // `message_life` is the longest time for which a message stays valid. The extra eighth lets work in flight
+            // finish. Keys with slower work wait for another round.
             sleep_until(fenced_at + self.message_life + self.message_life / 8).await;
             let mut keys = keys.unpack();
             // Confirm runs twice, because an older value may reach a server after that server has confirmed, but before
@@ -245,8 +247,8 @@ impl GcRound<'_> {
         Ok((fenced, false))
     }
 
-    /// How many batches run concurrently. Under a light client load each server runs batches one at a time, so further
-    /// ones would only pile up until the server lets them all run at once.
+    /// How many batches run concurrently. Under a light client load, each server's throttle (`pieces`) runs batches one
+    /// at a time. More batches would then only pile up, until the throttle lets them all run at once.
     fn batches_in_flight(&self) -> usize {
         if self.owners.replica.pieces.has_light_load() { BATCHES_IN_FLIGHT / 2 } else { BATCHES_IN_FLIGHT }
     }
@@ -296,8 +298,9 @@ impl GcRound<'_> {
                 if stored.fingerprint() != *hash {
                     continue;
                 }
-                // A server that is not an owner reads `copies: 0` as unknown, and infers an N that includes itself.
-                // With `copies: 1` it infers nothing, so cleanup may remove the copy.
+                // `copies` is the N that is stored with the record. A server that is not an owner reads 0 as unknown,
+                // and infers an N that includes itself. From 1 it infers nothing, so its cleanup of copies that it does
+                // not own may remove this one.
                 let options = WriteOptions { copies: 1, ..WriteOptions::BACKGROUND };
                 let deadline = Instant::now() + self.message_life / 8;
                 let merging =

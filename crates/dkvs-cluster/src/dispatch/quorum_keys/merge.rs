@@ -1,6 +1,7 @@
 //! The receiving side of replication: merges one record or a batch from another server.
 //!
-//! The reply waits for the commit of the last record. It lists the dots of values that any of the records lacked.
+//! The reply waits for the commit of the last record. It lists the dots of local values that the received records
+//! lacked, so that a put without a context can replace those too.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -29,7 +30,8 @@ impl Dispatcher {
         }
         let mut client_since = None;
         if options.cause == Cause::Put {
-            // A client is waiting for the coordinator of this put, so background work must yield to it here too.
+            // A client is waiting for the coordinator of this put, so `pieces`, the throttle of background work, must
+            // give way to it here too.
             client_since = Some(Instant::now());
             self.owners.replica.pieces.client_asked();
         }
@@ -48,6 +50,7 @@ impl Dispatcher {
         });
     }
 
+    /// Merges records from another datacenter, and passes them on to the other owners in this one.
     pub(in crate::dispatch) fn relay(
         &self,
         from: SocketAddr,

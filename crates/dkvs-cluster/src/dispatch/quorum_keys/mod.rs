@@ -113,13 +113,14 @@ impl Dispatcher {
         });
     }
 
-    /// Fails if this server left the ring while a task was waiting.
+    /// Fails if this server moved to another ring, or stopped serving, while a task was waiting.
     fn check_still_on_ring(&self) -> Result<(), ReplicaError> {
         self.owners.peers.check().map_err(ReplicaError::Refused)
     }
 }
 
-/// Conditional fetch: `Same` if the digests match.
+/// Answers a conditional fetch: `Same` if the record's digest is `known`. An *incomplete* record was corrupt, and has
+/// only the writes since then.
 fn copy_for(stored: &Stored, known: EntryHash) -> ReplicaAnswer {
     match stored.is_incomplete() {
         true => ReplicaAnswer::Incomplete(stored.record_bytes()),

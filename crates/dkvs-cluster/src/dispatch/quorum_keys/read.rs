@@ -1,4 +1,5 @@
-//! Answers clients' direct reads and ranges from this server's own copies. The caller has checked role and ring.
+//! Answers clients' *direct* reads, which need no coordinator, and their ranges from this server's own copies. The
+//! caller has checked role and ring.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -84,8 +85,9 @@ impl Dispatcher {
         ClientAnswer::Copy(own_copy(key, stored, *with_values, self.owners.clock.now(), &contexts))
     }
 
-    /// A batch read from memory. A miss yields `None`. Over a network the reply ends where the datagram is full, and
-    /// a long first copy travels alone, so that no short one waits for it.
+    /// Reads a batch from memory. A key that is not cached yields `None`. Over a network, the reply ends where a
+    /// datagram is full. A longer copy is sent only as the first of a reply, and then alone, so that no short copy
+    /// waits for it.
     fn copies(&self, ReadMany { keys, with_values, .. }: &ReadMany, reach: Reach) -> Vec<Option<OwnCopy>> {
         let now = self.owners.clock.now();
         let len_max = self.owners.peers.endpoint.batch_capacity().bytes;

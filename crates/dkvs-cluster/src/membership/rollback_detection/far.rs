@@ -1,8 +1,10 @@
-//! [Rollback detection](crate::membership::rollback_detection) across datacenters.
+//! [Rollback detection](crate::membership::rollback_detection) across datacenters. A *far* server is in another
+//! datacenter.
 //!
-//! A datacenter cannot vouch for itself, because all its disks may have been restored together. So at startup a server
-//! also requests its disk's GC count from another datacenter. Until it has the reply, it serves its own datacenter but
-//! exchanges no records with the others.
+//! Each disk has a *GC count*, the number of tombstone GC rounds that it took part in. Peers store that count, so a
+//! disk with a lower one was rolled back. But a datacenter cannot vouch for itself, because all its disks may have been
+//! restored together. So at startup a server also requests its count from a far server, its *witness*. Until it has the
+//! reply, it serves its own datacenter but exchanges no records with the others.
 //!
 //! A datacenter's disks may also have been emptied together, and then look like those of a new cluster. So a server
 //! that has no data and no view serves no requests until it has received a view from every other datacenter.
@@ -27,6 +29,7 @@ const WITNESSES: usize = 3;
 /// view.
 pub(crate) async fn await_far_views(membership: &Membership) {
     let peers = &membership.owners.peers;
+    // A server with a decided view or with data was not emptied.
     if peers.ring.epoch() > 0 || membership.entries() > 0 {
         return;
     }
@@ -38,7 +41,8 @@ pub(crate) async fn await_far_views(membership: &Membership) {
     }
     let await_view = async |mut servers: Vec<_>| loop {
         let began = Instant::now();
-        // Wait for all replies, because the first server to answer may have an empty disk too.
+        // `meet` exchanges views with a server, and returns `None` if that does not reply. Wait for all replies,
+        // because the first server to answer may have an empty disk too.
         let standings =
             join_all_local(servers.iter().take(WITNESSES).map(|&server| membership.meet(server))).await;
         if standings.iter().any(Option::is_some) {
@@ -52,10 +56,12 @@ pub(crate) async fn await_far_views(membership: &Membership) {
     peers.far.views_awaited_since.set(None);
 }
 
-/// Returns once a far server has answered: false if it knows that the disk was rolled back.
+/// Asks far servers for this disk's GC count until one answers. Returns false if that count is above the disk's own,
+/// which means that the disk was rolled back.
 pub(crate) async fn verify_disk(membership: &Membership) -> bool {
     let peers = &membership.owners.peers;
-    // A server that is joining may not have the counts yet.
+    // Only the servers of the old layout, which is the first in `layouts()`, are witnesses. A server that is joining
+    // may not have the counts yet.
     let is_witness = |&server: &_| peers.is_far(server) && peers.ring.layouts()[0].has(server);
     let mut far: Vec<_> = peers.successors().filter(is_witness).collect();
     // A disk may have been too full to store an id. Such a disk has never taken part in GC.

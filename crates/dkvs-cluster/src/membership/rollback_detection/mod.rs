@@ -2,7 +2,7 @@
 //!
 //! Such a disk may hold values whose tombstones [were collected](crate::background::tombstone_gc) since, and would
 //! resurrect them. The view names each server's disk, which exposes an empty or replaced one. But a backup has the
-//! right disk id. So each disk also counts the GC rounds it took part in, and the peers remember that count:
+//! right disk id. So each disk also counts the GC rounds it took part in, and the peers remember that *GC count*:
 //!
 //! ```text
 //!   before GC removes tombstones:   each server increments its count, and all servers store all counts
@@ -10,10 +10,11 @@
 //! ```
 //! A restarted server holds requests and background work until a peer has sent its view and that count. If no peer
 //! replies soon, the server starts serving and keeps asking, so a cluster's last survivor stays usable. Its count is
-//! frozen until a reply comes: a peer that stored a newer count first would make the disk look rolled back.
+//! frozen until a reply comes: if it rose meanwhile, a peer would report the new value, and the disk would look rolled
+//! back.
 //!
 //! [`far`] extends the check to another datacenter. Registers have a separate check, which sends the same request to a
-//! [`witness`].
+//! [`witness`], a peer that stores a disk's counter.
 
 pub(crate) mod witness;
 
@@ -108,7 +109,8 @@ async fn count_seen_by_peers(membership: &Membership, start: Start, disk: DiskId
     while peers.others().next().is_some() {
         let next_round = Instant::now() + ANSWER_MAX;
         let has_met = Cell::new(false);
-        // The two calls are sequential, because a server may admit only one call at a time.
+        // `meet` exchanges views. It and the request for the count are sequential, because a server may admit only one
+        // call at a time.
         let ask = async |server| {
             let _visit = peers.visit(server).await;
             if peers.is_neighbor(server) || !has_met.get() {

@@ -43,8 +43,9 @@ pub(crate) async fn highest_seen(
     Ok(count)
 }
 
-/// Checks that a witness can be trusted. Any server reports a counter, but a server on an empty or wrong disk has none
-/// stored. Only a server with this view and its own disk answers a ping.
+/// Checks that a witness can be trusted, by pinging it. A server on an empty or wrong disk has no counters stored, so
+/// it would report 0 and hide a rollback. But it refuses pings: only a server with this view and its own disk answers
+/// them.
 pub(crate) async fn check_own_disk(peers: &Peers, witness: ServerIndex) -> Result<(), OwnerAnswer> {
     peers.ask(witness, Ask::Ping, Instant::now() + ANSWER_MAX).await.map(drop)
 }

@@ -28,10 +28,10 @@ use crate::shared::owners::Owners;
 /// A put that the coordinator has written, and is replicating.
 pub(super) struct ActivePut {
     pub(super) key: Bytes,
-    /// The put's latest event: the sibling that it added to the record. `None` for an edit, which makes several events
-    /// and never needs them again.
+    /// The put's latest *event*: the sibling that it added to the record. `None` for an edit, which makes several
+    /// events and never needs them again.
     pub(super) event: Option<Event>,
-    /// The encoded record with that event, and the local commit that has it.
+    /// The encoded record with that event. `commit` is the number of the local commit that stores it.
     pub(super) record: Bytes,
     pub(super) commit: u64,
     /// The digest of that record, if it is available from the cache.
@@ -39,7 +39,8 @@ pub(super) struct ActivePut {
     /// The state machine that decides the put's next action.
     pub(super) write: Write<OwnerAnswer>,
     pub(super) options: WriteOptions,
-    /// Set if this server is a stand-in. The events then go into the hint for this owner.
+    /// Set if this server is a *stand-in*, which takes an owner's place in a sloppy quorum. The events then go into the
+    /// hint for that owner.
     pub(super) hint_for: Option<Target>,
 
     pub(super) asked: AskedWriteQuorum,
@@ -59,7 +60,8 @@ pub(super) struct ActivePut {
 
     /// The budget for the replication that was still pending when the client got its answer.
     pub(super) background_bytes: Option<Permit>,
-    /// Keeps tombstone GC away from the key. It moves to `shared_in_use` if the outbox needs it too.
+    /// A guard that keeps tombstone GC away from the key. It moves to `shared_in_use` if the outbox for other
+    /// datacenters needs it too.
     pub(super) in_use: Option<UnderWay>,
     pub(super) shared_in_use: Option<Rc<Option<UnderWay>>>,
 }
@@ -172,7 +174,7 @@ impl ActivePut {
         self.times.deadline.of_call(&self.lease)
     }
 
-    /// Keeps the key in use beyond the end of this put.
+    /// Returns a shared guard, which keeps tombstone GC away from the key beyond the end of this put.
     pub(super) fn share_in_use(&mut self) -> Rc<Option<UnderWay>> {
         self.shared_in_use.get_or_insert_with(|| Rc::new(self.in_use.take())).clone()
     }

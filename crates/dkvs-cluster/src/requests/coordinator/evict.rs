@@ -31,8 +31,10 @@ impl Coordinator {
         slots.owners().find(|&owner| owner == peers.me || peers.is_up(owner)) == Some(peers.me)
     }
 
-    /// Deletes the quorum keys among the victims, and returns how many it deleted.
+    /// Deletes the quorum keys among the *victims*, the values that eviction has chosen, and returns how many it
+    /// deleted.
     pub(crate) async fn evict(self: &Rc<Self>, victims: &[Victim]) -> u64 {
+        // Nothing is sent on this channel. Each delete holds a sender, so it closes when the last one has ended.
         let (under_way, mut all_ended) = mpsc::channel::<()>(1);
         let deletes =
             stream::iter(victims).map(|victim| self.delete_locally(victim)).buffer_unordered(READS_AT_ONCE);
@@ -65,8 +67,9 @@ impl Coordinator {
         let in_use = replica.in_use().begin(key);
         let lease = Lease::unlimited();
         let times = Times::new(TIMEOUT_MS, self.timeout_max, &lease);
-        // A key that merges is read from a quorum first. `PERSIST` rewrites only its head, so the context of
-        // a server that has missed that edit would still cover the elements, and delete them.
+        // A key that merges is read from a quorum first. `PERSIST` rewrites only its *head*, the part with its type and
+        // expiry. So the context of a server that has missed that edit would still cover the elements, and would delete
+        // them.
         if !record.parts().is_empty() {
             let quorums = &self.quorums_of(Numbers::default(), scoped).ok()?;
             let read = self

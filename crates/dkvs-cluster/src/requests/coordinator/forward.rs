@@ -66,7 +66,8 @@ impl Coordinator {
                 Err(error) => Err(CallError::NoAddress(error)),
             };
             if answer.is_ok() {
-                // Only a reply informs the failure detector: a live owner may time out waiting for others.
+                // Only a reply is reported to the failure detector. A timeout is not, because a live owner may be
+                // waiting for the other owners.
                 peers.learn(owner, began, None);
             }
             let (reply, maybe_done_before, part) = match answer {

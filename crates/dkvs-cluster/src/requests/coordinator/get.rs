@@ -94,7 +94,8 @@ impl Coordinator {
         }))
     }
 
-    /// Retries briefly if a corrupt copy breaks the quorum, because its repair usually takes milliseconds.
+    /// Reads a key from a quorum. Retries briefly if a corrupt copy breaks the quorum, because the repair of that copy
+    /// usually takes milliseconds.
     pub(super) async fn read_quorum(&self, get: QuorumGet<'_>) -> Result<QuorumRead, Failure> {
         let peers = &self.owners.peers;
         loop {
@@ -118,7 +119,8 @@ impl Coordinator {
         let slots = self.slots(key, quorums, is_sloppy);
         let me = self.owners.peers.me;
         let is_owner = slots.has(me);
-        // Keeps tombstone GC away from the key, since a repair could bring back what it has collected.
+        // This guard keeps tombstone GC away from the key, since read repair could bring back a value whose tombstone
+        // was collected meanwhile.
         let _in_use = self.owners.replica.in_use().begin(key);
         let mut active = ActiveGet {
             owners: &self.owners,

@@ -25,7 +25,7 @@ pub(crate) struct UndeliveredWrite {
     pub(crate) key: Bytes,
     pub(crate) record: Bytes,
     pub(crate) options: WriteOptions,
-    /// When it was written.
+    /// When the record was written. The lag of another datacenter counts from this time.
     pub(crate) since: Instant,
 }
 
@@ -36,6 +36,7 @@ impl Coordinator {
         write: UndeliveredWrite,
         owner: ServerIndex,
     ) -> LocalBoxFuture<'static, ()> {
+        // If the owner is in another datacenter, the write counts towards its lag for as long as this guard lives.
         let crossing = self.owners.crossing(owner, write.since);
         Box::pin(async move {
             let _crossing = crossing;

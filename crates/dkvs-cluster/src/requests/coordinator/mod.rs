@@ -13,8 +13,9 @@
 //! - [`forward`] sends a put to an owner when this server is not one;
 //! - [`hints`] stores the record for owners that missed it.
 //!
-//! With datacenters, these modules deal only with the owners in a request's scope. [`outbox`] sends the record to the
-//! other datacenters, where a [`relay`] passes it on to the remaining owners.
+//! With datacenters, these modules deal only with the owners in a request's *scope*, the datacenters in which it waits
+//! for a quorum. [`outbox`] sends the record to the other datacenters, where a [`relay`] passes it on to the remaining
+//! owners.
 //!
 //! When the ring changes, a get is refused and the client retries. A put that has been applied locally continues on the
 //! new ring, and counts its quorum again.
@@ -113,6 +114,7 @@ pub(crate) struct Coordinator {
     /// The puts of the current tick.
     arrived: RefCell<Vec<ArrivedPut>>,
     edits: EditQueues,
+    /// The keys that merge whose records wait for a cleanup in the background.
     untidy: UntidyKeys,
     /// Caches the quorums of the last request, because the next request usually asks for the same.
     last_quorums: RefCell<Option<(AskedQuorums, Quorums)>>,
@@ -180,8 +182,8 @@ impl Coordinator {
         drop(self.tasks.spawn_local(task));
     }
 
-    /// The quorums of a request in all active layouts. During a membership change or with datacenters, 0 selects each
-    /// layout's default. Otherwise a client spells its numbers out, and 0 is refused.
+    /// The quorums of a request in all active layouts. During a membership change or with datacenters, an N, R or W of
+    /// 0 selects each layout's default. Otherwise a client must give all three, and 0 is refused.
     fn quorums(&self, n: u16, r: u16, w: u16, scoped: Scoped) -> Result<Quorums, Refusal> {
         let asked = ([n, r, w], scoped);
         let mut last = self.last_quorums.borrow_mut();
@@ -262,8 +264,8 @@ async fn ask_owner<A, F: Future<Output = Result<A, OwnerAnswer>>>(
     }
 }
 
-/// Reports a missed quorum. If failures decided it before the deadline, owners still pending are omitted: the client
-/// would mistake them for unresponsive.
+/// Reports a missed quorum. If failures made the quorum impossible before the deadline, owners still pending are
+/// omitted: the client would mistake them for unresponsive.
 fn quorum_missed<'a>(
     needed: u16,
     owners: impl Iterator<Item = (ServerIndex, Answer<&'a OwnerAnswer>)>,

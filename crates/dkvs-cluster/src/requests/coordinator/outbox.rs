@@ -1,8 +1,9 @@
-//! Sends the record of an answered put to the owners outside its scope, once to each datacenter.
+//! Sends the record of an answered put to the datacenters outside its *scope*, those for which it did not wait. In
+//! each, one owner receives the record as the *relay*, and passes it on to the others.
 //!
 //! The records of one tick share messages. A record that cannot be sent now, or is not acknowledged, becomes a single
-//! hint for its whole datacenter. The same happens if the link is congested, where the record would only lengthen the
-//! queue.
+//! hint for its whole datacenter. The same happens if the network path is congested, where the record would only
+//! lengthen the queue.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -35,7 +36,8 @@ pub(crate) struct Outbox {
     pub(crate) calls: Budget,
 }
 
-/// The resources that a put holds until its record has reached every other datacenter, or is stored in hints.
+/// The resources that a put holds until its record has reached every other datacenter, or is stored in hints: its guard
+/// against tombstone GC, and its share of the budget for background replication.
 pub(crate) struct Held {
     pub(crate) _in_use: Rc<Option<UnderWay>>,
     pub(crate) _bytes: Permit,

@@ -76,8 +76,8 @@ impl Coordinator {
 
     async fn begin_arrived(self: Rc<Self>) {
         let puts = self.arrived.take().into_iter().filter_map(|arrived| self.begin_in_batch(arrived));
-        // Any of these puts may share a batch, because puts that wait for another datacenter have already moved to
-        // tasks of their own.
+        // Any of these puts may share a batch. Only those that wait for another datacenter must not, and they have
+        // already moved to tasks of their own.
         let mut batches = into_batches(puts, |_| true);
         // Usually there is one batch, and it can reuse this task.
         let Some(last) = batches.pop() else { return };
@@ -122,8 +122,8 @@ impl Coordinator {
         }
     }
 
-    /// Plans a put that may join a batch. Only a strict put of a key that this server owns qualifies, and only if it
-    /// waits for no other datacenter.
+    /// Plans a put that may join a batch. Only a strict (not sloppy) put of a key that this server owns qualifies, and
+    /// only if it waits for no other datacenter.
     fn plan_for_batch(&self, request: &PutRequest) -> Option<PutPlan> {
         if request.put.sloppy {
             return None;

@@ -26,7 +26,8 @@ impl Coordinator {
         if put.background_bytes.is_none() {
             return false;
         }
-        // Other datacenters get the record only now, when no second event can follow it.
+        // Other datacenters get the record only now that it is final. Until the answer, a put without a context may
+        // still write a second time.
         let receivers = self.receivers_outside(put);
         if !receivers.is_empty() {
             let Some(bytes) = self.background_bytes.try_take(receivers.len() * call_len) else {
@@ -89,7 +90,8 @@ impl Coordinator {
         Ok(PutDone { acked, context: Token(context), stand_ins })
     }
 
-    /// Chooses one owner to receive the record in each datacenter that has owners outside the put's scope.
+    /// Chooses one owner to receive the record in each datacenter that has owners outside the put's *scope*, the
+    /// datacenters in which it waits for a quorum.
     fn receivers_outside(&self, put: &ActivePut) -> Vec<ServerIndex> {
         let peers = &self.owners.peers;
         let ring = &peers.ring;

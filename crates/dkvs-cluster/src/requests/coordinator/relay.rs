@@ -4,8 +4,8 @@
 //! The relay answers when those owners have acknowledged, or after a short wait. From then on it is like a coordinator
 //! that has answered its client: each owner gets the records or a hint, unless the relay crashes first.
 //!
-//! While a record waits here, its key is marked as in use, which also breaks tombstone GC's watches on the key.
-//! Otherwise the record could reach an owner after its tombstone was collected.
+//! While a record waits here, its key is marked as in use, which drops the key from any round of tombstone GC.
+//! Otherwise the record could reach an owner after the key's tombstone was collected, and resurrect a value.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -72,6 +72,7 @@ impl Coordinator {
         spread.await;
     }
 
+    /// Sends an owner its `share`, the records whose keys it holds. Stores hints if it does not acknowledge them.
     async fn forward_share(
         self: &Rc<Self>,
         owner: ServerIndex,

@@ -1,7 +1,8 @@
 //! The fan-out of puts: sends their records to the owners through `FuturesUnordered`, and collects the replies.
 //!
 //! Each put has a [`Write`](dkvs_core::quorum::write::Write), which decides its actions. [`Replication`] performs them,
-//! for one put or for a batch whose records share messages.
+//! for one put or for a batch whose records share messages. An *event* is the sibling that a put adds to the record. A
+//! put without a context makes a second event if owners report values that the first has not replaced.
 //!
 //! ```text
 //!   event ──┬──> local commit ───────────────┬──> W copies are durable ──┬──> answer ──> hints for silent owners
@@ -44,8 +45,8 @@ const DIGEST_LEN: usize = 17;
 /// The position of a put in [`Replication::puts`].
 type PutIndex = usize;
 
-/// The dots that a blind put's second event has to cover, as an owner reports them.
-/// See [`Record::missed_by`](dkvs_core::causal::record::Record::missed_by).
+/// The dots that a put's second event has to cover, as an owner reports them. See
+/// [`Record::missed_by`](dkvs_core::causal::record::Record::missed_by).
 type UnseenDots = Vec<Dot>;
 
 /// Replicates one put, or a batch of puts with equal options, on one ring.
@@ -53,7 +54,7 @@ pub(super) struct Replication {
     coordinator: Rc<Coordinator>,
     /// A put becomes `None` when it is done or has split off, so that the others keep their indices.
     puts: Vec<Option<Box<ActivePut>>>,
-    /// The puts that have had a reply or a timer event, and so may have further actions.
+    /// The puts that have had a reply or an alarm of their timer, and so may have further actions.
     ready: VecDeque<PutIndex>,
     /// The pending action for which a put has split off. It is kept here, because the state machine returns each action
     /// only once.
@@ -351,7 +352,8 @@ impl Replication {
         }
     }
 
-    /// Applies an event to a put that is still in this batch, and marks the put as ready for its next actions.
+    /// Applies a reply or an alarm to a put that is still in this batch, and marks the put as ready for its next
+    /// actions.
     fn tell(&mut self, index: PutIndex, news: impl FnOnce(&mut ActivePut)) {
         if let Some(put) = &mut self.puts[index] {
             news(put);
@@ -384,8 +386,8 @@ impl Replication {
         });
     }
 
-    /// Prevents a put from spending overtime on the owner that has `timed_out`, or on other owners that have been
-    /// silent as long.
+    /// Keeps a put from spending *overtime*, the time beyond its deadline while its client still waits, on silent
+    /// owners: the one that has `timed_out`, and others that have been silent as long.
     fn give_up_on_silent(&self, timed_out: ServerIndex, put: &mut ActivePut) {
         let deadline = put.times.deadline;
         let has_overtime = put.call_deadline().at > deadline.regular;

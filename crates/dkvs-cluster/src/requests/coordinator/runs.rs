@@ -7,7 +7,8 @@
 //!   coordinator ──the records──> other owners    they merge them
 //! ```
 //! A key counts as written when *all* its owners have it, which is enough for any W, and needs no hint. So a run leaves
-//! a key untouched unless all its owners are up and near. The client then writes it alone.
+//! a key untouched unless all its owners are up, in this datacenter, and less than 20 ms away. The client then writes
+//! it alone.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -129,7 +130,8 @@ impl Coordinator {
         digests
     }
 
-    /// Writes a cached key if all its owners have the same record. A value replaces only deleted and expired ones.
+    /// Writes a cached key if all its owners have the same record. A new value is written only if the key has no live
+    /// value.
     fn write_in_run<'a>(
         &self,
         candidate: &'a Candidate<'a>,

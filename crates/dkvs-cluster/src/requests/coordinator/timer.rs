@@ -5,7 +5,8 @@
 //!                            stand-ins may replace         only while the client
 //!                            silent owners                 still waits
 //! ```
-//! [`crate::shared::deadline`] explains overtime.
+//! A request turns *impatient* when it has waited long enough to bypass silent owners. *Overtime* is the time beyond
+//! its deadline; see [`crate::shared::deadline`].
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use tokio::time::Instant;
 
 use crate::shared::deadline::Deadline;
 
-/// An owner may be silent for a quarter of the time. Then a stand-in may replace it, or a forwarded put fails over.
+/// An owner may be silent for the request's time divided by this, and for `SILENCE_MAX` at most. Then a stand-in may
+/// replace it, or a forwarded put fails over.
 const SILENCE_SHARE: u32 = 4;
 const SILENCE_MAX: Duration = Duration::from_millis(250);
 
@@ -62,8 +64,8 @@ impl Timer {
     pub(super) fn fire(&mut self, times: Times, lease: &Lease) -> Option<Alarm> {
         if self.is_patient {
             self.is_patient = false;
-            // Check for a pause of this process now. If one ended just before the deadline, the deadline's timer would
-            // fire on time and not reveal it.
+            // Check now whether this process was paused. If a pause ended just before the deadline, the deadline's
+            // timer would fire on time and not reveal it.
             let regular = times.deadline.regular;
             self.due = times.deadline.after_pause(self.due).map_or(regular, |later| later.max(regular));
             return Some(Alarm::Impatient);

@@ -1,4 +1,5 @@
-//! The acceptor's side of registers: votes for proposers, serves direct reads, and runs the phases of tombstone GC.
+//! The acceptor's side of registers: votes for proposers, serves *direct* reads, which clients send to a majority
+//! without a proposer, and runs the phases of tombstone GC.
 //!
 //! A request whose registers are cached runs within its tick. Each answer is sent only after the state that it reports
 //! is committed.
@@ -24,7 +25,7 @@ use super::queue::decode;
 use super::votes::VOTES_MAX;
 use super::{CALL_MAX, Registers, check_name};
 
-/// Concurrent loads of one request. They reach the disk as one group.
+/// How many registers of one request are loaded concurrently. The loads reach the disk as one batch.
 const LOADS_AT_ONCE: usize = 32;
 
 /// The most bytes of states in one answer. The proposer asks again for the remaining ones.
@@ -44,7 +45,8 @@ pub(crate) struct SlowRead {
 }
 
 impl Registers {
-    /// Votes on each of a proposer's requests, and answers once the votes are committed.
+    /// Votes on each of a proposer's requests, and answers once the votes are committed. `count` is the proposer's vote
+    /// counter, which this server stores for rollback detection.
     pub(crate) fn vote_all(
         self: &Rc<Self>,
         count: VoteCount,
@@ -54,7 +56,8 @@ impl Registers {
         let replica = &self.owners.replica;
         replica.hear_counter(count);
         if replica.voting() == Voting::Checking && !self.is_check_stuck() {
-            // The disk check ends in a moment, and `Overloaded` makes the proposer ask again.
+            // The check that this disk has lost no votes ends in a moment, and `Overloaded` makes the proposer ask
+            // again.
             return answer(Err(Refusal::Overloaded));
         }
         if let Err(refusal) = replica.check_voting() {
@@ -76,7 +79,8 @@ impl Registers {
         });
     }
 
-    /// Votes on a cached register. Returns the commit that the answer must wait for.
+    /// Votes on a cached register. Returns the commit that the answer must wait for. `len` sums the bytes of the states
+    /// in that answer.
     pub(super) fn vote(self: &Rc<Self>, Vote { name, phase }: &Vote, len: &Cell<usize>) -> (Voted, u64) {
         let replica = &self.owners.replica;
         let cast = || {
@@ -111,8 +115,9 @@ impl Registers {
                 }
                 Phase::Accept(state) => accept(None, state, None),
                 Phase::AcceptFor(purpose, state) => accept(Some(*purpose), state, None),
-                // A majority does not wait for the slowest disk. Without this refusal, that disk's commits would grow
-                // until it is reported as hung.
+                // This disk is behind with storing pages. Nothing else slows the proposer down, because a majority does
+                // not wait for the slowest disk. Without this refusal, the commits here would grow until the disk is
+                // reported as hung.
                 Phase::AcceptPages(..) if replica.lags_on_pages() => Err(Voted::Refused(Refusal::Overloaded)),
                 Phase::AcceptPages(purpose, state, delta) => accept(*purpose, state, Some(delta)),
             }
@@ -120,6 +125,7 @@ impl Registers {
         cast().unwrap_or_else(|refused| (refused, 0))
     }
 
+    /// Sends the votes in `cast` once the latest of their commits is done.
     fn tell(
         self: &Rc<Self>,
         cast: Vec<(Voted, u64)>,

@@ -1,4 +1,5 @@
-//! Runs a batch of commands on a register's state, and notes the outcome that each gets if the result is decided.
+//! Runs a batch of commands on a register's state, and records the outcome that each gets if the result is decided. A
+//! state *lists* the latest changes that were applied to it, so that a repeated change is not applied twice.
 
 use bytes::Bytes;
 use dkvs_commands::transaction::Runner;
@@ -30,13 +31,15 @@ const REPLIES_LEN_MAX: usize = 64 << 20;
 pub(super) struct AppliedBatch {
     pub(super) state: State,
     pub(super) must_write: bool,
-    /// Whether it removes a value that has expired.
+    /// Whether the batch removes a value that has expired.
     pub(super) ends_expired_value: bool,
+    /// Why the state is proposed, which decides whether a nearly full disk accepts it. `None` for a client's new value.
     pub(super) purpose: Option<Purpose>,
     /// The new pages, if the state is a large collection.
     pub(super) delta: Option<Delta>,
     entries: Vec<AppliedCommand>,
-    /// A batch with many new pages keeps its permit until it is decided, which bounds the memory of all such batches.
+    /// The permit to work on pages on a thread of the store. A batch with many new pages keeps it until the batch is
+    /// decided, which bounds the memory of all such batches.
     _permit: Option<PagePermit>,
 }
 
@@ -59,7 +62,8 @@ impl Registers {
         let may_have_pages = collection_len(&proposal.state).is_some()
             || commands.iter().any(|command| may_make_pages(&command.job));
         let reads_bits = commands.iter().any(|command| matches!(command.job, Job::Read(Command::Bits(_))));
-        // A runner is needed for pages, and to meter work. The remaining commands only copy strings, so they need none.
+        // A `Runner` gives commands their pages, and meters their work. All other commands only copy strings, so they
+        // need none.
         if !(may_have_pages || reads_bits) || !self.has_pages() {
             return Some(AppliedBatch::of(jobs, proposal, clock, None));
         }
@@ -114,7 +118,7 @@ impl Registers {
             if !read.is_complete {
                 if root.is_some_and(|root| !replica.has_tree(name, root)) {
                     // A rival proposer replaced the tree while this batch waited for a permit. So the missing pages
-                    // were swept, and are not lost.
+                    // were deleted as garbage, and need no repair.
                     return Err(Refusal::Overloaded);
                 }
                 if read.unreadable == repaired || !self.repair_pages(name, read.unreadable.clone()).await {
@@ -131,6 +135,7 @@ impl Registers {
         }
     }
 
+    /// Reads the cluster's time. Its `timekeeper` names this server if the time comes from its own clock.
     pub(super) fn read_clock(&self) -> Reading {
         let time = self.clock.time();
         let timekeeper = if time.is_own() { self.disk().bits() } else { NO_TIMEKEEPER };
@@ -169,8 +174,7 @@ impl AppliedBatch {
         let delta =
             runner.zip(proposal.state.value.as_mut()).and_then(|(runner, value)| runner.finish(value));
         let has_reproposal = jobs.clone().any(|job| matches!(job, Some(Job::Repropose)));
-        // The purpose decides whether a nearly full disk accepts the state. Removing elements must still work on such a
-        // disk.
+        // Choose the purpose, so that a nearly full disk still accepts a state that removes elements.
         let purpose = if entries.iter().any(|entry| entry.is_listed) {
             let listed = jobs.zip(&entries).filter(|(_, entry)| entry.is_listed).filter_map(|(job, _)| job);
             collection_len(&proposal.state).and_then(|len| purpose_of_changes(listed, Some(len) < len_before))
@@ -179,8 +183,9 @@ impl AppliedBatch {
         } else if has_reproposal
             || collection_len(&proposal.state).is_some() && jobs.flatten().any(is_of_worker)
         {
-            // A queue worker repeats its commit until it knows the outcome. A minority may hold that commit, so a
-            // nearly full disk must still accept the state.
+            // A worker of a job queue repeats its transaction's commit until it knows the outcome. A minority may have
+            // accepted that commit, and only a new proposal settles it. So a nearly full disk must still accept the
+            // state.
             Some(Purpose::Background)
         } else {
             None
@@ -214,8 +219,8 @@ impl AppliedBatch {
     }
 }
 
-/// The purpose of changes whose result is a collection. If a client has not declared a change's effect, it is inferred
-/// from whether the collection has shrunk.
+/// The purpose of changes whose result is a collection. If a client has not declared a change's *effect* on disk usage,
+/// that is inferred from whether the collection has shrunk.
 fn purpose_of_changes<'a>(changes: impl Iterator<Item = &'a Job>, has_shrunk: bool) -> Option<Purpose> {
     let by_size = if has_shrunk { Effect::Removal } else { Effect::Put };
     purpose_of(changes.map(|job| told_effect(job).unwrap_or(by_size)).max()?)
@@ -265,7 +270,8 @@ fn apply(
         None => Outcome::Late,
         Some(Job::Read(command)) => Outcome::Done { version: *version, reply: read(command) },
         Some(Job::Reserve(_, fetch)) => Outcome::Reserved { version: *version, reply: read(fetch), now },
-        // The runner is full, so the change is not applied. On `Late` its client sends it again at once.
+        // The runner has reached its limit for this batch, so the change is not applied. On `Late` its client sends it
+        // again at once.
         Some(Job::Change(_)) if runner.is_some_and(Runner::is_full) => Outcome::Late,
         Some(Job::Change(change)) => {
             let timekeeper = if change.has_own_time { timekeeper } else { NO_TIMEKEEPER };
@@ -279,8 +285,9 @@ fn apply(
                 is_crowded_out = runner.is_some_and(Runner::is_crowded_out);
                 ran
             };
-            // A change that is crowded out of the batch must leave no trace. Keep a copy to roll back to, because a
-            // repeated change is listed even if it fails.
+            // A change is *crowded out* if it may have failed only because of the pages of earlier changes in the
+            // batch. It must then leave no trace. A repeated change is listed even if it fails, so keep a copy of the
+            // proposal to roll back to.
             let before = if change.stamp.is_repeated { Some(proposal.clone()) } else { None };
             match proposal.apply_timed_by(timekeeper, change.stamp, change.condition, run) {
                 _ if is_crowded_out => {
@@ -294,7 +301,8 @@ fn apply(
                 Applied::Forgotten => Outcome::Forgotten,
             }
         }
-        // A release never waits in the queue, and a reproposal gets its outcome from the votes.
+        // A release of a reservation never waits in the queue, and a reproposal gets its outcome from the votes. So
+        // this outcome is a placeholder.
         Some(Job::Release(_) | Job::Repropose) => Outcome::Interrupted,
     };
     AppliedCommand { outcome, is_listed: false }

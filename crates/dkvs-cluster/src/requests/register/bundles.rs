@@ -58,8 +58,8 @@ impl Registers {
         self.owners.replica.bundle_descriptor(&name).await
     }
 
-    /// The goal that the last pass of [eviction](crate::background::eviction) has set for a bundle, for the front ends
-    /// to reach.
+    /// The *goal* of a bundle: the size to which the front ends must shrink it. The last pass of
+    /// [eviction](crate::background::eviction) has set it.
     pub(crate) fn eviction_goal(&self, db: u8) -> Option<EvictionGoal> {
         self.eviction_goals.borrow().get(&db).copied()
     }

@@ -1,4 +1,5 @@
-//! Copies decided states in runs, to an owner that lacks most registers.
+//! Copies decided states to an owner that lacks most registers. They are sent in *runs*: batches in their order on
+//! disk.
 //!
 //! ```text
 //!   sender ──Holds: the digests of its run──> other owners of the old layout    which of them do you lack?
@@ -40,7 +41,8 @@ impl Registers {
         receiver: ServerIndex,
     ) -> Vec<bool> {
         let peers = &self.owners.peers;
-        // The new owners of a change may not have their promises yet, so only the old layout counts.
+        // The new owners of a membership change may not have the old owners' promises yet. So only the acceptors of the
+        // old layout count, which `settled` returns.
         let acceptors = Vec::from_iter(run.iter().map(|it| peers.ring.group(it.partition).settled()));
         let mut holders =
             Vec::from_iter(acceptors.iter().map(|it| usize::from(it.owners.contains(&peers.me))));
@@ -58,8 +60,8 @@ impl Registers {
         acceptors.iter().zip(holders).map(|(all, count)| is_majority(all, count)).collect()
     }
 
-    /// Asks a server which registers of a run it does not hold under the same ballot. Returns their indices, or `None`
-    /// if it does not answer.
+    /// Asks another owner, the `witness`, which registers of a run it does not hold under the same ballot. Returns
+    /// their indices, or `None` if it does not answer.
     async fn ask_witness(
         &self,
         witness: ServerIndex,

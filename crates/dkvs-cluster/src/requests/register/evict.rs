@@ -26,7 +26,8 @@ impl Registers {
         self.group(name).is_quorum(|owner| owner == peers.me || peers.is_up(owner))
     }
 
-    /// Deletes the registers among the victims that are unchanged, and returns how many it deleted.
+    /// Deletes the registers among the *victims*, the values that eviction has chosen, unless they have changed since.
+    /// Returns how many it deleted.
     pub(crate) async fn evict(self: &Rc<Self>, victims: &[Victim]) -> u64 {
         let Some(time) = self.confirmed_time() else { return 0 };
         let op = OpId { client: self.views.random(), sequence: 1 };

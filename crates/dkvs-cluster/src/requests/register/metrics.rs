@@ -36,8 +36,8 @@ pub(crate) struct RegisterMetrics {
     pub(super) vote_bytes: Gauge,
     /// The budget for the bytes of long states that are being proposed.
     pub(super) proposal_bytes: Budget,
-    /// The budgets for large collections that are being pulled, and for the pages of proposals that wait for those
-    /// pulls.
+    /// The budgets for large collections that are being *pulled*, or copied from other owners, and for the pages of
+    /// proposals that wait for those pulls.
     pub(super) catch_ups: Budget,
     pub(super) backlog_bytes: Budget,
     pulled_bytes: AtomicU64,

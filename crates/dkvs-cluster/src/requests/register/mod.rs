@@ -17,7 +17,8 @@
 //! - [`pages`] transfers and garbage-collects the pages of large collections. [`bundles`] are trees of pages too.
 //! - [`rollback`] keeps a disk that has lost votes from casting more.
 //!
-//! A [`Registers`] belongs to one ring. A new view ends its rounds and its commands, and clients repeat those.
+//! A *group* is the registers that have the same owners, and a *round* is a proposer's ballot for a whole group. A
+//! [`Registers`] belongs to one ring. A new view ends its rounds and its commands, and clients repeat those.
 
 mod queue;
 
@@ -104,7 +105,7 @@ pub(crate) struct Registers {
     config: Rc<ServerConfig>,
     metrics: Arc<RegisterMetrics>,
     clock: Arc<ClusterClock>,
-    /// As in the coordinator: shutdown cancels the tasks with `stopping`, and waits for them.
+    /// Shutdown cancels these tasks with `stopping`, and waits for them. The coordinator shares both.
     tasks: TaskTracker,
     stopping: CancellationToken,
     rounds: RefCell<Rounds>,
@@ -112,7 +113,8 @@ pub(crate) struct Registers {
     queues: RefCell<BTreeMap<Bytes, Rc<RefCell<Queue>>>>,
     /// The unanswered requests that carry several changes, by batch id. Their clients may ask for the outcomes so far.
     batches: RefCell<BTreeMap<OpId, Weak<Request>>>,
-    /// The reproposals in flight to distant owners, with the later commands that share their outcome.
+    /// The reproposals in flight to distant owners (in another datacenter, or at least 20 ms away), with the later
+    /// commands that share their outcome.
     crossing: RefCell<BTreeMap<Bytes, Vec<QueuedCommand>>>,
     /// The messages in flight to each acceptor, indexed by `ServerIndex`.
     outboxes: Vec<VoteOutbox>,
@@ -120,7 +122,7 @@ pub(crate) struct Registers {
     disk_check: DiskCheck,
     catch_ups: CatchUps,
     missed: Missed,
-    /// The eviction goals of the bundles that have to shrink, by database.
+    /// The sizes to which eviction requires bundles to shrink, by database.
     eviction_goals: RefCell<BTreeMap<u8, EvictionGoal>>,
     start: Instant,
 }
@@ -206,6 +208,7 @@ impl Registers {
         group.owners.iter().copied().find(is_able)
     }
 
+    /// This disk's *vote counter*, which peers store so that they can detect if the disk loses votes.
     fn vote_count(&self) -> VoteCount {
         VoteCount { disk: self.disk(), count: self.owners.replica.vote_counter() }
     }

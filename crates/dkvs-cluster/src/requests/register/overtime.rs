@@ -42,7 +42,8 @@ impl Registers {
         commands.iter().map(QueuedCommand::deadline).min()
     }
 
-    /// The next deadline of an attempt whose timer was `due`. `None` unless all its commands may continue.
+    /// The next deadline of a proposer's attempt, whose timer has fired after it was `due`. `None` unless all its
+    /// commands may continue.
     pub(super) fn prolong(
         &self,
         name: &[u8],

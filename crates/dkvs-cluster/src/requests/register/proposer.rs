@@ -1,4 +1,6 @@
-//! Decides the commands for one register: performs the actions of a [`Proposer`], until one attempt succeeds.
+//! Decides the commands for one register: performs the actions of a [`Proposer`], until one attempt succeeds. A *group*
+//! is the registers that have the same owners, and a *round* is this server's ballot for a whole group. To *pull* a
+//! large collection's tree is to copy its missing pages from other owners.
 //!
 //! The rules of Paxos are in [`dkvs_core::register::proposer`]. This file moves votes, watches deadlines and retries:
 //!
@@ -52,7 +54,7 @@ const CUT_OFF_MAX: Duration = Duration::from_millis(200);
 enum Failure {
     /// A rival has a higher round; see [`ProposerStep::Outbid`].
     Outbid,
-    /// The state has this many bytes, and needs a share of the budget first.
+    /// The state has this many bytes, and needs a share of the budget for long proposals first.
     Long(usize),
     /// The newest state has this root, and this server lacks pages below it.
     Lacks(PageId),
@@ -92,15 +94,16 @@ impl Registers {
                 // If a rival has ended the round, the next attempt begins with a random pause.
                 Err(Failure::Outbid) => continue,
                 Err(Failure::Lacks(root)) => {
-                    // If the pull fails, that state may never have been decided, and the other owners may form a quorum
-                    // without it.
+                    // If the pull fails, the state with this root may never have been decided. The next attempt ignores
+                    // it, because the other owners may form a quorum without it.
                     if !Box::pin(self.pull_base(name, root, &mut commands)).await {
                         lost_roots.push(root);
                     }
                     continue;
                 }
                 Err(Failure::Long(len)) => {
-                    // The permit serves all further attempts, so a retry does not queue for the budget again.
+                    // This permit, a share of the budget for long proposals, serves all further attempts. So a retry
+                    // does not queue for the budget again.
                     permit = Some(Box::pin(self.await_budget(name, len, &mut commands)).await?);
                     continue;
                 }
@@ -137,8 +140,9 @@ impl Registers {
 
     /// Runs one [`Proposer`] to completion. Either removes and answers all `commands`, or none of them.
     ///
-    /// An owner that reports a state with one of the `lost_roots` counts as failed. That loses no decided state: any
-    /// quorum of the others has an owner that has accepted it.
+    /// `lost_roots` are the trees that could not be pulled. An owner that reports a state with one of them counts as
+    /// failed. That loses no decided state: if the state was decided, any quorum of the other owners includes one that
+    /// has accepted it too.
     async fn attempt(
         self: &Rc<Self>,
         name: &Bytes,
@@ -200,7 +204,8 @@ impl Registers {
                         // Giving up early from here on would make the outcome unknown.
                         timer.as_mut().reset(deadline);
                     }
-                    // Servers with an older protocol do not understand purposes.
+                    // Servers with an older protocol do not understand the *purpose*, which decides whether a nearly
+                    // full disk accepts the state.
                     let purpose =
                         run.purpose.filter(|_| peers.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL));
                     let phase = accept_phase(purpose, proposal.bytes().clone(), run.delta.take());
@@ -256,7 +261,8 @@ impl Registers {
             let purpose = match change.effect {
                 Some(effect) => purpose_of(effect),
                 None => {
-                    // The local state is good enough to guess the purpose, because a refusal has no effect.
+                    // The local state is good enough to guess whether the command adds data, because a refusal changes
+                    // nothing.
                     self.load(name).await?;
                     let Some(Ok(held)) = replica.synced_register(name) else { return Ok(()) };
                     let base = held.map_or(Base::Absent { floor: 0 }, Base::Held);
@@ -311,6 +317,7 @@ impl Registers {
         }
         let state = || match &base {
             Base::Held(accepted) => accepted.state(),
+            // A new key starts above the *floor*, the latest time of any key that tombstone GC has removed.
             Base::Absent { floor } => State::absent(*floor),
         };
         match self.apply_now(name, state(), commands) {
@@ -429,8 +436,8 @@ impl Registers {
 
     // ----------------------------------------------------------------------------------------------- answers
 
-    /// Ends the commands of a decided batch. Returns its reservation, if any, and the reproposal commands, which are
-    /// answered later.
+    /// Ends the commands of a decided batch. Returns its reservation for a transaction, if any, and its *reproposals*:
+    /// the commands that only write the state again, as a repair. Those are answered later.
     fn answer(
         &self,
         name: &[u8],

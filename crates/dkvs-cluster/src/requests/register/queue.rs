@@ -4,6 +4,8 @@
 //! one proposal. So a hot key costs one sync for 32 commands.
 //!
 //! A request has one answer, which waits for its slowest command. Meanwhile its client may ask for the outcomes so far.
+//! A transaction may *reserve* a register, which holds back other commands until it ends. A *long step*, a very large
+//! command or script, may do so for minutes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -53,6 +55,7 @@ pub(super) enum Job {
     /// A reservation, with the command that fetches the value for its transaction.
     Reserve(Hold, &'static Command),
     Release(OpId),
+    /// Writes the newest state to all owners again, as a repair.
     Repropose,
 }
 
@@ -73,21 +76,22 @@ pub(super) struct Change {
 /// A command that has no outcome yet.
 pub(super) struct QueuedCommand {
     pub(super) job: Job,
-    /// Whether it was in a proposal, which may yet be decided.
+    /// Whether the command was in a proposal, which may yet be decided.
     pub(super) was_proposed: bool,
     pub(super) request: Rc<Request>,
     index: usize,
 }
 
-/// What the commands of one request share. The last of them to end sends the answer.
+/// What the commands of one request share. The answer is sent when the last command has ended.
 pub(super) struct Request {
     pub(super) deadline: Deadline,
-    /// The deadline with the overtime so far.
+    /// The deadline, plus the *overtime* that was granted so far because the client still waits.
     pub(super) due: Cell<Instant>,
     pub(super) lease: Lease,
     /// The owners that the client has already tried without success.
     pub(super) passed_over: Vec<ServerIndex>,
-    /// Pins the uploaded trees that the request's commands store.
+    /// The trees that the client has uploaded for the request's commands to store. Each *pin* keeps the sweep from
+    /// deleting a tree's pages.
     uploads: RefCell<Vec<Rc<Pin>>>,
     outcomes: RefCell<Vec<Outcome>>,
     answer: Cell<Option<OnOutcomes>>,
@@ -111,7 +115,7 @@ impl Drop for Request {
 }
 
 impl Queue {
-    /// The outcome for a transaction that repeats its request for a reservation. `None` if the request is new.
+    /// The outcome for a transaction that sends its request for a reservation again. `None` if the request is new.
     fn outcome_if_repeated(&mut self, op: OpId) -> Option<Outcome> {
         if let Some(holder) = &mut self.holder
             && holder.hold.op == op
@@ -270,7 +274,8 @@ impl Registers {
             if let Some(root) = Descriptor::root_of(command.stored_value()) {
                 match self.owners.replica.whole_pin(name, root) {
                     Some(pin) => request.uploads.borrow_mut().push(pin),
-                    // A long step must learn its outcome, even after an outage that has outlasted all pins.
+                    // The upload's pin has expired, for example during an outage. A long step that repeats its commit
+                    // must still learn the outcome, so admit it.
                     None if stamp.is_repeated && matches!(condition, Condition::Unchanged(_)) => {
                         lacks_upload = true;
                     }

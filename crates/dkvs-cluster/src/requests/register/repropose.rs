@@ -1,8 +1,8 @@
 //! Repairs registers by *reproposal*: their proposers write the newest state to all owners again, under a new ballot.
 //!
-//! A state that one owner holds may never have been decided. Copying it from owner to owner could put it on a majority
-//! without a promise, and a read would show what the next proposal misses. So a repair is a proposal, unless the
-//! state is known to be [decided](super::copies).
+//! A state that one owner holds may never have been decided. Copying it from owner to owner could put it on a majority,
+//! bypassing their promises. A read would then show a state that the next proposal does not build on. So a repair is a
+//! proposal, unless the state is known to be [decided](super::copies).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -32,7 +32,8 @@ const BATCH_LEN: usize = 16;
 const AT_ONCE: usize = 4 * BATCH_LEN;
 
 impl Registers {
-    /// Reproposes each register. A register's result is `None` if no proposer could do so.
+    /// Reproposes each register. Its result has the new ballot and the owners that accepted it, and is `None` if no
+    /// proposer could do so.
     pub(crate) async fn repropose(self: &Rc<Self>, names: &[Bytes]) -> Vec<Option<Settled>> {
         let mut settled = Vec::with_capacity(names.len());
         while let rest @ [first, ..] = &names[settled.len()..] {
@@ -45,6 +46,7 @@ impl Registers {
         settled
     }
 
+    /// The other owners that are up and *distant*: in another datacenter, or at least 20 ms away.
     fn distant_owners(&self, name: &[u8]) -> Vec<ServerIndex> {
         let peers = &self.owners.peers;
         let is_distant =

@@ -1,7 +1,8 @@
 //! Keeps a disk that has lost votes from casting more.
 //!
 //! A majority that includes such a disk may have forgotten a decision. The view's disk ids expose an empty disk, but an
-//! older copy has the right id. So each disk counts its commits with votes, and the other servers store that counter:
+//! older copy has the right id. So each disk counts its commits with votes, and the other servers, its *witnesses*,
+//! store that *vote counter*:
 //!
 //! ```text
 //!   all the time:   votes carry the counter, and a server sends each rise: to its neighbors within a second,
@@ -9,7 +10,8 @@
 //!   at the start:   ask all others for it ──> one knows a higher one: this server votes no more
 //! ```
 //! [`dkvs_core::membership::witnesses`] says whose answers a server waits for. The server asks the remaining witnesses
-//! when they come back. Until then it sends them no counter, because a new value would overwrite their evidence.
+//! when they come back. Until then it sends them no counter, because a new value would overwrite the old one, which is
+//! their evidence of lost votes.
 //!
 //! A lone server has no witnesses. On a new or copied disk it may be a member that has forgotten its cluster, so it
 //! waits long enough for the members to [push their view](crate::membership) to it.
@@ -102,7 +104,7 @@ impl Registers {
     }
 
     /// The vote counter to send to a server. It is 0 until that server has reported the counter that it had stored for
-    /// this disk.
+    /// this disk, so that the stored one is not overwritten first.
     pub(crate) fn told_to(&self, server: ServerIndex, count: VoteCount) -> VoteCount {
         if self.has_confirmed(server) { count } else { VoteCount { count: 0, ..count } }
     }
@@ -231,8 +233,8 @@ impl Registers {
         Ok(())
     }
 
-    /// The witnesses that are sent each rise of the counter promptly: the neighbors, plus further servers until two
-    /// other machines are covered.
+    /// The *close* witnesses, which are sent each rise of the counter promptly: the neighbors, which this server pings
+    /// all the time, plus further servers until two other machines are covered.
     fn close_witnesses(&self) -> BTreeSet<ServerIndex> {
         let peers = &self.owners.peers;
         let mut hosts = BTreeSet::from([peers.name(peers.me).host()]);

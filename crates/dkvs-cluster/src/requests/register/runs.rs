@@ -1,4 +1,4 @@
-//! Decides changes of many registers together: for a restore, `FLUSHDB`, expiry and tombstone GC.
+//! Decides changes of many registers together, as a *run*: for a restore, `FLUSHDB`, expiry and tombstone GC.
 //!
 //! Each register still gets its own attempt of a [`Proposer`], with the usual votes. But a phase is one message to each
 //! owner, which works through it as a [run](dkvs_replica::Replica::visit_run), and no register needs a task.
@@ -9,10 +9,10 @@
 //!   proposer ──Accept, for all──> other owners
 //! ```
 //! A run makes one attempt. It leaves a register untouched if commands wait for it, if its state has pages, or if an
-//! owner is distant. The caller then uses the [queue](super::queue).
+//! owner is distant (in another datacenter, or at least 20 ms away). The caller then uses the [queue](super::queue).
 //!
-//! Invariant: this server reads and replaces its own state in one tick, and only while the register has no queue. So a
-//! queue's attempts find the run's proposal as the last one of the round, or the run finds theirs.
+//! Invariant: this server reads and replaces its own state in one tick, and only while the register has no queue. So
+//! the proposals of a run and of a queue never interleave: whichever comes second builds on the other.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -41,7 +41,8 @@ use super::votes::accept_phase;
 use super::{Registers, check_name};
 use crate::shared::runs::{call_deadline, shares};
 
-/// A proposer that claims to know this ballot is sent no state.
+/// The highest possible ballot. Acceptors send only states that are newer than the ballot that a proposer knows, so a
+/// proposer that claims to know this one is sent none.
 const LAST_BALLOT: Ballot = Ballot { round: Round { number: u64::MAX, random: u64::MAX }, step: u64::MAX };
 
 /// What a run has done to one register.
@@ -56,9 +57,10 @@ pub(super) enum InRun {
 /// The proposer's state for one run.
 struct RunProposer<'a> {
     registers: &'a Rc<Registers>,
-    /// The purpose of the proposals: `Background` for expiry and tombstone GC, and `None` for a client's run.
+    /// The *purpose* of the proposals, which decides whether a nearly full disk accepts them: `Background` for expiry
+    /// and tombstone GC, and `None` for a client's run.
     purpose: Option<Purpose>,
-    /// Whether it writes only tombstones.
+    /// Whether the run writes only tombstones.
     removes: bool,
     /// Changes the state of the register with this index. Returns `false` to leave it untouched.
     change: &'a dyn Fn(usize, &mut Proposal) -> bool,
@@ -232,7 +234,8 @@ impl<'a> RunProposer<'a> {
         (candidates, rounds.into_values().flatten().map(|(_, commit)| commit).max().unwrap_or(0))
     }
 
-    /// This server's round in a group, and the commit of its promise. `None` if it should not propose there now.
+    /// This server's round in a *group*, the registers that have the same owners, and the commit of its promise. `None`
+    /// if it should not propose there now.
     fn promise_round(&self, group: &Group) -> Option<(Round, u64)> {
         let registers = self.registers;
         let peers = &registers.owners.peers;
@@ -315,7 +318,8 @@ impl<'a> RunProposer<'a> {
         };
         let (mut proposal, _) = registers.begin_proposal(state);
         let ends_expired_value = proposal.is_changed;
-        // A background run must not recreate a state that was already collected, as a tombstone.
+        // A background run has a purpose, and a register without a ballot has no state here. Such a run must not
+        // recreate a collected state as a new tombstone.
         if self.purpose.is_some() && ballot.is_none() || !(self.change)(index, &mut proposal) {
             return None;
         }
@@ -379,6 +383,7 @@ impl<'a> RunProposer<'a> {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
+    /// Records a rival's higher round, if the vote reports one.
     fn hear(&self, group: &Group, voted: &Voted) {
         if let Voted::TooLate(later) = voted {
             self.registers.outbid(group.id, *later);

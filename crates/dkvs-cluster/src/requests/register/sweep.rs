@@ -1,7 +1,9 @@
-//! Background proposals, for registers that no client touches: repair, expiry and tombstone GC.
+//! Background proposals, for registers that no client touches: repair, expiry and tombstone GC. A *sweep* here is one
+//! periodic pass for the last two. It is unrelated to the sweep of a collection's pages.
 //!
-//! Tombstone GC is simpler than for quorum keys, because the acceptors' fences stop late messages. The first owner of a
-//! tombstone leads it, once the tombstone is older than any command that could be repeated:
+//! Tombstone GC is simpler than for quorum keys, because each acceptor keeps a *fence*, the highest ballot of a
+//! tombstone that it has removed, and rejects late messages up to that ballot. The first owner of a tombstone leads its
+//! collection, once the tombstone is older than any command that could be repeated:
 //!
 //! ```text
 //!   Settle   all owners accept the tombstone under one new ballot
@@ -40,7 +42,7 @@ const REPAIR_PAUSE: Duration = Duration::from_millis(200);
 const BUSY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Registers {
-    /// Repairs corrupt states by reproposing them, until dropped.
+    /// Repairs corrupt states by *reproposing* them, which writes the newest state to all owners again, until dropped.
     pub(super) async fn repair_corrupt(self: &Rc<Self>) {
         let peers = &self.owners.peers;
         let replica = &self.owners.replica;
@@ -88,7 +90,8 @@ impl Registers {
         }
     }
 
-    /// Collects the old tombstones whose first owner is this server, if there are enough of them for this time slot.
+    /// Collects the old tombstones whose first owner is this server, if there are enough of them for this *time slot*,
+    /// the interval in which this server may call all others.
     async fn collect_all(self: &Rc<Self>, now: WallMs, schedule: &mut GcSchedule) {
         let peers = &self.owners.peers;
         let until = now.saturating_sub(ms(self.config.timeout_max));

@@ -2,7 +2,8 @@
 //! share messages and a task.
 //!
 //! A message stays in flight after its quorum is reached. So a slow acceptor receives the state too, and a late refusal
-//! still ends the round, which would otherwise continue without that acceptor.
+//! still ends the proposer's round. Otherwise the proposer would keep a round that this acceptor has outbid, and go on
+//! without its votes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -82,7 +83,8 @@ struct Question {
     deadline: Instant,
     /// Receives the vote. The box is dropped once the phase has ended.
     ballot_box: Weak<BallotBox>,
-    /// Whether the acceptor has answered `Behind`. It keeps the pages or pulls them, so they are not sent again.
+    /// Whether the acceptor has answered `Behind`, because it lacks the tree that the proposal builds on. It keeps the
+    /// proposal's pages or pulls them, so they are not sent again.
     is_behind: bool,
 }
 

@@ -5,7 +5,9 @@
 //!   expiry ──> the session's timers ──────────────┘
 //! ```
 //! An owner reports only on its own copies. The client forms the quorums, and orders the states: see `dkvs::watch`.
-//! [`dkvs_proto::message::watch`] has the messages.
+//! [`dkvs_proto::message::watch`] has the messages. A *session* holds the keys that one client watches here, and a
+//! *notice* describes this server's copy of one of them. A key is *marked* while it may have changed since its last
+//! notice.
 //!
 //! Invariants:
 //! - After a commit, the client gets a notice of any change. Reading a key unmarks it, and it is marked again if the
@@ -96,6 +98,7 @@ impl Watches {
         let mut sessions = self.sessions.borrow_mut();
         let served = match sessions.entry(id) {
             Entry::Occupied(served) => served.into_mut(),
+            // The revision counts the client's changes to its set of keys. Only the first of them may begin a session.
             Entry::Vacant(_) if watch.revision != 1 || watch.add.is_empty() => {
                 return answer(reply, Ok(None));
             }

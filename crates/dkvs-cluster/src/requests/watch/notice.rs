@@ -1,7 +1,7 @@
 //! Builds a *notice*, which describes this server's copy of a watched key to the client.
 //!
-//! A copy can change without a commit: its value expires, or the checks after a start end. So reading a copy also
-//! returns when to read it next.
+//! A copy can change without a commit: its value expires, or it becomes usable when the server's startup checks end. So
+//! reading a copy also returns when to read it next.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::rc::Rc;
@@ -27,10 +27,10 @@ const UNUSABLE_PAUSE_MS: u64 = 1_000;
 /// The delay before an expired value is read again, until its bytes are dropped.
 const HIDDEN_PAUSE_MS: u64 = 5_000;
 
-/// Bounds the work that one watcher adds to each commit.
+/// The longest read command of a watch, in bytes. It bounds the work that one watcher adds to each commit.
 const COMMAND_LEN_MAX: usize = 256;
 
-/// A checked [`Interest`].
+/// What a client watches: an [`Interest`] that has been validated.
 pub(super) struct Subject {
     /// The quorum key, or the name of the register.
     pub(super) key: Bytes,

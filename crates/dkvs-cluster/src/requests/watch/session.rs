@@ -1,4 +1,5 @@
-//! A watch session: the keys that one client watches at this owner, and which notices the client has received.
+//! A watch session: the keys that one client watches at this owner, and which *notices*, the reports on those keys, the
+//! client has received. A key is *marked* while it may have changed since its last notice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -22,7 +23,9 @@ pub(super) struct Session {
     pub(super) marks: Rc<Marks>,
     keys: BTreeMap<u64, Watched>,
     timers: BTreeSet<(Timer, u64)>,
+    /// The number of the last request.
     sequence: u64,
+    /// How many requests have added or removed keys. A mismatch with the client's count shows that one was missed.
     revision: u64,
     /// When the last request must be answered.
     pub(super) deadline: Instant,
@@ -37,7 +40,7 @@ pub(super) struct Session {
 
 struct Watched {
     subject: Rc<Subject>,
-    /// The digest of the last notice, unless that was lost.
+    /// The digest of the key's last notice. `None` if there was none yet, or if it was lost.
     told: Option<u64>,
     timer: Option<Timer>,
     _entry: IndexEntry,

@@ -46,7 +46,8 @@ struct Heard {
     /// Whether the time is confirmed: a witness has agreed with the local clock, or a whole round has ended with some
     /// answers.
     is_enough: bool,
-    /// The local wall clock minus the steady clock, at the start of the last completed round.
+    /// The local wall clock minus the steady clock, at the start of the last completed round. It changes when the wall
+    /// clock jumps.
     origin: WallMs,
 }
 

@@ -50,7 +50,8 @@ struct Hinted {
 
 struct Unsure {
     oldest: Ms,
-    /// When the doubt arose. Anti-entropy rounds that began earlier cannot resolve it.
+    /// When it became unknown what the datacenter lacks. Anti-entropy rounds that began earlier cannot resolve that
+    /// doubt.
     noted: Ms,
     compared: PartitionSet,
 }
@@ -86,7 +87,8 @@ impl Lags {
             by_name.entry(name.into()).or_insert_with(|| {
                 let oldest = self.stored.as_ref().and_then(|stored| stored.get(name)).copied().unwrap_or(now);
                 let unsure = Unsure { oldest, noted: now, compared: PartitionSet::empty() };
-                // The datacenter may lack writes of an earlier run, or from before it joined.
+                // The datacenter may lack writes from before this server's restart, or from before the datacenter
+                // joined.
                 let unsure = if self.stored.is_some() || is_changing { Some(unsure) } else { None };
                 Rc::new(RefCell::new(Lag { unsure, ..Lag::default() }))
             });
@@ -185,8 +187,8 @@ impl Lags {
         self.by_name.borrow().iter().map(report).collect()
     }
 
-    /// For each datacenter, the time before which it has all writes. `put_max` is subtracted, because a put in flight
-    /// is not part of the lag yet.
+    /// For each datacenter, the time before which it has all writes. `put_max`, the time allowed for a put, is
+    /// subtracted, because a put in flight is not part of the lag yet.
     pub(crate) fn reached(lags: &[LagReport], now: WallMs, put_max: Duration) -> Vec<(String, WallMs)> {
         let now = now.saturating_sub(ms(put_max));
         lags.iter().map(|lag| (lag.datacenter.clone(), now.saturating_sub(lag.lag_ms))).collect()

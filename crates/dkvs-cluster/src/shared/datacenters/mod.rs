@@ -4,7 +4,8 @@
 //!   client ── put ──> eu-1 ──> eu-2, eu-3        OK after two of these
 //!                       └───── once ─────> us-2 ──> us-1, us-3        after the answer, or from a hint
 //! ```
-//! - [`crate::requests::coordinator::outbox`] sends a put to the datacenters outside its scope, and never delays it.
+//! - [`crate::requests::coordinator::outbox`] sends a put to the datacenters for which it does not wait, and never
+//!   delays the put.
 //! - [`crate::requests::coordinator::relay`] passes records from another datacenter on to the other owners in its own.
 //! - [`crate::background::hinted_handoff`] delivers the hints for another datacenter in batches, through a relay too.
 //! - [`stagger`] keeps several anti-entropy pairs from sending the same record over the link.

@@ -1,16 +1,17 @@
 //! Staggers the rounds of anti-entropy between two datacenters, so that a record crosses about once.
 //!
 //! With three owners on each side, nine pairs find the same difference, and hints may be on their way too. So a pair
-//! waits until neither of its servers has been [catching up](crate::shared::peers::far) for a while:
+//! waits until both its servers have been *quiet* for a while: not [catching up](crate::shared::peers::far), which is
+//! moving many records by hints or anti-entropy.
 //!
 //! ```text
 //!   quiet for   0 s ──────────── 2 s ─────────────────────────── 6 s ──────────────
 //!               hints, and the   the first owners of each side   every pair compares
 //!               own datacenter   compare their partitions        all that it shares
 //! ```
-//! Records that cross the link are relayed, so little is left for the last phase. Only that phase settles a pair, and
-//! in a small cluster it waits for all servers to be quiet. A new datacenter has nothing to wait for, so its first
-//! owners begin at once.
+//! Records that cross the link are passed on to the other owners there, so little is left for the last phase. Only that
+//! phase counts as a complete round, and in a small cluster it waits for all servers to be quiet. A new datacenter has
+//! nothing to wait for, so its first owners begin at once.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub(crate) const ALL_AFTER: Duration = Duration::from_secs(6);
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// What a far pair may compare now.
+/// What a pair of servers in different datacenters may compare now.
 pub(crate) enum Extent {
     Nothing,
     /// Only the *led* partitions, of which the two servers are the first owners in their datacenters.

@@ -102,7 +102,8 @@ impl Peers {
                 }
             }
             Some(News::Down(reason)) => {
-                // Servers often fail together, and the failed one can no longer report on its neighbors. So ping them.
+                // Servers often fail together, and the failed one can no longer report on its *neighbors*, the servers
+                // that it monitored. So ping them.
                 for other in neighbors::of(&self.ring, server).into_iter().filter(|&other| self.is_up(other))
                 {
                     self.pings(other).ping_now.notify_one();

@@ -1,4 +1,5 @@
-//! What a server knows about its peers in other [datacenters](crate::shared::datacenters).
+//! What a server knows about its peers in other [datacenters](crate::shared::datacenters). Those peers are called
+//! *far*.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -26,11 +27,13 @@ const VIEWS_TIME: Duration = Duration::from_secs(3);
 pub(crate) const AWAITS_VIEWS: &str =
     "its disk is empty, and it serves nobody until a server of each other datacenter has answered";
 
-/// How long other relays are preferred to one that has failed.
+/// How long other owners are preferred as the *relay*, which passes records on within its datacenter, after one has
+/// failed at that.
 const SHUNNED: Duration = Duration::from_secs(5);
 
 pub(crate) struct Far {
-    /// Set once a far server has [confirmed this disk](crate::membership::rollback_detection::far).
+    /// Set once a far server has [confirmed](crate::membership::rollback_detection::far) that this disk was not rolled
+    /// back.
     pub(crate) confirmed: Latch,
     /// Since when this empty server has been [waiting](crate::membership::rollback_detection::far) for the other
     /// datacenters' views.

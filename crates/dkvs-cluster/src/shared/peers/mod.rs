@@ -58,7 +58,7 @@ pub(crate) struct Work {
     pings: PingState,
     /// Whether a call has failed to open a TCP connection to the peer since the health monitor last probed it.
     pub(crate) has_failed_to_connect: Cell<bool>,
-    /// When the peer last failed to relay records.
+    /// When the peer last failed to pass records on to the other owners in its datacenter.
     pub(crate) failed_as_relay: Cell<Option<Instant>>,
     /// When the peer last answered a [`Transfer`].
     transferred_at: Cell<Option<Instant>>,
@@ -66,8 +66,8 @@ pub(crate) struct Work {
     window: Window,
 }
 
-/// A request for an anti-entropy round outside the round robin. Such a round is due at startup, and remains due across
-/// a ring change.
+/// A request for an anti-entropy round outside the periodic schedule. Such a round is due at startup, and remains due
+/// across a ring change.
 #[derive(Debug, Default)]
 pub(crate) struct ExtraRound {
     pub(crate) requested: Notify,
@@ -92,8 +92,9 @@ pub(crate) struct Peers {
     /// Indexed by `ServerIndex`.
     work: Vec<Work>,
     neighbors: BTreeSet<ServerIndex>,
-    /// See [`placement::partners_in_change`].
+    /// The peers with which the current membership change needs an exchange; see [`placement::partners_in_change`].
     partners: BTreeSet<ServerIndex>,
+    /// Limits the concurrent calls of work that needs all servers.
     visits: Semaphore,
     pacer: Rc<Pacer>,
     pub(crate) far: Far,
@@ -264,6 +265,7 @@ impl Peers {
         if extension.is_none() {
             deadline = deadline.max(Instant::now() + self.time_for_distance(to));
         }
+        // No record may go to another datacenter until a server there has confirmed that this disk was not rolled back.
         if self.is_barred(to) && far::sends_records(&ask) {
             timeout_at(deadline, self.far.confirmed.wait()).await.map_err(|_| OwnerAnswer::TimedOut)?;
         }
@@ -307,7 +309,8 @@ impl Peers {
                 self.schedule_gossip(to);
                 CallEnd::Runs
             }
-            // A server with a failed store still answers pings, so a refused ping means exclusion.
+            // A server with a failed store still answers pings, so a refused ping means that it is *excluded*: it
+            // refuses all work.
             Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::Storage(_)))) if is_ping => CallEnd::Excluded,
             Ok(Answer::Replica(ReplicaAnswer::Refused(Refusal::Storage(_)))) => CallEnd::SaysNothing,
             Ok(_) if is_for_any_ring => CallEnd::Runs,

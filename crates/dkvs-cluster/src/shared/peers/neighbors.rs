@@ -1,5 +1,5 @@
-//! Schedules a server's periodic calls to its peers, called *visits*: its [neighbors](dkvs_core::membership::neighbors)
-//! are visited often, and the others round robin.
+//! Schedules a server's periodic calls to its peers, called *visits*. A few fixed peers, its
+//! [neighbors](dkvs_core::membership::neighbors), are visited often, and the others round robin.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,8 +17,8 @@ use super::Peers;
 /// because all servers may start at the same moment.
 pub(super) const VISITS_MAX: usize = 8;
 
-/// Ping intervals in one interval of the round robin. Anti-entropy has the same default, so all visits to a peer share
-/// one handshake.
+/// The length of one *interval* of the round robin, in ping intervals. A few peers are visited in each. Anti-entropy
+/// has the same default, so all visits to a peer share one handshake.
 pub(crate) const ROUND_ROBIN_PINGS: u32 = 10;
 
 /// The neighbors of a server. Older protocols spread no news of failures, so there all servers are neighbors.
@@ -88,7 +88,8 @@ impl Peers {
         if self.is_neighbor(server) { pause } else { pause * self.intervals_per_cycle() }
     }
 
-    /// Waits until work that needs all servers may call `server`. Neighbors need no permit.
+    /// Waits until work that needs all servers may call `server`. Returns one of the `VISITS_MAX` permits, which
+    /// neighbors do not need.
     pub(crate) async fn visit(&self, server: ServerIndex) -> Option<SemaphorePermit<'_>> {
         if self.is_neighbor(server) {
             return None;

@@ -4,8 +4,9 @@
 //!   a neighbor   is pinged after each interval of silence
 //!   any other    when a call to it is overdue, when a neighbor disagrees about it, while it is down, and round robin
 //! ```
-//! A server sends its neighbors the list of peers that it suspects. They ping those peers themselves, and forward only
-//! what they have confirmed. So news of a failure reaches all servers, and a false suspicion ends after one hop.
+//! A server's *neighbors* are the few peers that it monitors all the time. It sends them the list of peers that it
+//! suspects to be down. They ping those peers themselves, and forward only what they have confirmed. So news of a
+//! failure reaches all servers, and a false suspicion ends after one hop.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -60,8 +61,8 @@ impl Peers {
         }
     }
 
-    /// Notes that a call begins. Its caller may give up before a timeout would count, so a ping follows if it is
-    /// overdue.
+    /// Notes that a call begins. Its caller may give up before the failure detector would count a timeout, so a ping
+    /// follows if the answer is overdue.
     pub(crate) fn expect_answer(&self, server: ServerIndex, now: Duration) {
         let pings = self.pings(server);
         if pings.unheard_since.get().is_none() {
@@ -72,6 +73,7 @@ impl Peers {
 
     /// Handles a neighbor's list of suspects: pings each server on whose liveness the two disagree.
     pub(crate) fn hear_suspects(&self, suspects: &[ServerIndex]) {
+        // The two disagree if a server is up here but suspected there, or the reverse.
         for server in self.others().filter(|&server| self.is_up(server) == suspects.contains(&server)) {
             self.pings(server).is_reported.set(self.is_up(server));
             self.pings(server).ping_now.notify_one();

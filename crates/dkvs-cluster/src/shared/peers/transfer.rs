@@ -1,8 +1,8 @@
 //! Calls that move records in the background, at whatever speed their path has.
 //!
 //! No fixed timeout suits both a rack and a congested link between continents. So such a call has the longest lease
-//! that any message may have, and a share of its path's [`Window`]. It is abandoned early only if its server is down,
-//! or has stopped making progress: any answer to a transfer restarts the wait.
+//! that any message may have, and a share of its path's [`Window`], which limits the bytes in flight. It is abandoned
+//! early only if its server is down, or has stopped making progress: any answer to a transfer restarts the wait.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -36,8 +36,8 @@ pub(crate) struct Transfer {
 }
 
 impl Peers {
-    /// The `work_max` of a call that fetches records. A distant peer gets the maximum, because the records' length is
-    /// only an estimate and the path may be slow.
+    /// The `work_max` of a call that fetches records. A distant peer (in another datacenter, or at least 20 ms away)
+    /// gets the maximum, because the records' length is only an estimate and the path may be slow.
     pub(crate) fn fetch_max(&self, from: ServerIndex, work_max: Duration) -> Duration {
         if self.is_distant(from) { self.lease_max } else { work_max }
     }
@@ -63,7 +63,7 @@ impl Peers {
         self.follow_progress(transfer, share, call).await
     }
 
-    /// Like [`Self::transfer`], ahead of all that wait for the window.
+    /// Like [`Self::transfer`], but goes ahead of all calls that wait for the window.
     pub(crate) async fn transfer_now<A>(
         &self,
         transfer: Transfer,
@@ -132,8 +132,9 @@ impl Peers {
         progressed_at + work_max + on_path.max(2 * self.window(to).slowest())
     }
 
-    /// Marks this server as catching up while a long transfer with another datacenter is pending. On a slow link,
-    /// seconds may pass between two records, which would otherwise look quiet.
+    /// Marks this server as *catching up*, which postpones anti-entropy between datacenters, while a long transfer with
+    /// another datacenter is pending. On a slow link, seconds may pass between two records, which would otherwise look
+    /// quiet.
     fn note_waiting(&self, Transfer { to, len, .. }: Transfer, began: Instant) {
         if self.is_far(to) && len >= LONG_LEN && began.elapsed() > 2 * self.distance(to) {
             self.far.note_busy();

@@ -28,7 +28,7 @@ const VERY_SLOW: Duration = Duration::from_secs(20);
 /// The number of full messages that fit in a window.
 const MESSAGES_PER_WINDOW: usize = 4;
 
-/// The most bytes of records in a message, so that it fits a link.
+/// The most bytes of records in a message, so that it can use the TCP connection that all calls to a peer share.
 const MESSAGE_LEN_MAX: usize = 256 << 10;
 
 /// The assumed length of a record until some have been seen.

@@ -1,4 +1,5 @@
-//! One call: its request, its timers, and how it ends.
+//! One call: its request, its timers, and how it ends. A *notice* is a reply of the transport itself, such as `Working`
+//! or `Expired`. Any notice or answer is a *sign of life*.
 
 use std::net::SocketAddr;
 use std::task::Waker;
@@ -143,7 +144,8 @@ impl Call {
         until
     }
 
-    /// Whether to retransmit now. Before the first sign of life, retransmissions are postponed by `delay`.
+    /// Whether to retransmit now. Before the first sign of life, retransmissions are postponed by `delay`, to spare a
+    /// busy server.
     ///
     /// An expired request was not lost, so it is resent as soon as it can have a longer lease. Otherwise the backoffs
     /// of a client and of a forwarding server would add up.
@@ -168,7 +170,8 @@ impl Call {
         }
     }
 
-    /// Queues the call's datagram if there is a channel, and a hello if the channel is missing or old.
+    /// Queues the call's datagram if there is a *channel*, the keys from a handshake. Queues a *hello*, which begins a
+    /// handshake, if the channel is missing or old.
     pub(super) fn send(
         &mut self,
         now: Instant,
@@ -242,7 +245,8 @@ impl Call {
     }
 
     /// Handles the end of the link. A put that was sent on it keeps waiting until the server shows a sign of life.
-    /// Sending it again would give it a lease until the deadline, and so rule out a failover from a silent server.
+    /// Sending the put again at once would give it a lease until the deadline, and so rule out a failover from a silent
+    /// server.
     pub(super) fn link_ended(&mut self, woken: &mut Woken) {
         self.has_lost_link = true;
         if self.is_idempotent || self.times_sent == 0 || self.sign_of_life {

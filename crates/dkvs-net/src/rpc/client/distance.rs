@@ -18,7 +18,8 @@ pub(crate) enum Bound {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Distance {
-    /// The shortest bound since the last handshake began. `shortest_before` is that of the period before.
+    /// The shortest bound since the last handshake began. `shortest_before` is the shortest between the two handshakes
+    /// before.
     shortest: Duration,
     shortest_before: Duration,
 }

@@ -5,7 +5,8 @@
 //! Nothing here does I/O: [`Peers::heard`] takes frames, [`Peers::check_timers`] takes the time, and messages go to
 //! the [`Outbox`].
 //!
-//! A request's lease is stated on the server's clock, so a call first waits for the handshake ([`crate::seal`]).
+//! A request's lease is stated on the server's clock, so a call first waits for the handshake ([`crate::seal`]). That
+//! yields a *channel*: the keys, and the server's clock and *session*, the random id of its process.
 //!
 //! A server is added on its first call, and evicted only when there are too many.
 
@@ -44,8 +45,8 @@ pub(crate) const PEERS_MAX: usize = 1_024;
 /// failover.
 const SILENCE_PART: u32 = 4;
 
-/// A server may be silent for this many half round trips. Its first sign of life takes two of them. A lease is
-/// shortened by another two, for the travel of the clock reading and of the request.
+/// A distant server may be silent for this many half round trips. Its first sign of life takes two of them. Another two
+/// make up for what a lease loses: one while the clock reading travels here, and one while the request travels there.
 const SILENT_HALF_TRIPS: u32 = 5;
 
 /// A timer that fires later than this indicates that the process has stalled.
@@ -194,7 +195,8 @@ impl Peers {
         } else {
             call.send(now, to, id, channel, peer.link.is_open(), outbox);
         }
-        // A server need not react to a parked request before its first retransmission, so that silence is not timed.
+        // A *parked* request is a long poll. A server need not react to it before its first retransmission, so that
+        // silence is not timed.
         if !question.is_parked {
             peer.note_sent(
                 now,
@@ -271,7 +273,8 @@ impl Peers {
         expires(clock, until, now)
     }
 
-    /// The oldest id that waits for an answer from `to`, apart from parked requests.
+    /// The oldest id that waits for an answer from `to`, apart from long polls. Sending it acknowledges all answers
+    /// below it.
     pub(crate) fn oldest(&self, to: SocketAddr) -> u64 {
         let oldest = self.peers.get(&to).and_then(|peer| peer.calls.iter().find(|(_, call)| !call.is_parked));
         oldest.map_or(self.next_id, |(id, _)| *id)

@@ -1,4 +1,5 @@
-//! Detects that an answer is late, so that its caller can hedge, long before the request is retransmitted.
+//! Detects that an answer is late, so that its caller can *hedge*, or also ask another server, long before the request
+//! is retransmitted.
 //!
 //! Within a datacenter a round trip takes a fraction of the shortest retransmission timeout. So while calls that could
 //! be hedged are in flight, the event loop checks them more often than the others.

@@ -26,8 +26,8 @@ const REOPEN_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug, Default)]
 pub(super) struct LinkState {
     pub(super) link: Option<Link>,
-    /// The time from which a long call may open a link. The first long call only sets this, because it may be the only
-    /// one.
+    /// The time from which a *long* call, one that does not fit a datagram, may open a link. The first long call only
+    /// sets this, because it may be the only one.
     opens_from: Option<Instant>,
 }
 
@@ -35,11 +35,11 @@ pub(super) struct LinkState {
 pub(super) struct Link {
     /// Distinguishes this link from earlier links to the server, whose tasks may still run.
     pub(super) number: u64,
-    /// The session of the server's process. `None` for a local link.
+    /// The *session* of the server: the random id of its process. `None` for a local link.
     session: Option<u64>,
     /// Whether the server has answered the first ping.
     pub(super) is_open: bool,
-    /// Whether the link's keys have reached their limits. The link then accepts no new calls.
+    /// Whether the link's encryption keys have reached their limit of age or bytes. The link then accepts no new calls.
     pub(super) is_retired: bool,
     pub(super) queue: SendQueue<u64>,
     pub(super) wants_ping: bool,
@@ -64,8 +64,8 @@ impl LinkState {
         self.link.as_ref().is_some_and(|link| link.is_open && !link.is_retired)
     }
 
-    /// Whether a request should be sent on the link. A link on TCP needs a channel to the same server process, whose
-    /// clock the lease is stated on.
+    /// Whether a request should be sent on the link. A link on TCP also needs a `channel`, from a handshake by UDP with
+    /// the same server process, because the lease is stated on the clock that the handshake reports.
     pub(super) fn carries(&self, body: &Body, is_short: bool, channel: Option<ChannelInfo>) -> bool {
         self.link.as_ref().is_some_and(|link| match link.session {
             None => matches!(body, Body::Message { .. }),

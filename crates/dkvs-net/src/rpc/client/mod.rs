@@ -4,9 +4,10 @@
 //! a link, or if it is too long for one, it is first announced by a frame without a body, and then takes a connection
 //! of its own. The reply to the announcement shows that the server is up and has capacity.
 //!
-//! Any answer or notice about a request is a *sign of life*. After one, a call waits until its deadline. A call [with
-//! failover](Calling::with_failover) also ends if the server falls silent later, where that is safe. In a call [with an
-//! extension](Calling::with_extension), each sign of life moves the deadline.
+//! A *notice* is a reply of the transport itself, such as `Working` or `Busy`. Any answer or notice about a request is
+//! a *sign of life*. After one, a call waits until its deadline. A call [with failover](Calling::with_failover) also
+//! ends if the server falls silent later, where that is safe. In a call [with an extension](Calling::with_extension),
+//! each sign of life moves the deadline.
 //!
 //! [`Endpoint::call`] does no I/O itself. The event loop drives the calls in flight, and each link and each exchange by
 //! TCP is a task on the same runtime.
@@ -68,7 +69,7 @@ pub struct Answered {
 /// The transmissions of one request so far. They decide what an error can promise about its effects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Copies {
-    /// Transmissions by UDP, or on a link that has not broken.
+    /// The number of transmissions by UDP, or on a link that has not broken.
     whole: u32,
     /// Some transmission was sent in full on a TCP connection, and got no answer.
     pub(crate) unanswered_on_stream: bool,
@@ -127,12 +128,12 @@ impl<S: Socket> Endpoint<S> {
         self.ask(to, request, options).await.map(|answered| answered.answer)
     }
 
-    /// As [`Endpoint::call`], but also reports backpressure and whether the request may have been executed before.
+    /// Like [`Endpoint::call`], but also reports backpressure and whether the request may have been executed before.
     pub fn ask(&self, to: SocketAddr, request: &Request, options: CallOptions) -> Calling<S> {
         self.begin(to, self.shared.question(to, Cow::Borrowed(request), options))
     }
 
-    /// As [`Endpoint::ask`], but saves a clone if the request is long, or goes to a server of this process.
+    /// Like [`Endpoint::ask`], but saves a clone if the request is long, or goes to a server of this process.
     pub fn ask_owned(&self, to: SocketAddr, request: Request, options: CallOptions) -> Calling<S> {
         self.begin(to, self.shared.question(to, Cow::Owned(request), options))
     }
@@ -158,7 +159,7 @@ impl<S: Socket> Endpoint<S> {
     /// Calls `to` by TCP, for a request whose answer is known to be long.
     ///
     /// # Errors
-    /// As [`Endpoint::call`].
+    /// Fails like [`Endpoint::call`].
     pub async fn call_by_stream(
         &self,
         to: SocketAddr,
@@ -463,8 +464,8 @@ impl InFlight {
     }
 
     /// Moves a request that was already sent to a connection of its own. It keeps its id, so it is executed once. The
-    /// first copy may still arrive, so no error can promise that it will not start, unless the server's process has
-    /// ended.
+    /// first transmission may still arrive, so no error can promise that the request will not start, unless the
+    /// server's process has ended.
     async fn change_lanes(&self, question: Question, mut copies: Copies) -> Result<Answered, CallError> {
         let reason = match self.ask_by_stream(question, &mut copies).await {
             Ok(OnStream::Answered(answered)) => return Ok(answered),

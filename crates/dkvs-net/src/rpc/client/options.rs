@@ -16,8 +16,9 @@ pub struct CallOptions {
     pub silence: Option<Duration>,
     /// The lease of the request on whose behalf this call is made. The call's own lease does not outlast it.
     pub within: Option<Lease>,
-    /// Whether a restart of the server or a broken link ends the call, instead of sending the request again. A
-    /// forwarded put needs this, because it survives the restart. So does a command that has to be marked as repeated.
+    /// Whether a restart of the server or a broken link ends the call, instead of sending the request again. A put that
+    /// the server may forward needs this, because the forwarded put survives the restart. A command that has to be
+    /// marked as repeated needs it too.
     pub passed_on: bool,
     /// Fails with [`LongAnswer`](crate::CallError::LongAnswer) instead of fetching an answer that exceeds a datagram.
     pub is_short_only: bool,
@@ -31,7 +32,7 @@ impl CallOptions {
     }
 }
 
-/// How signs of life from a slow server extend a call's deadline.
+/// How *signs of life* from a slow server, its acknowledgements of the request, extend a call's deadline.
 ///
 /// A transmission's lease still ends with the deadline that is in force when it is sent. So no message lives longer
 /// than `step`, and no request starts after its call has timed out.

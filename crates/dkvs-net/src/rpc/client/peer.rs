@@ -14,8 +14,8 @@ use super::round_trip::RoundTrips;
 use crate::link::local::Said;
 use crate::udp::outbox::Outbox;
 
-/// After this many retransmission timeouts of silence, the caller sends a new hello, in case the server has restarted
-/// and lost the channel.
+/// After this many retransmission timeouts of silence, the caller sends a *hello*, which begins a new handshake, in
+/// case the server has restarted and lost its keys.
 const PAUSES_UNHEARD_MAX: u32 = 2;
 
 /// Replaces `PAUSES_UNHEARD_MAX` for a busy server, in multiples of `retransmit_min`. Such a server answers late, and
@@ -27,7 +27,7 @@ const BUSY_MEMORY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// The session of the server process that got the requests; 0 before the first handshake.
+    /// The *session*, or random id, of the server process that got the requests; 0 before the first handshake.
     pub(super) session: u64,
     /// When the first request was sent since the server's last frame. Any frame resets it.
     pub(super) unheard: Option<Instant>,
@@ -44,7 +44,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// Handles an answer or a notice. Returns whether it matched a call.
+    /// Handles an answer, or a notice such as `Busy`. Returns whether it matched a call.
     pub(super) fn heard(
         &mut self,
         now: Instant,

@@ -1,7 +1,8 @@
 //! Calls on a TCP connection of their own. Connections are pooled, and a request is resent if its connection breaks.
 //!
-//! A request keeps its session and id on every connection, so the server deduplicates retries. It carries a lease, as
-//! by UDP: after an outage, TCP may deliver a put that its caller gave up on minutes ago.
+//! A request keeps its id and its *session*, the id of its endpoint, on every connection, so the server deduplicates
+//! retries. It carries a lease, as by UDP: after an outage, TCP may deliver a put that its caller gave up on minutes
+//! ago.
 //!
 //! TCP cannot tell a slow server from a frozen one, whose kernel still accepts connections and bytes. So a call with
 //! failover probes the server by UDP.
@@ -29,7 +30,7 @@ use crate::tcp::framing::{FramePrefix, malformed, read_answer_body, read_head, w
 use crate::tcp::pool::Purpose;
 use crate::udp::datagrams::Datagrams;
 
-/// Delay before asking again after `Working`.
+/// The delay before asking again after `Working`, with which a server says that it is still executing the request.
 pub(crate) const WORKING_PAUSE: Duration = Duration::from_millis(50);
 
 /// A server counts as busy if a request has waited this long for a connection.
@@ -43,7 +44,8 @@ const SLOT_WAIT_MAX: Duration = SHIELD_MAX.saturating_mul(2);
 const PROBES_PER_SILENCE: u32 = 8;
 const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// A request is encoded in parts of this length. A proposer would otherwise hold a copy of all pages for each owner.
+/// A request is encoded in parts of this length. Otherwise a proposer would hold a whole encoded copy of a large
+/// collection's pages for each owner.
 const PART_LEN: usize = 2 << 20;
 
 pub(crate) enum OnStream {
@@ -162,7 +164,8 @@ impl Shared {
         let mut has_new_one_broken = false;
         let slot_deadline = halfway(deadline).min(Instant::now() + SLOT_WAIT_MAX);
         loop {
-            // The server has just answered by UDP, so there should be a channel.
+            // The server has just answered by UDP, so there should be a *channel*: the result of a handshake, with the
+            // server's session and clock.
             let channel = self.with(|Datagrams { channels, .. }| channels.info(to, Instant::now()));
             let Some(channel) = channel else { return Ok(OnStream::Expired) };
             let kept = self.idle_streams.take(to);

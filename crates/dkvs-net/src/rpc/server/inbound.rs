@@ -17,7 +17,7 @@ const BACKLOG_PART: usize = 4;
 /// The most ids of long answers that a link remembers. A retransmission of an older request is executed again.
 const ANSWERED_MAX: usize = 16_384;
 
-/// The latest link of each caller, by its session.
+/// The latest link of each caller, by its *session*, the random id of its endpoint.
 #[derive(Default)]
 pub(super) struct Links(RefCell<BTreeMap<u64, Rc<Inbound>>>);
 
@@ -25,7 +25,8 @@ pub(super) struct Inbound {
     pub(super) sender: Sender,
     is_local: bool,
     pub(super) queue: RefCell<SendQueue<(Reply, Option<Permit>)>>,
-    /// The datagram requests whose answers were queued here. Their retransmissions only get `Working`.
+    /// The ids of requests that came in datagrams, and whose long answers were queued here. Their retransmissions only
+    /// get the reply `Working`.
     answered: RefCell<BTreeSet<u64>>,
     /// Requests of this link that hold a part of the budget.
     pub(super) in_progress: Cell<usize>,

@@ -6,8 +6,9 @@
 //!   TCP ──┘
 //! ```
 //! A server is one thread, on which [`Server::run`] runs the event loop. The service answers within the tick, or keeps
-//! the [`Responder`] for later. Only slow client requests wait in the admission queue, unless they have
-//! a TCP connection of their own.
+//! the [`Responder`] for later. Only slow client requests wait in the admission queue, unless they have a TCP
+//! connection of their own. A *notice* is a reply of the transport itself, such as `Working` or `Overloaded`. A
+//! *session* is the random id of a calling endpoint.
 //!
 //! Client requests and server requests have separate budgets, because the former wait for the latter. With a shared
 //! budget, servers full of client requests would refuse each other's requests, and none would complete.
@@ -291,7 +292,8 @@ impl Serving {
         !self.queue.borrow().is_empty()
     }
 
-    /// Answers the announcement of a long request, or a probe for one, which extends its lease.
+    /// Answers a frame without a body: the announcement of a request that comes by TCP, or a later probe for it, which
+    /// extends its lease.
     fn announced(&self, now: Instant, from: SocketAddr, session: u64, frame: &Frame<'_>) {
         let caller = Caller::Datagram(from, None);
         if !self.clock.lease(frame.expires, now).holds_at(now) {

@@ -1,4 +1,5 @@
-//! Sends an answer back to its caller, on the lane that fits it: a datagram, a link or a TCP connection.
+//! Sends an answer back to its caller, on the lane that fits it: a datagram, a link or a TCP connection. The
+//! transport's own replies, such as `Working` or `Busy`, are called *notices*.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -32,9 +33,10 @@ pub struct Responder {
     pub(super) caller: Option<Caller>,
     pub(super) session: u64,
     pub(super) id: u64,
-    /// Whether the sessions track the request, so that retransmissions get `Working`.
+    /// Whether the request is registered for deduplication, so that retransmissions get `Working`.
     pub(super) is_tracked: bool,
     pub(super) is_at_most_once: bool,
+    /// The request's place in the budget of requests in progress.
     pub(super) permit: Permit,
 }
 
@@ -80,7 +82,7 @@ impl Responder {
         self.send_either(Cow::Borrowed(answer));
     }
 
-    /// As [`Responder::send`], but saves a clone if the answer is sent on a link.
+    /// Like [`Responder::send`], but saves a clone if the answer is sent on a link.
     pub fn send_owned(self, answer: Answer) {
         self.send_either(Cow::Owned(answer));
     }
@@ -122,7 +124,8 @@ impl Responder {
         if let Some(Caller::Datagram(from, _)) = &self.caller { Some(*from) } else { None }
     }
 
-    /// Whether the request may have been executed before, because the server was short of memory for sessions.
+    /// Whether the request may have been executed before, because the server was short of memory, and dropped what it
+    /// knew of this caller's earlier requests.
     #[must_use]
     pub fn may_be_repeated(&self) -> bool {
         self.is_at_most_once && self.server.may_repeat(self.session)

@@ -107,6 +107,7 @@ impl Serving {
             if index == LINK_INDEX {
                 return self.serve_link(Wire::new(stream, keys), &stream_permit, sender, from, service).await;
             }
+            // Protect the connection from eviction by newer ones until its first request has arrived.
             stream_permit.shield(true);
             let stream = SealedStream::new(stream, keys, sender.session);
             self.serve_requests(stream, &stream_permit, sender, from, service).await
@@ -131,7 +132,8 @@ impl Serving {
         loop {
             let head = stream_permit.wait(Awaited::Request, read_head(&mut stream)).await?;
             let id = head.frame.id;
-            // The permit is held until the answer is written.
+            // This permit covers the bytes of the request and of its answer, and is held until the answer is written.
+            // `stream_permit` is the connection's slot.
             let mut permit = self.budgets(head.frame.kind).stream_bytes.empty_permit();
             let body = self.read_body(&mut stream, stream_permit, &head, &mut permit).await?;
             stream_permit.shield(false);

@@ -9,7 +9,7 @@ use dkvs_core::merging::Editor;
 pub(super) enum Chores {
     Nothing,
     Expired,
-    /// Fold the shares of past coordinators, and also remove expired elements.
+    /// Combine the *shares* of past coordinators, their parts of a counter, into one. Also remove expired elements.
     Shares,
 }
 

@@ -10,7 +10,7 @@
 //! # Invariants
 //! - The read begins after all edits of its round have arrived. So a removal covers all that was acknowledged before.
 //! - Even a round that changes nothing is replicated, because its replies may depend on an earlier edit that missed its
-//!   quorum.
+//!   quorum, and that edit must then become durable.
 //! - An edit runs at most once. It is never forwarded, and never repeated.
 
 pub(super) mod round;
@@ -77,7 +77,7 @@ impl Coordinator {
             let command = Command::decode(encoded)
                 .ok_or_else(|| Refusal::Invalid("a command cannot be read".into()))?;
             // A restore carries a whole collection, which many short changes may have grown beyond a lowered
-            // `value_len_max`. So the default limit applies to it too.
+            // `value_len_max`. So a collection is accepted up to the default limit, even if the setting is lower.
             let is_collection = command.stored_value().is_some_and(|value| value.kind != Kind::STRING);
             if !is_collection || command.carried_len() > VALUE_LEN_MAX_DEFAULT {
                 self.check_value_len(command.carried_len())?;

@@ -1,4 +1,4 @@
-//! The quorum read before an edit.
+//! The quorum read before a *round*: a batch of edits of one key, which share a read and a write.
 //!
 //! The coordinator has usually made the key's last edit itself. So it only requests digests from the other owners, in
 //! one message for many keys. If too few match its own, the round continues in a task of its own, with a full
@@ -89,7 +89,8 @@ impl Coordinator {
                 return None;
             }
         };
-        // Distant owners are asked only if the read quorum cannot be reached without them.
+        // Distant owners (in another datacenter, or at least 20 ms away) are asked only if the read quorum cannot be
+        // reached without them.
         let if_near = |owner| if peers.is_distant(owner) { Answer::Failed(()) } else { Answer::Ok };
         let needs_distant =
             slots.progress(Needed::in_counts(&quorums, Quorum::r), if_near) != Progress::Reached;
@@ -100,6 +101,7 @@ impl Coordinator {
         let in_use = self.owners.replica.in_use().begin(key);
         let is_long = self.owners.replica.load_now([key]) && self.written_len(&round) > SHORT_LEN;
         let planned = PlannedRound { round, quorums, slots, in_use };
+        // A round must also wait, and so run alone, until peers have confirmed this server's clock.
         if is_long || self.expects_witnesses() {
             self.spawn(self.clone().run_round_alone(planned));
             return None;

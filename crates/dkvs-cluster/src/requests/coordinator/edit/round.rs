@@ -28,8 +28,8 @@ pub(in crate::requests::coordinator) struct EditQueues {
     ready: RefCell<Vec<QueueName>>,
 }
 
-/// A key with the N, R, W and scope of its edits. Edits that differ in those have separate queues, so no
-/// local edit waits behind one that needs a far datacenter.
+/// A key with the N, R, W and *scope* of its edits: the datacenters in which they wait for a quorum. Edits that differ
+/// in those have separate queues, so no local edit waits behind one that needs another datacenter.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct QueueName {
     pub(super) key: Bytes,

@@ -2,8 +2,9 @@
 //!
 //! - Expired elements are removed after a read of a majority in each datacenter, which finds any extension of their
 //!   TTL.
-//! - The *shares* of past coordinators, their parts of a counter, are folded together after two reads of all owners.
-//!   The first read spreads the seal that closes those shares, and the second collects their last increments.
+//! - The *shares* of past coordinators, their parts of a counter, are *folded*, or summed into one, after two reads of
+//!   all owners. The first read spreads a *seal*, a mark that closes those shares to further increments, and the second
+//!   collects their last increments.
 //!
 //! No client should wait for those reads, so an edit only queues its chores here. Neither chore changes the key's
 //! visible value. A chore that fails is left to the key's next edit, or to tombstone GC.
@@ -41,7 +42,8 @@ const TIMEOUT_MS: u32 = 5_000;
 /// The most keys that may wait for tidying. Further keys are left to their next edit.
 const KEYS_MAX: usize = 1_024;
 
-/// Budget for the records that are being tidied. Each counts as at least `RECORD_LEN_MIN`, which bounds the calls.
+/// Budget for the records that are being tidied. Each counts as at least `RECORD_LEN_MIN`, so at most 64 are tidied at
+/// a time.
 const BYTES_MAX: usize = 4 << 20;
 const RECORD_LEN_MIN: usize = BYTES_MAX / 64;
 
@@ -146,7 +148,7 @@ impl Coordinator {
         answered.await.ok()
     }
 
-    /// The quorums of a read of `r` of the `n` owners in each datacenter. `None` if too few of them are up.
+    /// The quorums for reading `r(n)` of the `n` owners in each datacenter. `None` if too few of them are up.
     fn in_each_datacenter(&self, key: &[u8], copies: u16, r: fn(usize) -> usize) -> Option<Quorums> {
         let peers = &self.owners.peers;
         let each = Scoped { scope: Scope::Each, ..self.own_scope() };

@@ -2,7 +2,7 @@
 //!
 //! An edit's effect depends on whether its key has expired, and that effect is permanent. So unlike a read, an edit
 //! does not trust this server's clock alone. It uses the same [median](crate::shared::cluster_clock) of several clocks
-//! as registers do.
+//! as registers do. The peers whose clocks it polls are its *witnesses*.
 
 use std::time::Duration;
 
@@ -12,8 +12,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::requests::coordinator::Coordinator;
 use crate::shared::millis::ms;
 
-/// This long after an expiry, no coordinator can still extend it, and earlier extensions have reached their quorums. If
-/// `clock_skew_max_ms` is lower, it applies instead, because that is when the bytes of expired values are dropped.
+/// An *extension* is an edit that postpones an expiry. This long after an expiry, no coordinator can still extend it,
+/// and earlier extensions have reached their quorums. If `clock_skew_max_ms` is lower, it applies instead, because that
+/// is when the bytes of expired values are dropped.
 const EXTENSION_MS_MAX: u64 = 2_000;
 
 const WITNESS_POLL: Duration = Duration::from_millis(5);
@@ -35,8 +36,8 @@ impl Coordinator {
         time.map_or_else(|| self.owners.clock.now(), |time| time.now)
     }
 
-    /// Returns a cutoff time: a read that began at `began` sees every extension of an expiry before the cutoff. Returns
-    /// 0 if the clock is not confirmed.
+    /// Returns a cutoff time. If an expiry lies before it, a read that began at `began` sees every extension of that
+    /// expiry. Returns 0 if the clock is not confirmed.
     pub(super) fn extended_before(&self, began: Instant) -> WallMs {
         let Some(time) = self.cluster_clock.confirmed_time(&self.owners.peers) else { return 0 };
         let elapsed_ms = ms(began.elapsed());

@@ -1,4 +1,5 @@
-//! Runs the commands of a round on this server's record, and replicates that like a put with a context.
+//! Runs the commands of a *round*, a batch of edits of one key, on this server's record. Then replicates the record
+//! like a put with a context.
 
 use std::rc::Rc;
 
@@ -90,15 +91,15 @@ impl Coordinator {
         ActivePut::new(&self.owners, written, PutPlan { quorums, slots, hint_for: None }, asked, lease, times)
     }
 
-    /// Whether a round's read overlaps the quorum of every edit that has extended an expiry. With several datacenters,
-    /// only the read in `tidy.rs` guarantees that.
+    /// Whether a round's read overlaps the quorum of every edit that has postponed an expiry. Only then may the round
+    /// remove expired elements. With several datacenters, only the read in `tidy.rs` guarantees that.
     fn finds_all_extensions(&self, quorums: &Quorums) -> bool {
         let is_majority = |count: &Count| 2 * count.quorum.r() > count.quorum.n();
         self.owners.peers.ring.datacenters().len() <= 1 && quorums.counts().iter().all(is_majority)
     }
 
-    /// The number of shares that a counter may have before old ones are folded. It is two per datacenter: one for the
-    /// coordinator, and one for its successor after a failover.
+    /// The number of shares that a counter may have before old ones are summed into one. It is two per datacenter: one
+    /// for the coordinator, and one for its successor after a failover.
     fn shares_max(&self) -> usize {
         let ring = &self.owners.peers.ring;
         if ring.features().speaks(FOLDING_PROTOCOL) {

@@ -1,12 +1,13 @@
 //! Brings this server up to a register's newest tree, while changes continue.
 //!
-//! An acceptor that lacks the base of a proposal pulls that base. Meanwhile it joins the following proposals into one
-//! [`Backlog`]: their leaves go to the disk, and the inner pages that the newest one reaches stay in memory. When the
-//! base is whole, it handles that proposal like any late message. So one pull is enough, however fast the changes come.
-//! A proposal that does not continue the backlog begins a new one, which costs another pull.
+//! An acceptor that lacks the *base* of a proposal, the tree that it builds on, *pulls* that base: it copies the
+//! missing pages from other owners. Meanwhile it joins the following proposals into one [`Backlog`]: their leaves go to
+//! the disk, and the inner pages that the newest proposal reaches stay in memory. When the base is whole, the acceptor
+//! handles that proposal like any late message. So one pull is enough, however fast the changes come. A proposal that
+//! does not continue the backlog begins a new one, which costs another pull.
 //!
-//! A proposer that lacks the newest tree pulls it too. If that takes long, it lets the next owner propose for its
-//! group.
+//! A proposer that lacks the newest tree pulls it too. If that takes long, it lets the next owner propose for the whole
+//! *group*, the registers that have the same owners.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -62,7 +63,8 @@ struct CatchUp {
 
 /// A chain of proposals that build on each other, coalesced into one.
 struct Backlog {
-    /// Pins the base tree of the first proposal, and the leaves of all proposals.
+    /// The *pin* that keeps the sweep from deleting the base tree of the first proposal, and the leaves of all
+    /// proposals.
     base: Rc<Pin>,
     inner_pages: PageMap,
     permit: Permit,
@@ -114,8 +116,8 @@ impl Registers {
         catch_up.failed.get() != Some(root)
     }
 
-    /// Whether another owner should propose for this group. All keys of the group move together, because they share one
-    /// promise.
+    /// Whether another owner should propose for this group. All keys of the group move together, because an acceptor
+    /// has one promise for all of them. `passed_over` lists the owners that the client has already tried.
     pub(in crate::requests::register) fn should_yield(
         &self,
         group: &Group,

@@ -16,7 +16,7 @@ pub(crate) struct Largest {
     len_max: usize,
     /// The collection's name as `DB/KEY`, if it has reached three quarters of the limit.
     pub(crate) nearly_full: Option<String>,
-    /// Its database, if it is a bundle.
+    /// The Redis database of the collection, if it is a bundle.
     pub(crate) bundle: Option<u8>,
 }
 

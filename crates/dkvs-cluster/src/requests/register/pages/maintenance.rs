@@ -22,14 +22,15 @@ use crate::requests::register::Registers;
 const TICK: Duration = Duration::from_millis(500);
 
 /// The delay between the start of a sweep and its first deletion. A tree that was current can therefore be read for
-/// this long without a pin.
+/// this long without a *pin*, which protects a tree from sweeps.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// Limits for the sweeps that have begun, and for those that read and delete concurrently.
 const BEGUN_MAX: usize = 8_192;
 const WORKING_MAX: usize = 16;
 
-/// Most marks of a sweep for each level of its tree. Each takes about 30 bytes.
+/// A sweep *marks* the pages that are in use, and deletes the others. This is the most marks for each level of its
+/// tree. Each takes about 30 bytes.
 const MARKS_MAX: usize = 1 << 20;
 
 /// The pause after a sweep that has failed.
@@ -127,7 +128,8 @@ impl Registers {
                 }
                 pause
             }
-            // A long pull or read keeps making new sweeps due, so pause for as long as this sweep took.
+            // A long read, or a long copy from other owners, keeps making new sweeps due. So pause for as long as this
+            // sweep took.
             Ok(Swept::Again) => began.elapsed(),
             Ok(Swept::Lost(lost)) => {
                 if self.repair_pages(&name, lost).await {

@@ -2,9 +2,10 @@
 //! reveal that.
 //!
 //! An owner that lacks a tree cannot vote on it. If another server stopped at that point, the key would have no
-//! majority until the pull has ended. So when a server starts or resumes after a stall, and when a peer returns, it
-//! requests the peer's largest collections. It reproposes the ones that it owns, until it holds each. Until then its
-//! health is `filling`. Anti-entropy finds the smaller collections.
+//! majority until this owner has *pulled* the tree from the others. So when a server starts or resumes after a stall,
+//! and when a peer returns, it requests the peer's largest collections. It has those that it owns proposed again, which
+//! makes it pull their trees, until it holds each. Until then its health is `filling`. Anti-entropy finds the smaller
+//! collections.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -41,7 +42,7 @@ enum Finding {
 
 pub(in crate::requests::register) struct Missed {
     finding: Cell<Finding>,
-    /// The current pause between two rounds, or `None` during a round.
+    /// The current pause between two rounds of asking the peers, or `None` during a round.
     pause: Cell<Option<Pause>>,
 }
 

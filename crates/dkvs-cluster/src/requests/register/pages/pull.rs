@@ -1,7 +1,8 @@
 //! The pull: copies the pages of a tree that this server lacks, from any owners that have them.
 //!
-//! A page is stored only after its children. So a pull skips the whole subtree of each page that it finds
-//! here. It also repairs: a corrupt page counts as lacking.
+//! A page is stored only after its children. So a pull skips the whole subtree of each page that it finds here. A pull
+//! also repairs, because a corrupt page counts as lacking. Meanwhile a *pin* keeps the sweep from deleting the tree's
+//! pages.
 //!
 //! A pull requests several batches of pages at a time, each in its order on disk. They arrive while the previous pages
 //! are being committed.
@@ -56,6 +57,8 @@ impl Registers {
                     replica.done(commit).await?;
                     commit = replica.store_pages(pin, &pages, Cause::Background)?;
                     self.metrics.count_pulled(total_len(&pages));
+                    // Give way to clients through `pieces`, the throttle of background work, and keep to the rate
+                    // limit.
                     if !is_urgent() {
                         replica.pieces.give_way(began).await;
                         self.catch_ups.pace.spend(total_len(&pages)).await;

@@ -1,4 +1,5 @@
-//! Runs read commands on large collections, and serves requests to read or upload their pages.
+//! Runs read commands on large collections, and serves requests to read or upload their pages. A *direct read* is one
+//! that a client sends to the owners itself, bypassing the proposer.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -25,21 +26,26 @@ use crate::requests::register::{Registers, check_name};
 /// left to the proposer.
 const DIRECT_LEN_MAX: usize = 16 << 20;
 
-/// A direct read that has waited this long for a permit is also left to the proposer, so that retransmissions do not
-/// pile up.
+/// Work on a thread of the store first waits for a permit, which bounds the memory of its pages. A direct read that has
+/// waited this long for it is also left to the proposer, so that retransmissions do not pile up.
 const DIRECT_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// A prefetch only saves round trips, so it stops after this much work, not counting the pages that it collects.
+/// A *prefetch* runs a client's commands, and adds the pages that they read to the answer. It only saves round trips,
+/// so it stops after this much work, in bytes. The first read of each page is free here, because `PAGES_LEN_MAX` limits
+/// those.
 const PREFETCH_WORK_MAX: usize = 4 << 20;
 
-/// A request for at least this many pages is part of a scan of a whole tree, whose pages will not be needed again soon.
+/// A request for at least this many pages, without a prefetch, is taken to be part of a copy of a whole tree. Its pages
+/// will not be needed again soon, so they bypass the cache.
 const RUN_IDS_MIN: usize = 128;
 
 /// Collects the pages of an answer as they are read.
 struct Collector<'a> {
     source: &'a dyn PageSource,
     pages: RefCell<PageMap>,
+    /// The bytes of `pages`.
     len: Cell<usize>,
+    /// The work so far, which `PREFETCH_WORK_MAX` limits.
     work: Cell<usize>,
 }
 
@@ -66,7 +72,7 @@ impl Registers {
         command: &Command,
         slot: &mut Slot,
     ) -> Option<Bytes> {
-        // Other reads of a flat value do no more than copy it.
+        // A *flat* value is one without pages. Any other read of it does no more than copy it, so it needs no limit.
         let may_be_much_work = matches!(command, Command::Collection(_) | Command::Bits(_));
         if !may_be_much_work && Descriptor::root_of(slot.value.as_ref()).is_none() {
             return Some(command.run(slot).encode());
@@ -101,14 +107,14 @@ impl Registers {
         if read.is_complete { read.result } else { None }
     }
 
-    /// Returns the pages that a transaction or a pull requests.
+    /// Returns the pages that a transaction requests, or that another owner pulls to catch up.
     pub(crate) async fn read_pages(&self, request: ReadPages) -> Result<Vec<Page>, Refusal> {
         let replica = &self.owners.replica;
         let name = request.name.clone();
         self.check().and_then(|()| check_name(&name))?;
         if let Some(root) = request.pin {
-            // Ignore a failure to pin: the reader may then have to start over, which is better than not starting at
-            // all.
+            // A *pin* keeps the sweep from deleting this tree's pages between two requests. Ignore a failure to pin:
+            // the reader may then have to start over, which is better than not starting at all.
             let _ = replica.pin(&name, root);
         }
         if request.prefetch.is_empty() && request.ids.len() >= RUN_IDS_MIN {
@@ -129,7 +135,8 @@ impl Registers {
         Ok(read.result)
     }
 
-    /// Stores a part of an upload. Like background work, an upload is throttled while other clients' latency is high.
+    /// Stores a part of an *upload*: a tree that a client sends ahead of the change that stores it. Like background
+    /// work, an upload is slowed by the throttle (`pieces`) while other clients' latency is high.
     pub(crate) async fn write_pages(
         &self,
         WritePages { name, root, pages }: WritePages,
@@ -144,8 +151,8 @@ impl Registers {
         let replica = &self.owners.replica;
         let store = async {
             let pin = replica.pin(&name, root)?;
-            // Look up the children in the store, because after a restart or a repeated request the pin has no record of
-            // them.
+            // A page may be stored only after its children, and the pin records which ones are there. After a restart
+            // or a repeated request it has no such record, so look the children up in the store.
             replica
                 .lacking_pages(&pin, pages.iter().flat_map(Page::children).map(|child| child.id).collect())
                 .await?;

@@ -11,9 +11,9 @@ use crate::seal::channels::Channels;
 use crate::udp::outbox::Outbox;
 
 impl Peers {
-    /// Probes the server for a call that is on TCP, and returns how long the server has been silent beyond its
-    /// distance. The probe is the call's announcement, which a server answers at once. All calls to a server share one
-    /// probe per `interval`.
+    /// Probes the server for a call that is on TCP, and returns how long the server has been silent, less a round trip.
+    /// The probe is the call's *announcement*, a datagram with its id and no body, which a server answers at once. All
+    /// calls to a server share one probe per `interval`.
     pub(crate) fn probe(
         &mut self,
         to: SocketAddr,
@@ -36,8 +36,8 @@ impl Peers {
         peer.silence.saturating_sub(peer.distance())
     }
 
-    /// Renews the lease of an extensible call that is on TCP, if a renewal is due. The server's reply extends the
-    /// call's deadline. Returns when to call this again, or `None` once the deadline has passed.
+    /// Renews the lease of a call on TCP whose deadline can be extended, if a renewal is due. The server's reply
+    /// extends the call's deadline. Returns when to call this again, or `None` once the deadline has passed.
     pub(crate) fn renew(
         &mut self,
         to: SocketAddr,

@@ -48,8 +48,8 @@ impl Peers {
             let channel = channels.info(to, now);
             let mut has_probed = false;
             let mut shortest_call = Duration::MAX;
-            // Retransmissions add to a busy server's backlog, so delay them, except after a sign of life: then they
-            // extend the lease.
+            // Retransmissions add to a busy server's backlog, so they are delayed. Once the server has acknowledged a
+            // request, they are not delayed, because they then extend its lease.
             let delay = if peer.is_busy(now) { *retransmit_max / 2 } else { Duration::ZERO };
             for (&id, call) in &mut peer.calls {
                 if !call.is_waiting() {

@@ -37,8 +37,8 @@ impl Peers {
         Ok((self.peers.get_mut(&to).filter(is_it).ok_or(Gone)?, &mut self.woken))
     }
 
-    /// The requests of the next record, which is empty for a ping. `None` if the task cannot send, or has nothing to
-    /// send. Registers the task to be woken at the next change.
+    /// The requests of the next *record*, a batch that is sent together. It is empty for a ping. `None` if the task
+    /// cannot send, or has nothing to send. Registers the task to be woken at the next change.
     fn next_record(
         &mut self,
         id: LinkId,

@@ -28,7 +28,8 @@ use crate::udp::datagrams::Datagrams;
 /// The time for the connection, its handshake and the first ping.
 const OPENING_MAX: Duration = Duration::from_secs(3);
 
-/// How often a retired link checks whether its calls have ended.
+/// How often a *retired* link, which takes no new calls because its keys are due for replacement, checks whether its
+/// calls have ended.
 const RETIRED_POLL: Duration = Duration::from_millis(2);
 
 struct ClientLinkTask<'a> {
@@ -39,7 +40,7 @@ struct ClientLinkTask<'a> {
     clock: KnownClock,
     wire: Wire<DynStream>,
     is_open: bool,
-    /// The length of the incomplete record at the last sign of life.
+    /// How many bytes of the incomplete *record*, a batch of messages, had arrived at the last sign of life.
     heard_len: usize,
 }
 
@@ -50,7 +51,8 @@ impl From<Gone> for io::Error {
 }
 
 impl Shared {
-    /// Notes a long call to a server that accepts links, and opens one in the background if it is time.
+    /// Notes a call that is too long for a datagram, to a server that accepts links, and opens one in the background if
+    /// it is time.
     pub(in crate::rpc::client) fn want_link(self: &Arc<Self>, to: SocketAddr) {
         // Links are long-lived, so they leave half of the descriptors to other connections.
         let total = &self.stream_permits.total;

@@ -26,7 +26,8 @@ impl<'a> Served<'a> {
         Self { link: Inbound::new(sender, is_local), links, server }
     }
 
-    /// The replies for the next record. If there are none, the task is woken when a reply is queued.
+    /// The replies for the next *record*, a batch that is sent together. If there are none, the task is woken when a
+    /// reply is queued.
     fn take_record(&self, cx: &Context<'_>) -> Vec<Reply> {
         let mut replies = Vec::new();
         self.link.queue.borrow_mut().take_record(|(reply, _permit)| replies.push(reply));

@@ -1,4 +1,5 @@
-//! Serves a link on TCP.
+//! Serves a link on TCP. Messages travel on it in batches, called *records*. An empty record is a ping, or the answer
+//! to one.
 
 use std::future::poll_fn;
 use std::io;
@@ -22,8 +23,8 @@ use crate::seal::channels::Sender;
 use crate::tcp::connections::{Awaited, StreamPermit};
 use crate::tcp::framing::malformed;
 
-/// The interval of heartbeats. A ping may be stuck behind requests, while the link is not read or while they cross a
-/// slow path. The server then sends an empty record this often, in place of the ping's answer.
+/// The interval of heartbeats. A ping may be stuck behind requests, while the server does not read the link or while
+/// the requests cross a slow path. The server then sends an empty record this often, in place of the ping's answer.
 const HEARTBEAT: Duration = Duration::from_millis(100);
 
 struct ServerLinkTask<'a, V> {
@@ -38,7 +39,7 @@ struct ServerLinkTask<'a, V> {
     /// Whether a ping waits for its answer. Any record will do.
     is_pinged: bool,
     heartbeat: Pin<Box<Sleep>>,
-    /// When the last record was sealed. `received_len_then` is the number of bytes received by then.
+    /// When the last record was encrypted for sending. `received_len_then` is the number of bytes received by then.
     sealed_at: Instant,
     received_len_then: u64,
 }
