@@ -20,7 +20,8 @@ use crate::work::WorkBudget;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BitCommand(Operation);
 
-/// A parsed bit command. A span keeps its error until the run, because Redis reports it only if there is a string.
+/// A parsed bit command. An invalid span is kept as an error until the command runs, because Redis reports it only if
+/// the key has a string.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Operation {
     /// `GETBIT` and `SETBIT`.
@@ -122,7 +123,8 @@ impl Span {
         match words {
             [] => Ok(Self::default()),
             [first, last, unit @ ..] if unit.len() <= 1 => match (number(first)?, number(last)?) {
-                // This range is empty, although both offsets may lie before the string and so become 0.
+                // This range is empty. It needs a case of its own, because two offsets that lie before the string would
+                // both become 0, and select the first byte.
                 (first @ ..0, last) if first > last => {
                     Ok(Self { first: 1, last: Some(0), is_in_bits: false })
                 }

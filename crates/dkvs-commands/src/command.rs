@@ -1,4 +1,5 @@
-//! All commands in one enum, with their encoding.
+//! All commands in one enum, with their encoding. "Protocol N" is a version of the protocol between servers: a command
+//! that needs it is sent only once all servers speak it.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -33,8 +34,9 @@ type Parser = fn(&str, &[Bytes]) -> Result<Command, ParseError>;
 /// A command for one register. It does not know the key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Replies with the [whole](Reply::Whole) value, flattened if it has pages. A plain get or watch of a register
-    /// sends it, and so do Redis commands that combine the values of several registers.
+    /// Replies with the [whole](Reply::Whole) value, joined into one byte string if it is stored as a B-tree of pages.
+    /// A plain get or watch of a register sends it, and so do Redis commands that combine the values of several
+    /// registers.
     Fetch,
     /// Replaces a value of any kind, or deletes it. Replies 1 if there was a value, and otherwise 0.
     Store {
@@ -220,7 +222,8 @@ impl Command {
         self.carried_len() > if self.carries_string() { STRING_LEN_MAX } else { VALUE_LEN_MAX }
     }
 
-    /// Whether the command carries a string that is too long for a message, and so needs a long step or an upload.
+    /// Whether the command carries a string that is too long for a message. A client must then upload its pages, or run
+    /// the command as a *long step*: a transaction with higher limits.
     #[doc(hidden)]
     #[must_use]
     pub fn carries_long_string(&self) -> bool {
@@ -237,8 +240,8 @@ impl Command {
         matches!(self, Self::String(_)) || self.stored_value().is_some_and(|value| value.kind == Kind::STRING)
     }
 
-    /// Fails if the command carries too many bytes. With a pager, strings and the commits of transactions may be
-    /// longer.
+    /// Fails if the command carries too many bytes. With a pager, which gives access to B-tree pages, strings and the
+    /// commits of transactions may be longer.
     fn check_carried(&self, pager: Option<&Pager<'_>>) -> Result<(), CommandError> {
         // A page commit is limited by its proposal, and a collection checks its own elements.
         if matches!(self, Self::Graft(_) | Self::Collection(_)) {

@@ -9,8 +9,8 @@ use crate::keys::KeyCommand;
 use crate::strings::StringCommand;
 
 impl Command {
-    /// The events of a run that has changed its key to the value `after`. `stream_event` is a stream's side effect,
-    /// which only the run can know.
+    /// The events of a command that has changed its key to the value `after`. `stream_event` is a stream's side effect,
+    /// such as a trim by `XADD`, which is known only once the command has run.
     pub(crate) fn events(&self, after: Option<&Value>, stream_event: Option<Event>) -> Events {
         let deleted = if after.is_none() { Some(Event::DELETED) } else { None };
         let event = match self {

@@ -10,8 +10,8 @@ pub(crate) const SHORT_REPLY_LEN_MAX: usize = 2 * VALUE_LEN_MAX;
 /// The limit for a reply that a client builds from the pages of a large collection.
 pub(crate) const LONG_REPLY_LEN_MAX: usize = 64 << 20;
 
-/// The most bytes that a command of a long step holds in memory at once: its arguments, its sources, its result or its
-/// reply.
+/// The most bytes that a command of a *long step*, a transaction too large for a batch, holds in memory at once: its
+/// arguments, its sources, its result or its reply.
 pub(crate) const LONG_STEP_LEN_MAX: usize = 256 << 20;
 
 /// The advice that ends each refusal of a step with several keys.
@@ -59,7 +59,7 @@ pub enum CommandError {
          about 43,000 operations of BITFIELD): use a simpler pattern, or fewer arguments"
     )]
     TooMuchWork,
-    /// [`ParseError::Syntax`], where Redis looks at the key first.
+    /// Like [`ParseError::Syntax`], for commands in which Redis checks the key before the options.
     #[error("ERR syntax error")]
     Syntax,
     /// The value of a field is not a 64-bit integer.
@@ -185,12 +185,12 @@ pub enum StreamError {
     /// The stream has a group with this name.
     #[error("BUSYGROUP Consumer Group name already exists")]
     GroupExists,
-    /// The stream has no section left for a group or a consumer.
+    /// The stream has no number left to assign to a new group or consumer.
     #[error(
         "ERR stream exceeds maximum allowed size (about 900,000 groups and consumers): delete unused ones with XGROUP"
     )]
     TooManyNames,
-    /// The stream has space only for pending entries.
+    /// The stream is full. Its remaining space is reserved for pending entries, so that consumers can drain it.
     #[error("ERR stream exceeds maximum allowed size (992 MiB): remove finished entries with XTRIM or XDEL")]
     Full,
 }
@@ -304,7 +304,7 @@ impl CommandError {
 }
 
 impl StreamError {
-    /// As for [`CommandError::refusal`].
+    /// Like [`CommandError::refusal`]: the reason if Redis would have succeeded.
     fn refusal(self) -> Option<RefusalReason> {
         match self {
             Self::NotUpgraded | Self::TooManyNames | Self::Full => Some(RefusalReason::Limit),
@@ -321,7 +321,7 @@ impl StreamError {
 }
 
 impl ParseError {
-    /// As for [`CommandError::refusal`].
+    /// Like [`CommandError::refusal`]: the reason if Redis would have succeeded.
     #[doc(hidden)]
     #[must_use]
     pub fn refusal(&self) -> Option<RefusalReason> {

@@ -12,7 +12,7 @@ const LETTERS: &str = "g$lshzxetdnKE";
 /// The classes that the letter `A` abbreviates: all before `n`.
 const ALL_CLASSES: &str = "g$lshzxetd";
 
-/// Set if the client that has set the flags knows the bundle as database 0.
+/// Set if the flags were set through database 0, as an alias of the bundle. The channel names then say 0.
 const DB0_BIT: u16 = 1 << 15;
 
 /// What has happened to a key.

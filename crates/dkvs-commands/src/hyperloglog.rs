@@ -6,6 +6,7 @@
 //! ```text
 //!   "HYLL" | u8 encoding | 3 zeros | u64 count, little-endian, invalid if its top bit is set | cells
 //!
+//!   encoding    cells
 //!   dense, 0    six bits for each cell, the lowest bits first
 //!   sparse, 1   runs:  00LLLLLL  L + 1 zeros     01LLLLLL LLLLLLLL  likewise     1RRRRRLL  L + 1 cells of rank R + 1
 //! ```

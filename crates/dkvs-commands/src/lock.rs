@@ -1,4 +1,5 @@
-//! A lock with a queue, as a string with one line for each contender. The first one holds it.
+//! A lock with a queue. It is stored as a string: a header, and one line for each *contender*, a client that holds or
+//! awaits the lock. The first contender holds it.
 //!
 //! ```text
 //!   dkvs-lock 1
@@ -19,7 +20,8 @@ use crate::tree::Pager;
 
 const HEADER: &str = "dkvs-lock 1\n";
 
-/// A command for a lock. Needs protocol 6. Most reply with the contender's [`LockStanding`] afterwards.
+/// A command for a lock. Needs protocol 6. Most reply with the contender's [`LockStanding`] afterwards: whether it
+/// holds the lock, waits, or is not in the queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LockCommand {
     /// Takes the lock, or a place in its queue. It is idempotent.

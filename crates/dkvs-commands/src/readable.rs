@@ -1,6 +1,7 @@
 //! The elements of a collection as people and other programs read them, in exports and over HTTP.
 //!
 //! ```text
+//!   kind        JSON
 //!   list, set   ["milk", {"base64": "/wE="}]
 //!   hash        [["apples", "3"]]
 //!   zset        [["ada", "1.5"], ["bob", "inf"]]

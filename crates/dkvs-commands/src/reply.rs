@@ -18,7 +18,7 @@ pub enum Class {
     /// A command that changes nothing, so any acceptor may run it.
     Read,
     /// A change whose encoded reply always fits [`ANSWER_LEN_MAX`](dkvs_core::register::ANSWER_LEN_MAX). It runs at the
-    /// proposer, and the register remembers the reply.
+    /// proposer, and the register remembers the reply, in case the client sends the command again.
     Short,
     /// Any other change. It runs in the client, as a transaction.
     Long,
@@ -72,7 +72,7 @@ pub enum Shape {
     Set,
     /// Fields and values alternate.
     Map,
-    /// A list of pairs, whose halves alternate.
+    /// A list of pairs, whose first and second elements alternate.
     Pairs,
     /// The last page of a scan. Its scores are strings in every protocol.
     Page,

@@ -1,8 +1,8 @@
 //! Counts the work of a command, so that a long one leaves the event loop before it holds up other keys.
 //!
-//! The unit of work is one byte of cached pages. The pager counts the pages that are read and made. A command is
-//! charged here for the work that pages do not reflect: arguments, counts, patterns, sorting and flat values. It is
-//! charged before the work, and stops if the budget is exhausted.
+//! The unit of work is one byte of cached pages. The *pager*, through which a command reads and makes B-tree pages,
+//! counts those itself. A command is charged here for the work that pages do not reflect: arguments, counts, patterns,
+//! sorting, and values that have no pages. It is charged before the work, and stops if the budget is exhausted.
 
 use dkvs_core::register::{ELEMENT_LEN_MAX, VALUE_LEN_MAX};
 

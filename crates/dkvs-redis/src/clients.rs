@@ -197,7 +197,8 @@ impl Clients {
         }
     }
 
-    /// Closes connections that have timed out, and records which secrets the clients use.
+    /// Closes connections that have timed out, and reports to `credentials` which secrets are still in use, for the
+    /// rotation of the cluster key.
     pub(crate) fn check(&self, idle_max: Option<Duration>, credentials: &Keys) {
         let open = Credential::open();
         for client in lock(&self.open).all() {

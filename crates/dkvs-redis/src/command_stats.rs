@@ -37,7 +37,8 @@ pub(crate) struct ScriptCalls {
     /// The calls of each command, by its name in the command table.
     counts: BTreeMap<&'static str, u64>,
     lookups: KeyLookups,
-    /// The reason for a refusal whose error the script caught, so that the script's reply does not show it.
+    /// Set if DKVS refused a command that Redis would have run, and the script caught the error. The script's reply
+    /// then does not show the refusal.
     pub(crate) caught_refusal: Option<RefusalReason>,
 }
 

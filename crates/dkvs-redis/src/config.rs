@@ -30,7 +30,8 @@ pub struct Config {
     pub tls: Option<Tls>,
     /// Whether clients may delete all keys with `FLUSHALL` and `FLUSHDB`.
     pub flush: bool,
-    /// The mode that database 0 must have. `None` follows the cluster.
+    /// The kind of keys that database 0 must have: quorum keys, registers or a bundle. `None` accepts the cluster's
+    /// choice.
     pub db0: Option<Db0>,
     /// Glob patterns of the quorum keys that merge, and so accept commands for counters and collections.
     pub merge_keys: Vec<String>,

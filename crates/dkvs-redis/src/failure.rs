@@ -32,11 +32,14 @@ pub(crate) struct Failure {
 pub(crate) enum FailureKind {
     /// The command is wrong, or does not fit the value. As in Redis, its script or transaction may go on.
     Invalid,
-    /// Redis would have run the command. Many libraries swallow errors, so refusals are counted and logged.
+    /// A *refusal*: DKVS rejects a command that Redis would have run. Many libraries swallow errors, so refusals are
+    /// counted and logged.
     Refused(RefusalReason),
-    /// The command exceeded a limit of a short step, and may succeed as a long step.
+    /// The command exceeded a size or work limit of ordinary steps. It may succeed as a *long step*, which has higher
+    /// limits and blocks its register while it runs.
     Oversized,
-    /// A run was aborted because pages were not cached. Its batch runs again with them, so no client sees this error.
+    /// A script or command was aborted, because B-tree pages that it needs were not cached. It runs again once they are
+    /// fetched, so no client sees this error.
     PageMiss,
     /// A long step holds the command's register. The command may succeed after that step ends.
     Held,

@@ -73,9 +73,9 @@ pub(crate) struct FrontEnd {
     pub(crate) request_bytes: RequestBudget,
     /// Memory for subscriptions and blocked commands. They may stay for days, so long requests must not wait for them.
     pub(crate) waiter_bytes: Budget,
-    /// The connections that outages have closed since the last tick.
+    /// The number of connections that were closed since the last tick because their bundle was unavailable.
     closed_by_outage: Arc<AtomicU64>,
-    /// The connections whose last writes were dropped since the last tick.
+    /// The number of closed connections whose waiting writes were dropped since the last tick.
     dropped_writes: Arc<AtomicU64>,
     /// The total number of commands at the last tick. `commands_per_s` is its growth in the second before that tick.
     commands_at_tick: Arc<AtomicU64>,
@@ -175,7 +175,8 @@ impl FrontEnd {
 
     /// Counts a failure as a refusal if Redis would have run the command. `command` is its name in the command table.
     pub(crate) fn note_failure(&self, command: &str, failure: &Failure) {
-        // `refuse` has already counted the refusals by quorum keys, and Redis has no `dkvs.*` commands.
+        // `refuse` has already counted the refusals by quorum keys, and a `dkvs.*` command is no refusal, because Redis
+        // lacks it too.
         if let Some(reason) = failure.refusal().filter(|reason| *reason != RefusalReason::QuorumKeys)
             && !command.starts_with("dkvs.")
         {
@@ -213,6 +214,7 @@ impl FrontEnd {
         let must_close = self.drain.follow(self.peers.drain_reason(), Instant::now());
         let is_draining = self.drain.reason().is_some();
         self.config.metrics.set_draining(is_draining);
+        // A draining front end may miss the writes of others, so its clients must drop the keys that they cache.
         if is_draining && self.tracking.entry_count() > 0 {
             let tracking = self.tracking.clone();
             tokio::spawn(async move { tracking.invalidate_all().await });

@@ -201,8 +201,8 @@ async fn run(
     }
 }
 
-/// Refreshes the membership view of the threads that are behind the first. Idle threads need this, while busy ones
-/// learn a new view from their requests.
+/// Refreshes the membership view of the threads whose view is older than that of the `first` thread. Idle threads need
+/// this, while busy ones learn a new view from their requests.
 fn share_view(first: &FrontEnd, threads: &Threads<Arc<FrontEnd>>) {
     let epoch = first.cluster.ring().epoch();
     for thread in threads.iter().filter(|thread| thread.state.cluster.ring().epoch() < epoch) {

@@ -1,4 +1,6 @@
-//! The limits of scripts and of commands on a whole bundle, in a short step and in a long one.
+//! The limits of *procedures*: scripts, and commands such as `KEYS` that the front end runs on a whole bundle. A
+//! procedure first runs as a *short step*. If it exceeds those limits, it runs again as a *long step*, which blocks its
+//! register and has higher ones.
 
 use dkvs_commands::transaction::ProcedureLimits;
 use dkvs_metrics::memory::{self, Share};

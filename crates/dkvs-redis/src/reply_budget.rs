@@ -1,7 +1,8 @@
 //! One budget for all memory that waits on clients: fetched values, unsent replies, and requests read ahead.
 //!
-//! Memory is charged when it is allocated, even beyond the limit. While the budget is overdrawn, long reads wait,
-//! connections stop reading ahead, and stalled clients are evicted. Short commands never wait for it.
+//! Memory is charged when it is allocated, even beyond the limit, which leaves the budget *overdrawn*. Then reads of
+//! long values wait, connections stop reading ahead, and stalled clients are *evicted*, that is, disconnected. Short
+//! commands never wait for the budget.
 
 use std::time::Duration;
 
@@ -20,8 +21,8 @@ pub(crate) const FREE_LEN_MAX: usize = 2 * 1024;
 /// [`ReplyValues`] charges its values in increments of this many bytes.
 const CHARGE_LEN: usize = 64 * 1024;
 
-/// Reads of short values bypass the budget, so [`ReplyValues`] itself waits for the budget after this many bytes of
-/// them.
+/// A read of a short value does not wait for the budget. So once a reply has this many bytes of short values,
+/// [`ReplyValues`] waits instead.
 const SHORT_VALUES_LEN: usize = 1024 * 1024;
 
 /// A client that makes no progress for this long is evicted while the budget is overdrawn.

@@ -1,11 +1,12 @@
-//! One budget for the long requests and transactions of all connections.
+//! One memory budget for the long requests and the queued `MULTI` commands of all connections.
 //!
 //! A request reserves its memory before it is read, and keeps it until it has run. Without memory it waits, and its
 //! socket is not read meanwhile. But RESP reveals a request's length only argument by argument, so partly read requests
 //! could deadlock. One of them at a time may therefore exceed the budget: it holds the *overdraft*.
 //!
-//! The requests of one database may reserve only half of the budget when they begin. So requests that wait behind a
-//! long step leave the other half to other databases.
+//! The requests of one database may reserve only half of the budget when they begin. So if a large script or
+//! transaction (a *long step*) blocks one database, the requests that wait behind it leave the other half to other
+//! databases.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -69,8 +70,10 @@ impl RequestBudget {
         timeout(WAIT_MAX, covering).await.map_err(|_| CROWDED)
     }
 
-    /// Adds `more` bytes to the permit of a connection whose client has disconnected, if they fit half of the budget.
-    /// The other half is kept for the long requests of connected clients.
+    /// Charges `more` bytes to a connection whose client has disconnected. Its writes still run, so its buffers and
+    /// short requests stay in memory. The connection limit normally bounds that memory, but a new client may take this
+    /// connection's slot. Returns `false` if more than half of the budget would be in use: the rest is kept for the
+    /// long requests of connected clients.
     pub(crate) fn try_keep(&self, permit: &mut Option<Box<RequestPermit>>, more: usize) -> bool {
         if self.bytes.taken() + more > self.bytes.limit() / 2 {
             return false;
@@ -83,8 +86,8 @@ impl RequestBudget {
         true
     }
 
-    /// Grows `permit` to `len` bytes. It overtakes the requests that have not begun, because they wait for this
-    /// request's memory.
+    /// Grows `permit` to `len` bytes. This request does not queue behind those that have not begun, because they may be
+    /// waiting for the memory that it already holds.
     async fn grow(&self, permit: &mut RequestPermit, len: usize) {
         let more = len.saturating_sub(permit.bytes.amount());
         if more == 0 {

@@ -72,7 +72,8 @@ impl QuorumChoice {
         if let Some(w) = self.w {
             put = put.w(w);
         }
-        // A local coordinator may create more siblings, but Redis clients see only one of them in any case.
+        // Prefer this process's server as the coordinator. Different front ends then use different coordinators for a
+        // key, which may create more siblings, but Redis clients see only one sibling in any case.
         put.prefer_local()
     }
 }

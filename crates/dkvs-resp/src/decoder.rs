@@ -28,12 +28,12 @@ pub const BULK_LEN_MAX: usize = 64 * 1024 * 1024;
 /// The longest request, in bytes: enough for an `MSET` of many values.
 pub const REQUEST_LEN_MAX: usize = 4 * BULK_LEN_MAX;
 
-/// Redis rejects a count or length above these two as invalid, and so does DKVS. Up to them, the error for an oversized
-/// request names DKVS's own limit.
+/// Redis rejects a count or length above these two as invalid, and so does DKVS. A request below them that is still too
+/// large for DKVS gets an error that names DKVS's own limit.
 const VALID_COUNT_MAX: usize = i32::MAX as usize;
 const VALID_BULK_LEN_MAX: usize = 512 * 1024 * 1024;
 
-/// Limits for an unauthenticated client, as in Redis.
+/// Limits for a *stranger*, a client that has not authenticated, as in Redis.
 const STRANGERS_ARGUMENTS_MAX: usize = 10;
 const STRANGERS_BULK_LEN_MAX: usize = 16 * 1024;
 

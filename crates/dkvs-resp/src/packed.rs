@@ -18,15 +18,15 @@ pub struct Packed {
 /// The kind of a [`Packed`] reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grouping {
-    /// As [`Reply::Array`](crate::Reply::Array).
+    /// Encoded like [`Reply::Array`](crate::Reply::Array).
     Array,
-    /// As [`Reply::Set`](crate::Reply::Set).
+    /// Encoded like [`Reply::Set`](crate::Reply::Set).
     Set,
-    /// As [`Reply::Map`](crate::Reply::Map).
+    /// Encoded like [`Reply::Map`](crate::Reply::Map).
     Map,
-    /// As [`Reply::Pairs`](crate::Reply::Pairs).
+    /// Encoded like [`Reply::Pairs`](crate::Reply::Pairs), which RESP2 flattens.
     Pairs,
-    /// An array of pairs, also in version 2.
+    /// An array of pairs, which stay nested in RESP2 too.
     NestedPairs,
 }
 
@@ -40,7 +40,7 @@ impl Packed {
             Item::Nil | Item::NilArray | Item::Integer(_) | Item::Double(_) | Item::Bulk(_) => 0,
         };
         let mut count = 0;
-        // `open` counts the nested items that the current element still has to come.
+        // `open` is the number of nested items that are still to come in the current element.
         let mut open: usize = 0;
         for item in items.iter() {
             count += usize::from(open == 0);

@@ -9,7 +9,7 @@ use dkvs_commands::{Item, Items, double_text};
 use crate::packed::Packed;
 use crate::version::Version;
 
-/// The deepest nesting of packed items. No command exceeds it.
+/// The deepest nesting in [`Items`], the single buffer in which a command returns many elements. No command exceeds it.
 const NESTING_MAX: usize = 8;
 
 /// A reply. Types that version 2 lacks become the closest type that it has, as in Redis.

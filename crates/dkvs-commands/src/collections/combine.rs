@@ -118,7 +118,7 @@ impl Combination {
         self.options.as_ref().map_or(0, |options| options.weights.bytes().len())
     }
 
-    /// Replaces the value by the combination of `copies` of it. The result has no expiry.
+    /// Replaces the value by a combination of itself, named `copies` times as a source. The result has no expiry.
     pub(super) fn store(&self, slot: &mut Slot, copies: usize) -> Result<Reply, CommandError> {
         // Copies of no value combine to nothing, however many there are.
         let copies = if slot.value.is_some() { copies } else { 1 };
@@ -127,7 +127,7 @@ impl Combination {
         Ok(Reply::length(count))
     }
 
-    /// The result as a flat value, and the number of its members.
+    /// The result as a *flat* value, one without pages, and the number of its members.
     pub(crate) fn value<'a>(
         &self,
         values: impl Iterator<Item = Option<&'a Value>>,
@@ -154,7 +154,7 @@ impl Combination {
         for value in values {
             // Opening a source is work too, however short it is.
             len += value.map_or(0, |value| value.bytes.len() + size_of::<Table<'_>>());
-            // A bundle has counted its sources, and has its own limit for them.
+            // Only a bundle sets `full_counts`. It has already checked its sources against a limit of its own.
             if len > SOURCES_LEN_MAX && self.full_counts.is_empty() {
                 return Err(CommandError::TooMuchWork);
             }

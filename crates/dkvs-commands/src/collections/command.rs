@@ -38,7 +38,7 @@ pub(crate) enum Operation {
     Set(SetCommand),
     SortedSet(SortedSetCommand),
     Sort(Sort),
-    /// Replaces the value by a combination of this many copies of it.
+    /// A command such as `SUNIONSTORE` whose destination and sources are all the same key, with the number of sources.
     Store(Combination, usize),
     Stream(StreamCommand),
 }
@@ -90,7 +90,7 @@ impl CollectionCommand {
         }
     }
 
-    /// For a scan, the same scan without `COUNT`, which servers below protocol 12 cannot decode. Otherwise `None`.
+    /// If this is a scan, the same scan without its `COUNT`. Servers below protocol 12 cannot decode a scan with one.
     #[doc(hidden)]
     #[must_use]
     pub fn uncounted_scan(&self) -> Option<Command> {
@@ -124,12 +124,14 @@ impl CollectionCommand {
         self.for_stream().is_some_and(StreamCommand::needs_time)
     }
 
-    /// Whether the arguments are too long for a message, so that only a long step can run the command.
+    /// Whether the arguments are too long for a message. Only a *long step*, a transaction with higher limits, can then
+    /// run the command.
     pub(crate) fn has_long_arguments(&self) -> bool {
         self.carried_len() > VALUE_LEN_MAX
     }
 
-    /// Whether an argument is longer than an element may be. The names in a stream keep the limit of a flat value.
+    /// Whether an argument is longer than an element may be. The names of a stream's groups and consumers are limited
+    /// to 1 MiB in any case.
     pub(crate) fn is_too_long(&self, element_len_max: usize) -> bool {
         let len = self.carried_len();
         match &*self.operation {
@@ -242,7 +244,7 @@ impl CollectionCommand {
         }
     }
 
-    /// Whether the command may scan a whole flat value, as every change does.
+    /// Whether the command may scan all of a *flat* value, one without pages, as every change does.
     fn passes_flat_value(&self) -> bool {
         self.class() != Class::Read
             || self.reads_many()

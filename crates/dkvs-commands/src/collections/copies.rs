@@ -1,4 +1,5 @@
-//! Copies of elements, which outlive the pages of a [pass](crate::tree::Tree::pass).
+//! Copies of elements. A [pass](crate::tree::Tree::pass) over a tree frees each page that it has left, so a reply
+//! cannot borrow from them.
 
 use dkvs_core::register::Kind;
 

@@ -21,7 +21,8 @@ pub(crate) struct Draft<'a> {
     /// The collection before the command. It is empty if the key has no value.
     pub(crate) table: Table<'a>,
     pub(super) budget: WorkBudget<'a>,
-    /// The new flat value or descriptor. `Some(None)` if the last element is gone.
+    /// The new *flat* value, which has all elements, or the descriptor of the new tree. `Some(None)` if the last
+    /// element is gone.
     written: Option<Option<Bytes>>,
     keeps_expiry: bool,
 }
@@ -102,7 +103,7 @@ impl Draft<'_> {
 
     fn write(&mut self, edit: TableEdit<'_>) -> Result<(), CommandError> {
         let len_max = self.budget.element_len_max();
-        // A stream's record is longer than the entry in it.
+        // Streams are exempt: their stored records are longer than the entries that the limit applies to.
         let is_too_long =
             |(_, element): &(usize, Element<'_>)| element.name.len() + element.value.len() > len_max;
         if self.table.kind() != Kind::STREAM && edit.added.iter().any(is_too_long) {
@@ -116,7 +117,8 @@ impl Draft<'_> {
             Table::Paged(paged) => paged.apply(edit),
             // Merges may leave a quorum key beyond the limit, and it must be able to shrink.
             Table::Flat(flat) if edit.added.is_empty() => edit.apply(flat, usize::MAX),
-            // With pages, a flat result may be longer than a stored value.
+            // In a cluster with pages, a flat result may exceed the limit of a stored value, because it becomes a tree
+            // before it is stored.
             Table::Flat(flat) => match edit.apply(flat, flat_len_max.unwrap_or(VALUE_LEN_MAX)) {
                 Err(CommandError::CollectionTooLong) if flat_len_max.is_some() => {
                     Err(CommandError::ChangeTooLarge)

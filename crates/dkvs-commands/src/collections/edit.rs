@@ -1,4 +1,5 @@
-//! Writes a changed [flat table](super::flat) in one pass, however many entries change.
+//! Rewrites a [flat table](super::flat), a small collection in one byte string, in one pass, however many entries
+//! change.
 
 use std::ops::Range;
 

@@ -10,7 +10,7 @@ use super::streams::{GroupChange, StreamCommand};
 use crate::events::{Event, Events};
 
 impl CollectionCommand {
-    /// As for [`Command::events`](crate::Command::events), without the deletion of a collection that is now empty.
+    /// Like [`Command::events`](crate::Command::events), but without the deletion of a collection that is now empty.
     pub(crate) fn events(&self, stream_event: Option<Event>) -> Events {
         let event = match &*self.operation {
             Operation::List(ListCommand::Move { from, to }) => return [Some(push(*to)), Some(pop(*from))],

@@ -1,4 +1,4 @@
-//! A collection as one value, which a lookup reads without decoding it.
+//! The *flat* form of a collection: one byte string, which a lookup reads without decoding it.
 //!
 //! This format is stored on disk, so it must never change. Numbers are little-endian, and have 32 bits unless they are
 //! scores.

@@ -107,7 +107,8 @@ impl HashCommand {
             Self::Get(field) => Ok(Reply::copy_or_nil(value(field))),
             Self::GetMany(fields) => {
                 draft.spend_on(fields)?;
-                // A field may be named many times, so the pages do not show how much is copied.
+                // A field may be named many times, so its copies are charged to the work budget here. Counting pages
+                // would miss them.
                 let is_paid =
                     |value: &Option<&[u8]>| draft.budget.spend_copy(value.map_or(0, <[u8]>::len)).is_ok();
                 let values = fields

@@ -18,7 +18,8 @@ use crate::reply::{Class, Reply};
 use crate::tree::{CHANGE_LEN_MAX, Route};
 use crate::words::{at_least, is, negatable, number, pop_count};
 
-/// With more gaps than this, `LREM` would have to copy more elements between them than a change may have.
+/// A *gap* is a range of adjacent elements that `LREM` removes. With more gaps than this, it would have to copy more
+/// elements between them than a change may have.
 const GAPS_MAX: usize = CHANGE_LEN_MAX / ENTRY_OVERHEAD;
 
 /// A number of positions that is too large for a reply to `LPOS`.
@@ -41,7 +42,7 @@ pub(crate) enum ListCommand {
         element: Word,
         is_after: bool,
     },
-    /// The index is as for `Get`.
+    /// `LSET`. As in `Get`, the index is `None` if it is no integer.
     Set(Option<i64>, Word),
     Remove(i64, Word),
     Trim(i64, i64),
@@ -240,7 +241,7 @@ impl Search {
     }
 }
 
-/// `LREM`. Adjacent matches make one gap, so that the splice can cut whole subtrees.
+/// `LREM`. Adjacent matches make one gap, so that a large list can drop whole subtrees.
 fn remove(draft: &mut Draft<'_>, count: i64, element: &[u8]) -> Result<Reply, CommandError> {
     let mut gaps: Vec<Range<usize>> = Vec::new();
     let mut removed = 0;
@@ -287,8 +288,8 @@ fn each_match(
 ) -> Result<(), CommandError> {
     let len = list.checked()?.len();
     let compared = len.min(limit(compared_max));
-    // After a page miss, a pass requests all pages of its window. Doubling the window fetches few pages for an early
-    // match, and needs few fetches for a late one.
+    // The search reads a *window* of positions at a time, and after a page miss requests all pages of that window.
+    // Doubling the window fetches few pages for an early match, and needs few fetches for a late one.
     let mut window = 0..compared.min(1);
     let mut wants_more = true;
     while wants_more && !window.is_empty() {

@@ -1,4 +1,5 @@
-//! Collections as the members of a [record that merges](dkvs_core::merging), and commands as edits of those.
+//! Converts between collections and the *members* of a [record that merges](dkvs_core::merging), each a name and a
+//! value, and turns commands into edits of those members.
 //!
 //! The value of a member is that of a hash's field, the bits of a score, or empty in a set.
 
@@ -20,7 +21,7 @@ use crate::reply::Class;
 /// edits allow.
 const STORED_ELEMENTS_MAX: usize = PARTS_LEN_MAX / 4;
 
-/// What a command does, in terms that merge.
+/// What a command does, in a form that can merge with concurrent edits.
 enum Intent<'a> {
     Read,
     /// Writes these names.
@@ -43,7 +44,8 @@ impl CollectionCommand {
         if let Some(Intent::Add(field, by)) = self.intent() { Some((field, by)) } else { None }
     }
 
-    /// Extends a removal by names to expired elements, which the record still holds but does not show.
+    /// Makes `HDEL`, `SREM` or `ZREM` also remove those of its names that have expired. The record still holds them,
+    /// but the command does not see them.
     pub(crate) fn remove_expired(&self, editor: &mut Editor<'_>) {
         let (kind, names) = match &*self.operation {
             Operation::Hash(HashCommand::Delete(names)) => (Kind::HASH, names),

@@ -1,9 +1,9 @@
 //! Hashes, lists, sets, sorted sets and streams.
 //!
 //! Commands see a collection as a [`table`] of entries at positions. Reads search the stored bytes, and a change lists
-//! what it removes and adds. A small collection is one [`flat`] value, which [`edit`] rewrites in one pass. A large one
-//! is [`paged`], and a change writes only the pages that it touches. A collection that loses its last element is
-//! deleted.
+//! what it removes and adds. A small collection is [`flat`]: a single byte string, which [`edit`] rewrites in one pass.
+//! A large one is [`paged`], and a change writes only the pages that it touches. A collection that loses its last
+//! element is deleted.
 //!
 //! Collections build on the [tree](crate::tree), and [transactions](crate::transaction) build on them.
 

@@ -11,8 +11,9 @@
 //! | sorted set, first half | score in an encoding that sorts, member | the same |
 //! | sorted set, second half | hash of the member, the flat entry | the same |
 //!
-//! Entries with equal keys are searched by name. So colliding names cost no more than equal scores, and the hash needs
-//! no secret. The hash is also the cursor of a scan.
+//! A sorted set has each member twice: the first half of its entries is ordered by score, and the second half serves
+//! lookups by name. Entries with equal keys are searched by name. So colliding names cost no more than equal scores,
+//! and the hash needs no secret. The hash is also the cursor of a scan.
 
 use std::ops::Range;
 
@@ -59,7 +60,7 @@ impl<'a> Paged<'a> {
         Some(Self { kind: value.kind, pager, descriptor, tree: Tree::new(descriptor.root, pager) })
     }
 
-    /// Makes the pages of a flat collection, and returns its descriptor.
+    /// Makes the pages of a *flat* collection, one that is a single byte string, and returns its descriptor.
     pub(crate) fn from_flat(value: &Value, pager: &Pager<'_>) -> Result<Bytes, CommandError> {
         let kind = value.kind;
         let flat = Flat::open(kind, &value.bytes)?.checked()?;
@@ -163,7 +164,8 @@ impl<'a> Paged<'a> {
         };
         let count = positions.len();
         shown.check_count(count, len_max)?;
-        // An entry and its items differ only in what they add to the name and the value.
+        // The limit on the reply is converted to a limit on the entries. The two differ only by a fixed overhead for
+        // each element.
         let entries_len_max = len_max - count * shown.len_of(Element::default()) + count * overhead;
         if self.tree.is_longer(positions, entries_len_max) {
             Err(CommandError::reply_beyond(len_max))

@@ -66,7 +66,7 @@ impl Collection {
     /// Like [`encode`](Self::encode), up to the largest collection that a register holds.
     ///
     /// # Errors
-    /// As for `encode`, with a limit of 1 GiB, and of 8 MiB for each element.
+    /// Like those of `encode`, but with a limit of 1 GiB, and of 8 MiB for each element.
     pub fn encode_large(&self) -> Result<Bytes, CommandError> {
         if self.longest_element() > ELEMENT_LEN_MAX {
             return Err(CommandError::TooLong);

@@ -108,7 +108,8 @@ fn list_drawn(
 ) -> Result<Reply, CommandError> {
     let table = draft.table;
     let len_max = table.reply_len_max();
-    // An element may be drawn many times, so the pages do not show how much is copied.
+    // An element may be drawn many times, so its copies are charged to the work budget here. Counting pages would miss
+    // them.
     let is_paid = |element: &Element<'_>| draft.budget.spend_copy(shown.len_of(*element)).is_ok();
     if let Table::Flat(flat) = table {
         return shown.list(drawn.map(|position| flat.entry(position)).take_while(is_paid), len_max);

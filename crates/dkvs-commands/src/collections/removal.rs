@@ -1,4 +1,5 @@
-//! Removes members from a [paged](super::paged) sorted set.
+//! Removes members from a [paged](super::paged) sorted set. Its tree has each member twice: one half of the entries is
+//! ordered by score, and the other by the hash of the name.
 //!
 //! ```text
 //!   by score   xxxxxxxxxxxx........       a range is whole subtrees, which are cut off
@@ -6,8 +7,8 @@
 //! ```
 //! There are two ways to change the half that is ordered by name, and a removal chooses the cheaper one. It *looks up*
 //! the removed members, which copies up to a leaf for each. Or it cuts off that whole half, and *rebuilds* it from the
-//! remaining members, without reading the others. So a removal needs a long step only if many members are removed and
-//! many remain.
+//! remaining members, without reading the others. So a removal exceeds the limits of an ordinary step only if many
+//! members are removed and many remain.
 
 use std::ops::Range;
 
@@ -63,7 +64,7 @@ fn find_by_name(set: &Paged<'_>, ranks: &[Range<usize>]) -> Result<Vec<Range<usi
     }
     let mut members = Vec::new();
     each_member(set, ranks, |rank, member| members.push((hash(member.name), rank)))?;
-    // In this order, no lookup returns to a page that an earlier one has left.
+    // The members are sorted by hash, so that no lookup returns to a page that an earlier one has left.
     members.sort_unstable();
 
     let by_name = set.hashed();
@@ -90,7 +91,8 @@ fn should_rebuild(set: &Paged<'_>, kept: &[Range<usize>]) -> bool {
         return false;
     }
     let rebuilt_len = overhead + kept.iter().map(|ranks| set.tree.len_of(ranks)).sum::<usize>();
-    // Long members have a leaf each, so lookups copy none of the remaining members.
+    // Long members have a leaf each, so lookups copy none of the remaining members. A rebuild gains less then, and gets
+    // the lower limit.
     let are_long = rebuilt_len > kept_count * (FILL_MAX / 2);
     rebuilt_len <= lookups_len.min(if are_long { CHANGE_LEN_MAX } else { REBUILT_LEN_MAX })
 }

@@ -41,7 +41,7 @@ pub(crate) enum Scan {
     Uncounted(Options),
     /// Redis reports wrong options only if there is a collection.
     Wrong(CommandError),
-    /// With `COUNT`. Needs protocol 12.
+    /// A scan with its `COUNT`. Needs protocol 12.
     Counted(Options, usize),
 }
 
@@ -143,7 +143,8 @@ impl Scan {
     }
 }
 
-/// One part of the scan of a flat collection. It equals the part that the paged form would return.
+/// One part of the scan of a *flat* collection, one without pages. It equals the part that the paged form would return,
+/// so a scan survives a change of form.
 fn flat_part(flat: Flat<'_>, cursor: u64, count: usize) -> (Vec<Element<'_>>, u64) {
     let mut rest: Vec<_> =
         flat.all().map(|element| (hash(element.name), element)).filter(|(key, _)| *key >= cursor).collect();

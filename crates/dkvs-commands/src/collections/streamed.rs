@@ -1,4 +1,6 @@
-//! Single elements and their [entries](super::paged), for a client that moves a collection without holding all of it.
+//! Single elements and their [entries](super::paged), for a client that moves a collection without holding all of it. A
+//! sorted set has two entries for each member: the *first half* of its tree is ordered by score, and the *second half*
+//! by the hash of the name.
 
 use bytes::Bytes;
 use dkvs_core::register::Kind;
@@ -19,9 +21,9 @@ pub enum EntryOrder {
     Name(Kind),
     /// In the order in which a hash's fields were inserted.
     Insertion,
-    /// As the keys and expiries in a bundle's directory.
+    /// The order of the keys and expiries in a bundle's directory.
     Directory,
-    /// As the records of a stream.
+    /// The order of a stream's records, by their bytes.
     Record,
 }
 
@@ -49,7 +51,7 @@ impl EntryOrder {
 }
 
 impl<'a> Element<'a> {
-    /// The elements of a flat collection. `None` if the bytes are malformed.
+    /// The elements of a *flat* collection, one that is a single byte string. `None` if the bytes are malformed.
     #[must_use]
     pub fn all_of(kind: Kind, bytes: &'a [u8]) -> Option<impl Iterator<Item = Self>> {
         Flat::open(kind, bytes).and_then(Flat::checked).ok().map(Flat::all)

@@ -1,4 +1,5 @@
-//! A collection as commands see it: entries at positions, whether it is [flat](super::flat) or [paged](super::paged).
+//! A collection as commands see it: entries at positions, whether it is [flat](super::flat) (one byte string) or
+//! [paged](super::paged) (a B-tree).
 //!
 //! Lists and sorted sets have the same positions in both forms. Hashes and sets do not, so a reply with all their
 //! elements comes from [`Table::all`].

@@ -1,11 +1,13 @@
 //! Commands on quorum keys that merge.
 //!
-//! A command runs on the value that the record shows, as it would on a register. That gives its reply. Then its intent
-//! is written into the record's [parts](dkvs_core::merging): an increment stays an increment, whatever sum it has seen.
+//! A command runs on the value that the record shows, as it would on a register. That gives its reply. Then its
+//! *intent*, such as "add 1", is written into the record's [parts](dkvs_core::merging): an increment stays an
+//! increment, whatever sum it has seen.
 //!
 //! For example, server B runs `INCR` on a counter to which A has added 5 and B has added 2:
 //!
 //! ```text
+//!   function       what it does
 //!   shown          the shares A: 5, B: 2 show the string "7"
 //!   reply_to       INCR makes "8" of a copy of that string, and replies 8
 //!   write_intent   the shares become A: 5, B: 3
@@ -241,7 +243,8 @@ fn reply_to(command: &Command, slot: &mut Slot, now: WallMs) -> Result<Reply, Co
     }
     let before = slot.value.clone();
     let reply = match without_value(command) {
-        // A quorum key accepts longer values than a register does, so the command runs without its bytes.
+        // A quorum key accepts longer values than a register does. So the command runs with an empty value, which
+        // passes a register's length check, and the bytes are put back afterwards.
         Some((command, bytes)) => {
             let reply = command.run(slot);
             slot.value = slot.value.take().map(|value| Value { bytes, ..value });
@@ -249,7 +252,8 @@ fn reply_to(command: &Command, slot: &mut Slot, now: WallMs) -> Result<Reply, Co
         }
         None => command.run(slot),
     };
-    // A register lives to the end of its last millisecond, and a quorum key does not.
+    // A register is still alive in the millisecond of its expiry, but a quorum key is not, so such a value is dropped
+    // here.
     slot.value.take_if(|value| value.expires.is_some_and(|at| at <= now));
     if let Reply::Error(error) = reply {
         return Err(if error == CommandError::CollectionTooLong { CommandError::MergingFull } else { error });

@@ -1,5 +1,5 @@
-//! The prefetch hints that a run on a bundle sends to an owner, about the pages that it will need. Without them, each
-//! level of each tree would cost a page miss, and so a run.
+//! The prefetch hints that a *run*, one attempt at a batch of transactions, on a bundle sends to an owner, about the
+//! pages that it will need. Without them, each level of each tree would cost a page miss, and so another run.
 
 use std::collections::VecDeque;
 
@@ -28,7 +28,7 @@ const YOUNGER_LEN_MAX: usize = 128 << 10;
 enum PrefetchItem {
     /// The pages that were made after this time.
     Younger(WallMs),
-    /// The pages for a purge at this time.
+    /// The pages that are needed to delete the keys that have expired by this time.
     Due(WallMs),
     /// The entries of a key.
     Key(Word),
@@ -73,7 +73,8 @@ impl BundlePrefetch {
     }
 }
 
-/// Asks for the pages of a bundle that are younger than a `known` root. Clocks date the pages, so some may be left out.
+/// Asks for the pages of a bundle that are younger than a `known` root. A page's age comes from the clock of the
+/// machine that made it, so some may be left out.
 #[must_use]
 pub fn younger_pages(snapshot: &Value, root: PageId, known: PageId) -> Miss {
     let mut prefetch = BundlePrefetch::default();

@@ -47,7 +47,8 @@ struct LimitedCache<'a> {
 #[must_use]
 pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageCache>) -> CachedRun {
     let mut slot = Slot::new(value.cloned(), 0);
-    // Other reads of a flat value do no more than copy it.
+    // Only commands on collections and bits can do much work. Any other read of a value without pages at most copies
+    // it, and needs no budget.
     if !matches!(command, Command::Collection(_) | Command::Bits(_)) && Descriptor::root_of(value).is_none() {
         return CachedRun::Done(command.run(&mut slot));
     }
@@ -65,9 +66,10 @@ pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageC
 /// Looks a key up in a bundle, whose register has this value. `None` if a transaction has to do that. The key's value
 /// may have expired.
 ///
-/// This is the only descent beside that of a [`Tree`](crate::tree), which also counts positions and keeps its path. It
-/// takes 1,800 instructions, where `Directory::look_up` takes 6,900, and each cached read of a bundle pays that. Those
-/// are callgrind's means for one lookup of each of 10,000 keys with values of 100 bytes, in a release build.
+/// This repeats the descent of [`Tree`](crate::tree) for speed, since each cached read of a bundle pays for it. It
+/// neither counts positions nor keeps its path, and so takes 1,800 instructions, where `Directory::look_up` takes
+/// 6,900. Those are callgrind's means for one lookup of each of 10,000 keys with values of 100 bytes, in a release
+/// build.
 #[doc(hidden)]
 #[must_use]
 pub fn find_cached(name: &[u8], bundle: Option<&Value>, pages: &PageCache) -> Option<Option<Value>> {

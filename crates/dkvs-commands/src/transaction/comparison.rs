@@ -6,8 +6,9 @@
 //!   after ───> root' ─┬──> leaf a'   │
 //!                     └──────────────┘
 //! ```
-//! Each write gives its key a new revision, so the trees of large collections need not be read. Keys are identified by
-//! their [order](crate::transaction::key_order), which several may share.
+//! Each write changes a number in its key's directory entry, the *revision*, so the trees of large collections need not
+//! be read. Keys are identified by their [order](crate::transaction::key_order), the hash by which the directory sorts
+//! them. Several keys may share an order.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -55,7 +56,7 @@ impl BundleComparer {
         let mut old = Side::new(before);
         let mut new = Side::new(after);
         let mut compared_len = 0;
-        // Parents sort before their children.
+        // Each iteration opens the highest remaining level: page ids sort parents before their children.
         while let Some(level) = old.open.keys().chain(new.open.keys()).min().map(|id| id.level()) {
             old.open.retain(|id, _| new.open.remove(id).is_none());
             let mut missing = Vec::new();

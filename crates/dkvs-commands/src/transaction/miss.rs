@@ -1,5 +1,5 @@
-//! What a run requests after a page miss. The aim is few runs, since each costs a request and repeats all of its
-//! commands.
+//! What a *run*, one attempt at a transaction's commands, requests after a page miss. The aim is few runs, since each
+//! costs a request and repeats all of its commands.
 
 use bytes::Bytes;
 use dkvs_core::register::Value;
@@ -17,7 +17,8 @@ pub(super) const PREFETCH_COMMANDS_MAX: usize = 128;
 pub(super) const PREFETCH_LEN_MAX: usize = 32 << 10;
 
 /// Each prefetching command may read this many bytes, and more for each byte of its arguments. That covers the paths of
-/// its lookups. The client may have cached nearly all of a long range, and its next runs request the rest.
+/// its lookups, but not a long range: the client may have cached nearly all of that, and its next runs request the
+/// rest.
 const PATHS_LEN: usize = 16 << 10;
 const PATHS_LEN_PER_BYTE: usize = 256;
 
@@ -37,7 +38,7 @@ pub(super) struct Prefetch {
     /// The value before the run.
     #[serde(with = "optional_value")]
     pub(super) snapshot: Option<Value>,
-    /// For a bundle, these are the items of a `BundlePrefetch`.
+    /// The encoded commands. For a bundle, the items of a `BundlePrefetch` instead.
     #[serde(with = "wire::keys")]
     pub(super) commands: Vec<Bytes>,
 }

@@ -1,4 +1,5 @@
-//! An owner's part in a page miss: it reads the pages that the client's next runs would miss.
+//! An owner's part in a page miss: it reads the pages that the client's transaction would miss next, so that they can
+//! be sent along.
 
 use dkvs_core::register::Kind;
 use dkvs_proto::codec;

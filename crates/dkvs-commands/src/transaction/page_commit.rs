@@ -54,7 +54,9 @@ impl PageCommit {
         let children = pages.iter().flat_map(Page::children).map(|child| child.id);
         let named: FxHashSet<_> = children.chain([root]).collect();
 
-        // The run knows a kept page only from its parent, so it has read the whole path to it.
+        // The walk descends from the snapshot's root through the replaced pages, and stops at the kept ones. `read` has
+        // all pages on that way: the transaction can know a kept page only from its parent, so it has read the whole
+        // path to it.
         let mut replaced = Vec::new();
         let mut open = Vec::from_iter(Descriptor::root_of(snapshot));
         while let Some(id) = open.pop() {
@@ -112,7 +114,8 @@ impl PageCommit {
             pager.add(page.clone());
         }
         if let Some(snapshot) = snapshot {
-            // Only the proposer counts garbage, so a client that has guessed its snapshot has older figures.
+            // The proposer's counts of replaced bytes and of sweeps are kept. Only it updates them, so a client that
+            // has guessed its snapshot from its own last commit has older figures.
             descriptor.garbage = snapshot.garbage;
             descriptor.generation = snapshot.generation;
         }

@@ -1,7 +1,8 @@
-//! The commit of a transaction below protocol 12: its commands, which the proposer runs again.
+//! The commit of a transaction in a cluster below protocol 12, which has no page commits: it carries the commands, and
+//! the proposer runs them again.
 //!
-//! The client's new pages are then only scratch. Positions do not depend on how entries are divided into pages, so
-//! client and proposer get the same result.
+//! The client's new pages are then only scratch, and are never sent. The proposer may divide the entries into pages
+//! differently, but positions do not depend on that, so both get the same result.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;

@@ -1,4 +1,5 @@
-//! The stored pages that a client has available for one run of a transaction.
+//! The stored pages that a client has available for one *run*, or attempt, of a transaction. A run that lacks a page is
+//! repeated once that page is fetched.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ const MISSED_RUNS_USUAL: u32 = 2;
 const READ_AHEAD_MIN: usize = 16 << 10;
 const READ_AHEAD_MAX: usize = 4 << 20;
 
-/// Limits on the bytes that are read ahead and not used: for each byte that is needed, and in total.
+/// Limits on *waste*, the bytes that are read ahead and not used: for each byte that is needed, and in total.
 const WASTE_RATIO_MAX: usize = 3;
 const WASTE_MAX: usize = 128 << 20;
 
@@ -56,7 +57,8 @@ pub struct RunPages {
     /// The rest of the budget, in bytes of pages. `None` once the run is over budget.
     work_left: Cell<Option<usize>>,
     pub(super) run_limits: RunLimits,
-    /// The source that takes the place of the fetched pages in a long run.
+    /// The source that takes the place of the fetched pages in a *long run*, which has its own thread and waits for
+    /// missing pages.
     long_run: Option<LongRun>,
 }
 
@@ -112,7 +114,7 @@ impl RunPages {
     }
 
     /// Fails a transaction as too large once all its runs together have had about `count` commands. Its caller then
-    /// makes it a long step.
+    /// runs it again as a long step, without that limit.
     #[doc(hidden)]
     #[must_use]
     pub fn with_commands_max(self, count: usize) -> Self {
@@ -153,7 +155,8 @@ impl RunPages {
         }
         let read = self.read.borrow();
         let needed = total_len(read.values());
-        // Scattered lookups that fail on nil find one leaf in each run, so their time would be quadratic.
+        // A script that makes scattered lookups, and stops at the first nil, finds only one missing leaf in each run.
+        // Its time would be quadratic, so the allowed waste grows with the pages that its runs read again.
         let repeated_pages =
             read.len().saturating_mul(self.fetched.missed_runs.saturating_sub(MISSED_RUNS_MANY) as usize);
         let waste = (WASTE_RATIO_MAX * needed).max(repeated_pages.saturating_mul(REPEATED_PAGE_LEN));

@@ -1,6 +1,7 @@
-//! What a client's run needs of its source of pages, beyond reading them.
+//! What a *run*, one attempt at a client's transaction, needs of its source of pages, beyond reading them.
 //!
-//! The source of a short run is its [`RunPages`](super::RunPages), and that of a long one is its [`LongRun`].
+//! A short run is repeated after a page miss, and its source is its [`RunPages`](super::RunPages). A long run waits for
+//! its pages, and its source is its [`LongRun`].
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -26,7 +27,8 @@ pub(super) trait RunSource: PageSource {
         None
     }
 
-    /// The effect that the source's uploads declare, if it uploads. The run keeps it up to date.
+    /// The [`Effect`] on disk space that the source's uploads declare, by which a nearly full disk admits them. `None`
+    /// if it does not upload. The run keeps it up to date.
     fn upload_effect(&self) -> Option<&Cell<Effect>> {
         None
     }

@@ -1,4 +1,5 @@
-//! Runs commands in a server, and gives each collection the form that fits its size.
+//! Runs commands in a server, and gives each collection the form that fits its size: *flat*, as a single value, or a
+//! B-tree of pages.
 //!
 //! An `HSET` in a large hash takes this path:
 //! 1. [`Runner::change`] runs the command with a `Pager`, which reads stored pages and collects new ones.
@@ -22,7 +23,8 @@ use crate::slot::Slot;
 use crate::stored_string::{check_string_write, flat_string_len_max, paginate_string};
 use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, PageSource, Pager};
 
-/// A sweep is due when the garbage has this many bytes, and half as many as the collection.
+/// *Garbage* is the bytes of replaced pages. Owners sweep it once it has this many bytes, and half as many as the
+/// collection.
 const GARBAGE_MIN: usize = 32 << 10;
 
 /// Runs the commands of one read or proposal. If its source lacks a page, all results must be discarded.
@@ -85,7 +87,8 @@ impl<'a> Runner<'a> {
     /// the client.
     pub fn read(&self, command: &Command, slot: &mut Slot) -> Reply {
         let reply = self.pager.guard(slot, ITEMS_LEN_MAX, |slot| command.run_with(slot, Some(&self.pager)));
-        // A front end expects a short reply to `HGET` and similar commands, so it has set no memory aside.
+        // A front end expects a short reply to `HGET` and similar commands, and has reserved no memory for a long one.
+        // The error makes it read the pages itself.
         let is_long_element = matches!(
             (command, &reply),
             (Command::Collection(_), Reply::Bulk(element)) if element.len() > ITEMS_LEN_MAX
@@ -141,7 +144,8 @@ impl<'a> Runner<'a> {
         let mut descriptor = Descriptor::of(value)?;
         // A later command may have replaced the pages of an earlier one.
         let pages = reachable(descriptor.root.id, &mut self.pager.made.take());
-        // A whole tree has one page more than it has links. Any further link leads to a stored page.
+        // A tree has one page more than it has links. If the new pages have more links, the extra ones lead to stored
+        // pages.
         let is_all_new = pages.iter().flat_map(Page::children).count() + 1 == pages.len();
         let base = if is_all_new { None } else { self.base.get() };
         if let Some(base) = base.filter(|base| base.root != descriptor.root) {
@@ -150,7 +154,7 @@ impl<'a> Runner<'a> {
             if descriptor.garbage > GARBAGE_MIN.max(descriptor.root.len / 2)
                 || self.pager.limits.sweeps_always
             {
-                // A new generation makes a sweep due.
+                // Owners sweep when they see that the generation has changed.
                 descriptor.garbage = 0;
                 descriptor.generation = descriptor.generation.wrapping_add(1);
             }

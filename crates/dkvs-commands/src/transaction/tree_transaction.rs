@@ -1,9 +1,9 @@
-//! The pages of one run in a client: it runs commands on values that may be trees, and makes the commit of the new
-//! pages.
+//! The pages of one *run*, or attempt, of a client's transaction. It runs commands on values that may be trees, and
+//! makes the commit of the new pages.
 //!
 //! The commit is a [page commit](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the
-//! commands. A long run with many new pages uploads them, and commits only their descriptor. The values themselves
-//! belong to the caller, usually a [`WorkingCopy`](super::WorkingCopy).
+//! commands. A *long run*, which is too large for one proposal, uploads its new pages, and commits only their
+//! descriptor. The values themselves belong to the caller, usually a [`WorkingCopy`](super::WorkingCopy).
 
 use dkvs_core::register::Value;
 use dkvs_proto::message::register::Effect;
@@ -52,7 +52,8 @@ pub struct Changes {
     replay: ReplayLog,
     /// Whether the owners have all pages already.
     is_uploaded: bool,
-    /// The greatest effect of the run's transactions. If it is `None`, a full disk decides by the collection's size.
+    /// How the run's transactions change the use of disk space, by which a nearly full disk admits the commit: the
+    /// greatest of their effects. If it is `None`, the disk decides by the collection's size.
     #[doc(hidden)]
     pub effect: Option<Effect>,
 }
@@ -174,7 +175,7 @@ impl<'a> TreeTransaction<'a> {
         match checked {
             Ok(()) => result.map(Some),
             Err(Fault::PageMiss) => Ok(None),
-            // The work has built on the placeholder replies that follow an earlier miss.
+            // The error means nothing: the work has built on the dummy replies that follow an earlier miss.
             Err(Fault::Error(_)) if self.has_missed() => Ok(None),
             Err(Fault::Error(error)) => Err(error),
         }
@@ -255,7 +256,7 @@ impl<'a> TreeTransaction<'a> {
             let reply = command.run_with(slot, Some(pager));
             if slot.is_changed && !pager.has_fault() {
                 let prepared = match &mut slot.value {
-                    // The value gets pages now, because each further command would copy all of a flat collection.
+                    // The value gets pages now, because each further command would otherwise copy the whole collection.
                     Some(value) if has_page_commits => paginate_if_long(value, pager),
                     Some(_) if was_paged => self.replay.push(command, pager),
                     Some(_) | None => Ok(()),
@@ -281,7 +282,7 @@ impl<'a> TreeTransaction<'a> {
             return;
         }
         self.since_miss = if self.missed() > missed_before { 0 } else { self.since_miss + 1 };
-        // After a miss, commands work on placeholder replies, so their errors mean nothing either.
+        // After a miss, commands work on dummy replies, so their errors mean nothing either.
         self.has_last_missed = self.pager.as_ref().is_some_and(Pager::has_fault);
         if missed_before == 0
             && let Some((pager, pages)) = self.pager.as_ref().zip(self.pages)

@@ -27,6 +27,7 @@ impl PageCache {
     #[must_use]
     pub fn new(len_max: usize) -> Self {
         let cache = Cache::with(
+            // The expected number of pages, which have about 1 KiB each.
             len_max / 1_024 + 1,
             len_max as u64,
             ByLen,

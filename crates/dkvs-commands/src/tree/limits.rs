@@ -1,7 +1,7 @@
-//! The sizes of trees, and the limits of a run.
+//! The sizes of trees, and the limits of a *run*: one attempt at some commands.
 //!
-//! A short and a [long](super::long_run) run execute the same code. They differ in their [`RunLimits`], and in their
-//! [source of pages](super::PageSource).
+//! A short run keeps all its pages in memory, and a [long](super::long_run) one fetches and uploads them as it goes.
+//! Both execute the same code. They differ in their [`RunLimits`], and in their [source of pages](super::PageSource).
 
 use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX, Value};
 use dkvs_proto::page::Descriptor;
@@ -11,11 +11,12 @@ use crate::error::LONG_REPLY_LEN_MAX;
 /// Limit on the bytes of new pages in one proposal.
 pub(crate) const CHANGE_LEN_MAX: usize = 16 << 20;
 
-/// The higher limit on new pages if a sorted set or a bundle shrinks, since a range of scores is scattered over all
-/// pages of the names. Such a proposal still leaves part of the budget for votes in flight to one owner.
+/// The higher limit on new pages if a sorted set or a bundle shrinks. A sorted set also lists its members by name, and
+/// there the members of one range of scores are scattered over all pages. Such a proposal still leaves part of the
+/// budget for votes in flight to one owner.
 pub(crate) const SHRINKING_LEN_MAX: usize = 48 << 20;
 
-/// Limit on the bytes that a transaction commits as a flat collection or as commands.
+/// Limit on the bytes that a transaction commits without pages: as a collection in one value, or as commands.
 pub(crate) const UNPAGED_LEN_MAX: usize = 4 << 20;
 
 /// Limit on the bytes of pages that one command reads.
@@ -27,7 +28,7 @@ pub(crate) const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
 /// The sizes of trees. Tests lower them, so that a few elements make a deep tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageLimits {
-    /// A longer collection gets pages. Below a quarter of this it becomes flat again.
+    /// A longer collection gets pages. Below a quarter of this it becomes *flat* again: a single value.
     pub flat_len_max: usize,
     /// The most entries in a page; at least 2.
     pub entries_max: usize,
@@ -71,7 +72,7 @@ pub(crate) struct RunLimits {
     pub(crate) arguments_len_max: usize,
     /// The stored pages that one command reads.
     pub(crate) read_len_max: usize,
-    /// The entries of one pass. A longer pass is refused before it reads them.
+    /// The entries of one *pass*, an iteration over the tree. A longer pass is refused before it reads them.
     pub(crate) pass_len_max: usize,
 
     /// The new pages or records of one change.

@@ -1,4 +1,5 @@
-//! The pages of a *long run*, which is too large to keep its pages in memory, or to begin again after each miss.
+//! The pages of a *long run*: an attempt at a transaction that is too large to keep its pages in memory, or to begin
+//! again after each page miss. The front end calls such a transaction a *long step*.
 //!
 //! A long run has a thread of its own, and so may wait for the register's owners:
 //!
@@ -46,7 +47,8 @@ pub struct StepLimits {
 pub enum PageRequest {
     /// Fetch at least one of these pages.
     Fetch(Vec<PageId>),
-    /// Store pages whose children the owners already have. A nearly full disk decides by the effect.
+    /// Store pages whose children the owners already have. The [`Effect`] says whether the run frees or fills space, by
+    /// which a nearly full disk admits the pages.
     Upload(Vec<Page>, Effect),
     /// Store the root of the result, after which a commit may name it.
     UploadRoot(Page, Effect),
@@ -66,7 +68,7 @@ pub struct LongRun {
     kept: PageCache,
     /// The page cache that the front end's other runs share.
     pub(crate) shared: Option<PageCache>,
-    /// The total bytes that have been inserted into `kept`.
+    /// The total bytes that have been inserted into `kept`, including pages that it has evicted since.
     given_len: Cell<usize>,
     recent_parents: RefCell<VecDeque<PageId>>,
     /// The stored pages with children that the run has read, which a page commit needs. `None` once the run must
@@ -97,7 +99,8 @@ impl StepLimits {
         const TOUCHED_KEY_LEN: usize = 1_400;
 
         let full = Self::default();
-        // Keys get their share first, because each write of the directory replaces most of their leaves.
+        // Keys get their share first, because each write of the directory replaces most of their leaves, so it should
+        // be rare.
         let touched_keys_max = full.touched_keys_max.min(len / 2 / TOUCHED_KEY_LEN);
         let pages_len = len - touched_keys_max * TOUCHED_KEY_LEN;
         let new_len_max = full.new_len_max.min(pages_len / 4);

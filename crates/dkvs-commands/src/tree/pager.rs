@@ -1,7 +1,7 @@
 //! The pages of one *run*, which is one attempt at some commands: those that it reads, makes and misses.
 //!
 //! Reading a tree returns no errors. A page miss or a limit is noted here as a *fault*, and the command that has caused
-//! it is undone at its end. So the code of a command is the same for a flat value and for a tree.
+//! it is undone at its end. So the code of a command is the same for a value without pages and for a tree.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -17,7 +17,8 @@ use crate::events::Event;
 use crate::reply::Reply;
 use crate::slot::Slot;
 
-/// A new page is charged at least this many bytes, so that the pages of a proposal fit a list in a message.
+/// A new page is charged at least this many bytes, so that the limit on a proposal's bytes also keeps its number of
+/// pages within what a message can list.
 const PAGE_LEN_MIN: usize = 256;
 
 /// Why the result of a command must be discarded.
@@ -29,8 +30,8 @@ pub(crate) enum Fault {
     Error(CommandError),
 }
 
-/// Lets a command leave with `?`, and reply, after a fault. The pager keeps the fault itself, so a caller that can
-/// fetch pages ignores this error after a miss. For any other caller, a tree that lacks a page is malformed.
+/// Lets a command return early with `?` after a fault. The pager keeps the fault itself, so a caller that can fetch
+/// pages ignores this error after a miss. For any other caller, a tree that lacks a page is malformed.
 #[doc(hidden)]
 impl From<Fault> for CommandError {
     fn from(fault: Fault) -> Self {

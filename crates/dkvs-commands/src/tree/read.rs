@@ -1,4 +1,5 @@
-//! Reads a counted B-tree: finds entries by their positions, and positions by keys.
+//! Reads a counted B-tree: finds entries by their positions, and positions by *keys*. An entry's key is its first eight
+//! bytes.
 //!
 //! A missing page reads as empty. Other subtrees are still visited, so that one run finds many of
 //! the pages that it lacks.
@@ -11,15 +12,15 @@ use dkvs_proto::page::{Child, Page, PageId, key_of};
 use super::pager::Pager;
 use crate::error::CommandError;
 
-/// Limit on the bytes of entries in a page, unless it has only one entry. The store keeps values below 1 KiB out of
-/// blob files.
+/// Limit on the bytes of entries in a page, unless it has only one entry. It keeps a page below 1 KiB, so that the
+/// store does not move it to a blob file.
 pub(crate) const FILL_MAX: usize = 1_000;
 
 /// A tree that has read this many bytes keeps only the pages that lookups need.
 const KEPT_LEN_MAX: usize = 1 << 20;
 
-/// A tree during one command. It keeps the pages of lookups, so that entries can borrow from them. A
-/// [pass](super::pass) and a splice drop those that they have left behind.
+/// A tree during one command. It keeps the pages of lookups, so that entries can borrow from them. An iteration (a
+/// [pass](super::pass)) and a change (a splice) drop the pages that they have left behind.
 pub(crate) struct Tree<'a> {
     pub(crate) pager: &'a Pager<'a>,
     pub(crate) root: Child,

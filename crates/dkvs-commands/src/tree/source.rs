@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use dkvs_proto::page::{Page, PageId};
 
-/// Where a run finds stored pages.
+/// Where a *run*, one attempt at some commands, finds stored pages.
 pub trait PageSource {
     /// Returns a stored page, or `None` if it is not available.
     fn page(&self, id: PageId) -> Option<Page>;

@@ -1,4 +1,5 @@
-//! Changes a [tree](super::read) by copying: writes the touched leaves and the paths to them, each once.
+//! A *splice* removes and adds entries of a [tree](super::read) by copying: it writes the touched leaves and the paths
+//! to them, each once.
 //!
 //! A subtree that is removed as a whole is not even read, nor is a long entry that only gets a neighbor. A page that
 //! overflows is split evenly, and one that becomes sparse joins its right neighbor.
@@ -197,7 +198,8 @@ impl<'a> Rewrite<'a> {
         if tree.pager.made_len.get() > self.made_len_max {
             tree.pager.stop(CommandError::ChangeTooLarge);
         }
-        // Leaves are not detached, but freed with their parent, so that their entries need no copies.
+        // A detached branch is read through a copy of its parent, so that its pages are freed afterwards. Leaves are
+        // not detached, but freed with their parent, so that their entries need no copies.
         if !branch.child.id.is_leaf()
             && let Some(detached) = tree.detach(parent, branch)
         {

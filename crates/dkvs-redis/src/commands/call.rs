@@ -1,7 +1,8 @@
-//! Runs a whole Redis command on the working copy of a transaction, for a script or as a job of its own.
+//! Runs a whole Redis command on the working copy of a transaction: either for a script, or by itself as a *procedure*,
+//! which is code that a transaction runs to build a reply before its commit.
 //!
-//! Most commands with a single operation need none of this: they are plain [jobs](super::job), whose replies are built
-//! after the commit.
+//! Most commands consist of one operation on one key, and need none of this: they are plain [jobs](super::job), whose
+//! replies are built after the commit.
 
 use bytes::Bytes;
 use dkvs_commands::ParseError;
@@ -16,11 +17,12 @@ use crate::machine;
 use crate::reply_budget::values_len_max;
 use crate::session::Session;
 
-/// A [quick](Spec::is_quick) command with at most this many words runs without a worker.
+/// A [quick](Spec::is_quick) command with at most this many words runs on the front end's own thread, and not on a
+/// worker thread.
 const QUICK_WORDS_MAX: usize = 16;
 
 /// A command as a procedure. It keeps the command's words, because a transaction may run several times and each run
-/// consumes a plan.
+/// must parse them into a new [`Plan`].
 pub(super) struct Call {
     spec: &'static Spec,
     words: Vec<Bytes>,

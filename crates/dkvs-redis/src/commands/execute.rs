@@ -1,4 +1,5 @@
-//! Starts a command in the keyspace of the selected database.
+//! Starts a command in the keyspace of the selected database. Most commands are first parsed into a [`Plan`], a list of
+//! operations on single keys, which this file runs.
 
 use std::sync::Arc;
 
@@ -43,7 +44,8 @@ pub(crate) fn begin(
             if merging::is_edit(&caller.front_end, spec, arguments) =>
         {
             let plan = plan(arguments)?;
-            // The handler for plain keys names the option that it refuses.
+            // If the plan cannot merge, the handler for plain quorum keys gives the error, because it names the
+            // offending option.
             if plan.merges() { run(caller, keyspace, plan) } else { plain(caller, arguments) }
         }
         (Handler::Own(start), _) | (Handler::Both(_, start), Keyspace::Quorum) => start(caller, arguments),
@@ -71,7 +73,8 @@ pub(crate) fn begin(
     }
 }
 
-/// Spawns a plan's operations. Their replies stay packed, and `H` stays alive, until the connection takes the result.
+/// Spawns a plan's operations. Their replies stay in compact form until the connection takes the result, and `H`, which
+/// holds their memory charges, lives as long.
 fn start_operations<R: AsRef<[OperationReply]> + Send + 'static, H: Send + 'static>(
     front_end: Arc<FrontEnd>,
     finish: Finish,
@@ -162,7 +165,7 @@ pub(crate) fn run_operation(
     command: Command,
 ) -> impl Future<Output = Result<Charged<OperationReply>, Failure>> + use<> {
     match keyspace {
-        // The key merges: changes of plain quorum keys have handlers of their own.
+        // Only keys that merge are changed here. Changes of plain quorum keys have handlers of their own.
         Keyspace::Quorum if command.class() != Class::Read => {
             let replies = caller.edit(key, vec![command]);
             Either::Right(async move { Ok((replies.await?.remove(0), None)) }.boxed())

@@ -1,4 +1,5 @@
-//! Makes a command into a job for the [transactions](crate::keyspace::atomic) of one register.
+//! Makes a command into a *job*, the unit of work in the [transactions](crate::keyspace::atomic) of one register. A job
+//! is either one operation on one key, or a *procedure*, which may run several and builds its own reply.
 //!
 //! Both pipelines and `EXEC` use this module. A bundle is one register, so every command in a bundle has a job.
 
@@ -39,7 +40,7 @@ impl RegisterJob {
             let job = Job::Procedure(Arc::new(Call::new(session, db, spec, words)));
             Ok(Some(Self { register, job, finish: None }))
         };
-        // In a bundle, a command without a plan or with a handler of its own runs as a procedure.
+        // In a bundle, a command runs as a procedure if it has no [`Plan`], or has a special handler for bundles.
         if let Some(bundle) = keyspace.shared_register()
             && (spec.planner().is_none() || spec.in_bundle.is_some())
         {

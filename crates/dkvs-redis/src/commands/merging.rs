@@ -1,7 +1,8 @@
 //! Decides which commands on quorum keys run on counters and collections that merge.
 //!
-//! A command qualifies if its keys match `redis_merge_keys` and it needs no consensus. It then follows its plan for
-//! registers: a read runs on the result of a get, and a change is an [edit](crate::keyspace::quorum::Edits).
+//! A command qualifies if its keys match `redis_merge_keys` and it needs no consensus. It then has the same plan (its
+//! list of single-key operations) as on registers: a read runs on the result of a get, and a change is an
+//! [edit](crate::keyspace::quorum::Edits).
 //!
 //! `INCR visits` takes this path:
 //! 1. [`begin`](super::execute::begin) parses it into a plan with one `Command::Add`, which [`admitted`] lets pass.

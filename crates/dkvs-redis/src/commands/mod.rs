@@ -7,12 +7,12 @@
 //! A new command is a row in [`table`] and one function:
 //! - If the command can be composed of existing single-key commands, a function in [`handlers`] lists them as a
 //!   [`plan`]. A plan works on registers and bundles, in scripts and in `MULTI`, and needs no change to the servers.
-//! - A new operation on a value belongs to the crate `dkvs-commands`. Servers run those too, so it needs a new
-//!   protocol.
+//! - A new operation on a value belongs to the crate `dkvs-commands`. Servers run those too, so it needs a new version
+//!   of the protocol between servers.
 //!
-//! A new command also needs a line in `docs/reference/redis-commands.md`. The second tier of tests then names the
-//! records and lists of commands that lack it: `dkvs-commands/src/support.txt`, `tests/interface/served.txt` and those
-//! in `tests/features`.
+//! A new command also needs a line in `docs/reference/redis-commands.md`. The slow tests (tier 2) then name the other
+//! lists of commands that lack it: `dkvs-commands/src/support.txt`, `tests/interface/served.txt` and those in
+//! `tests/features`.
 
 pub(crate) mod lookup;
 

@@ -15,14 +15,14 @@ use smallvec::{SmallVec, smallvec};
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 
-/// A reply with more items stays packed until it is sent.
+/// A reply with more items stays *packed*, in one buffer, until it is sent.
 const UNPACKED_ITEMS_MAX: usize = 1_024;
 
 /// A reply whose items have more than this many bytes is built on a worker.
 const INLINE_ITEMS_LEN_MAX: usize = 512 << 10;
 
 /// A command's operations, and the function that builds its reply. All operations run, even after one has failed, and
-/// `finish` decides on the reply. Only a limit aborts and rolls back a transaction.
+/// `finish` decides on the reply. Only an operation that exceeds a limit of DKVS aborts and rolls back a transaction.
 pub(crate) struct Plan {
     /// The operations have either distinct keys, or all the same key. Only reads of streams may mix the two.
     pub(crate) operations: SmallVec<[KeyOperation; 1]>,

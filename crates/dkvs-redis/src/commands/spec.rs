@@ -36,8 +36,8 @@ pub(crate) struct Spec {
     pub(crate) run: Execution,
     /// The handler that replaces the usual one in a bundle.
     pub(crate) in_bundle: Option<BundleHandler>,
-    /// Whether the command's work is bounded by the pages that it touches. If not, it runs on a worker when it is a
-    /// procedure.
+    /// Whether the command's work is bounded by the B-tree pages that it touches. If so, a transaction may run it on
+    /// the front end's own thread, and otherwise it needs a worker thread.
     pub(crate) is_quick: bool,
     pub(crate) subcommands: &'static [Spec],
     pub(crate) runs_before_auth: bool,
@@ -75,7 +75,8 @@ pub(crate) struct KeyPositions {
 /// How a command is executed.
 #[derive(Clone, Copy)]
 pub(crate) enum Execution {
-    /// Reads or writes keys. The [`Access`] is the command's ordering on quorum keys.
+    /// Reads or writes keys. The [`Access`] orders the command in a pipeline on quorum keys. Other databases derive
+    /// their order from it.
     Keys(Access, Handler),
     /// Needs no keys.
     Session(fn(&mut Session, &[Bytes]) -> Answer),
@@ -93,14 +94,15 @@ pub(crate) enum Execution {
     Unsubscribe(TopicKind),
 }
 
-/// How a command reaches the two kinds of keys.
+/// How a command runs on quorum keys and on registers, which here include bundles. A *plan* is a list of operations on
+/// single keys.
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
     /// The selected database does not matter.
     Own(Start),
     /// Works on the whole database, of either kind.
     Database(fn(&Caller, Keyspace, &[Bytes]) -> Result<Running, Failure>),
-    /// Its plan only reads, so it suits both kinds.
+    /// Has a plan that only reads, and so suits both quorum keys and registers.
     Reads(Planner),
     /// Has a plan for registers and for changes of one key that merges, and a function for all other cases.
     Both(Planner, Start),
@@ -129,12 +131,13 @@ pub(crate) struct CallContext {
 pub(crate) enum Access {
     /// Reads keys. Runs concurrently with reads of other keys, and with reads that share its result.
     Read,
-    /// Overwrites quorum keys blindly, or joins the transactions of a register. Runs concurrently with others of its
-    /// kind, because coalescing keeps their order.
+    /// Overwrites quorum keys blindly, or joins the transactions of a register. Runs concurrently with other `Replace`
+    /// commands, because the key's queue keeps their order.
     Replace,
     /// Reads and writes keys. Waits for all commands on the same keys.
     Change,
-    /// Like `All`, but runs concurrently with others of its kind, because outboxes keep their order.
+    /// Like `All`, but runs concurrently with other `Publish` commands, because the queue of messages to each server
+    /// keeps their order.
     Publish,
     /// Waits for all earlier commands, and blocks all later ones.
     All,
@@ -170,7 +173,8 @@ pub(super) const fn row(
     }
 }
 
-/// Counts the words of the name, and those of the usage outside brackets. It is negative if there are brackets.
+/// A command's arity: the words of its name, and those of its usage outside brackets. Brackets mark optional arguments,
+/// and make the arity negative, which means a minimum.
 const fn arity(name: &str, usage: &str) -> i32 {
     let mut words = 1;
     let mut rest = name.as_bytes();

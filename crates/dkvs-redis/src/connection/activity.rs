@@ -2,8 +2,9 @@
 //!
 //! The commands of a pipeline overlap, and their completions are observed only in order. So each command is charged
 //! with the time for which it held up its connection: from its start, or from the end of the connection's previous wait
-//! if that was later. This alone would hide a costly command behind a cheap one of the same transaction. So a slow
-//! script is charged at least its run time, and a long reply all the time since the previous long reply.
+//! if that was later. But commands that share a transaction end together, so a cheap one would get the time of a costly
+//! one behind it. Therefore a slow script is charged at least its run time, and a command with a long reply all the
+//! time since the previous long reply.
 
 use std::time::Duration;
 
@@ -99,7 +100,7 @@ impl Connection {
         self.blame_if_slow(spec, arguments, took, Blame::Unknown);
     }
 
-    /// Like [`log_if_slow`](Self::log_if_slow), for a command that is known to have caused that time, or only shared
+    /// Like [`log_if_slow`](Self::log_if_slow), but `blame` says whether the command caused that time or only shared
     /// it.
     pub(super) fn blame_if_slow(&self, spec: &Spec, arguments: &[Bytes], took: Duration, blame: Blame) {
         if let Some(candidate) = self.if_slow(spec, arguments, took) {

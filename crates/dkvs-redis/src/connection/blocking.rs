@@ -131,7 +131,7 @@ impl Connection {
     /// back.
     async fn unless_closed<A>(&mut self, popping: impl Future<Output = A>) -> Result<A, End> {
         let popped = self.attend(popping).await;
-        // The rest of an `EXEC` must run in any case.
+        // Inside `EXEC` the connection stays open, because the remaining commands must run even without a client.
         if !self.session.caller.is_in_exec && poll!(pin!(self.until_closed())).is_ready() {
             return Err(End::Asked);
         }
@@ -168,7 +168,8 @@ impl Connection {
                 woken = waiter.woken(), if !time_left.is_zero() => woken,
                 () = sleep(time_left) => return Ok(Ok(None)),
                 () = client.invalidations.until_any() => {
-                    // The next try tracks its keys again, so no invalidation has to wait for the reply.
+                    // These are messages for client-side caching. The next try registers the command's keys for
+                    // tracking again, so no invalidation has to wait for the command's reply.
                     Box::pin(self.deliver_invalidations(NO_COMMAND)).await?;
                     Box::pin(self.write()).await?;
                     continue;

@@ -1,8 +1,9 @@
 //! Reads that hit the front end's cache.
 //!
 //! Such a read has no task, future or channel. Its reply is built at once, but is sent only after a *barrier*, which
-//! asks the key's owners what has changed. The connection waits only once for the barriers of its whole pipeline. A
-//! read that they do not confirm becomes a [held](super::held) command.
+//! asks the key's owners what has changed. The connection waits only once for the barriers of its whole pipeline. If a
+//! barrier shows that a cached value may be stale, the read becomes a [held](super::held) command: one that has yet to
+//! start.
 //!
 //! This is only a shortcut for commands on one key. Other reads reach the same cache through the client library, or are
 //! transactions if they are in a bundle.
@@ -35,7 +36,8 @@ impl Connection {
         if !spec.is_read() {
             return None;
         }
-        // An earlier command on the key may write or read a newer value. Earlier hits are confirmed with this one.
+        // An earlier command on the key that is not finished may write or read a newer value, so the cache is not used
+        // then. Earlier hits are no obstacle, because they are confirmed together with this one.
         let conflicts = |earlier: &UnderWay| match earlier.stage {
             Stage::Held(_) | Stage::Running(_) => {
                 earlier.footprint.is_exclusive() || earlier.footprint.shares_key(footprint)
@@ -46,7 +48,7 @@ impl Connection {
     }
 
     /// Looks up the held reads at the front of the pipeline again. The read before them may have refreshed their cache
-    /// entry, and they would otherwise need one wave each.
+    /// entry, and each of them would otherwise wait for the one before.
     pub(super) fn retry_cache(&mut self) {
         for index in 0..self.under_way.len() {
             let UnderWay { spec, footprint, stage, .. } = &self.under_way[index];
@@ -64,8 +66,8 @@ impl Connection {
     /// Waits for the barriers of all hits in the pipeline. Afterwards each hit is either confirmed or held.
     pub(super) async fn confirm_hits(&mut self) {
         if self.resends.has_unanswered_write() {
-            // The client may time out during this wait. That matters only if it has an unanswered write, so the other
-            // branch saves the timer.
+            // `attend` notices a client that times out during this wait. That matters only if the client has an
+            // unanswered write, which it may resend. The other branch saves the cost of the timer.
             let front_end = self.session.caller.front_end.clone();
             let mut commands = std::mem::take(&mut self.under_way);
             self.attend(await_barriers(&front_end.cluster, &mut commands)).await;

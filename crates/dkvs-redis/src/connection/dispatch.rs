@@ -225,7 +225,8 @@ impl Connection {
         handler: Handler,
         arguments: Vec<Bytes>,
     ) -> Result<(), End> {
-        // A cache hit takes too little time to justify reading the clock again.
+        // The previous command was a cache hit, which takes almost no time. Its start time is reused, to save a clock
+        // read.
         let begun = match self.under_way.back() {
             Some(previous) if previous.hit().is_some() && self.has_free_slot() => previous.begun,
             Some(_) | None => Instant::now(),
@@ -237,7 +238,8 @@ impl Connection {
             keyspace = Err(failure);
         }
         let mut footprint = match keyspace {
-            // The bundle's queue keeps its commands in order, so they wait only for hits of the cache.
+            // The bundle's queue keeps its commands in order, so they need not wait for each other, only for earlier
+            // cache hits.
             Ok(Keyspace::Bundle(db)) => Footprint::of(Access::Replace, [&RegisterName::of_bundle(db).key]),
             // Commands on a register run one after the other, unless they share a transaction.
             Ok(Keyspace::Registers(_)) if access != Access::All => {
@@ -257,8 +259,9 @@ impl Connection {
         while !self.has_free_slot() {
             self.retire().await?;
         }
-        // A tracked read cannot be cached or held: it must start while it is the current command, and learn the
-        // revisions of its keys.
+        // A read whose keys are tracked for client-side caching can neither use the cache nor be *held*, that is,
+        // started after later commands. It must start while it is the current command, and learn the revision (the
+        // version) of each key.
         let is_tracked = self.session.caller.tracked_read.is_some() && spec.is_read();
         if !is_tracked && let Some((hit, done)) = self.try_cache(spec, &footprint, &held) {
             self.push(
@@ -271,13 +274,15 @@ impl Connection {
             return Ok(());
         }
         if held.may_join(spec) {
-            // A transaction pays off if more changes of the key follow. A held command decides that later, when its
-            // successors are known. A command that cannot be held guesses from whether unparsed input remains.
+            // A transaction pays off if more changes of the key follow. If the command can be held, that is decided
+            // later, when its successors are known. Otherwise, unparsed input is taken as a sign that more changes
+            // follow.
             let should_transact = !spec.is_read() && !self.input.is_empty() && !self.may_hold();
             let invites = |earlier: &UnderWay| {
                 earlier.invites(&footprint) || should_transact && earlier.footprint.has_keys_of(&footprint)
             };
-            // A resend must run as a transaction, because only a transaction can be withdrawn.
+            // A write that the client has resent after a timeout must run as a transaction, because only a transaction
+            // can be withdrawn from its queue if the client times out again.
             if self.resends.is_resend() && !spec.is_read() || self.under_way.iter().any(invites) {
                 footprint.join();
             }
@@ -298,7 +303,8 @@ impl Connection {
     async fn start_script(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) -> Result<(), End> {
         let begun = Instant::now();
         let db = self.session.caller.db;
-        // A `SCRIPT LOAD` may be under way.
+        // A `SCRIPT LOAD` of this script may be under way. A footprint without keys waits only for such exclusive
+        // commands.
         self.make_way(&mut Footprint::of(Access::Read, None), false).await?;
         let invocation = match parse_eval(&self.session, db, spec, &arguments).await {
             Ok(invocation) => invocation,

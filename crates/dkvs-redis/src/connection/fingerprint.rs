@@ -1,9 +1,9 @@
 //! Fingerprints of writes: hashes by which any front end recognizes that a client has [resent](super::resends) its
 //! writes.
 //!
-//! A resend begins with the commands of its first copy, and may have more. So the fingerprint of each write in a
-//! pipeline covers that write and all writes before it. The first copy's last fingerprint then appears among those of
-//! the resend.
+//! A resend begins with the same commands as the original pipeline, and may have more. So the fingerprint of each write
+//! in a pipeline covers that write and all writes before it. The original's last fingerprint then appears among those
+//! of the resend.
 
 use bytes::{Bytes, BytesMut};
 use dkvs_lua::Script;

@@ -20,8 +20,9 @@ pub(crate) struct Footprint {
     /// Hashes of the keys. A collision only makes a command wait for another of its own connection, so an unkeyed hash
     /// is safe.
     keys: SmallVec<[u64; 2]>,
-    /// The [generation](crate::keyspace::quorum::Reads::generation) in which the command starts. `None` for a multi-key
-    /// command, which issues its reads later.
+    /// The [generation](crate::keyspace::quorum::Reads::generation) in which the command starts. Reads of a key in the
+    /// same generation share one result, so they cannot be reordered. `None` for a multi-key command, which issues its
+    /// reads later.
     generation: Option<u64>,
 }
 

@@ -33,7 +33,8 @@ impl Connection {
             let Stage::Held(held) = &mut command.stage else { continue };
             let footprint = &mut command.footprint;
             if held.may_join(command.spec) {
-                // A transaction costs a round trip more, and saves a sync for each further change of the key.
+                // A transaction costs one more round trip than a direct command, but each further change of the key
+                // that joins it saves a disk sync.
                 let should_transact = !command.spec.is_read()
                     && later.iter().any(|other| other.footprint.has_keys_of(footprint));
                 if should_transact || earlier.iter().any(|other| other.invites(footprint)) {

@@ -158,7 +158,8 @@ impl Connection {
         }
     }
 
-    /// Grows or releases the permit for the incoming request. Returns how many bytes to read.
+    /// Adjusts the memory that is reserved in the request budget to the incoming request. Returns how many bytes to
+    /// read.
     async fn take_capacity(&mut self) -> Result<usize, End> {
         let queued = self.queue.as_ref().map_or(0, |queue| queue.len);
         let needed = self.decoder.needed() + queued;

@@ -106,9 +106,10 @@ pub(crate) struct Connection {
     request_bytes: Option<Box<RequestPermit>>,
     /// Whether replies may wait in the kernel for a client that reads slowly.
     has_sent_much: bool,
-    /// Whether a write has succeeded in the current pipeline.
+    /// Whether a write command has succeeded in the current pipeline.
     has_written: bool,
-    /// Whether a command has failed because of an outage since the last batch of an `EXEC` began.
+    /// Whether a command has failed because of an outage. A non-atomic `EXEC` resets this when it begins, and skips its
+    /// remaining commands once it is set.
     has_met_outage: bool,
     presence: Presence,
     resends: Resends,

@@ -1,8 +1,8 @@
-//! A bundle without its owners behaves like a Redis that is down: it closes the connection.
+//! A bundle whose owners are unreachable behaves like a Redis that is down: it closes the connection.
 //!
-//! Job queues survive a closed connection, and reconnect. But Redis never replies `CLUSTERDOWN`, `TRYAGAIN` or
-//! `UNKNOWN` to them, and some exit at such an error. In the other databases an outage hits only some keys, so a
-//! connection stays useful, and gets the error.
+//! Job queues survive a closed connection, and reconnect. But some exit at a `CLUSTERDOWN`, `TRYAGAIN` or `UNKNOWN`
+//! error, which a single Redis never sends. In the other databases an outage hits only some keys, so a connection stays
+//! useful, and gets the error.
 
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 

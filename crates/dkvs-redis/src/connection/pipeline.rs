@@ -28,7 +28,8 @@ pub(super) const VALUES_LEN: usize = 16 * 1024 * 1024;
 impl Connection {
     /// Waits for all commands in flight.
     pub(super) async fn flush_pipeline(&mut self) -> Result<(), End> {
-        // Cache hits are confirmed first, because other clients may change their keys while they wait behind a write.
+        // Hits in the read cache are confirmed with their owners first. If they waited behind a write, other clients
+        // could change their keys meanwhile, and the reads would have to be repeated.
         if self.under_way.iter().any(|command| command.hit().is_some()) {
             self.confirm_hits().await;
         }
@@ -38,7 +39,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for the oldest command, and appends its reply. Consecutive cache hits are retired together.
+    /// *Retires* the oldest command: waits for it, and appends its reply. Consecutive cache hits are retired together.
     pub(super) async fn retire(&mut self) -> Result<(), End> {
         if self.under_way.front().is_some_and(|first| matches!(first.stage, Stage::Held(_))) {
             self.retry_cache();

@@ -1,8 +1,9 @@
-//! Notices a client that leaves while its commands wait, as they do behind a long step or in an outage.
+//! Notices a client that leaves while its commands wait, as they do behind a large script or in an outage.
 //!
 //! The end of its input does not prove that a client is gone: it may have closed only its sending side. So its commands
-//! continue and get their replies, unless they are a [resend](super::resends). But the connection keeps its slot in the
-//! connection limit only until a new client needs it. Then it loses its socket, and its writes continue without one.
+//! continue and get their replies, unless they are a [resend](super::resends) of writes that have timed out before. But
+//! the connection keeps its slot in the connection limit only until a new client needs it. Then it is *displaced*: it
+//! loses its socket, and its writes continue without one.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -16,8 +17,8 @@ use tokio::time::{Instant, timeout_at};
 use super::Connection;
 use super::transport::Transport;
 
-/// The socket is watched once the requests have waited this long. A client that has closed it by then has not timed
-/// out: few have a timeout below 100 ms.
+/// The socket is watched once the requests have waited this long. A client that has closed it earlier cannot have timed
+/// out, because few have a timeout below 100 ms.
 const WATCHED_AFTER: Duration = Duration::from_millis(80);
 
 /// The approximate memory of a connection, without its requests.
@@ -29,11 +30,12 @@ pub(super) struct Presence {
     state: ClientState,
     /// Whether a reply has been sent.
     has_had_reply: bool,
-    /// Whether the client has paused after a reply, as each library does in its handshake.
+    /// Whether the client has paused after a reply, as each library does in its handshake. That shows that it waits for
+    /// replies, and so can time out.
     has_awaited_reply: bool,
     /// When to start watching the socket for the requests that have no reply yet.
     watched_from: Option<Instant>,
-    /// Whether the socket was still open when watching began.
+    /// Whether the socket was still open when watching began, so that a later close may be a timeout.
     has_waited: bool,
     /// The approximate memory of the unanswered requests that no budget covers.
     requests_len: usize,
@@ -153,7 +155,7 @@ impl Connection {
 
     /// Whether a connection without a socket has writes left, and can reserve the memory to finish them.
     fn keeps_writes(&mut self) -> bool {
-        // A batch must not stop halfway.
+        // An `EXEC` that runs its commands one by one must not stop halfway.
         self.session.caller.is_in_exec || self.may_have_writes() && self.try_keep_requests()
     }
 

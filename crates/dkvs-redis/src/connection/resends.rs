@@ -1,8 +1,10 @@
 //! Keeps a write from being applied again each time that its client times out and resends it.
 //!
-//! A client that gets no reply closes its connection, opens another, and sends its commands again. A busy Redis answers
-//! no handshake for five seconds, so there the client sends nothing until the first copy has run. A front end does the
-//! same with the `SELECT` of a bundle. But other handshakes name no key that waits, so it also recognizes the resend:
+//! A client that gets no reply closes its connection, opens another, and sends its commands again. The original
+//! commands are the *first copy*. A Redis that is busy with a script answers no handshake for five seconds, so the
+//! client cannot resend until the first copy has run. A front end gets the same effect by delaying the `SELECT` of a
+//! bundle in which a first copy waits. But other handshakes do not reveal which key the client wants, so the front end
+//! also recognizes the resend itself, by hashes of its writes (*fingerprints*):
 //!
 //! | a client that has timed out on | its commands |
 //! |---|---|
@@ -12,8 +14,8 @@
 //! A resend does not start before the first copy has ended. So only two copies take effect: the first, and the one that
 //! gets its reply.
 //!
-//! A client is considered timed out only if it is known to wait for replies, and waited a while for this one before it
-//! closed. All writes take effect for a client that writes and closes at once, or has turned replies off.
+//! A client is considered timed out only if it is known to wait for replies, and waited a while for this reply before
+//! it closed. So if a client writes and closes at once, or has turned replies off, all its writes take effect.
 
 use std::time::Duration;
 
@@ -120,8 +122,9 @@ impl Connection {
         false
     }
 
-    /// Whether the commands run even if their client has timed out. A batch must not stop halfway. A pipeline that is
-    /// very long, or has had replies, may be a bulk load whose client has only closed its sending side.
+    /// Whether the commands run even if their client has timed out. An `EXEC` that runs its commands one by one must
+    /// not stop halfway. A pipeline that is very long, or has had replies, may be a bulk load whose client has only
+    /// closed its sending side.
     pub(super) fn must_go_on(&self) -> bool {
         self.session.caller.is_in_exec
             || self.resends.is_partly_answered

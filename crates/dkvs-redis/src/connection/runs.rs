@@ -1,4 +1,5 @@
-//! Decides which commands of a [batch](super::transaction) may run concurrently.
+//! Decides which commands may run concurrently in a [batch](super::transaction): a `MULTI` whose keys are in different
+//! registers, so that it cannot be atomic.
 //!
 //! Programs rely on the order within a `MULTI`: they raise one flag and then read another. But libraries also wrap bulk
 //! writes in it, as Django's `set_many` does, and in strict order those would need a sync for each key. The two cases

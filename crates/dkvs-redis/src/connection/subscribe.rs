@@ -57,8 +57,8 @@ impl Connection {
             if let Some(subscriber) = &mut self.session.subscriber {
                 subscriber.unsubscribe(kind, &name);
             }
-            // Pending messages are delivered first, because none may follow the confirmation. But none may appear
-            // inside the reply to `EXEC`.
+            // Pending messages are delivered first, because none may follow the confirmation. The exception is `EXEC`,
+            // inside whose reply no message may appear.
             if !self.session.caller.is_in_exec {
                 self.deliver().await?;
             }

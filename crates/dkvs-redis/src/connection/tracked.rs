@@ -1,5 +1,7 @@
-//! A connection's part in [tracking](crate::tracking): it numbers its commands, tracks the keys that it reads outside
-//! bundles, and writes its invalidations between the replies.
+//! A connection's part in [tracking](crate::tracking), which tells clients when keys that they cache have changed. The
+//! connection numbers its commands, tracks the keys that it reads outside bundles, and writes its invalidations between
+//! the replies. Keys outside bundles are called *unfollowed*, because the front end does not see what other front ends
+//! write to them.
 
 use bytes::Bytes;
 use dkvs::Operation;
@@ -31,8 +33,8 @@ impl Connection {
         self.session.caller.tracked_read = read;
         let db = self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db);
         if is_redirected && spec.is_read() && !self.is_followed(db) {
-            // Clients with a redirect treat each invalidation as a change, but keys outside bundles are also
-            // invalidated by a timer.
+            // Clients with a redirect treat each invalidation as a change. But unfollowed keys are also invalidated by
+            // a timer, which would report changes that never happened.
             return Err(Failure::unsupported(
                 "with REDIRECT, only the keys of a bundle are tracked: end your Redis URL with /16 to use database 16",
             ));

@@ -1,13 +1,13 @@
 //! `EXEC`: runs the commands that `MULTI` has queued.
 //!
 //! If all queued commands that touch a key touch the same register, they run as one transaction on it. Otherwise they
-//! are a *batch* of separate steps, which others may see half done. A batch cannot honor a `WATCH`, so after one it is
-//! refused. In a batch, neighbors with the same register, or the same key that merges, are still one step. Each step
-//! waits for the one before, except in a [long run](super::runs). All keys of a bundle are one register. Commands
-//! without a key, such as `PUBLISH`, run after the transaction.
+//! are a *batch* of separate steps, which others may see half done. A batch cannot honor a `WATCH`, so it is refused if
+//! a key is watched. In a batch, neighbors with the same register, or the same key that merges, are still one step.
+//! Each step waits for the one before, except in a [long run](super::runs) of the same command on different keys. All
+//! keys of a bundle are one register. Commands without a key, such as `PUBLISH`, run after the transaction.
 //!
-//! A [limit](Failure::is_limit) discards the transaction. A limit that is evident from the arguments discards a batch
-//! too.
+//! A command that exceeds a [limit](Failure::is_limit) of DKVS discards the whole transaction. It discards a batch only
+//! if the arguments show the excess before anything runs.
 
 use std::collections::VecDeque;
 use std::iter;
@@ -251,7 +251,8 @@ impl Connection {
         match RegisterJob::of_command(&self.session, *db, keyspace, spec, arguments) {
             Ok(Some(job)) => ExecPart::Job(job),
             Ok(None) => ExecPart::Alone,
-            // A pop has no plan for several registers, because it tries them one after the other.
+            // A blocking pop on several registers cannot be one job, but is still valid: it tries them one after the
+            // other.
             Err(_)
                 if spec.is_blocking
                     && BlockingPop::parse(&arguments[0], &arguments[1..]).is_ok_and(|pop| !pop.is_move()) =>
@@ -273,7 +274,8 @@ impl Connection {
                 }
                 Ok(_) | Err(_) => ExecPart::Alone,
             },
-            // Plans check the limits of registers, which do not apply to quorum keys.
+            // Parsing checks the size limits of registers. Those do not apply to quorum keys, so only other errors are
+            // final.
             Some(Err(failure)) if !failure.is_limit() => ExecPart::Wrong(failure),
             Some(Err(_)) | None => ExecPart::Alone,
         }
@@ -281,7 +283,8 @@ impl Connection {
 
     /// Runs the commands in order: each begins when the one before has taken effect, unless both belong to a long run.
     async fn batch(&mut self, mut parts: VecDeque<(ExecPart, Queued)>) -> Result<(), End> {
-        // Replies are sent while later commands still run, so the keys of all writes are invalidated beforehand.
+        // Replies are sent while later commands still run, so clients that cache are told beforehand of all keys that
+        // the batch writes.
         self.track_step(parts.iter().map(|(_, queued)| queued), None);
         self.deliver_before_step().await?;
         self.begin_replies(parts.len());

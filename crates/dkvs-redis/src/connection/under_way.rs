@@ -35,7 +35,7 @@ pub(super) struct UnderWay {
 /// What the slow log and tracking need to know of a command that has started.
 #[derive(Default)]
 pub(super) struct Trace {
-    /// The command's arguments. Empty while its [`Held`] owns them.
+    /// The command's arguments. Empty until the command starts, because its [`Held`] owns them until then.
     pub(super) arguments: Vec<Bytes>,
     pub(super) script: Option<Arc<Invocation>>,
     /// How long the connection waited for the command before it became the oldest.
@@ -55,7 +55,7 @@ pub(super) enum Stage {
 
 /// A read that has hit the cache.
 pub(super) struct CachedRead {
-    /// `None` once the barriers have confirmed the hit, which completes the read.
+    /// The cache entry that was used. `None` once the key's owners have confirmed it, which completes the read.
     pub(super) hit: Option<Hit>,
     pub(super) done: (Answer, Option<Permit>),
     /// The command to run if the barriers do not confirm the hit.

@@ -1,4 +1,5 @@
-//! `WATCH`: records the version of a register, or the revisions of some keys of a bundle, for `EXEC` to check.
+//! `WATCH`: records the version of a register, or the *revisions* of some keys of a bundle, for `EXEC` to check. A
+//! revision is a random number that changes with each write of its key.
 
 use bytes::Bytes;
 use dkvs_resp::Reply;

@@ -1,8 +1,9 @@
 //! Backpressure for long values: limits the bytes of reads and writes in flight.
 //!
 //! A command or a pipeline can start hundreds of operations at once. With long values, most would time out while queued
-//! behind each other. So they wait here for a permit, before their timeouts start. Quorum keys and registers share the
-//! budgets. Long reads also wait while [`crate::reply_budget`] is overdrawn.
+//! behind each other. So each first waits here for a *permit*, its share of a budget of bytes, before its timeout
+//! starts. Quorum keys and registers share the budgets. Long reads also wait while [`crate::reply_budget`] is
+//! overdrawn.
 
 use std::time::Duration;
 

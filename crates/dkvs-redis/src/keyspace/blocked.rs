@@ -101,7 +101,7 @@ impl Blocked {
         self.tickets.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// How many clients wait for such elements of a key.
+    /// The number of clients that wait for this kind of pop on a key. A new client leaves one element for each.
     pub(crate) fn claimed(&self, register: RegisterName, pop: &BlockingPop) -> usize {
         let name = QueueName { register, length: pop.length().encode() };
         lock(&self.queues).get(&name).map_or(0, |queue| queue.waiters.len())

@@ -1,8 +1,8 @@
 //! Maps a database number to its keyspace.
 //!
-//! Databases 1 to 15 are registers, and 16 to 31 are bundles. The mode of database 0 is part of the cluster's view,
-//! which the front end follows. A front end whose setting contradicts the view refuses to serve database 0, because its
-//! clients expect another keyspace there.
+//! Databases 1 to 15 are registers, and 16 to 31 are bundles. The *mode* of database 0, which says whether it has
+//! quorum keys, registers or a bundle, is part of the cluster's view, which the front end follows. A front end whose
+//! setting contradicts the view refuses to serve database 0, because its clients expect another keyspace there.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,10 +24,11 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the front end fetches the view while commands wait for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a command waits for the servers of a new cluster to meet.
+/// How long a command waits for all servers of a new cluster to contact each other, after which they decide the mode.
 const MEETING_MAX: Duration = Duration::from_secs(5);
 
-/// How long after its start a front end expects the view to change to its setting.
+/// How long after its start a front end waits for the cluster to adopt the mode in its setting, before it reports a
+/// contradiction.
 const VOTE_MAX: Duration = Duration::from_secs(2);
 
 /// Follows the mode of database 0.
@@ -66,7 +67,8 @@ impl Databases {
     /// Keeps the client's view fresh, and calls `refreshed` each time. It never returns.
     pub(crate) async fn follow(&self, inbox: &Inbox, refreshed: impl Fn()) {
         loop {
-            // A server of this process may know an old view if it has just started, or is unfit.
+            // A server of this process may have an old view if it has just started or is not ready. Otherwise it is
+            // asked first.
             let is_current = self.has_asked.load(Ordering::Relaxed) && inbox.are_all_ready();
             refresh(&self.cluster, is_current).await;
             refreshed();

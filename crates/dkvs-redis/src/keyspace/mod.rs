@@ -2,7 +2,7 @@
 //!
 //! The databases differ in a few questions, and [`Keyspace`] answers them:
 //!
-//! | | quorum keys | registers | a bundle |
+//! | question | quorum keys | registers | a bundle |
 //! |---|---|---|---|
 //! | Which register holds these keys? | none | the key's own, if it is one key | the bundle |
 //! | Who runs a single command? | the owners | the owners | the front end, in a transaction |
@@ -55,7 +55,8 @@ impl Keyspace {
         if BUNDLES.contains(&db) { Self::Bundle(db) } else { Self::Registers(db) }
     }
 
-    /// The number under which the cluster stores the keys. Database 0 may be an alias of a bundle with another number.
+    /// The number under which the cluster stores the keys. It may differ from the selected number, because database 0
+    /// can be an alias of a bundle.
     pub(crate) fn db(self) -> u8 {
         match self {
             Self::Quorum => 0,
@@ -87,7 +88,8 @@ impl Keyspace {
         }
     }
 
-    /// Whether a front end follows the changes of tracked keys. Otherwise clients may cache them only for a moment.
+    /// Whether a front end sees all changes of the keys that its clients cache, also those made through other front
+    /// ends. Otherwise clients may cache the keys only for a moment.
     pub(crate) fn is_followed(self) -> bool {
         self.shared_register().is_some()
     }

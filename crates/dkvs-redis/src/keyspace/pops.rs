@@ -25,8 +25,8 @@ pub(crate) struct Popped {
 }
 
 impl Popped {
-    /// Pops from the first of these keys that has more elements than are claimed for others. In a bundle that is one
-    /// step. Registers are tried one after the other.
+    /// Pops from the first key in `claims` that has more elements than the number beside it, which is reserved for
+    /// clients that already wait. In a bundle that is one step. Registers are tried one after the other.
     pub(crate) async fn take_first(
         registers: &Arc<Registers>,
         keyspace: Keyspace,

@@ -19,15 +19,16 @@ use crate::tracking::TrackedRead;
 /// The number of streams that are read concurrently. It is small, because each reply may be long.
 const REGISTERS_AT_ONCE: usize = 16;
 
-/// A step that meets a limit is repeated with these counts. Even the longest entry fits a reply alone.
+/// A step that exceeds a size limit is repeated with each of these values for `COUNT` in turn. Even the longest entry
+/// fits a reply alone.
 const SMALLER_COUNTS: [usize; 4] = [10_000, 500, 16, 1];
 
-/// A delivery that has changed this many bytes leaves its remaining streams to another step. The longest delivery of
-/// one stream changes about as much, so a backlog in many streams holds up the bundle no longer.
+/// A delivery that has changed this many bytes leaves its remaining streams to another step. One stream alone can
+/// change about as much, so a backlog in many streams blocks the bundle no longer than a backlog in one.
 const STEP_CHANGED_LEN_MAX: usize = 1 << 20;
 
-/// After a page miss nothing is delivered, so each further stream is assumed to change this many bytes. Otherwise each
-/// step would fetch the backlogs of all streams.
+/// A run that lacks a B-tree page delivers nothing, and only finds out which pages to fetch. Each further stream is
+/// then assumed to change this many bytes. Otherwise each step would fetch the backlogs of all streams.
 const MISSED_STREAM_LEN: usize = STEP_CHANGED_LEN_MAX / 16;
 
 /// Builds the command for the stream at the given index.

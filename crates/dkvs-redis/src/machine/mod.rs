@@ -29,15 +29,15 @@ pub trait Machine: Send + Sync {
     /// Returns a random number.
     fn random(&self) -> u64;
 
-    /// Draws the time that a worker takes for one piece of work, such as a script.
+    /// Picks the simulated time that a worker takes for one piece of work, such as a script.
     fn work_time(&self) -> Duration;
 
-    /// Draws sizes for pages and their cache. `None` keeps the defaults.
+    /// Picks sizes for B-tree pages and their cache. `None` keeps the defaults.
     fn page_memory(&self) -> Option<PageMemory> {
         None
     }
 
-    /// Draws the sizes of long steps.
+    /// Picks the limits above which a transaction becomes a long step, which runs alone, and that step's memory limits.
     #[doc(hidden)]
     fn step_limits(&self) -> StepLimits {
         StepLimits::default()

@@ -1,8 +1,9 @@
 //! The writes whose clients have timed out and closed their connections, here or at another front end.
 //!
-//! Such a client often sends its write again, and perhaps to another server. So each front end keeps the fingerprints
-//! of all abandoned writes, by which a connection [recognizes a resend](crate::connection). The others learn them at
-//! once, and again each second while the write still waits. A lost message only lets one more copy through.
+//! Such a client often sends its write again, and perhaps to another server. The original is called the *first copy*.
+//! Each front end keeps hashes (*fingerprints*) of all abandoned writes, by which a connection [recognizes a
+//! resend](crate::connection). The other front ends learn them at once, and again each second while the write still
+//! waits. A lost message only lets one more copy through.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};

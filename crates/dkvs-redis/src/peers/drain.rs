@@ -3,12 +3,12 @@
 //! ```text
 //!   a reason lasts ──2 s──> PING and Sentinel questions fail ──1 s──> all connections close, once
 //! ```
-//! The checks fail first, so that a client that reconnects is sent elsewhere. Commands on keys are never refused for
-//! this: a client that knows no other server comes back, and keeps whatever still works.
+//! The health checks fail first, so that a client that reconnects is sent elsewhere. Draining never refuses commands on
+//! keys: a client that knows no other server comes back, and keeps whatever still works.
 //!
-//! A server cannot know whether it is cut off, or most other machines are down. It assumes the first, unless their
-//! ports refuse connections. It considers only its own datacenter, so a datacenter that is cut off as a whole keeps its
-//! clients.
+//! A server cannot know whether it is cut off, or most other machines are down. It assumes that it is cut off, unless
+//! their ports refuse connections. It considers only its own datacenter, so a datacenter that is cut off as a whole
+//! keeps its clients.
 
 use std::fmt;
 use std::sync::Mutex;
@@ -30,13 +30,15 @@ pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// seem silent for a moment.
 const HOLD: Duration = Duration::from_secs(2);
 
-/// Time for proxies to notice, and for clients that were just told this address to connect.
+/// The time between the first failed checks and the closing of connections. It lets proxies notice, and lets clients
+/// that were just told this address connect.
 const NOTICE: Duration = Duration::from_secs(1);
 
-/// The check for a cut samples one partition in this many.
+/// The check for a network cut samples one partition of the ring in this many.
 const SAMPLE_STRIDE: usize = 128;
 
-/// More than half, with a margin. If half of the servers fail, those that are left are still the best there are.
+/// The share of keys whose quorums must be unreachable for a server to count as cut off. It is above half, because if
+/// half of the servers fail, clients have no better place than the other half.
 const MOST_PERCENT: usize = 60;
 
 /// Why clients are better off elsewhere.
@@ -46,7 +48,8 @@ pub(crate) enum Reason {
     CutOff,
     /// This front end's server is not part of the cluster.
     Outside(HealthState),
-    /// This front end's server is unfit, and another front end accepts clients.
+    /// This front end's server is *unfit*: it is not ready, or disagrees with the cluster on the mode of database 0.
+    /// Another front end accepts clients.
     Unfit(HealthState),
 }
 
@@ -94,7 +97,8 @@ impl Reason {
         let is_silent = |peer: &Peer| !peer.is_far && peer.reach == Reach::Silent;
         let silent = peers.iter().filter(|(_, peer)| is_silent(peer));
         let silent: Vec<_> = silent.filter_map(|(name, _)| ring.servers().position(name)).collect();
-        // On an empty disk, the front end still follows the cluster and gets its messages.
+        // A server that is excluded only for its empty disk is not outside: its front end still follows the cluster and
+        // gets its messages.
         if health.is_excluded() && health != HealthState::EmptyDisk {
             Some(Self::Outside(health))
         } else if have_most_quorums(ring, &silent) {

@@ -40,7 +40,7 @@ impl Inbox {
     }
 
     /// Lets the front end follow the health of the servers in its process, so that it sends clients away when they are
-    /// unfit. Only the first call has an effect.
+    /// *unfit*, that is, not ready to serve. Only the first call has an effect.
     pub fn watch(&self, servers: Vec<Arc<dyn Source>>) {
         self.servers.get_or_init(|| servers);
     }
@@ -68,7 +68,8 @@ impl Inbox {
         }
     }
 
-    /// The combined figures of this process's servers. Each has its own budget, so the fullest cache represents all.
+    /// The combined figures of this process's servers. Each server has its own budget for caches, so the size of the
+    /// caches is that of the fullest server.
     pub(crate) fn key_figures(&self) -> KeyFigures {
         let mut all = KeyFigures::default();
         for figures in self.servers.get().into_iter().flatten().map(|server| server.key_figures()) {
@@ -139,8 +140,8 @@ impl Inbox {
             FrontEndAsk::Subscribed(server) => {
                 if let Some(outbox) = peers.outbox(&server) {
                     outbox.interest().forget();
-                    // That server may have restarted. The first request to discover this is lost, so a probe is sent
-                    // before any message.
+                    // That server may have restarted. The first request to a restarted server is lost, so a probe is
+                    // sent before any message.
                     outbox.request_probe();
                 }
                 FrontEndAnswer::Counts(Vec::new())

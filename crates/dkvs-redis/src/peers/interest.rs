@@ -1,4 +1,5 @@
-//! Sends a message only to front ends that may have a subscriber.
+//! Lets a publisher send a pub/sub message only to the front ends that may have a subscriber. A *topic* is a channel or
+//! a pattern, and to *filter* is to skip a front end that lacks a message's topic.
 //!
 //! ```text
 //!   publisher                                subscriber's front end
@@ -6,9 +7,9 @@
 //!   filters, for a minute    <──topics────
 //!   sends everything again   <─Subscribed──  SUBSCRIBE of a new topic, which is confirmed after the answer
 //! ```
-//! Invariant: once a subscription is confirmed, no front end that seems up filters it out. A front end may filter for
-//! the length of a *lease*. If it seems down, the notification is repeated until its lease ends. A front end that
-//! starts assumes that all others hold a lease from its previous process.
+//! Invariant: once a subscription is confirmed, no front end that seems up filters it out. A publisher may filter for
+//! the length of a *lease* after it has asked. If the publisher seems down, `Subscribed` is resent until that lease
+//! ends. A front end that starts assumes that all others hold a lease from its previous process.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -69,7 +70,7 @@ impl Interest {
     pub(super) fn learn(&mut self, topics: Vec<Topic>) {
         let Some(asked) = self.asked.take() else { return };
         self.ask_after = Some(asked + ASK_PAUSE + TOPIC_PAUSE.mul_f64(topics.len() as f64));
-        // This clock may be slower than the other's.
+        // The lease ends a little early here, because this clock may be slower than that of the other front end.
         self.until = Some(asked + LEASE - LEASE / 16);
         let patterns = topics.iter().filter(|topic| topic.kind == TopicKind::Pattern);
         self.patterns = patterns.map(|pattern| pattern.name.clone()).collect();

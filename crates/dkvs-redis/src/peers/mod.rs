@@ -1,6 +1,7 @@
 //! The front ends of the other servers: which are up, where clients reach them, and the messages on their way to them.
 //!
-//! Each server has an [`Outbox`]. The set of them follows the ring.
+//! Each other server has an [`Outbox`], which queues the pub/sub messages for it, and *probes* whether its front end is
+//! up. The set of outboxes follows the ring.
 
 mod outbox;
 
@@ -93,7 +94,8 @@ impl ByDistance {
     }
 }
 
-/// Why a front end has no server name, without which it takes no part in [`interest`].
+/// Why a front end does not know the name of its own server. Without that name it cannot use [`interest`], by which
+/// front ends learn which topics the others have subscribers for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Nameless {
     /// No server of the ring leads to this front end, or the protocol is too old.
@@ -192,7 +194,8 @@ impl Peers {
         lock(&self.outboxes).by_distance.clone()
     }
 
-    /// Makes the outboxes of all front ends in a carrier's datacenter request their topics again.
+    /// Makes the outboxes of all front ends in another datacenter request their topics again. `carrier` is the server
+    /// that forwards messages within that datacenter.
     fn doubt_interest(self: &Arc<Self>, carrier: &ServerName) {
         let by_distance = self.by_distance();
         let there =
@@ -318,7 +321,8 @@ impl Peers {
         .await
     }
 
-    /// Reports the writes that clients abandon here to the other front ends. Never returns.
+    /// Reports *abandoned* writes, whose clients have timed out here, to the other front ends, so that those recognize
+    /// a resend. Never returns.
     pub(crate) async fn announce_abandoned(self: Arc<Self>) {
         loop {
             let news = FrontEndAsk::Abandoned(self.abandoned.next_news().await);
@@ -342,8 +346,8 @@ impl Peers {
         Reason::of(self.inbox.health(), &self.cluster.ring(), &peers)
     }
 
-    /// Announces a failover from `address` to Sentinel clients. Some follow any sentinel that announces one, so a front
-    /// end that is draining or unfit stays silent.
+    /// Announces a failover from `address` to Sentinel clients. Some clients switch to any sentinel that announces one.
+    /// So a front end stays silent if it is sending its own clients away, or its server is not ready.
     fn note_down(self: &Arc<Self>, address: &Address) {
         if self.drain_reason().is_none() && !is_unfit(self.inbox.health()) {
             self.subscriptions.tell_failover(address);

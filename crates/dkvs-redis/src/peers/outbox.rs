@@ -1,4 +1,6 @@
-//! The queue of messages for one other server, and the probe that checks whether it is up.
+//! The queue of pub/sub messages for one other server, and the *probe*, a request that checks whether its front end is
+//! up. The outbox also exchanges [topics](super::interest) with that front end, so that neither sends messages that
+//! nobody there wants.
 //!
 //! One request is in flight at a time, so messages keep their order, and those that wait share the next request. No
 //! message is sent twice. Messages are also sent to a server that seems down, since it may just have returned, but no
@@ -154,7 +156,8 @@ impl Outbox {
         self.has_work.notify_one();
     }
 
-    /// Requests a probe, which is paced together with the probes of other servers unless this one is a neighbor.
+    /// Requests a probe. It is paced together with the probes of other servers, unless this server is a *neighbor*: one
+    /// of the few that are checked most often.
     pub(super) fn queue_probe(&self) {
         lock(&self.state).probe_requested = Some(Instant::now());
         self.wants_probe.notify_one();
@@ -306,8 +309,8 @@ impl Outbox {
             self.note(reach);
             failures = if self.peer().is_up() { 0 } else { failures.saturating_add(1) };
             let has_turned_unfit = before.takes_clients() && reach == Reach::Unfit;
-            // By the second failure, the other outboxes have shown whether the local server is the one that is cut off,
-            // or was paused.
+            // A failover is announced only at the second failure. By then the other outboxes have shown whether it is
+            // this server that is cut off, or was paused.
             if failures == 2 || has_turned_unfit {
                 let peers = peers.upgrade()?;
                 if let Some(address) = &before.address {

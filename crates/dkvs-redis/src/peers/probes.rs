@@ -1,4 +1,5 @@
-//! The schedule by which a front end probes the other front ends.
+//! The schedule by which a front end *probes* the other front ends, that is, checks whether they are up. Its
+//! *neighbors* are up to four servers, chosen by their place in the list of servers.
 //!
 //! In a small cluster all are probed in every interval. In a larger one the neighbors are probed round robin, and so
 //! are the rest, more slowly. Each server that is found down, or up again, triggers a few more probes at once. So a
@@ -13,7 +14,8 @@ use super::outbox::{Outbox, Peer};
 
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Once in this many intervals, the server with the oldest probe is probed, even if it is distant and seemed healthy.
+/// Once in this many intervals, the server with the oldest probe is probed, even if it is no neighbor and seemed
+/// healthy.
 const DISTANT_INTERVALS: u64 = 5;
 
 /// Requests the probes of the interval with this number.

@@ -41,8 +41,9 @@ const ENTRY_LEN: usize = 64;
 /// pattern backtracks.
 const MATCH_WORK_MAX: usize = 100_000;
 
-/// Limit on the bytes of the topics that other front ends filter by. A pattern is charged `PATTERN_LEN`, since each
-/// message is matched against it.
+/// Limit on the bytes of the *topics* (channels and patterns) that this front end reports to the others, so that they
+/// can skip messages that nobody here wants. A pattern is charged `PATTERN_LEN`, since each message is matched against
+/// it.
 const TOPICS_LEN_MAX: usize = 256 << 10;
 const PATTERN_LEN: usize = TOPICS_LEN_MAX / 64;
 

@@ -101,8 +101,9 @@ impl<'a, 'p> Host<'a, 'p> {
 
     /// The failure of a script that the sandbox has ended at one of its own limits.
     fn sandbox_limit(&self, text: String) -> Failure {
-        // The script is oversized only if a long step could help, and a long step raises the limits only for work on
-        // data. After a page miss, placeholder replies may have kept the script in a loop.
+        // `Oversized` makes the script run again as a *long step*, with higher limits. Those rise only with the work on
+        // data, so a script without data would gain nothing. Nor would one that has missed a page, because the dummy
+        // replies after a miss may have kept it in a loop.
         let has_data = self.key_commands > 0 || self.data_len >= DATA_LEN_PER_ALLOWANCE;
         let is_oversized = has_data && !self.copy.has_missed();
         let kind =

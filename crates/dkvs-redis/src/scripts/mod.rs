@@ -5,7 +5,8 @@
 //! Lua.
 //!
 //! In a bundle it may touch all keys. Elsewhere, a script that declares several keys, or a quorum key, first runs
-//! without any. If it then touches one, that run is thrown away, and the key is known.
+//! without any. If it then touches one of them, that run is thrown away, and the script runs again on that key's
+//! register.
 
 pub(crate) mod eval;
 

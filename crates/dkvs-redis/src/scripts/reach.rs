@@ -23,8 +23,8 @@ pub(super) enum Reach<'a> {
 
 /// Why a run has ended early. The script cannot catch that, and the run has no effect.
 pub(super) enum Abort {
-    /// The script has hit a limit, or needs a feature that DKVS lacks. Its client gets this error, unless it is retried
-    /// as a long step.
+    /// The script has hit a limit, or needs a feature that DKVS lacks. Its client gets this error, unless the script
+    /// can run again with higher limits, as a long step.
     Refused(Failure),
     /// The script has touched this one of its declared keys, and must run again on that key's register.
     NeedsKey(Bytes),

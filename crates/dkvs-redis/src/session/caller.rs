@@ -30,7 +30,7 @@ pub(crate) struct Caller {
     pub(crate) quorum_choice: QuorumChoice,
     /// Set while `EXEC` runs, where `WAIT` does not block.
     pub(crate) is_in_exec: bool,
-    /// The present command, if the client caches what it reads.
+    /// The present command, if the client caches what it reads, and so must be told when its keys change.
     pub(crate) tracked_read: Option<TrackedRead>,
     recent_writes: Arc<Mutex<RecentWrites>>,
 }

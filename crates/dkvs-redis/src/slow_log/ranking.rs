@@ -1,8 +1,8 @@
 //! The slowest commands of the last minutes, for `top` and the live page.
 //!
 //! The slow log cannot show them: while one command holds up a bundle, all commands that wait for it are slow too, and
-//! push it out of the log. They may even take longer than it does. So this ranking leaves out the commands that mostly
-//! waited for a known cause.
+//! push it out of the log. They may even take longer than the command that holds them up. So this ranking leaves out
+//! the commands that mostly waited for a known cause.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};

@@ -1,7 +1,8 @@
 //! `CLIENT TRACKING`: notifies the clients that cache a key when it may have changed.
 //!
 //! A front end has one [table] of the keys that its clients have read. Servers keep nothing. An invalidation takes its
-//! key out of the table, until the client reads it again.
+//! key out of the table, until the client reads it again. A connection with tracking on is a *reader*. Each bundle has
+//! a *follower*, a task that compares its versions. Keys outside bundles have none, and are called *unfollowed*.
 //!
 //! | a key of | enters the table | a write through this front end | a write through another one |
 //! |---|---|---|---|
@@ -199,7 +200,8 @@ impl Tracking {
         self.reader_count() > 0 && lock(&self.table).first_in(Scope::Bundle(db)).is_some()
     }
 
-    /// Whether the bundle has a tracked key with one of these [orders](dkvs_commands::transaction::key_order).
+    /// Whether the bundle has a tracked key with one of these [orders](dkvs_commands::transaction::key_order), the
+    /// hashes by which its directory sorts keys.
     pub(crate) fn has_key_among(&self, db: u8, orders: RangeInclusive<u64>) -> bool {
         lock(&self.table).among(Scope::Bundle(db), orders).next().is_some()
     }
@@ -225,7 +227,7 @@ impl Tracking {
         self.invalidate_each(|table| table.first_in(Scope::Bundle(db))).await;
     }
 
-    /// The serial of the newest entry. All later entries get a higher one.
+    /// The *serial*, or sequence number, of the newest entry. All later entries get a higher one.
     pub(crate) fn last_serial(&self) -> Serial {
         lock(&self.table).last_serial()
     }
@@ -253,8 +255,8 @@ impl Tracking {
         keys
     }
 
-    /// Invalidates the entries of a key whose revision differs from `revision`. Entries after `last_serial` may have
-    /// seen a later state than the caller, so they stay.
+    /// Invalidates the entries of a key that have read another `revision`, a number that each write of the key changes.
+    /// Entries after `last_serial` may have seen a later state than the caller, so they stay.
     pub(crate) fn compare(&self, db: u8, key: &Bytes, revision: u64, last_serial: Serial) {
         let mut table = lock(&self.table);
         for serial in table.serials_of(Scope::Bundle(db), key) {

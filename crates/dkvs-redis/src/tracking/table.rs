@@ -25,7 +25,8 @@ pub(super) struct Table {
     len_max: usize,
 }
 
-/// A namespace of keys: one bundle, or all databases outside bundles.
+/// A namespace of keys: one bundle, or all databases outside bundles. The latter are *unfollowed*: a front end does not
+/// see what others write to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Scope {
     Unfollowed,
@@ -33,13 +34,14 @@ pub(super) enum Scope {
 }
 
 pub(super) struct Entry {
-    /// The last read that has found this revision.
+    /// The last read that has found this `revision`, a number that each write of a key in a bundle changes.
     pub(super) read: TrackedRead,
     pub(super) revision: u64,
     pub(super) deadline: Option<Instant>,
 }
 
-/// Keys sort as in a bundle's directory, so that a follower can skip the subtrees in which it has none.
+/// Keys sort as in a bundle's directory, by a hash called their *order*. So the task that compares a bundle's versions
+/// can skip the subtrees without tracked keys.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     scope: Scope,

@@ -1,6 +1,8 @@
-//! Finds keys in a bundle's tree, and writes the changed ones back with one splice.
+//! Finds keys in a bundle's tree, and writes the changed ones back with one *splice*, which copies each touched page
+//! once.
 //!
-//! The tree searches by the first eight bytes of an entry, its *tree key*. Several names may share one.
+//! The tree searches by the first eight bytes of an entry, its *tree key*. Several names may share one. After the keys
+//! come the *timelines*, which list the keys that have an expiry, the earliest first.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -23,7 +25,7 @@ pub(crate) struct Directory<'a> {
     pub(crate) tree: Tree<'a>,
 }
 
-/// The first keys on a timeline that are due.
+/// The first keys on a timeline that are *due*: their expiry has passed, or they must be evicted.
 #[derive(Default)]
 pub(crate) struct DueKeys {
     pub(crate) names: Vec<Bytes>,
@@ -31,7 +33,7 @@ pub(crate) struct DueKeys {
     pub(crate) has_more: bool,
 }
 
-/// The keys that a run has looked up, by name.
+/// The keys that a batch of transactions has looked up, by name.
 pub(crate) type TouchedKeys = BTreeMap<Bytes, TouchedKey>;
 
 #[derive(Clone, Default)]

@@ -1,11 +1,13 @@
 //! The entries in the leaves of a bundle's directory. This format is stored on disk, so it must never change.
 //!
 //! ```text
+//!   entry of  fields
 //!   key       u64 order | u8 flags and kind | u64 revision | [u64 expiry | u64 timekeeper] | u16 length | name | value
 //!   expiry    u64 timeline and expiry | u8 0 | name
 //! ```
 //! Integers are big-endian. Entries sort by their first eight bytes, and then by name. So all keys come first, then the
-//! expiries of values, and then those of placeholders.
+//! expiries of values, and then those of *placeholders*, which `WATCH` writes for absent keys. Each of the two lists of
+//! expiries is a *timeline*.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -22,7 +24,8 @@ const PLACEHOLDER: Kind = Kind(0);
 /// The revision of an absent key without a placeholder.
 pub(crate) const ABSENT_REVISION: u64 = 0;
 
-/// The name of the *anchor*: a placeholder that keeps a bundle with event flags from being empty.
+/// The name of the *anchor*: a placeholder that keeps a bundle from being empty, so that its descriptor, which holds
+/// the flags for keyspace events, still exists.
 pub(crate) const ANCHOR_NAME: &[u8] = b"\0anchor";
 
 /// A key of a bundle, without its name.
@@ -147,6 +150,7 @@ impl Timeline {
 /// A key's place in the directory, which is also the cursor of `SCAN`. It has 52 bits:
 ///
 /// ```text
+///   bits content                                                               example
 ///   28   a hash of the name up to the final two digits of its last number      job:41|07|:lock
 ///    7   those digits
 ///   17   a hash of the whole name

@@ -1,4 +1,5 @@
-//! Finds the keys to evict from a bundle that is a cache: the first on its timeline of expiries.
+//! Finds the keys to evict from a bundle that is a cache: the first on its *timeline*, the part of its directory that
+//! lists the keys by expiry.
 //!
 //! An owner only [estimates](expiry_runs) them, to weigh them against the values of its other caches. A front end then
 //! [lists](Directory::first_to_evict) and deletes them.
@@ -14,7 +15,8 @@ use super::directory::{CHUNK_LEN, Directory, DueKeys, chunks_of};
 use super::entry::{KeyRecord, Timeline, order};
 use crate::tree::{PageLimits, PageSource, Pager};
 
-/// A run's length is the number of keys before it, divided by this. So a million keys need about 200 runs.
+/// The estimate groups consecutive keys into *runs*. A run has as many keys as precede it, divided by this. So a
+/// million keys need about 200 runs.
 const RUN_DIVISOR: usize = 16;
 
 /// Consecutive keys on a bundle's timeline.
@@ -45,7 +47,8 @@ pub fn expiry_runs(bundle: Descriptor, len: u64, source: &dyn PageSource) -> Opt
         end += count;
         let last = directory.tree.entries(&(end - 1..end)).pop()?;
         let last_len = directory.freed_len(last)?;
-        // A few long values may have most of the bytes, and the last key is seldom one of them.
+        // Only the run's last key is measured. A few long values may have most of the bytes, and that key is seldom one
+        // of them. So each other key counts as at least the average.
         let others_len = (count as u64 - 1) * last_len.max(average_len);
         let run = ExpiryRun { expires: expiry_in(last), len: last_len + others_len };
         found_len += run.len;
@@ -54,8 +57,8 @@ pub fn expiry_runs(bundle: Descriptor, len: u64, source: &dyn PageSource) -> Opt
     pager.check().ok().map(|()| runs)
 }
 
-/// The number of chunks of keys to evict in order to free what a commit has added to a bundle. The evicted keys may all
-/// be of average length, however long the commit's own keys are.
+/// The number of *chunks*, bounded groups of keys, to evict in order to free what a commit has added to a bundle. The
+/// evicted keys may all be of average length, however long the commit's own keys are.
 #[doc(hidden)]
 #[must_use]
 pub fn chunks_added(before: Option<Descriptor>, after: Descriptor, limits: PageLimits) -> usize {
@@ -88,7 +91,7 @@ impl Directory<'_> {
                 break;
             }
             due.names.push(Bytes::copy_from_slice(KeyRecord::name_in(expiry)));
-            // After a page miss, the average keeps the run from asking for many more pages than it needs.
+            // After a page miss, assuming the average keeps this loop from asking for many more pages than it needs.
             freed_len += self.freed_len(expiry).unwrap_or((len / count.max(1)) as u64);
         }
         due

@@ -5,8 +5,9 @@
 //!                              ├──> key: name, revision, descriptor ──> a large collection's tree
 //!                              └──> expiries, the earliest first
 //! ```
-//! The *directory* is a tree like that of a large collection, whose entries are keys. No two keys share a page. Servers
-//! only store it: a bundle's commands run in a front end, on a working copy.
+//! The *directory* is a tree like that of a large collection, whose entries are keys. A key's *revision* changes with
+//! each write, and a *flat* value is one that is short enough to lie in its entry. No page belongs to the trees of two
+//! keys. Servers only store the directory: a bundle's commands run in a front end, on a working copy.
 
 pub(crate) mod entry;
 

@@ -86,8 +86,8 @@ impl StreamCommand {
             Self::CountAfter(_) | Self::Backlog(_) | Self::LastId => Class::Read,
             Self::Range(_) | Self::Info(_) | Self::Pending(..) => Class::Read,
             Self::Add(_) | Self::Deliver(..) | Self::Claim(..) | Self::AutoClaim(..) => Class::Long,
-            // These commands have short replies, but at the proposer they would conflict with the front end's batches
-            // of the other writes.
+            // These commands have short replies, so they could run at the proposer. But the other writes of a stream
+            // are transactions of a front end, and each such command would make one of those conflict.
             Self::Trim(_) | Self::Delete(_) | Self::SetId(_) | Self::Group(..) | Self::Acknowledge(..) => {
                 Class::Long
             }

@@ -1,7 +1,8 @@
 //! A stream as a sequence of *elements*, for exports and imports.
 //!
-//! Unlike [records](super::layout), elements have no sections and no indexes. The number of a section depends on the
-//! order in which the names were made, so equal streams may have different records.
+//! Unlike the stored [records](super::layout), elements have no indexes, and no *sections*: the numbered ranges of
+//! records that belong to one group or consumer. The number of a section depends on the order in which the names were
+//! made, so equal streams may have different records.
 //!
 //! Consumers and pending entries belong to the last group before them. Exports hold the serialized form, so its names
 //! never change.
@@ -104,7 +105,8 @@ impl StreamElement {
     /// What a field or a value adds to its entry, beside its bytes. The limit of an entry counts it.
     pub const WORD_OVERHEAD: usize = BULK_OVERHEAD;
 
-    /// What an entry adds to a flat stream, beside its fields and values: its address, and its end.
+    /// What an entry adds to a *flat* stream, one that is stored as a single value, beside its fields and values: the
+    /// address that its record begins with, and its end offset.
     pub const ENTRY_OVERHEAD: usize = 3 * size_of::<u64>() + size_of::<u32>();
 }
 
@@ -157,7 +159,7 @@ impl StreamDecoder {
         } else if section == Section::STREAM && !is_by_name {
             decode_entry(record)?
         } else if is_head && record != section.head() {
-            // Only a group's head has a payload.
+            // The *head* is the first record of a section. Only that of a group has a payload.
             let Group { name, last_delivered, entries_read, .. } = Group::decode(record)?;
             self.group = Some(section);
             StreamElement::Group {

@@ -42,7 +42,7 @@ impl StreamId {
         words.iter().map(|word| Self::parse(word)).collect()
     }
 
-    /// Also reads `-` and `+`, the lowest and the highest id.
+    /// Reads an id, or `-` or `+`, which are the lowest and the highest id.
     pub(super) fn parse_bound(text: &[u8], default_sequence: u64) -> Result<Self, ParseError> {
         match text {
             b"-" => Ok(Self::ZERO),

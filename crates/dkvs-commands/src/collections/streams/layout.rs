@@ -1,7 +1,8 @@
 //! The records of a stream. This format is stored on disk, so it must never change.
 //!
-//! A record is an *address* and a payload. Each group and each consumer has a *section* of addresses. The stream's own
-//! section follows them, and then one record with its counters, which also keeps an empty stream alive.
+//! A record is an *address* and a payload. Each group and each consumer has a *section*: a numbered range of addresses,
+//! with one *head* record, then records by name, then records by id. The stream's own section follows them, and then
+//! one record with its counters, which also keeps an empty stream alive.
 //!
 //! | section of | its head | by name | by id |
 //! |---|---|---|---|
@@ -10,6 +11,7 @@
 //! | the stream | | the section of a group | an entry's fields and values, as [`Items`](crate::Items) |
 //!
 //! ```text
+//!   record    fields of its address
 //!   head      20 bits section | 0 | 43 bits 0
 //!   by name   20 bits section | 0 | 43 bits of the name's hash, odd | u64 length | name
 //!   by id     20 bits section | 1 | 43 bits of the id's time        | u64 time | u64 sequence
@@ -30,8 +32,8 @@ use crate::error::CommandError;
 const SECTION_SHIFT: u32 = 44;
 const BY_ID: u64 = 1 << 43;
 
-/// From this time on, neighboring milliseconds share their first eight bytes. Until the year 2109, only ids that
-/// producers choose are that high.
+/// An id's time must fit 43 bits of its address. From this time on it is shortened, so neighboring milliseconds share
+/// their first eight bytes. Until the year 2109, only ids that producers choose are that high.
 const EXACT_MS_END: u64 = 1 << 42;
 
 /// The number of sections that a new group or consumer probes.

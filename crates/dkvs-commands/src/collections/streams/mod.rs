@@ -1,8 +1,9 @@
 //! Streams and their consumer groups.
 //!
-//! A stream is stored like a list of *records*, which are sorted by their bytes. So it is flat or paged like any other
-//! collection, and a command changes its entries, groups and pending entries with one edit. [`layout`] has the bytes of
-//! the records, [`records`] finds and changes them, and [`stream`] gives them their meaning for the commands.
+//! A stream is stored like a list of *records*, which are sorted by their bytes. So it is stored like any other
+//! collection, as one value or as a B-tree, and a command changes its entries, groups and pending entries with one
+//! edit. [`layout`] has the bytes of the records, [`records`] finds and changes them, and [`stream`] gives them their
+//! meaning for the commands.
 //!
 //! ```text
 //!   XADD ──> entry ──XREADGROUP──> pending for one consumer ──XACK──> no longer pending

@@ -23,8 +23,8 @@ const WINDOW_MAX: usize = 1 << 16;
 const TAKEN_COUNT_MAX: usize = 10_000;
 const TAKEN_NAMES_LEN_MAX: usize = 2 << 20;
 
-/// A command may always read this many pending entries. It reads more only if their estimated bytes are within the
-/// limit.
+/// A command may always read this many pending entries. It reads more only if their estimated bytes are within
+/// `READ_LEN_MAX`.
 const READ_COUNT_MIN: usize = 100;
 const READ_LEN_MAX: usize = 32 << 20;
 
@@ -62,7 +62,8 @@ impl PendingQuery {
         let mut rest = section.map_or(Ok(0..0), |section| stream.records.with_ids(section, self.ids))?;
         let mut reply = stream.new_reply();
         let mut wanted = self.count;
-        // Doubling the window fetches few pages if the first entries are idle, and needs few fetches if they are not.
+        // The query reads a *window* of pending entries at a time. Doubling it fetches few pages if the first entries
+        // are idle for long enough, and needs few fetches if they are not.
         let mut window_len = wanted;
         while wanted > 0 && !rest.is_empty() {
             let window = first(&rest, window_len.min(WINDOW_MAX));

@@ -1,7 +1,9 @@
-//! Finds the [records](super::layout) of a stream by their addresses, and collects a command's changes into one edit.
+//! Finds the [records](super::layout) of a stream by their *addresses*, the bytes that they begin with, and collects a
+//! command's changes into one edit.
 //!
 //! Reads see the stream as it was before the command. After a page miss a record seems absent, so that a loop finds all
-//! pages that it lacks. A range fails instead, because its wrong ends would request pages that are not needed.
+//! pages that it lacks. A search for a range fails instead, because its ends would be wrong, and would request pages
+//! that are not needed.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -58,7 +60,8 @@ impl<'a> Records<'a> {
         self.check().map(|()| records)
     }
 
-    /// The positions of a section's records with these ids.
+    /// The positions of the records with these ids in a *section*: the records of the stream itself, of a group or of a
+    /// consumer.
     pub(super) fn with_ids(&self, section: Section, ids: IdRange) -> Result<Range<usize>, CommandError> {
         let start = self.find(&section.by_id(ids.first)).0;
         let (last, record) = self.find(&section.by_id(ids.last));
@@ -85,8 +88,8 @@ impl<'a> Records<'a> {
         self.removed.push(positions);
     }
 
-    /// Whether the stream has reached the space that is kept for pending entries, and the command cuts less than it
-    /// adds.
+    /// Whether the stream has reached the space that is kept for pending entries, and the command removes fewer bytes
+    /// than it adds.
     pub(super) fn is_full(&self, added_len: usize) -> bool {
         let len_max = self.budget.0.map_or(usize::MAX, |pager| pager.limits.collection_len_max);
         self.table.flat_len() > len_max - len_max / RESERVE_DIVISOR
@@ -121,7 +124,8 @@ impl<'a> Records<'a> {
         let (mut position, mut record) = self.table.seek(key);
         if let Some(first) = record.filter(|first| *first < address) {
             let end = self.table.seek(key.saturating_add(1)).0;
-            // The ids of one millisecond mostly have no gaps, so this saves the pages of a binary search.
+            // The ids of one millisecond mostly have no gaps, so the sequence number predicts the position. Trying that
+            // first saves the pages of a binary search.
             let latest = position.saturating_add(distance(first, address)).min(end).max(position + 1);
             position = if self.at(latest - 1) < address {
                 latest

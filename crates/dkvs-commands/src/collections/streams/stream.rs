@@ -1,4 +1,5 @@
-//! A stream while a command runs on it: its entries, groups, consumers and pending entries.
+//! A stream while a command runs on it: its entries, groups, consumers and pending entries. The stream, each group and
+//! each consumer has a *section*: a range of records that begins with its *head* (see [`layout`](super::layout)).
 
 use std::ops::Range;
 

@@ -165,7 +165,8 @@ impl WorkingCopy<'_> {
     }
 }
 
-/// A stored result is limited by its commit, and not by the length of a flat value.
+/// Changes the error for a result that is too long. The result will get pages, so it has exceeded the limit of a
+/// commit, and not that of a single value.
 fn beyond_change(error: CommandError) -> CommandError {
     if error == CommandError::CollectionTooLong { CommandError::ChangeTooLarge } else { error }
 }

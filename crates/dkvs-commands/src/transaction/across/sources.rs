@@ -1,7 +1,8 @@
-//! Reads the keys of a bundle as flat values, for the commands that combine them.
+//! Reads the keys of a bundle as *flat* values, without pages, for the commands that combine them.
 //!
-//! An intersection or a difference has only members of one source, its *pivot*. So much larger sources are not read:
-//! the pivot's members are looked up in them.
+//! All members of an intersection or a difference come from one source, its *pivot*: the shortest source of an
+//! intersection, or the first of a difference. So much larger sources are not read: the pivot's members are looked up
+//! in them.
 
 use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};

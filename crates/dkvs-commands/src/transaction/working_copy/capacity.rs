@@ -17,7 +17,7 @@ use super::WorkingCopy;
 use crate::command::Command;
 use crate::error::CommandError;
 
-/// Each of the two reserves is the limit divided by this.
+/// A bundle has two *reserves*, the last two GiB in the table above. Each is the limit divided by this.
 const RESERVE_DIVISOR: usize = 32;
 
 /// What the present transaction does to the size.

@@ -1,5 +1,5 @@
-//! Distinguishes the transactions that drain a job queue from those that fill it. A nearly full disk admits the former
-//! longer.
+//! Distinguishes the transactions that drain a job queue from those that fill it. A disk that fills up refuses those
+//! that fill the queue first, so that workers can still empty it.
 //!
 //! A job often grows before it ends: it gets a lock, a pending entry or a result. So the change in size is not enough
 //! to decide, and owners see nothing else. The client has run the commands, and names their [`Effect`] in its commit.
@@ -55,7 +55,7 @@ impl WorkingCopy<'_> {
             }
         }
         match tally?.effect() {
-            // A lock belongs to a job only in a bundle.
+            // Only in a bundle can a lock belong to a job, so elsewhere it counts as an ordinary write.
             Effect::Lock if !self.is_bundle => Some(Effect::Put),
             effect @ (Effect::Removal | Effect::Job | Effect::Lock | Effect::Put) => Some(effect),
         }
@@ -126,7 +126,8 @@ impl EffectTally {
     }
 
     fn effect(&self) -> Effect {
-        // A worker lists the job that it runs in a sorted set, along with its heartbeat.
+        // A new member of a sorted set is usually a new job. But not if the transaction also renews a worker's record:
+        // that worker is then listing the job that it runs.
         let adds_job = self.adds_job || self.adds_score && !self.renews;
         // A move adds to lists only what it has removed. The amounts are compared because a producer may also remove
         // something, such as a marker.

@@ -1,7 +1,7 @@
 //! Keeps a bundle's [`EventFlags`] in its descriptor.
 //!
-//! Only a tree has a descriptor. So a bundle that has flags, and would have no entry, keeps an *anchor*: a placeholder
-//! that never expires. A key with the anchor's name may take its place.
+//! Only a tree has a descriptor. So a bundle that has flags, and would have no entry, keeps an *anchor*: an entry
+//! without a value, which clients do not see and which never expires. A key with the anchor's name may take its place.
 
 use bytes::Bytes;
 

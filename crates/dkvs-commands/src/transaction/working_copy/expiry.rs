@@ -1,5 +1,5 @@
-//! Removes the expired keys of a bundle, and evicts those that expire next. No server does that, so front ends purge
-//! them in their transactions.
+//! Removes the expired keys of a bundle, which is called *purging*, and evicts those that expire next. No server does
+//! that, so front ends do it in their transactions, in bounded groups of keys called *chunks*.
 
 use bytes::Bytes;
 use dkvs_core::eviction::EvictionGoal;
@@ -17,7 +17,8 @@ use crate::tree::PageLimits;
 /// is behind, and the lag of a server that follows the cluster's time.
 const FRESH_MS: u64 = 3 * EXPIRY_GRACE_MS;
 
-/// Writers owe the purging of this many times what they add, so that a backlog shrinks.
+/// A run that writes keys with an expiry must be followed by a purge of this many times as much, so that a backlog
+/// shrinks.
 const DEBT_FACTOR: usize = 2;
 
 /// The result of [`WorkingCopy::evict`].
@@ -57,7 +58,8 @@ impl PurgeDebt {
 }
 
 impl WorkingCopy<'_> {
-    /// Deletes one chunk of the keys and placeholders that have expired. This counts as using the time if any is due.
+    /// Deletes one chunk of the keys, and of the placeholders that `WATCH` writes for absent keys, that have expired.
+    /// This counts as using the time if any is due.
     ///
     /// # Errors
     /// If the directory is malformed.

@@ -1,5 +1,5 @@
-//! Records what clients must be notified of once a run on a bundle is committed: its events, and its reads and writes
-//! of tracked keys.
+//! Records, as *notes*, what clients must be notified of once a batch of transactions (a *run*) on a bundle is
+//! committed: its keyspace events, and its reads and writes of *tracked* keys, which clients cache.
 //!
 //! A run that nobody listens to notes nothing. A rollback drops the notes of its transaction.
 
@@ -134,8 +134,8 @@ impl WorkingCopy<'_> {
         }
     }
 
-    /// Records a write, before the key gets the record `after`. Placeholders are invisible to clients, and so are not
-    /// recorded.
+    /// Records a write, before the key gets the record `after`. The placeholders that `WATCH` writes for absent keys
+    /// are invisible to clients, and so are not recorded.
     pub(super) fn note_write(&mut self, name: &Bytes, after: Option<&KeyRecord>) {
         if !self.journal.has_writes {
             return;

@@ -11,11 +11,13 @@ use crate::events::Event;
 use crate::transaction::runner::paginate_if_long;
 use crate::tree::{Pager, copy};
 
-/// The watch of an absent key lasts at least this long. Its placeholder gets twice the time, so that few watches write.
+/// `WATCH` writes a *placeholder* for an absent key: an entry without a value, which lets it notice a key that is
+/// created and deleted again. The watch lasts at least this long. The placeholder gets twice the time, so that few
+/// watches write.
 const ABSENT_WATCH_MS: u64 = 60_000;
 
 impl WorkingCopy<'_> {
-    /// The revision that a key keeps until its next write. An absent key gets a placeholder for that.
+    /// A key's *revision*, the number that it keeps until its next write. An absent key gets a placeholder to hold one.
     pub fn watch(&mut self, name: &Bytes) -> Result<u64, CommandError> {
         let needed_until = self.clock.now + ABSENT_WATCH_MS;
         let revision = match self.record(name)? {
@@ -70,7 +72,7 @@ impl WorkingCopy<'_> {
         let source = self.record(from)?;
         let Some((copy, source)) = self.inspect(from, with_new_pages)?.zip(source) else { return Ok(()) };
         if self.has(to)? {
-            // Redis deletes the old value first, without an event.
+            // Redis deletes the old value first, without an event, and so reports the key as new.
             self.note_event(Event::NEW, to);
         }
         self.store(to, Some(copy), Event::of('g', "copy_to"))?;
@@ -80,8 +82,8 @@ impl WorkingCopy<'_> {
         Ok(())
     }
 
-    /// Replaces or deletes a key's value. A flat collection may have any length. `event` is published for a
-    /// replacement.
+    /// Replaces or deletes a key's value. A collection without pages may have any length, and gets them here if it is
+    /// long. `event` is published for a replacement.
     pub fn store(
         &mut self,
         name: &Bytes,

@@ -1,7 +1,7 @@
 //! Enforces the limits of a run on its transactions, and defines the limits of procedures such as scripts.
 //!
-//! A limit that is exceeded is only reported. The front end decides whether the transaction then runs again as a long
-//! step.
+//! A limit that is exceeded is only reported. The front end decides whether the transaction then runs again as a *long
+//! step*, which has higher limits.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

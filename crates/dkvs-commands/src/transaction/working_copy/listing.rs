@@ -40,7 +40,7 @@ impl WorkingCopy<'_> {
             if last >= keys_end {
                 return Ok((start..keys_end, 0));
             }
-            // A cursor cannot point between names with the same tree key.
+            // A cursor is a hash of names, so it cannot point between two names with the same hash.
             let next = directory.tree.key(last).ok_or(CommandError::Malformed)?.saturating_add(1);
             let end = directory.seek(next);
             Ok((start..end, if end < keys_end { next } else { 0 }))

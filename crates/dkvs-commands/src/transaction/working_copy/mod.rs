@@ -1,4 +1,5 @@
-//! The keys of one register, as a batch of transactions has changed them so far.
+//! The keys of one register, as a batch of transactions has changed them so far. One execution of that batch is a
+//! *run*.
 //!
 //! A bundle has many keys, in a directory. Any other register is the case with one key, whose value is the register's
 //! own. Both keep the keys that commands have touched in a map, and an undo log back to the last savepoint.
@@ -8,9 +9,11 @@
 //!
 //! # Invariants in a bundle
 //! - A run that finds a key expired deletes it, so no client sees it again. On a full disk a read succeeds without that
-//!   deletion, unless the expiry is [fresh](WorkingCopy::has_fresh_expiry).
-//! - Touching a key with an expiry counts as using the time.
-//! - Each write gives its key a new revision, and nothing else does.
+//!   deletion, unless the expiry is so [fresh](WorkingCopy::has_fresh_expiry) that another server may consider the key
+//!   live.
+//! - Touching a key with an expiry counts as [using the time](WorkingCopy::use_time), so the result is valid only for
+//!   the moment of the snapshot.
+//! - Each write gives its key a new *revision*, the random number that `WATCH` compares, and nothing else does.
 
 mod lookup;
 
@@ -97,9 +100,9 @@ struct Contents {
 
 #[derive(Clone, Copy, Default)]
 struct Totals {
-    /// The number of keys, without placeholders.
+    /// The number of keys, without the *placeholders* that `WATCH` writes for absent keys.
     key_count: u64,
-    /// The bytes of the entries that wait for the splice.
+    /// The bytes of the changed entries that are not written to the directory yet.
     written_len: usize,
     /// The keys that were deleted because they had expired.
     expired_count: u64,
@@ -120,7 +123,7 @@ struct Undo {
 }
 
 impl<'a> WorkingCopy<'a> {
-    /// For a register with one key. `pages` is `None` in a cluster without pages.
+    /// A working copy of a register with one key. `pages` is `None` in a cluster without pages.
     #[must_use]
     pub fn of_register(slot: Slot, pages: Option<&'a RunPages>) -> Self {
         let mut key = TouchedKey::default();
@@ -201,7 +204,7 @@ impl<'a> WorkingCopy<'a> {
         self.savepoint();
     }
 
-    /// The time at which the snapshot was read.
+    /// The time at which the snapshot was read. The call records that the run depends on that time.
     pub fn use_time(&mut self) -> WallMs {
         self.uses_time = true;
         self.clock.now
@@ -244,7 +247,7 @@ impl<'a> WorkingCopy<'a> {
     }
 
     /// Whether the transaction has run too long after a page miss without finding another. A script must then stop,
-    /// because placeholder replies may keep it in a loop.
+    /// because the dummy replies after a miss may keep it in a loop.
     #[must_use]
     pub fn is_over_budget_after_miss(&self) -> bool {
         self.tree.is_over_budget_after_miss()
@@ -289,7 +292,7 @@ impl<'a> WorkingCopy<'a> {
             slot.is_changed |= matches!(command, Command::Collection(it) if it.always_has_event());
         }
         if self.tree.has_last_missed() || !self.contents.touched.contains_key(name) {
-            // The command or the lookup of its key has missed a page, so the reply is a placeholder.
+            // The command or the lookup of its key has missed a page, so the reply is a dummy.
             self.prefetch.offer_command(name, command);
         } else if slot.is_changed {
             self.growth.note_change(command);
@@ -304,7 +307,7 @@ impl<'a> WorkingCopy<'a> {
         if let Reply::Error(error) = reply { Err(error) } else { Ok(reply) }
     }
 
-    /// A flat value, or a descriptor.
+    /// A key's value, or its descriptor if it has pages.
     pub(super) fn value(&mut self, name: &Bytes) -> Result<Option<Value>, CommandError> {
         Ok(self.record(name)?.filter(|record| !record.is_placeholder()).map(|record| record.value))
     }

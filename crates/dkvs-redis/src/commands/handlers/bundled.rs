@@ -1,4 +1,5 @@
-//! The commands that work differently in a bundle, where one step reaches all keys. All others run their usual plans.
+//! The commands that work differently in a bundle, where one step reaches all keys. All others run as they do on
+//! registers.
 
 use bytes::Bytes;
 use dkvs::register::Value;

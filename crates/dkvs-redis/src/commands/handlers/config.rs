@@ -85,7 +85,8 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
                 match caller.front_end.registers.event_flags(&bundle).await {
                     Ok(flags) => value = flags.under_name(caller.db).to_string(),
                     Err(failure) if typed.is_some() => return Err(failure),
-                    // Monitors ask for all parameters, and need the others in an outage too.
+                    // Monitors ask for all parameters with a pattern. In an outage they still get the others, without
+                    // this one.
                     Err(_) => continue,
                 }
             }
@@ -122,7 +123,8 @@ pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
     })
 }
 
-/// A front end that has just started does not know yet whether database 0 is a bundle.
+/// Waits for the mode of database 0, if that is selected. A front end that has just started does not know yet whether
+/// it is a bundle.
 async fn await_keyspace(caller: &Caller) -> Result<(), Failure> {
     if caller.db == 0 {
         caller.front_end.databases.await_db0().await?;

@@ -326,7 +326,7 @@ pub(crate) fn reply(session: &mut Session, arguments: &[Bytes]) -> Answer {
     Ok(Reply::OK)
 }
 
-/// `CLIENT NO-EVICT (ON | OFF)` and `CLIENT NO-TOUCH (ON | OFF)`: nothing is evicted here.
+/// `CLIENT NO-EVICT (ON | OFF)` and `CLIENT NO-TOUCH (ON | OFF)`: accepted, and without an effect.
 pub(crate) fn switch(_: &mut Session, arguments: &[Bytes]) -> Answer {
     if is(&arguments[2], "ON") || is(&arguments[2], "OFF") { Ok(Reply::OK) } else { Err(Failure::SYNTAX) }
 }

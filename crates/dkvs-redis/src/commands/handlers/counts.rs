@@ -37,7 +37,7 @@ const EXACT_MAX: u64 = 10_000;
 /// The fewest keys in a sample. The chance that a sample of this size suggests twice the true size is below 10^-20.
 const SAMPLE_MIN: u64 = 256;
 
-/// Records in the first page of a sample. A page ends with its last whole partition.
+/// The number of records in the first page of a sample's key listing. A page ends with its last whole partition.
 const SAMPLE_RECORDS: usize = 512;
 
 /// A count may differ from a sample's estimate by this many standard deviations.
@@ -59,7 +59,8 @@ pub(super) async fn estimate_all(caller: &Caller) -> [u64; BUNDLES.end as usize]
     match caller.front_end.cluster.redis_db0() {
         Db0::Quorum => counts[0] = quorum_keys,
         Db0::Atomic => {}
-        // Tools add the databases up, so the keys appear under one of their two numbers.
+        // Databases 0 and 16 are the same bundle here. Tools add all databases up, so its keys are reported only under
+        // 0.
         Db0::Bundle => counts[0] = std::mem::take(&mut counts[usize::from(BUNDLES.start)]),
     }
     counts
@@ -81,6 +82,8 @@ async fn count(
     while let Some(page) = pages.try_next().await? {
         counted += page.keys.len() as u64;
         let Some(next) = page.next else { break };
+        // The keys so far come from the first `next` of the 2^16 partitions. The estimate's standard deviation is about
+        // `estimate / sqrt(counted)`.
         let estimate = (counted << u16::BITS) / u64::from(next.number()).max(1);
         let is_large = counted > exact_max || (counted >= SAMPLE_MIN && estimate > 2 * exact_max);
         if is_large

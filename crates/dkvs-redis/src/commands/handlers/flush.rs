@@ -1,4 +1,5 @@
-//! `FLUSHDB` and `FLUSHALL`, which delete the keys page by page. Only a bundle is flushed atomically.
+//! `FLUSHDB` and `FLUSHALL`, which list the keys in pages, and delete one page at a time. Only a bundle is flushed
+//! atomically.
 //!
 //! Each page is deleted as a *run*, a bulk write of many keys. Keys that the run does not delete are then deleted one
 //! by one, with retries. Any delete may also remove a value that was written since the flush began.
@@ -120,6 +121,7 @@ impl Flush<'_> {
         if db.is_some() {
             self.caller.note_register_change();
         } else if self.caller.quorum_choice.n.is_some_and(|n| n != copies) {
+            // A run cannot use the N that this connection has chosen, so each key is deleted by itself.
             return keys;
         }
         let changes =

@@ -139,7 +139,7 @@ struct Used {
 }
 
 /// The memory use that `bytes_max` limits, or `None` if it limits nothing. Monitors divide `used_memory` by
-/// `maxmemory`, so the two must match.
+/// `maxmemory`, so both must describe the same data.
 fn limited_bytes(
     caller: &Caller,
     bytes_max: u64,
@@ -149,7 +149,8 @@ fn limited_bytes(
     let is_budget = caller.is_in_cache() && bytes_max == caller.front_end.config.eviction.bytes_max;
     let caches = is_budget.then_some(Used { now: figures.cache_bytes, peak: figures.cache_bytes_peak });
     let Some(BundleLen { last, peak }) = bundle_len else { return caches };
-    // The server's figures do not include the bundle unless it is one of the bundle's owners.
+    // This server's figures include the bundle only if the server is one of its owners, so the bundle's own size is a
+    // lower bound.
     let caches = caches.unwrap_or(Used { now: 0, peak: 0 });
     Some(Used { now: caches.now.max(last), peak: caches.peak.max(peak) })
 }

@@ -1,6 +1,7 @@
 //! `SCRIPT KILL`: finds the long scripts of all front ends, and ends those that the operator most likely means.
 //!
-//! A short script is not found. It ends by itself within a second, or becomes a long step.
+//! Only *long steps* are found: scripts and transactions so large that they block their register. Any other script ends
+//! by itself within a second, or becomes a long step.
 
 use bytes::Bytes;
 use dkvs::ServerName;
@@ -64,8 +65,9 @@ async fn find(front_end: &FrontEnd) -> (Vec<Found>, Option<String>) {
     (steps, silent)
 }
 
-/// Prefers the scripts of the selected database, and then the overdue ones, which `status` reports. So a script that
-/// merely waits behind a runaway, or works in another database, keeps running.
+/// Prefers the scripts of the selected database, and then the overdue ones, which have run so long that `dkvs-client
+/// status` reports them. So a script that merely waits behind a runaway script, or works in another database, keeps
+/// running.
 fn keep_likeliest(scripts: &mut Vec<Found>, db: u8) {
     let rank = |(_, step): &Found| (step.db == db, step.is_overdue());
     let best = scripts.iter().map(rank).max();

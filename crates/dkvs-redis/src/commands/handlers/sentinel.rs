@@ -2,8 +2,8 @@
 //!
 //! Such a client has a list of sentinels, asks the first that answers for the master, and asks again when its
 //! connection breaks. Every server accepts writes, so each front end is a sentinel that names itself as the master.
-//! There is no election. A front end that [drains](crate::peers::drain) never runs these handlers: it closes the
-//! connection, so that the client tries the next sentinel.
+//! There is no election. A front end that [drains](crate::peers::drain), that is, sends its clients to other servers,
+//! never runs these handlers: it closes the connection, so that the client tries the next sentinel.
 
 use bytes::Bytes;
 use dkvs_resp::Reply;

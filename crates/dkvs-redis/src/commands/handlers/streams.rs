@@ -1,4 +1,5 @@
-//! The [plans](Plan) of the commands on streams that have several keys, or whose errors name a group.
+//! The [plans](Plan), or lists of single-key operations, for the commands on streams that have several keys, or whose
+//! errors name a consumer group.
 
 use bytes::Bytes;
 use dkvs_commands::transaction::WorkingCopy;

@@ -1,4 +1,5 @@
-//! The [plans](Plan) of commands on values. `dkvs-commands` implements their operations.
+//! Parses the commands on values into [plans](Plan): lists of operations on single keys, which `dkvs-commands`
+//! implements.
 
 use std::collections::BTreeMap;
 
@@ -83,7 +84,7 @@ pub(crate) fn blocking_pop(arguments: &[Bytes]) -> Result<Plan, Failure> {
 
 /// Adds the key to the reply of a pop with a count.
 pub(crate) fn with_key(key: Bytes, popped: Reply, is_nested: bool) -> Reply {
-    // Only a pop with a nested reply returns enough elements to be packed.
+    // A packed reply has very many elements. Only a pop with a count returns that many, so the reply is nested.
     if let Reply::Packed(mut packed) = popped {
         if packed.grouping == Grouping::Pairs {
             packed.grouping = Grouping::NestedPairs;
@@ -166,7 +167,7 @@ pub(crate) fn msetnx(arguments: &[Bytes]) -> Result<Plan, Failure> {
     }
 }
 
-/// `OBJECT ENCODING key`: strings are kept as they come. A collection is one block, like a listpack of Redis.
+/// `OBJECT ENCODING key`: reports one of Redis's encodings for each kind of value, whatever its size.
 pub(crate) fn encoding(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::one(&arguments[2], Command::Key(KeyCommand::Type), |kind| {
         let OperationReply::Kind(Some(kind)) = kind else { return Ok(Reply::Null) };

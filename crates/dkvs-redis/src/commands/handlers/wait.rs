@@ -35,7 +35,7 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
     // As in Redis, `WAIT` inside `MULTI` does not block.
     let deadline = if caller.is_in_exec { Some(Instant::now()) } else { deadline };
     let caller = caller.clone();
-    // The command has no task of its own, so it ends when the client leaves.
+    // The command is not spawned as a task, so it is cancelled when the client leaves.
     Ok(Box::pin(async move {
         let copies = caller.quorum_choice.quorum(&caller.front_end.cluster)?.n();
         let wanted = usize::try_from(replicas).unwrap_or(0).min(copies - 1) + 1;

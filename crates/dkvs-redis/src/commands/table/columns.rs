@@ -46,8 +46,8 @@ pub(super) const BUT_FIRST: KeyPositions = KeyPositions { first: 2, last: -1, st
 pub(super) const BUT_LAST: KeyPositions = KeyPositions { first: 1, last: -2, step: 1 };
 pub(super) const PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
 
-// Handlers for commands that `dkvs-commands` parses and runs. All but the first need a register, or a key
-// that merges if the command does.
+// Handlers for commands that `dkvs-commands` parses and runs. `READS_ANY` works on all keys. The others need a
+// register, or else both a key and a command that merge.
 pub(super) const READS_ANY: Execution = Keys(Read, Reads(values::one));
 pub(super) const READS: Execution = Keys(Read, Atomic(values::one));
 pub(super) const CHANGES: Execution = Keys(Change, Atomic(values::one));

@@ -8,8 +8,8 @@
 //! which the metrics record the command. [`columns`] defines the constants that rows use, and [`Spec`]'s methods
 //! override the defaults.
 //!
-//! A handler's plan serves registers and bundles alike. Only a command that can do more in a bundle, where one step
-//! reaches all keys, names a second handler with `.in_bundle(…)`.
+//! A handler's plan, its list of single-key operations, serves registers and bundles alike. Only a command that can do
+//! more in a bundle, where one step reaches all keys, names a second handler with `.in_bundle(…)`.
 
 mod collections;
 mod columns;

@@ -8,10 +8,10 @@
 //! - A latecomer's result is kept only in a batch that changes the value.
 //! - The run of a latecomer that uses the time is thrown away. It runs again on the next snapshot.
 //!
-//! A transaction that reaches a [limit](Failure::is_limit) is rolled back as a whole. Some limits apply to the whole
-//! write, so only the first transaction of a batch fails at a limit. Any other runs again, as the first of the next
-//! batch. The same holds for a bundle that is full while it has expired keys or is a cache. Such a bundle is
-//! [purged](super::purge) first.
+//! A transaction that reaches a [limit](Failure::is_limit) is rolled back as a whole. Some limits apply to the batch's
+//! whole commit, so earlier transactions may be the cause. Therefore only the first transaction of a batch fails at a
+//! limit. Any other runs again, as the first of the next batch. The same holds if a bundle is full, but has expired
+//! keys or may evict some. Those keys are deleted ([purged](super::purge)) first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,8 @@ use tokio::time::Instant;
 use super::jobs::{Job, Outcome, Transaction};
 use crate::failure::{Failure, FailureKind};
 
-/// No further transaction joins a write once this many jobs have run, their replies have this many bytes, or this much
-/// time has passed.
+/// No further transaction joins a batch once this many jobs (commands or scripts) have run, their replies have this
+/// many bytes, or this much time has passed.
 pub(super) const JOBS_MAX: usize = 4_096;
 const REPLIES_LEN_MAX: usize = 16 << 20;
 const TIME_MAX: Duration = Duration::from_millis(10);
@@ -38,7 +38,7 @@ const INLINE_LEN_MAX: usize = 1 << 20;
 /// The fixed cost of a job in bytes, beside the bytes that it touches.
 const JOB_LEN: usize = 4 << 10;
 
-/// Transactions that may share a write.
+/// Transactions that may share a commit.
 pub(super) struct Batch {
     /// The register's key.
     pub(super) key: Bytes,
@@ -46,7 +46,7 @@ pub(super) struct Batch {
     pub(super) transactions: Vec<Arc<Transaction>>,
     /// How many of the transactions arrived before the snapshot was read. The others are latecomers.
     pub(super) older_len: usize,
-    /// Whether the batch also deletes one chunk of a bundle's expired keys.
+    /// Whether the batch also deletes one *chunk*, a bounded number, of a bundle's expired keys.
     pub(super) purges: bool,
     /// Whether the register is a bundle that [evicts](super::eviction).
     pub(super) is_cache: bool,
@@ -54,7 +54,8 @@ pub(super) struct Batch {
     pub(super) has_tracked_keys: bool,
     /// Whether all servers know streams.
     pub(super) has_streams: bool,
-    /// Whether its first transaction runs again as a long step if it is oversized.
+    /// Whether its first transaction, if it exceeds the limits of a batch, runs again as a [long
+    /// step](super::long_steps).
     pub(super) may_become_long: bool,
     pub(super) procedure_limits: ProcedureLimits,
 }
@@ -69,13 +70,15 @@ pub(super) struct Ran {
     pub(super) has_used_time: bool,
     /// Whether its only changes are deletions of a bundle's expired keys, so that the replies hold without a commit.
     pub(super) has_only_read: bool,
-    /// See [`WorkingCopy::has_fresh_expiry`].
+    /// Whether the batch has found an expired key that another server may still consider live.
     pub(super) has_fresh_expiry: bool,
-    /// See [`WorkingCopy::chunks_owed`].
+    /// How many more chunks of expired keys to purge, to keep pace with the keys with an expiry that the batch has
+    /// written.
     pub(super) chunks_owed: usize,
-    /// See [`WorkingCopy::expired_count`].
+    /// How many keys the batch has deleted because they had expired.
     pub(super) expired_count: u64,
-    /// What to [announce](super::notifications) once the batch is committed.
+    /// The keyspace events, and the reads and writes of keys that clients cache, to [announce](super::notifications)
+    /// once the batch is committed.
     pub(super) notes: Vec<Note>,
 }
 
@@ -128,8 +131,9 @@ impl Batch {
                 }
             }
             if let Ok(applied) = &outcome {
-                // Popped elements that are being put back exist nowhere else, so a nearly full disk admits their write
-                // as long as it admits a job's.
+                // A transaction's *effect* tells a nearly full disk how early to refuse it. Popped elements that are
+                // being put back exist nowhere else, so their write ranks no worse than `Job`, the effect of a worker
+                // that drains a queue.
                 let effect_max = if transaction.must_be_known { Effect::Job } else { Effect::Put };
                 effect = effect.max(applied.effect.min(Some(effect_max)));
                 replies_len += applied.replies_len;
@@ -206,7 +210,8 @@ impl Batch {
     /// Deletes some expired keys of a bundle. Returns whether any is due, so that the next snapshot should have the
     /// time.
     fn purge(&self, copy: &mut WorkingCopy<'_>) -> bool {
-        // If all are latecomers, the time is only a guess.
+        // If all transactions are latecomers, the snapshot was guessed and not read, so its time cannot prove an
+        // expiry.
         if copy.purge().is_err() || self.older_len == 0 {
             copy.roll_back();
         }

@@ -1,5 +1,5 @@
-//! Keeps the bundles that are caches within their size. The [purges](super::purge) delete the keys, and this file gives
-//! them their [goals](EvictionGoal):
+//! Keeps the bundles that are caches within their size. The [purges](super::purge), which are transactions of the front
+//! end's own, delete the keys. This file gives them their [goals](EvictionGoal), and renews these in periodic *rounds*:
 //!
 //! | goal | comes from | evicts |
 //! |---|---|---|
@@ -39,7 +39,7 @@ const ASKING_MAX: Duration = Duration::from_millis(400);
 /// After this time a round begins no further purge, because its goals are stale.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 
-/// Writers owe the eviction of this many times what they add, so that a backlog shrinks.
+/// After a commit has grown a cache, its front end evicts this many times as much, so that a backlog shrinks.
 const DEBT_FACTOR: usize = 2;
 
 /// How long `INFO` waits for the size of a bundle. Many clients send it first, so it must not wait out an outage.
@@ -98,8 +98,8 @@ impl Registers {
     }
 
     /// The size beyond which a bundle that is a cache evicts, whatever the other caches hold. It is at most two thirds
-    /// of the bundle's limit, which is below the reserves for workers, and below the three quarters at which its owners
-    /// report it as nearly full.
+    /// of the bundle's limit. So eviction begins before the owners report the bundle as nearly full, at three quarters,
+    /// and before the bundle refuses new jobs to keep space for workers.
     pub(crate) fn cache_len_max(&self) -> u64 {
         self.bundle_sizes.eviction.bytes_max.min(self.bundle_len_max() / 3 * 2)
     }
@@ -140,7 +140,8 @@ impl Registers {
         goals
     }
 
-    /// Records a commit to a cache. Returns how many chunks to purge after it, to keep pace with what it has added.
+    /// Records a commit to a cache. Returns how many *chunks*, bounded groups of keys, to purge after it, to keep pace
+    /// with what it has added.
     pub(super) fn note_growth(
         &self,
         name: &RegisterName,

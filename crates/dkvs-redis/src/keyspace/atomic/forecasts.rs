@@ -1,4 +1,5 @@
-//! Caches the [`Forecast`] of each register: what its last transaction has learned, for use by the next one.
+//! Caches the [`Forecast`] of each register: advice from its last transaction to the next, such as the probable value,
+//! which saves a read. It affects only speed.
 //!
 //! The cache has two generations. When the young one is full, it replaces the old one.
 

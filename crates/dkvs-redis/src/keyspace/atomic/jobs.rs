@@ -1,4 +1,4 @@
-//! A transaction and its jobs: what they do to the working copy of their register.
+//! A transaction and its *jobs*, such as commands and scripts: what they do to the working copy of their register.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,14 +19,16 @@ use crate::keyspace::stream_reads::read_copy;
 use crate::reply_budget::values_len_max;
 use crate::tracking::TrackedRead;
 
-/// The most chunks that one [`Job::Purge`] deletes. More would save syncs, but keep clients waiting longer.
+/// The most *chunks*, bounded groups of keys, that one [`Job::Purge`] deletes. More would save syncs, but keep clients
+/// waiting longer.
 pub(super) const PURGE_CHUNKS_MAX: usize = 4;
 
 /// Jobs that run in one step.
 pub(super) struct Transaction {
     pub(super) jobs: Vec<Job>,
     pub(super) watched: Option<Watched>,
-    /// Whether an unknown outcome may lose data, even though the replies have none.
+    /// Whether the commit's outcome must be learned although the replies carry no data. Set when popped elements are
+    /// put back.
     pub(super) must_be_known: bool,
     /// Set if the client caches what the transaction reads.
     pub(super) read: Option<TrackedRead>,
@@ -136,10 +138,10 @@ pub(crate) struct Returned {
 pub(super) enum Risk {
     /// The transaction has written nothing, so it can simply be repeated.
     Nothing,
-    /// The knowledge of whether its write has happened.
+    /// The client does not learn whether its write has happened.
     Write,
-    /// Data that exists nowhere else: the reply to a pop is the only record of what it has removed. That also covers
-    /// `GETDEL`, and any script or `MULTI` that writes and replies with a string.
+    /// The client loses data that exists nowhere else: the reply to a pop is the only record of what it has removed.
+    /// That also covers `GETDEL`, and any script or `MULTI` that writes and replies with a string.
     Data,
 }
 
@@ -151,7 +153,8 @@ pub(super) struct Applied {
     pub(super) results: Results,
     /// The bytes that the client will get.
     pub(super) replies_len: usize,
-    /// `None` if the transaction has changed nothing, like a pop of an empty list.
+    /// How the transaction changes the use of disk space, by which a nearly full disk admits it. `None` if it has
+    /// changed nothing, like a pop of an empty list.
     pub(super) effect: Option<Effect>,
 }
 
@@ -319,8 +322,8 @@ impl Job {
         }
     }
 
-    /// Whether the job may have made a write that matters to its client. The placeholders that `WATCH` leaves, and the
-    /// expired keys that a read deletes, do not.
+    /// Whether the job may have made a write that matters to its client. The entries that `WATCH` writes for absent
+    /// keys do not matter, nor do the expired keys that a read deletes.
     fn may_have_written(&self, done: &Done) -> bool {
         match self {
             Self::Command { command, .. } => command.class() != Class::Read,

@@ -1,4 +1,5 @@
-//! Decides between `SCRIPT KILL` and the commit of a long step. Whichever comes first excludes the other.
+//! Decides between `SCRIPT KILL` and the commit of a *long step*, a large script or transaction that blocks its
+//! register. Whichever comes first excludes the other.
 
 use std::sync::Mutex;
 

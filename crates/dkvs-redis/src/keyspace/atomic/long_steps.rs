@@ -1,7 +1,8 @@
 //! Runs a transaction that is too large for a batch, such as a script that removes a million jobs.
 //!
-//! Each transaction is first tried as a short step. One that has too many commands, pages or instructions for that, or
-//! that other writers outpace, starts again as a *long step*:
+//! Each transaction is first tried as a *short step*, in a batch with others. One that has too many commands, pages or
+//! instructions for that, or that keeps losing conflicts to other writers, starts again as a *long step*. It runs on a
+//! thread of its own, and *reserves* its register, so that the proposer holds back other changes:
 //!
 //! ```text
 //!   its thread      the script ──asks──┐      ┌── goes on ──asks──┐       ┌── ends
@@ -49,7 +50,7 @@ const STOPPED: Failure =
 pub(crate) struct LongSteps {
     pub(super) limits: StepLimits,
     permits: Arc<Semaphore>,
-    /// The kill switches of all long steps, including those that wait for a permit.
+    /// The kill switches of all long steps, including those that wait because too many are running.
     switches: Mutex<Vec<Weak<KillSwitch>>>,
     next_id: AtomicU64,
     is_stopping: AtomicBool,

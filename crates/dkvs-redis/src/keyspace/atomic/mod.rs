@@ -79,7 +79,7 @@ const FETCH_SHORT: Command = Command::FetchShort(SHORT_LEN as u32);
 /// Reads no bytes of the value.
 pub(crate) const FETCH_VERSION: Command = Command::FetchShort(0);
 
-/// The pause before a commit is retried, because some failures return at once.
+/// The pause before a commit is retried. Some failures return at once, and would cause a busy loop.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Registers {
@@ -88,7 +88,8 @@ pub(crate) struct Registers {
     /// The budget of replies.
     budget: Budget,
     work_queue: Arc<WorkQueue>,
-    /// The permits of long reads, each of which may hold many pages.
+    /// Limits the concurrent reads whose replies are too long for a server to build. Each may hold many pages in
+    /// memory.
     long_reads: Semaphore,
     pub(crate) long_steps: Arc<LongSteps>,
     arrivals: Arc<Arrivals>,
@@ -97,7 +98,7 @@ pub(crate) struct Registers {
     page_memory: PageMemory,
     bundle_sizes: Arc<BundleSizes>,
     audience: Audience,
-    /// The length of the values that recent transactions have found.
+    /// An estimate of the length of the next transaction's value, from the recent ones.
     transacted_len: LenEstimate,
     /// The expired keys of bundles that commits have deleted.
     pub(crate) expired_keys: Arc<AtomicU64>,
@@ -198,7 +199,8 @@ impl Registers {
         Ok((ran, charge))
     }
 
-    /// Whether a command has done nothing at its proposer, but may succeed as a long step or after one.
+    /// Whether a command has done nothing at its proposer, but may succeed as a transaction. A transaction can become a
+    /// *long step*, which has higher limits and blocks its register, or can wait for another one to end.
     fn needs_transaction(&self, ran: &Result<Charged<Reply>, Failure>) -> bool {
         let kind = match ran {
             Ok((Reply::Error(error), _)) => Failure::from(*error).kind(),

@@ -2,8 +2,10 @@
 //! [`transactions`](super::transactions) acts on the decision.
 //!
 //! An *attempt* reads a snapshot of the register, runs a batch of transactions on it, and commits the result. Repeating
-//! one cannot give a transaction its effect twice, because a run changes only a working copy, and no reply leaves
-//! before the commit is decided.
+//! an attempt cannot give a transaction its effect twice, because a run changes only a working copy, and no reply
+//! leaves before the commit is decided. A transaction that is too large or too slow for a batch *becomes long*: it runs
+//! alone as a long step, which has higher limits and blocks other writers. A *purge* deletes expired keys of a bundle,
+//! in bounded groups called *chunks*.
 //!
 //! | the attempt ended | and | next |
 //! |---|---|---|
@@ -41,7 +43,8 @@ pub(super) struct Attempt {
     pub(super) can_become_long: bool,
     /// Whether the attempt's batch may also delete expired keys, so that those deletions may be the cause of a refusal.
     pub(super) may_purge: bool,
-    /// Whether the step has used up its slow attempts, so that other writers would outpace another attempt too.
+    /// Whether the step has had as many slow attempts as it may. Other writers would probably commit before the next
+    /// one ends, too.
     pub(super) is_outpaced: bool,
     /// How many chunks to purge before a full bundle refuses the transaction. `None` if purging would not help.
     pub(super) purge_chunks: Option<usize>,
@@ -59,7 +62,8 @@ pub(super) enum Ended {
         /// How many chunks to purge afterwards, to keep pace with what the batch has written.
         chunks_owed: usize,
     },
-    /// Another writer has changed the register since the snapshot, or the snapshot was a guess that lacked pages.
+    /// Another writer has changed the register since the snapshot. Or the snapshot was only guessed from the previous
+    /// commit, and its pages were not cached.
     Outdated { count: usize },
     /// A run or a commit has failed at a limit, a lost page or a full disk. One transaction may be the cause.
     Refused { count: usize, failure: Failure },
@@ -80,7 +84,8 @@ pub(super) enum Ended {
 pub(super) enum Next {
     /// Give the first transactions these outcomes, and then purge `chunks_owed` chunks.
     Reply { outcomes: Vec<Outcome>, chunks_owed: usize },
-    /// Make another attempt in the same step, which now reserves the register.
+    /// Make another attempt in the same step. It *reserves* the register, so that the proposer holds back other changes
+    /// for a moment.
     Reread,
     /// Run each of the first transactions in a batch of its own, so that it gets only its own error.
     Separate { count: usize },

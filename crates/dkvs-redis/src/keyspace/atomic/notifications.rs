@@ -1,4 +1,5 @@
-//! Notifies clients of a commit on a bundle: publishes its keyspace events, and keeps the tracked keys up to date.
+//! Notifies clients of a commit on a bundle: publishes its keyspace events, and updates the *tracked* keys, which
+//! clients cache. A batch records both as *notes* while it runs.
 //!
 //! Each change of a bundle, even an expiry, is the commit of exactly one front end. That front end publishes the events
 //! once the commit is decided. So an event describes a durable change, and is sent at most once. It is lost if the

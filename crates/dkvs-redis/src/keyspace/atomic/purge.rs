@@ -1,7 +1,7 @@
 //! Removes the expired keys of bundles that batches leave behind.
 //!
-//! Each shared batch deletes one *chunk* of expired keys in passing. A *purge*
-//! is a transaction of the front end's own that removes more:
+//! A batch of clients' transactions deletes one *chunk*, a bounded number, of expired keys in passing. A *purge* is a
+//! transaction of the front end's own that removes more:
 //!
 //! | when | how much | clients |
 //! |---|---|---|
@@ -9,8 +9,9 @@
 //! | before a refusal for a full bundle | until the transaction fits, or no key is due | wait |
 //! | in the [background](Registers::purge_in_background) | all that is due | alternate with it |
 //!
-//! In a bundle that is a cache, each purge also [evicts](super::eviction) the keys that expire next. A shared batch
-//! never does, so a reply cannot show an eviction that a full disk then refuses.
+//! In a bundle that is a cache, each purge also [evicts](super::eviction) the keys that expire next. A batch of
+//! clients' transactions never evicts. Otherwise a reply could show a key as gone, although a full disk then refuses
+//! the commit.
 //!
 //! A purge has its batch to itself. So its failure, as on a full disk, is no client's failure, and only ends the
 //! purging.
@@ -42,7 +43,7 @@ const ROUNDS_PER_CHECK: usize = 12;
 type Purged = Result<Charged<Results>, Failure>;
 
 impl Registers {
-    /// Purges up to the number of chunks that a commit has left owing.
+    /// Purges up to `chunks` chunks after a commit, to keep pace with what that commit has written.
     pub(super) async fn pay_debt(&self, queue: &mut Queue<'_>, chunks: usize) {
         if chunks > 0 {
             let goals = self.eviction_goals(&queue.name);
@@ -122,6 +123,7 @@ impl Registers {
         let servers = ring.servers();
         let own = self.own_servers();
         let place = own.first().map_or(0, |server| server.as_usize());
+        // Every `ROUNDS_PER_CHECK` rounds, the next server in the list checks.
         let is_chosen = round % (ROUNDS_PER_CHECK * servers.len()) + 1 == ROUNDS_PER_CHECK * (place + 1);
         is_chosen || self.cluster.bundle_owners(db).first().is_some_and(|owner| own.contains(owner))
     }

@@ -3,9 +3,10 @@
 //! Connections add their transactions to the [`Arrivals`], which all threads share. The register's task moves them to
 //! its own [`Queue`], and answers them from its front.
 //!
-//! A transaction is *withdrawn* once its connection has ended. A connection whose writes must continue outlives its
-//! client. So a connection that has ended was killed, had only reads left, found no memory for its writes, or carried a
-//! resend. A commit that has begun is never cancelled.
+//! A transaction is *withdrawn* once its connection has ended, and then does not run. That drops no write needlessly,
+//! because a connection outlives its client while its writes must continue. It ends earlier only if it was killed, had
+//! only reads left, found no memory for its writes, or was resending writes that had timed out. A commit that has begun
+//! is never cancelled.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;
@@ -30,8 +31,8 @@ pub(super) struct Queue<'a> {
     arrivals: &'a Arrivals,
 }
 
-/// How many chunks to [purge](super::purge) before a full bundle refuses the first transaction. `None` once nothing is
-/// left to purge, which makes the refusal final.
+/// How many chunks (bounded groups) of expired or evictable keys to [purge](super::purge) before a full bundle refuses
+/// the first transaction. `None` once nothing is left to purge, which makes the refusal final.
 pub(super) struct PurgeBudget(Option<usize>);
 
 impl Arrivals {
@@ -97,7 +98,8 @@ impl PurgeBudget {
 fn drop_withdrawn(waiting: &mut VecDeque<QueuedTransaction>) {
     let mut ended_pipelines = BTreeSet::new();
     waiting.retain(|queued| {
-        // Another thread may be halfway through ending a connection, whose later commands must not run alone.
+        // Another thread may be halfway through ending a connection, and have withdrawn only its first transactions.
+        // The later ones must not run without them.
         let has_ended =
             queued.is_withdrawn() || queued.pipeline.is_some_and(|id| ended_pipelines.contains(&id));
         if has_ended {

@@ -1,8 +1,9 @@
-//! Gives a step the values that make it short or [long](super::long_steps): the source of its pages, the limits of its
-//! scripts, and its rules for retries.
+//! What differs between a *short* step, which runs in a batch, and a [long](super::long_steps) one, which runs alone
+//! with higher limits: the source of pages, the limits of scripts, and the rules for retries.
 //!
-//! The lower layers have their own such values: `StepRules` in the client library, for the reservation and the timeout,
-//! and `RunLimits` in `dkvs-commands`, for the sizes.
+//! The lower layers have their own such differences. `StepRules` in the client library sets the timeout and the
+//! *reservation*, during which the proposer holds back other changes of the register. `RunLimits` in `dkvs-commands`
+//! sets the sizes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +32,7 @@ pub(super) enum StepRunner<'a> {
     Long(LongStep<'a>),
 }
 
-/// When a step stops repeating attempts that other writers outpace.
+/// When a step stops repeating attempts that fail because other writers commit first.
 #[derive(Clone, Copy)]
 pub(super) struct RetryRules {
     pub(super) is_slow: fn(RunTimes) -> bool,
@@ -49,8 +50,8 @@ pub(super) struct RunTimes {
 }
 
 impl RetryRules {
-    /// The rules for a short step. Its reservation would hardly cover a slower attempt, which might therefore never
-    /// commit beside another writer.
+    /// The rules for a short step. Its reservation would expire during an attempt of more than a second, so such an
+    /// attempt might never commit while another writer is active.
     const SHORT: Self = Self {
         is_slow: |times| times.total > Duration::from_secs(1),
         slow_attempts_max: 1,
@@ -61,7 +62,7 @@ impl RetryRules {
     /// failover. A purge before a refusal ends the step, so the count of attempts then starts again.
     const LONG: Self = Self { is_slow: |_| true, slow_attempts_max: 5, can_become_long: false };
 
-    /// In a cluster that is too old for long steps, only the timeout ends the attempts at one key.
+    /// In a cluster that is too old for long steps, the attempts on an ordinary register repeat until the timeout.
     const OLD: Self = Self { is_slow: |_| false, slow_attempts_max: 1, can_become_long: false };
 
     /// In a bundle of a cluster without long steps, attempts are limited, because all other keys would wait behind a

@@ -1,8 +1,9 @@
 //! Makes the attempts at the first transactions of a queue: it reads a snapshot, runs a batch, and commits the result.
 //!
 //! A *step* is a series of attempts that share one [transaction of the client library](RegisterTransaction), with its
-//! timeout, its reservation and its fetched pages. It ends when the [table](super::next) decides anything but another
-//! read. Its [`StepRunner`] makes it a short or a long one.
+//! timeout, its fetched pages, and its *reservation*, during which the proposer holds back other changes. It ends when
+//! the [table](super::next) decides anything but another read. Its [`StepRunner`] makes it either a short step, which
+//! runs in a batch, or a long one, which runs alone with higher limits.
 //!
 //! Two things repeat within an attempt, and never reach the table:
 //!
@@ -138,7 +139,7 @@ impl<'a> Step<'a> {
         let snapshot = self.transaction.read().await;
         let snapshot =
             snapshot.map_err(|error| Ended::Unavailable { count: before_read, failure: error.into() })?;
-        // The latecomers may still share the commit, which saves them a sync.
+        // The *latecomers*, which arrived during the read, may still share the commit, which saves them a sync.
         queue.take_arrivals();
         let batch = self.next_batch(queue, snapshot, before_read);
         self.registers.transacted_len.saw(batch.value_len());
@@ -154,10 +155,10 @@ impl<'a> Step<'a> {
         Batch {
             key: queue.name.key.clone(),
             transactions: [first].into_iter().chain(others).map(|it| it.transaction.clone()).collect(),
-            // A guessed snapshot predates all the transactions.
+            // A snapshot that was guessed from the previous commit, and not read, predates all the transactions.
             older_len: if snapshot.is_guess { 0 } else { before_read },
             snapshot,
-            // Servers remove the expired keys that have registers of their own.
+            // Only a bundle needs its expired keys deleted here. Servers themselves remove expired registers.
             purges: is_shared && queue.name.keyspace().shared_register().is_some(),
             is_cache: self.registers.evicts_from(&queue.name),
             has_tracked_keys: self.registers.audience.tracking.has_keys_in(queue.name.db),
@@ -199,7 +200,7 @@ impl<'a> Step<'a> {
         let cache = ran.slot.value.as_ref().filter(|_| batch.is_cache).and_then(Descriptor::of);
         let sent = self.transaction.end(ran.slot, ran.changes).await;
         if ran.has_only_read && is_for_full_disk(&sent) {
-            // Without a commit, the snapshot is too old for the latecomers.
+            // Only a commit would prove that the snapshot was still current for the latecomers, so they must run again.
             outcomes.truncate(batch.older_len);
             self.announce(queue, batch, &ran.notes, Standing::OnlyReads).await;
             return Ended::ExpiredKeysStay { outcomes, is_expiry_fresh: ran.has_fresh_expiry };
@@ -220,7 +221,8 @@ impl<'a> Step<'a> {
             Some(Ok(Some(_version))) => {
                 self.announce(queue, batch, &ran.notes, Standing::Decided).await;
                 self.registers.expired_keys.fetch_add(ran.expired_count, Ordering::Relaxed);
-                // The next batch probably needs the time too, which a guess lacks.
+                // The forecast lets the next step guess its snapshot instead of reading it. But a guess has no server
+                // time, and the next batch probably needs the time if this one did.
                 let forecast = self.transaction.take_forecast();
                 let forecast = if ran.has_used_time { forecast.without_guess() } else { forecast };
                 lock(&self.registers.forecasts).put(&queue.name, forecast);

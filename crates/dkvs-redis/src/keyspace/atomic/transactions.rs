@@ -151,7 +151,8 @@ impl Registers {
                 queue.purge_budget = PurgeBudget::after(chunks, has_more);
             }
             Next::Wait(WaitFor::LongStep) => {
-                // The next step then begins by requesting a reservation, which is cheaper than a commit.
+                // This advice makes the next step begin by asking the proposer to reserve the register. While the long
+                // step lasts, that request fails more cheaply than a commit would.
                 lock(&self.forecasts).put(&queue.name, Forecast::CONTENDED);
                 sleep(RETRY_PAUSE).await;
             }

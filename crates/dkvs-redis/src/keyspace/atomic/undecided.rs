@@ -103,7 +103,8 @@ impl Undecided<'_> {
 
     fn failure(&self, risk: Risk) -> Failure {
         match risk {
-            // The transaction's reply may show writes of the batch that never take effect.
+            // The transaction has only read, but it may have seen writes of the batch that never take effect. So its
+            // reply cannot be sent.
             Risk::Nothing => Failure::new(
                 FailureKind::Unavailable,
                 format!("TRYAGAIN the command has shared its step with a write, and {}", self.report),

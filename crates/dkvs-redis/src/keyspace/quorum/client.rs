@@ -1,9 +1,9 @@
 //! Sends the gets, puts and edits of quorum keys to the cluster, under [backpressure](crate::keyspace::backpressure).
 //!
 //! A value's length is unknown until it is read. A batch fetches values of up to 256 KiB that are in memory, and is
-//! charged by the length of recent values. The keys that it misses are fetched outright, a few at a time. Any beyond
-//! those request [short values only](dkvs::Get::if_short), and wait for a permit if their value is long, so short
-//! values never queue behind long ones.
+//! charged by the length of recent values. Each key that it misses gets a request of its own. A few of those requests
+//! at a time may fetch a value of any length. The others ask for [short values only](dkvs::Get::if_short), and if the
+//! value is long, wait for a share of the read budget and ask again. So short values never queue behind long ones.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

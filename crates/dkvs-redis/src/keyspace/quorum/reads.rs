@@ -44,7 +44,8 @@ impl Reads {
         Arc::new(Self { client, budget, waiting: Coalescer::default() })
     }
 
-    /// Reads of a key that start in the same generation share one result.
+    /// A counter that advances whenever a batch of reads is closed. Reads of a key that start in the same generation
+    /// share one result.
     pub(crate) fn generation(&self) -> u64 {
         self.waiting.generation()
     }

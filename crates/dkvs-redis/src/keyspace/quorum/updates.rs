@@ -3,8 +3,9 @@
 //! ```text
 //!   read the key ──> apply the updates in order, in memory ──> write the last action ──> answer each update
 //! ```
-//! Each update applies to the result of the one before, and only the final result is written. As concurrent writes they
-//! would each leave a sibling, and every `DEL` would count the key.
+//! Each update applies to the result of the one before, and only the final result is written. If they were sent as
+//! concurrent writes instead, each would leave a sibling, and several `DEL`s would each report that they had deleted
+//! the key.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -92,7 +93,8 @@ pub(super) async fn run_some(
         let result = match &written {
             Ok(acked) if has_changed => Ok(Updated::new(&got, seen, *acked)),
             Ok(_) => Ok(Updated::new(&got, seen, None)),
-            // The earlier updates have failed, so this one applies to the stored key, which it would have to change.
+            // The write has failed, so the earlier updates have not happened. This update would change the key as it is
+            // stored, so it fails too.
             Err(failure) if update.action_on(stored) != UpdateAction::Keep => Err(failure.clone()),
             // The write may still take effect, and this update with it.
             Err(failure) if has_changed && failure.outcome() == dkvs_metrics::Outcome::Unknown => {
@@ -105,8 +107,8 @@ pub(super) async fn run_some(
     }
 }
 
-/// Applies as many updates as can share a write. Also returns the last action other than `Keep`, if there is one. That
-/// overrides all before it.
+/// Applies as many updates as can share a write. Also returns the last action other than `Keep`, if there is one. Only
+/// that action is written, because it overrides all before it.
 fn apply_prefix(mut state: KeyState, updates: &VecDeque<Update>) -> (Vec<AppliedUpdate>, UpdateAction) {
     let mut applied = Vec::with_capacity(updates.len());
     let mut last_action = UpdateAction::Keep;

@@ -27,6 +27,7 @@ impl Hash for QueueName {
 /// Both variants are pointers, because every waiting command's channel has a slot of this size.
 pub(super) type Outcome<A> = Result<Arc<A>, Box<Failure>>;
 
+/// Sends one result to all commands that have shared its request.
 pub(super) fn tell<A>(
     waiting: impl IntoIterator<Item = oneshot::Sender<Outcome<A>>>,
     result: Result<A, impl Into<Failure>>,

@@ -1,7 +1,8 @@
-//! Serializes the writes of each key, and sends only the last of those waiting.
+//! Serializes the writes of each quorum key, and sends only the last of those waiting.
 //!
-//! The effect is that of writing them back to back with no read in between. So writes of one key through one front end
-//! keep their order and leave no siblings. [Updates](super::updates) of the key share the same queue.
+//! The effect is that of writing them back to back with no read in between. There is one queue for each key and choice
+//! of quorum (N, R, W and scope). So writes of one key through one front end, with the same choice, keep their order
+//! and leave no siblings. [Updates](super::updates), the read-modify-write commands such as `EXPIRE`, share that queue.
 //!
 //! Writes with a client's context do not queue. Writes of different keys never wait for each other.
 
@@ -36,7 +37,8 @@ enum WriteOrUpdate {
     Update(Update),
 }
 
-/// The commands taken from a queue. No connection has commands in both lists, so either list may run first.
+/// The commands taken from a queue at one time. Either list may run first, because no connection has commands in both:
+/// a pipeline never has a write and an update of the same key in flight together (`connection/footprint.rs`).
 #[derive(Default)]
 struct WriteRound {
     writes: SmallVec<[Write; 1]>,
@@ -58,13 +60,15 @@ impl Writes {
         Arc::new(Self { client, reads, waiting: self.waiting.clone(), ..*self })
     }
 
-    /// Writes a key. A change without a context starts at once, and continues even if the future is dropped.
+    /// Writes a key. A change without a context is queued at once, and continues even if the future is dropped. A
+    /// change with a context starts when the future is polled.
     pub(crate) fn put(
         self: &Arc<Self>,
         change: Change,
         choice: QuorumChoice,
     ) -> impl Future<Output = Result<Arc<Written>, Failure>> + use<> {
-        // A value that is too long must get its error, even if a later write would replace it.
+        // A value that is too long bypasses the queue. It must get its error, and in the queue a later write could
+        // replace it unsent.
         let is_too_long = change.value.as_ref().is_some_and(|value| value.len() > self.value_len_max);
         if change.context.is_some() || is_too_long {
             let putting = self.client.put(change, choice);
@@ -75,7 +79,8 @@ impl Writes {
         Either::Left(answered(written))
     }
 
-    /// Starts a read-modify-write. If the key has a value, `decide` is called with its expiry.
+    /// Starts a read-modify-write. If the key has a value, `decide` gets that value's expiry, in Unix milliseconds or
+    /// `None` if it never expires, and chooses what to do with the value.
     pub(crate) fn update(
         self: &Arc<Self>,
         key: Bytes,
@@ -116,8 +121,9 @@ impl Writes {
         }
     }
 
-    /// Answers a prefix of `writes` with one request. Values and deletions never share one, because a full disk accepts
-    /// only deletions.
+    /// Answers the leading `writes` that are all values or all deletions. Only the last of them is sent, and the
+    /// earlier ones, which it replaces, get its result. Values and deletions are kept apart, because a full disk
+    /// accepts only deletions.
     async fn write_some(&self, writes: &mut SmallVec<[Write; 1]>, choice: QuorumChoice) {
         let is_deletion = |write: &Write| write.change.value.is_none();
         let alike = writes.iter().take_while(|write| is_deletion(write) == is_deletion(&writes[0])).count();

@@ -1,7 +1,9 @@
-//! The counts that blocked clients wait for in one register, and which of them are *due* to be recomputed.
+//! The *counts* that blocked clients wait for in one register, such as the length of a list, and which of them are
+//! *due* to be recomputed.
 //!
-//! A count is due when it is new, and when its key has changed. A nonzero count is due after any change: the clients
-//! that it has woken may have seen a later version, and the key may have returned to the same state since.
+//! A count is due when it is new, and when its key has changed. A nonzero count is due after any change of the
+//! register. The clients that it has woken may have found the key empty in a version that this task has skipped, and
+//! gone back to sleep. If the key has since returned to its earlier state, no comparison shows a change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -27,7 +29,7 @@ pub(super) struct Awaited {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CountId {
-    /// The key's position in a bundle's directory.
+    /// The key's *order*: the hash by which a bundle's directory sorts it.
     order: u64,
     number: u64,
 }

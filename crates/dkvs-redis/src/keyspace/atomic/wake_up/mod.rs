@@ -1,9 +1,10 @@
-//! Keeps the counts that blocked clients wait for up to date, with work in proportion to the changes.
+//! Keeps up to date the *counts* that blocked clients wait for, such as the length of a list, with work in proportion
+//! to the changes.
 //!
-//! The owners of a register run one command for a watch. That is enough for a pop on a register, but not for the keys
-//! of a bundle, nor for the readers of a stream, who each need another command. For those cases, one task follows the
-//! register's [`states`]. It compares each state of a bundle with the one before, and runs the commands of the
-//! [`awaited`] keys that differ. They run on that state, with the front end's cached pages.
+//! For a watch, the owners of a register rerun only one command after each change. That is enough for a pop on a
+//! register, but not for the keys of a bundle, nor for the readers of a stream, who each need another command. For
+//! those cases, one task follows the register's [`states`]. It compares each state of a bundle with the one before, and
+//! runs the commands of the [`awaited`] keys that differ. They run on that state, with the front end's cached pages.
 //!
 //! # Invariants
 //! - Each count either matches the task's current state, or is *due* to be recomputed. So skipping states loses no
@@ -170,7 +171,7 @@ impl Follower {
             let awaited = lock(&self.counts.awaited);
             ready(comparer.changed_keys(before, after, |orders| awaited.has_key_in(orders), &pages))
         };
-        // After an outage, the owners may have swept the earlier state.
+        // After an outage, the owners may have deleted the pages of the earlier state. Any key may differ then.
         opened.reader.run(compare).await.ok()?
     }
 

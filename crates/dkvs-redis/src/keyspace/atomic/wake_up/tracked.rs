@@ -1,8 +1,10 @@
-//! The *follower* of a bundle's [tracked](crate::tracking) keys, which finds the writes of other front ends.
+//! The *follower* of a bundle: a task that finds the writes of other front ends to the [tracked](crate::tracking) keys,
+//! which clients cache.
 //!
 //! The follower works in rounds. Each round reads the current state, and looks up two kinds of keys in it: those that
-//! were tracked since the last round, and those that differ from the last round's state. An entry whose revision
-//! differs from its key's is stale.
+//! were tracked since the last round, and those that differ from the last round's state. The tracking table has an
+//! *entry* for each key and client, with the key's *revision* as the client has read it. Each write changes the
+//! revision, so an entry with another revision than its key is stale.
 //!
 //! The bundle's [states](super::states) only signal that a round is due. They may be older than a client's read, so a
 //! comparison with them would invalidate keys that have not changed.
@@ -46,7 +48,7 @@ struct TrackedKeys<'a> {
     comparer: BundleComparer,
     /// The state of the last round.
     state: Option<Value>,
-    /// The last round has checked all entries up to this serial.
+    /// Entries are numbered by *serials*. The last round has checked all entries up to this one.
     last_serial: Serial,
 }
 
@@ -134,7 +136,7 @@ impl TrackedKeys<'_> {
         let is_tracked = |orders| tracking.has_key_among(*db, orders);
         let compare =
             |pages: RunPages| ready(comparer.changed_keys(state.as_ref(), after, is_tracked, &pages));
-        // After an outage, the owners may have swept the earlier state.
+        // After an outage, the owners may have deleted the pages of the earlier state. Any key may differ then.
         register.open_known(after.cloned()).reader.run(compare).await.ok()?
     }
 
