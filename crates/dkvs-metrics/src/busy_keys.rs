@@ -66,7 +66,7 @@ struct Counter {
     hash: KeyHash,
     space: KeySpace,
     key: Vec<u8>,
-    is_cut: bool,
+    is_truncated: bool,
     /// The uses of this key, plus those of the keys that had this counter before. A new key replaces the counter with
     /// the lowest rank.
     rank: u64,
@@ -158,9 +158,9 @@ impl Period {
             known.uses[key_use as usize] += weight;
             return;
         }
-        let is_cut = key.len() > KEY_LEN_MAX;
+        let is_truncated = key.len() > KEY_LEN_MAX;
         let key = key[..key.len().min(KEY_LEN_MAX)].to_vec();
-        let mut counter = Counter { hash, space, key, is_cut, rank: weight, uses: [0; 3] };
+        let mut counter = Counter { hash, space, key, is_truncated, rank: weight, uses: [0; 3] };
         // The first sample counts as only one use. With its full weight, a key that was drawn by chance would seem
         // busy.
         counter.uses[key_use as usize] = 1;
@@ -177,7 +177,7 @@ impl Counter {
     fn traffic(&self, elapsed_ms: u64) -> KeyTraffic {
         // The rates are per minute.
         let [commands, reads, writes] = self.uses.map(|uses| uses * 60_000 / elapsed_ms);
-        let cut_hash = self.is_cut.then_some(self.hash.0);
+        let cut_hash = self.is_truncated.then_some(self.hash.0);
         KeyTraffic { space: self.space, key: self.key.clone().into(), cut_hash, commands, reads, writes }
     }
 }

@@ -87,7 +87,7 @@ impl Service for CurrentDispatcher {
                 current.dispatcher().handle(arrived, reply);
             });
         }
-        if self.is_open.get() || is_for_closed(&arrived.request) {
+        if self.is_open.get() || is_safe_before_open(&arrived.request) {
             return dispatcher.handle(arrived, reply);
         }
         let current = self.clone();
@@ -152,7 +152,7 @@ fn ring_of(arrived: &Arrived) -> Option<RingId> {
 }
 
 /// Whether a request is safe before rollback detection ends: it cannot spread a record to other servers.
-fn is_for_closed(request: &Request) -> bool {
+fn is_safe_before_open(request: &Request) -> bool {
     match request {
         Request::Client(_) => false,
         Request::Admin(_) => true,

@@ -142,7 +142,7 @@ impl Dispatcher {
             self.owners.replica.pieces.client_asked();
         }
         let reply = ClientReply::new(reply, &request, &self.metrics.requests, &self.owners.replica);
-        if let Err(refusal) = self.for_datacenters(&request, self.check_client(&request)) {
+        if let Err(refusal) = self.refuse_old_client(&request, self.check_client(&request)) {
             return reply.refuse(refusal);
         }
         self.status.activity.count(&request);
@@ -248,7 +248,11 @@ impl Dispatcher {
     /// Passes on the result `checked`, except in a cluster with datacenters if the request may come from a client that
     /// predates them. Such a request is refused with a message that says why. A newer client responds by fetching the
     /// ring.
-    fn for_datacenters(&self, request: &ClientRequest, checked: Result<(), Refusal>) -> Result<(), Refusal> {
+    fn refuse_old_client(
+        &self,
+        request: &ClientRequest,
+        checked: Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
         let is_plain = matches!(request, ClientRequest::Put(_) | ClientRequest::Get(_));
         let is_read = matches!(request, ClientRequest::Read(_) | ClientRequest::ReadMany(_));
         let may_be_old = match &checked {

@@ -28,7 +28,8 @@ impl Dispatcher {
                 let registers = Rc::downgrade(&self.registers);
                 self.registers.vote_all(count, votes, move |mut voted| {
                     if let Ok(ReplicaAnswer::Voted { count, .. }) = &mut voted {
-                        count.count = registers.upgrade().map_or(0, |all| all.told_to(from, *count).count);
+                        count.count =
+                            registers.upgrade().map_or(0, |all| all.vote_count_for(from, *count).count);
                     }
                     answer(reply, voted);
                 });

@@ -76,10 +76,10 @@ const POLL: Duration = Duration::from_secs(1);
 const FINISH_POLL: Duration = Duration::from_millis(250);
 
 /// The least delay between two attempts at an upgrade, such as the first view, which records the servers' disks.
-const GREETING_PAUSE: Duration = Duration::from_millis(50);
+const UPGRADE_PAUSE: Duration = Duration::from_millis(50);
 
 /// A server resumes a stalled Paxos round after one to two times this delay.
-const TAKE_UP: Duration = Duration::from_secs(5);
+const RESUME_AFTER: Duration = Duration::from_secs(5);
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
@@ -184,7 +184,7 @@ impl Membership {
         loop {
             let accepted = self.views.accepted();
             // Jitter keeps several servers from resuming the same round at once.
-            sleep(TAKE_UP + self.jitter(TAKE_UP)).await;
+            sleep(RESUME_AFTER + self.jitter(RESUME_AFTER)).await;
             if let Some(view) = accepted.filter(|view| self.views.accepted().as_ref() == Some(view))
                 && let Err(undecided) = self.decide(view).await
             {
@@ -212,7 +212,7 @@ impl Membership {
         while self.views.view().granted(self.wish).is_some() {
             self.try_upgrade().await;
             // Two servers that both think they are first must not wake each other in a busy loop.
-            sleep(GREETING_PAUSE).await;
+            sleep(UPGRADE_PAUSE).await;
             let _ = timeout(POLL, self.greeted.notified()).await;
         }
     }

@@ -28,7 +28,7 @@ struct Lookup {
     resolved: Result<SocketAddr, Arc<io::Error>>,
     /// Why the resolved address is not in use.
     stale: Option<Stale>,
-    is_looked_up: bool,
+    is_lookup_running: bool,
     again_at: Instant,
 }
 
@@ -44,7 +44,7 @@ impl HostName {
     /// A name starts out unresolved.
     pub(super) fn new(name: ServerName, resolver: Resolver) -> Arc<Self> {
         let resolved = Err(no_address(&name, "the resolver has not answered yet"));
-        let state = Lookup { resolved, stale: None, is_looked_up: false, again_at: Instant::now() };
+        let state = Lookup { resolved, stale: None, is_lookup_running: false, again_at: Instant::now() };
         Arc::new(Self { name, resolver, state: Mutex::new(state) })
     }
 
@@ -81,10 +81,10 @@ impl HostName {
     pub(super) fn look_up(self: &Arc<Self>) -> Option<oneshot::Receiver<()>> {
         let now = Instant::now();
         let mut state = lock(&self.state);
-        if state.is_looked_up || now < state.again_at {
+        if state.is_lookup_running || now < state.again_at {
             return None;
         }
-        state.is_looked_up = true;
+        state.is_lookup_running = true;
         state.again_at = now + PAUSE;
         drop(state);
         let (ending, ended) = oneshot::channel();
@@ -104,7 +104,7 @@ impl HostName {
     /// Records the result of a lookup.
     fn learn(&self, found: io::Result<SocketAddr>) {
         let state = &mut *lock(&self.state);
-        state.is_looked_up = false;
+        state.is_lookup_running = false;
         match (found, &state.resolved) {
             (Ok(address), before) => {
                 if let Ok(before) = before

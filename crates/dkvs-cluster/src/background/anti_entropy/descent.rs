@@ -54,8 +54,8 @@ impl AntiEntropyRound<'_> {
 
     /// Finds and repairs the differing keys in a range of partitions. `range` lists the Merkle leaves that differ in
     /// it.
-    pub(super) async fn compare_keys(&self, run: &[Node]) -> Result<(), Halt> {
-        let (Some(first), Some(last)) = (run.first(), run.last()) else { return Ok(()) };
+    pub(super) async fn compare_keys(&self, range: &[Node]) -> Result<(), Halt> {
+        let (Some(first), Some(last)) = (range.first(), range.last()) else { return Ok(()) };
         let until = partition_of(last);
         let mut after = start_of(partition_of(first));
         while let Some(reached) = self.compare_page(&after, until).await? {
@@ -66,10 +66,10 @@ impl AntiEntropyRound<'_> {
             if has_filled_page && self.has_sums() {
                 // A partition that `range` does not list is equal, or is skipped for now. It was only scanned because
                 // it lies between two that differ.
-                if run.iter().any(|leaf| partition_of(leaf) == partition) {
+                if range.iter().any(|leaf| partition_of(leaf) == partition) {
                     self.compare_large(after).await?;
                 }
-                let Some(next) = run.iter().map(partition_of).find(|next| *next > partition) else { break };
+                let Some(next) = range.iter().map(partition_of).find(|next| *next > partition) else { break };
                 after = start_of(next);
             }
         }

@@ -16,9 +16,9 @@ use crate::shared::datacenters::stagger::Extent;
 
 /// Nearby differing partitions are compared together, as a *range* of at most this many. A range may bridge a gap of up
 /// to `GAP_MAX` equal partitions, which are often empty.
-const RUN_MAX: usize = 256;
+const RANGE_LEN_MAX: usize = 256;
 const GAP_MAX: u16 = 8;
-const RUNS_AT_ONCE: usize = 4;
+const RANGES_AT_ONCE: usize = 4;
 
 /// With a distant peer, a round trip costs more than the digests of this many keys. So a range may bridge a gap of
 /// equal partitions that holds about that many.
@@ -123,18 +123,18 @@ impl AntiEntropyRound<'_> {
         self.pair.differing.set(differing.len());
         let gap_max = self.gap_max();
         // The peer supplied `differing`, so it may be unsorted, and the subtraction is checked.
-        let is_run = |a: &Node, b: &Node| {
+        let is_same_range = |a: &Node, b: &Node| {
             let gap = b.digits().checked_sub(a.digits());
             gap.is_some_and(|gap| gap <= gap_max)
                 && (a.digits()..=b.digits()).all(|it| within.contains(Partition::new(it)))
         };
-        let runs = differing.chunk_by(is_run).flat_map(|run| run.chunks(RUN_MAX));
-        let compared = runs.map(|run| async move {
-            self.compare_keys(run).await?;
-            self.pair.differing.set(self.pair.differing.get().saturating_sub(run.len()));
+        let ranges = differing.chunk_by(is_same_range).flat_map(|range| range.chunks(RANGE_LEN_MAX));
+        let compared = ranges.map(|range| async move {
+            self.compare_keys(range).await?;
+            self.pair.differing.set(self.pair.differing.get().saturating_sub(range.len()));
             Ok(())
         });
-        let at_once = if self.is_distant() { DISTANT_AT_ONCE } else { RUNS_AT_ONCE };
+        let at_once = if self.is_distant() { DISTANT_AT_ONCE } else { RANGES_AT_ONCE };
         self.exchanges.finish(stream::iter(compared).buffer_unordered(at_once)).await
     }
 }

@@ -43,9 +43,9 @@ pub(crate) async fn await_far_views(membership: &Membership) {
         let began = Instant::now();
         // `meet` exchanges views with a server, and returns `None` if that does not reply. Wait for all replies,
         // because the first server to answer may have an empty disk too.
-        let standings =
+        let replies =
             join_all_local(servers.iter().take(WITNESSES).map(|&server| membership.meet(server))).await;
-        if standings.iter().any(Option::is_some) {
+        if replies.iter().any(Option::is_some) {
             return;
         }
         servers.rotate_left(1);

@@ -223,7 +223,7 @@ impl AppliedBatch {
 /// that is inferred from whether the collection has shrunk.
 fn purpose_of_changes<'a>(changes: impl Iterator<Item = &'a Job>, has_shrunk: bool) -> Option<Purpose> {
     let by_size = if has_shrunk { Effect::Removal } else { Effect::Put };
-    purpose_of(changes.map(|job| told_effect(job).unwrap_or(by_size)).max()?)
+    purpose_of(changes.map(|job| declared_effect(job).unwrap_or(by_size)).max()?)
 }
 
 pub(super) fn purpose_of(effect: Effect) -> Option<Purpose> {
@@ -235,12 +235,12 @@ pub(super) fn purpose_of(effect: Effect) -> Option<Purpose> {
     }
 }
 
-fn told_effect(job: &Job) -> Option<Effect> {
+fn declared_effect(job: &Job) -> Option<Effect> {
     if let Job::Change(change) = job { change.effect } else { None }
 }
 
 fn is_of_worker(job: &Job) -> bool {
-    told_effect(job).is_some_and(|effect| effect != Effect::Put)
+    declared_effect(job).is_some_and(|effect| effect != Effect::Put)
 }
 
 /// The size of the state's collection, if it is one. A string with pages counts as a collection here.

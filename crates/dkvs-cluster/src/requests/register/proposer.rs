@@ -177,7 +177,7 @@ impl Registers {
         let mut timer = pin!(sleep_until(first_due));
         let mut votes = None;
         let mut refusals = Vec::new();
-        let mut run = AppliedBatch::default();
+        let mut batch = AppliedBatch::default();
         let mut settled = None;
         loop {
             let action = proposer.next(&mut self.rounds.borrow_mut());
@@ -190,15 +190,15 @@ impl Registers {
                     votes = Some(self.ask_owners(group, vote, own_vote.take(), deadline));
                 }
                 ProposerStep::Apply(base) => {
-                    run = self.apply(name, base, commands).await?;
-                    proposer.applied(run.must_write);
+                    batch = self.apply(name, base, commands).await?;
+                    proposer.applied(batch.must_write);
                 }
                 ProposerStep::Accept(ballot) => {
-                    let proposal = Accepted::new(ballot, &run.state);
-                    let own_vote = self.accept_here(&run, group, name, &proposal)?;
+                    let proposal = Accepted::new(ballot, &batch.state);
+                    let own_vote = self.accept_here(&batch, group, name, &proposal)?;
                     // The local disk now has the proposal, so it may be decided even if no message is sent.
-                    run.mark_proposed(commands);
-                    settled = Some(summary(ballot, &run.state, &proposal));
+                    batch.mark_proposed(commands);
+                    settled = Some(summary(ballot, &batch.state, &proposal));
                     refusals.clear();
                     if is_cut_off {
                         // Giving up early from here on would make the outcome unknown.
@@ -207,8 +207,8 @@ impl Registers {
                     // Servers with an older protocol do not understand the *purpose*, which decides whether a nearly
                     // full disk accepts the state.
                     let purpose =
-                        run.purpose.filter(|_| peers.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL));
-                    let phase = accept_phase(purpose, proposal.bytes().clone(), run.delta.take());
+                        batch.purpose.filter(|_| peers.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL));
+                    let phase = accept_phase(purpose, proposal.bytes().clone(), batch.delta.take());
                     let vote = Vote { name: name.clone(), phase };
                     votes = Some(self.ask_owners(group, vote, Some(own_vote), deadline));
                 }
@@ -228,7 +228,7 @@ impl Registers {
                     },
                 },
                 ProposerStep::Answer => {
-                    let (released, reproposals) = self.answer(name, std::mem::take(commands), run);
+                    let (released, reproposals) = self.answer(name, std::mem::take(commands), batch);
                     if let Some(settled) = settled
                         && let Some(votes) = votes
                         && !reproposals.is_empty()
@@ -267,7 +267,7 @@ impl Registers {
                     let Some(Ok(held)) = replica.synced_register(name) else { return Ok(()) };
                     let base = held.map_or(Base::Absent { floor: 0 }, Base::Held);
                     match self.apply(name, base, std::slice::from_ref(command)).await {
-                        Ok(run) if run.must_write && run.state.value.is_some() => run.purpose,
+                        Ok(batch) if batch.must_write && batch.state.value.is_some() => batch.purpose,
                         Ok(_) | Err(_) => return Ok(()),
                     }
                 }
@@ -321,7 +321,7 @@ impl Registers {
             Base::Absent { floor } => State::absent(*floor),
         };
         match self.apply_now(name, state(), commands) {
-            Some(run) => Ok(run),
+            Some(batch) => Ok(batch),
             // Boxed, so that this rare path does not enlarge every register's task.
             None => Box::pin(self.apply_slowly(name, state(), commands)).await.map_err(Failure::Refused),
         }
@@ -374,7 +374,7 @@ impl Registers {
 
     fn accept_here(
         &self,
-        run: &AppliedBatch,
+        batch: &AppliedBatch,
         group: &Group,
         name: &Bytes,
         proposal: &Accepted,
@@ -382,7 +382,7 @@ impl Registers {
         let replica = &self.owners.replica;
         replica.admit_client().map_err(|error| Failure::Refused(error.refusal()))?;
         let commit = replica
-            .accept_with(run.purpose, group.id, name, proposal, run.delta.as_ref())
+            .accept_with(batch.purpose, group.id, name, proposal, batch.delta.as_ref())
             .map_err(|voted| self.own_failure(group, voted))?;
         Ok(OwnVote { voted: Voted::Accepted, commit })
     }
@@ -442,14 +442,14 @@ impl Registers {
         &self,
         name: &[u8],
         commands: Vec<QueuedCommand>,
-        run: AppliedBatch,
+        batch: AppliedBatch,
     ) -> (Option<Released>, Vec<QueuedCommand>) {
-        if run.ends_expired_value {
+        if batch.ends_expired_value {
             self.owners.replica.count_expired_key();
         }
         let mut released = None;
         let mut reproposals = Vec::new();
-        for (command, outcome) in commands.into_iter().zip(run.into_outcomes()) {
+        for (command, outcome) in commands.into_iter().zip(batch.into_outcomes()) {
             if let Job::Reserve(hold, _) = command.job {
                 released = Some(self.reserve(name, hold, outcome.clone()));
             }

@@ -105,7 +105,7 @@ impl Registers {
 
     /// The vote counter to send to a server. It is 0 until that server has reported the counter that it had stored for
     /// this disk, so that the stored one is not overwritten first.
-    pub(crate) fn told_to(&self, server: ServerIndex, count: VoteCount) -> VoteCount {
+    pub(crate) fn vote_count_for(&self, server: ServerIndex, count: VoteCount) -> VoteCount {
         if self.has_confirmed(server) { count } else { VoteCount { count: 0, ..count } }
     }
 

@@ -178,7 +178,7 @@ impl Registers {
         visited.map_err(ReplicaError::refusal)?;
         replica.done(last_commit.get()).await.map_err(|error| ReplicaError::from(error).refusal())?;
         Ok(ReplicaAnswer::Voted {
-            count: self.told_to(proposer, self.vote_count()),
+            count: self.vote_count_for(proposer, self.vote_count()),
             votes: cast.into_inner(),
         })
     }
@@ -366,7 +366,7 @@ impl<'a> RunProposer<'a> {
         let groups = Vec::from_iter(candidates.map(|candidate| candidate.group));
         let ask = async |(owner, indices): (ServerIndex, Vec<usize>)| {
             let ask = RegisterAsk::VoteRun {
-                count: registers.told_to(owner, registers.vote_count()),
+                count: registers.vote_count_for(owner, registers.vote_count()),
                 votes: indices.iter().map(|&index| question(index)).collect(),
                 removes: self.removes,
             };

@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep};
 use crate::requests::register::{CALL_MAX, Registers};
 
 /// The number of pages in one request, and of requests in flight.
-const RUN_IDS: usize = 256;
-const RUNS_AT_ONCE: usize = 4;
+const BATCH_IDS: usize = 256;
+const BATCHES_AT_ONCE: usize = 4;
 
 /// An owner that seems down gets this long to answer.
 const DOWN_POLL: Duration = Duration::from_millis(500);
@@ -45,11 +45,11 @@ impl Registers {
             match action {
                 WalkStep::Fetch(mut ids) => {
                     began = Instant::now();
-                    walk.fetch_more(&mut ids, RUNS_AT_ONCE * RUN_IDS);
+                    walk.fetch_more(&mut ids, BATCHES_AT_ONCE * BATCH_IDS);
                     ids.sort_unstable();
                     let lacking = replica.lacking_pages(pin, ids).await?;
                     if !lacking.is_empty() {
-                        let pages = self.fetch_runs(pin, &lacking, &mut sources).await?;
+                        let pages = self.fetch_batches(pin, &lacking, &mut sources).await?;
                         walk.fetched(lacking, pages);
                     }
                 }
@@ -71,18 +71,18 @@ impl Registers {
     }
 
     /// Fetches some of the pages `ids`. An owner that supplies any is moved to the front of `sources`.
-    async fn fetch_runs(
+    async fn fetch_batches(
         &self,
         pin: &Pin,
         ids: &[PageId],
         sources: &mut [ServerIndex],
     ) -> Result<Vec<Page>, ReplicaError> {
-        let runs = ids.chunks(RUN_IDS).take(RUNS_AT_ONCE);
+        let batches = ids.chunks(BATCH_IDS).take(BATCHES_AT_ONCE);
         let mut pages = Vec::new();
-        for answer in join_all_local(runs.map(|run| self.fetch(pin, run, sources))).await {
-            let (source, run) = answer.ok_or(ReplicaError::Damaged)?;
+        for answer in join_all_local(batches.map(|batch| self.fetch(pin, batch, sources))).await {
+            let (source, batch) = answer.ok_or(ReplicaError::Damaged)?;
             sources.sort_by_key(|other| *other != source);
-            pages.extend(run);
+            pages.extend(batch);
         }
         Ok(pages)
     }

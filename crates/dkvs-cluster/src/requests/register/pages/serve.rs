@@ -37,7 +37,7 @@ const PREFETCH_WORK_MAX: usize = 4 << 20;
 
 /// A request for at least this many pages, without a prefetch, is taken to be part of a copy of a whole tree. Its pages
 /// will not be needed again soon, so they bypass the cache.
-const RUN_IDS_MIN: usize = 128;
+const BULK_IDS_MIN: usize = 128;
 
 /// Collects the pages of an answer as they are read.
 struct Collector<'a> {
@@ -117,7 +117,7 @@ impl Registers {
             // the reader may then have to start over, which is better than not starting at all.
             let _ = replica.pin(&name, root);
         }
-        if request.prefetch.is_empty() && request.ids.len() >= RUN_IDS_MIN {
+        if request.prefetch.is_empty() && request.ids.len() >= BULK_IDS_MIN {
             let ids = request.ids.into_iter().take(IDS_MAX).collect();
             return replica.read_page_run(&name, ids, PAGES_LEN_MAX).await.map_err(ReplicaError::refusal);
         }
