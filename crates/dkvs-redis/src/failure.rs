@@ -204,7 +204,7 @@ impl Failure {
     }
 
     /// Whether the command may succeed if it is simply repeated. A full disk needs an operator.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         matches!(
             self.kind,
             FailureKind::Conflict | FailureKind::Held | FailureKind::Unavailable | FailureKind::Unknown

@@ -159,7 +159,7 @@ async fn run(
     }
     let mut connections = JoinSet::new();
     let mut tick = interval(TICK_INTERVAL);
-    let mut drain_check = interval(drain::LOOK_INTERVAL);
+    let mut drain_check = interval(drain::CHECK_INTERVAL);
     // Cancelling this token closes the connections that are open now, but no later ones.
     let mut closing = stop.child_token();
     let mut key_changes = front_end.config.credentials.changes();

@@ -199,7 +199,7 @@ impl<'a> Pager<'a> {
 
     pub(super) fn make(&self, level: u8, entries: &[impl AsRef<[u8]>]) -> Child {
         let page = Page::new(self.next_id(level), entries);
-        self.spend(weight(&page));
+        self.spend(charged_len(&page));
         let child = page.as_child();
         self.add(page);
         if self.source.take_new_pages(&mut self.made.borrow_mut(), self.made_len.get()) {
@@ -209,7 +209,7 @@ impl<'a> Pager<'a> {
     }
 
     pub(crate) fn add(&self, page: Page) {
-        self.made_len.update(|len| len + weight(&page));
+        self.made_len.update(|len| len + charged_len(&page));
         self.made.borrow_mut().insert(page.id(), page);
     }
 
@@ -237,7 +237,7 @@ impl<'a> Pager<'a> {
         let mut made = self.made.take();
         let kept: PageMap =
             roots.flat_map(|root| reachable(root, &mut made)).map(|page| (page.id(), page)).collect();
-        self.made_len.set(kept.values().map(weight).sum());
+        self.made_len.set(kept.values().map(charged_len).sum());
         self.made.replace(kept);
     }
 
@@ -247,7 +247,7 @@ impl<'a> Pager<'a> {
     }
 }
 
-fn weight(page: &Page) -> usize {
+fn charged_len(page: &Page) -> usize {
     page.bytes().len().max(PAGE_LEN_MIN)
 }
 
@@ -258,7 +258,7 @@ pub(crate) fn fits_proposal<'p>(
     after: Option<&Value>,
 ) -> bool {
     pages.len() <= LIST_LEN_MAX
-        && pages.map(weight).sum::<usize>() <= RunLimits::SHORT.proposal_len_max(before, after)
+        && pages.map(charged_len).sum::<usize>() <= RunLimits::SHORT.proposal_len_max(before, after)
 }
 
 fn collection_len(slot: &Slot) -> usize {

@@ -10,7 +10,7 @@ use futures::{FutureExt, StreamExt, stream};
 
 use super::job::RegisterJob;
 use super::merging;
-use super::tasks::{BESIDE_MAX, all_written, check_keys, each, start};
+use super::tasks::{CONCURRENT_KEYS_MAX, all_written, check_keys, each, start};
 use crate::commands::plan::{Finish, KeyOperation, Plan, finished};
 use crate::commands::spec::{Handler, Running, Spec};
 use crate::failure::Failure;
@@ -126,7 +126,7 @@ fn read_all(caller: Caller, keyspace: Keyspace, Plan { operations, finish }: Pla
         let mut replies = Vec::with_capacity(operations.len());
         let counts: Vec<usize> = operations.iter().map(|operation| operation.count).collect();
         let read = |KeyOperation { key, command, .. }| run_operation(&caller, keyspace, key, command);
-        let mut reads = stream::iter(operations).map(read).buffered(BESIDE_MAX);
+        let mut reads = stream::iter(operations).map(read).buffered(CONCURRENT_KEYS_MAX);
         while let Some(read) = reads.next().await {
             let (reply, _) = read?;
             reply_values.add(reply.carried_len(), counts[replies.len()]).await?;

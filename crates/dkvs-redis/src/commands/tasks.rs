@@ -8,7 +8,7 @@ use crate::commands::spec::{Answer, Running};
 use crate::failure::Failure;
 
 /// Limit on the keys of one command that are in flight at once.
-pub(crate) const BESIDE_MAX: usize = 64;
+pub(crate) const CONCURRENT_KEYS_MAX: usize = 64;
 
 /// Spawns a command that makes several requests, so that it progresses while the connection awaits earlier commands.
 pub(crate) fn start(command: impl Future<Output = Answer> + Send + 'static) -> Result<Running, Failure> {
@@ -32,7 +32,7 @@ pub(crate) async fn each<K, A, F: Future<Output = Result<A, Failure>>>(
     keys: impl IntoIterator<Item = K>,
     act: impl Fn(K) -> F,
 ) -> Vec<Result<A, Failure>> {
-    stream::iter(keys).map(act).buffered(BESIDE_MAX).collect().await
+    stream::iter(keys).map(act).buffered(CONCURRENT_KEYS_MAX).collect().await
 }
 
 /// Validates all keys up front, so that a bad key cannot fail a command halfway.

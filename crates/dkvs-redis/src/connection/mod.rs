@@ -215,8 +215,8 @@ impl Connection {
     async fn run_arrived(&mut self) -> Result<(), End> {
         let mut has_run = false;
         self.db0 = None;
-        if let Some(Watch::Failed { is_told }) = self.session.watch.as_deref_mut() {
-            *is_told = true;
+        if let Some(Watch::Failed { is_error_sent }) = self.session.watch.as_deref_mut() {
+            *is_error_sent = true;
         }
         loop {
             self.decoder.set_strangers(self.session.must_authenticate());

@@ -28,7 +28,7 @@ impl Connection {
         };
         // A client may send `EXEC` before it reads an error from here, so the watch is marked as failed until it
         // succeeds.
-        let before = self.session.watch.replace(Box::new(Watch::Failed { is_told: false }));
+        let before = self.session.watch.replace(Box::new(Watch::Failed { is_error_sent: false }));
         let keyspace = keyspace?;
         let earlier = watched_so_far(before.map(|watch| *watch))?;
         let (name, watched) = match keyspace.shared_register() {
@@ -93,9 +93,9 @@ impl Connection {
 /// sent yet.
 fn watched_so_far(watch: Option<Watch>) -> Result<Option<WatchedRegister>, Failure> {
     match watch {
-        None | Some(Watch::Failed { is_told: true }) => Ok(None),
+        None | Some(Watch::Failed { is_error_sent: true }) => Ok(None),
         Some(Watch::Register(name, watched)) => Ok(Some((name, watched))),
-        Some(Watch::Failed { is_told: false }) => {
+        Some(Watch::Failed { is_error_sent: false }) => {
             Err(Failure::fixed("ERR an earlier WATCH has failed: send UNWATCH first"))
         }
     }

@@ -25,7 +25,7 @@ const UNKNOWN_LEN: usize = BYTES_MAX / 4;
 pub(super) const SHORT_LEN: usize = 32 << 10;
 
 /// Timeout multiplier for an operation with a long value.
-const TIMEOUTS: u32 = 5;
+const TIMEOUT_FACTOR: u32 = 5;
 
 /// The budgets of a front end. Its clones share them.
 #[derive(Clone)]
@@ -51,7 +51,7 @@ impl Backpressure {
             reads: Budget::new(BYTES_MAX),
             writes: Budget::new(BYTES_MAX),
             replies,
-            timeout: timeout.saturating_mul(TIMEOUTS),
+            timeout: timeout.saturating_mul(TIMEOUT_FACTOR),
         }
     }
 

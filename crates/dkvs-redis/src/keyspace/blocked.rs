@@ -40,13 +40,13 @@ pub(crate) struct Blocked {
 struct QueueName {
     register: RegisterName,
     /// The encoded command that counts the key's elements.
-    length: Bytes,
+    count_command: Bytes,
 }
 
 /// What a client waits for.
 pub(crate) struct Wanted {
     /// Keys, each with the command that counts its elements.
-    lengths: Vec<(Bytes, Command)>,
+    count_commands: Vec<(Bytes, Command)>,
     /// How many elements the client consumes, which are then not available to the clients behind it.
     count: usize,
     /// Whether the client is also woken if the counting command fails. A consumer must learn that its group is gone.
@@ -79,15 +79,20 @@ pub(crate) struct Waiter {
 
 impl Wanted {
     pub(crate) fn elements(pop: &BlockingPop) -> Self {
-        let lengths = pop.keys.iter().map(|key| (key.clone(), pop.length())).collect();
-        Self { lengths, count: pop.count.unwrap_or(1), wakes_on_error: false }
+        let count_commands = pop.keys.iter().map(|key| (key.clone(), pop.length())).collect();
+        Self { count_commands, count: pop.count.unwrap_or(1), wakes_on_error: false }
     }
 
     pub(crate) fn entries(read: &StreamRead) -> Result<Self, Failure> {
-        let length = |(index, key): (_, &Bytes)| read.backlog(index).map(|backlog| (key.clone(), backlog));
-        let lengths = read.keys.iter().enumerate().map(length).collect::<Result<_, _>>()?;
+        let count_command =
+            |(index, key): (_, &Bytes)| read.backlog(index).map(|backlog| (key.clone(), backlog));
+        let count_commands = read.keys.iter().enumerate().map(count_command).collect::<Result<_, _>>()?;
         let is_consumer = read.group.is_some();
-        Ok(Self { lengths, count: if is_consumer { read.count } else { 0 }, wakes_on_error: is_consumer })
+        Ok(Self {
+            count_commands,
+            count: if is_consumer { read.count } else { 0 },
+            wakes_on_error: is_consumer,
+        })
     }
 }
 
@@ -103,28 +108,31 @@ impl Blocked {
 
     /// The number of clients that wait for this kind of pop on a key. A new client leaves one element for each.
     pub(crate) fn claimed(&self, register: RegisterName, pop: &BlockingPop) -> usize {
-        let name = QueueName { register, length: pop.length().encode() };
+        let name = QueueName { register, count_command: pop.length().encode() };
         lock(&self.queues).get(&name).map_or(0, |queue| queue.waiters.len())
     }
 
     pub(crate) fn join(
         self: &Arc<Self>,
         registers: &Registers,
-        Wanted { lengths, count, wakes_on_error }: Wanted,
+        Wanted { count_commands, count, wakes_on_error }: Wanted,
         db: u8,
         ticket: u64,
     ) -> Result<Waiter, Failure> {
-        let lens = lengths.iter().map(|(key, length)| WAITER_LEN + key.len() + length.carried_len());
+        let lens = count_commands
+            .iter()
+            .map(|(key, count_command)| WAITER_LEN + key.len() + count_command.carried_len());
         let _bytes = self.waiter_bytes.try_take(lens.sum()).ok_or(Failure::NO_WAITER_MEMORY)?;
-        let mut names = Vec::with_capacity(lengths.len());
+        let mut names = Vec::with_capacity(count_commands.len());
         let notify = Arc::<Notify>::default();
         let mut queues = lock(&self.queues);
-        for (key, length) in lengths {
-            let name = QueueName { register: RegisterName { db, key }, length: length.encode() };
+        for (key, count_command) in count_commands {
+            let name =
+                QueueName { register: RegisterName { db, key }, count_command: count_command.encode() };
             let queue = queues.entry(name.clone()).or_insert_with(|| {
-                let lengths = registers.watch_count(name.register.clone(), length);
+                let counts = registers.watch_count(name.register.clone(), count_command);
                 let watch =
-                    tokio::spawn(self.clone().follow(name.clone(), lengths, wakes_on_error)).abort_handle();
+                    tokio::spawn(self.clone().follow(name.clone(), counts, wakes_on_error)).abort_handle();
                 WaiterQueue { waiters: BTreeMap::new(), len: Ok(0), watch }
             });
             queue.waiters.insert(ticket, QueuedWaiter { count, is_woken: false, notify: notify.clone() });
@@ -137,10 +145,10 @@ impl Blocked {
     async fn follow(
         self: Arc<Self>,
         name: QueueName,
-        mut lengths: BoxStream<'static, Result<Reply, Failure>>,
+        mut counts: BoxStream<'static, Result<Reply, Failure>>,
         wakes_on_error: bool,
     ) {
-        while let Some(reply) = lengths.next().await {
+        while let Some(reply) = counts.next().await {
             let mut queues = lock(&self.queues);
             // On another thread, an aborted task may still finish its current poll.
             let Some(queue) = queues.get_mut(&name).filter(|queue| queue.watch.id() == tokio::task::id())

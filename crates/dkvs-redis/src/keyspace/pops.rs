@@ -113,7 +113,7 @@ impl Drop for Popped {
         let parts = self.pop.undo_in_parts(elements);
         runtime.spawn(async move {
             for part in parts {
-                let put_back = async { registers.run_surely(name.clone(), part?).await };
+                let put_back = async { registers.run_exactly_once(name.clone(), part?).await };
                 if let Err(failure) = put_back.await {
                     tracing::warn!(
                         error = failure.text(),

@@ -24,15 +24,15 @@ use crate::failure::{Failure, FailureKind};
 use crate::lock;
 
 /// How often the front end checks for a reason to drain.
-pub(crate) const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a reason that may be transient must last before draining begins. After a pause of this process, all others
 /// seem silent for a moment.
-const HOLD: Duration = Duration::from_secs(2);
+const REASON_AGE_MIN: Duration = Duration::from_secs(2);
 
 /// The time between the first failed checks and the closing of connections. It lets proxies notice, and lets clients
 /// that were just told this address connect.
-const NOTICE: Duration = Duration::from_secs(1);
+const CLOSE_DELAY: Duration = Duration::from_secs(1);
 
 /// The check for a network cut samples one partition of the ring in this many.
 const SAMPLE_STRIDE: usize = 128;
@@ -172,14 +172,14 @@ impl Drain {
 
 impl DrainState {
     fn advance(&mut self, found: Option<Reason>, now: Instant) -> bool {
-        let begin = |reason| Self::Draining { reason, close_at: Some(now + NOTICE) };
+        let begin = |reason| Self::Draining { reason, close_at: Some(now + CLOSE_DELAY) };
         *self = match (*self, found) {
             (_, None) => Self::Serving,
             (Self::Draining { close_at, .. }, Some(reason)) => Self::Draining { reason, close_at },
             // No client has been given this address yet, so there are no connections to close.
             (Self::Starting, Some(reason @ Reason::Outside(_))) => Self::Draining { reason, close_at: None },
             (Self::Serving | Self::Doubting { .. }, Some(reason @ Reason::Outside(_))) => begin(reason),
-            (Self::Doubting { since }, Some(reason)) if now >= since + HOLD => begin(reason),
+            (Self::Doubting { since }, Some(reason)) if now >= since + REASON_AGE_MIN => begin(reason),
             (Self::Doubting { since }, Some(_)) => Self::Doubting { since },
             (Self::Starting | Self::Serving, Some(_)) => Self::Doubting { since: now },
         };

@@ -132,7 +132,7 @@ impl Inbox {
                 topics.iter().map(|topic| number(subscriptions.subscribers(topic))).collect(),
             ),
             FrontEndAsk::Topics(pattern) => {
-                FrontEndAnswer::Topics(pubsub::cut(subscriptions.topics(&pattern)))
+                FrontEndAnswer::Topics(pubsub::truncate_topics(subscriptions.topics(&pattern)))
             }
             FrontEndAsk::Interest(server) => peers
                 .tell_interest(&server)

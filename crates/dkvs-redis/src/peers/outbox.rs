@@ -271,11 +271,11 @@ impl Outbox {
                 continue;
             }
             let own = peers.upgrade()?.own_name().await;
-            let is_told = match own {
+            let is_announced = match own {
                 Ok(own) => cluster.ask_front_end(&self.server, FrontEndAsk::Subscribed(own)).await.is_some(),
                 Err(nameless) => nameless == Nameless::Unreachable,
             };
-            if is_told {
+            if is_announced {
                 self.told().note_forgotten(before, version);
                 self.has_told.notify_waiters();
             } else {

@@ -81,7 +81,7 @@ pub(crate) fn is_match(pattern: &[u8], name: &[u8]) -> bool {
 
 /// Truncates a list of topics for the answer to another server. It keeps the topic that crosses the byte limit, so that
 /// the other server can detect the truncation.
-pub(crate) fn cut(mut topics: Vec<Topic>) -> Vec<Topic> {
+pub(crate) fn truncate_topics(mut topics: Vec<Topic>) -> Vec<Topic> {
     let mut len = 0;
     let passes_limit = |topic: &Topic| {
         len += topic.name.len();
@@ -92,8 +92,8 @@ pub(crate) fn cut(mut topics: Vec<Topic>) -> Vec<Topic> {
     topics
 }
 
-/// Whether [`cut`] may have left topics out of this list.
-pub(crate) fn may_be_cut(topics: &[Topic]) -> bool {
+/// Whether [`truncate_topics`] may have left topics out of this list.
+pub(crate) fn may_be_truncated(topics: &[Topic]) -> bool {
     topics.len() >= LIST_LEN_MAX
         || topics.iter().map(|topic| topic.name.len()).sum::<usize>() > MESSAGE_LEN_MAX
 }

@@ -39,7 +39,7 @@ pub(crate) enum Watch {
     /// A `WATCH` has failed, so `EXEC` runs nothing.
     Failed {
         /// Whether the error has been sent. A new `WATCH` then starts afresh, since libraries send no `UNWATCH` first.
-        is_told: bool,
+        is_error_sent: bool,
     },
 }
 

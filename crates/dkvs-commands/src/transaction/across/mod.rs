@@ -92,17 +92,17 @@ impl WorkingCopy<'_> {
         to: End,
     ) -> Result<Reply, ParseError> {
         if source == target {
-            return self.step(source, Operation::List(ListCommand::Move { from, to }));
+            return self.operate(source, Operation::List(ListCommand::Move { from, to }));
         }
-        let target_check = self.step(target, Operation::List(ListCommand::Len));
+        let target_check = self.operate(target, Operation::List(ListCommand::Len));
         if self.has(source)? {
             target_check?;
         }
-        let pop = |copy: &mut Self| copy.step(source, Operation::List(ListCommand::Pop(from, None)));
+        let pop = |copy: &mut Self| copy.operate(source, Operation::List(ListCommand::Pop(from, None)));
         let push = |copy: &mut Self, popped: &Reply| {
             let Reply::Bulk(element) = popped else { return Ok(()) };
             let elements = Items::arguments([Item::Bulk(element)])?;
-            copy.step(target, Operation::List(ListCommand::Push { end: to, elements, needs_list: false }))
+            copy.operate(target, Operation::List(ListCommand::Push { end: to, elements, needs_list: false }))
                 .map(drop)
         };
         // Redis publishes the event of the push first.
@@ -112,15 +112,15 @@ impl WorkingCopy<'_> {
     fn move_member(&mut self, source: &Bytes, target: &Bytes, member: &[u8]) -> Result<Reply, ParseError> {
         let members = Items::arguments([Item::Bulk(member)])?;
         let target_check =
-            self.step(target, Operation::Set(SetCommand::Has((&Bytes::copy_from_slice(member)).into())));
+            self.operate(target, Operation::Set(SetCommand::Has((&Bytes::copy_from_slice(member)).into())));
         if source == target {
             return target_check;
         } else if self.has(source)? {
             target_check?;
         }
-        let removed = self.step(source, Operation::Set(SetCommand::Remove(members.clone())))?;
+        let removed = self.operate(source, Operation::Set(SetCommand::Remove(members.clone())))?;
         if removed == Reply::Integer(1) {
-            self.step(target, Operation::Set(SetCommand::Add(members)))?;
+            self.operate(target, Operation::Set(SetCommand::Add(members)))?;
         }
         Ok(removed)
     }
@@ -154,13 +154,13 @@ impl WorkingCopy<'_> {
     ) -> Result<(Reply, Option<&'k Bytes>), ParseError> {
         for key in keys {
             if self.has(key)? {
-                return Ok((self.step(key, pop)?, Some(key)));
+                return Ok((self.operate(key, pop)?, Some(key)));
             }
         }
         Ok((Reply::NilArray, None))
     }
 
-    fn step(&mut self, key: &Bytes, operation: Operation) -> Result<Reply, ParseError> {
+    fn operate(&mut self, key: &Bytes, operation: Operation) -> Result<Reply, ParseError> {
         Ok(self.try_run(key, &operation.into_command()?)?)
     }
 }

@@ -144,7 +144,7 @@ impl Flush<'_> {
                 failure.as_ref().is_none_or(|failure| failure.outcome() == Outcome::Unknown);
             self.may_have_deleted.fetch_or(may_have_deleted, Ordering::Relaxed);
             let Some(failure) = failure else { break };
-            if !failure.may_pass()
+            if !failure.is_transient()
                 || first_failure.get_or_insert_with(Instant::now).elapsed() >= RETRY_TIME_MAX
             {
                 self.has_failed.store(true, Ordering::Relaxed);

@@ -13,7 +13,7 @@ use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::pubsub::{MESSAGE_LEN_MAX, may_be_cut};
+use crate::pubsub::{MESSAGE_LEN_MAX, may_be_truncated};
 use crate::session::Caller;
 
 /// `PUBLISH channel message` and `SPUBLISH channel message`: starts at once, so that a pipeline keeps its order.
@@ -91,7 +91,7 @@ async fn names(
     let mut topics = front_end.subscriptions.topics(&pattern);
     for answer in front_end.peers.ask_all(&FrontEndAsk::Topics(pattern)).await {
         if let FrontEndAnswer::Topics(more) = answer {
-            if may_be_cut(&more) {
+            if may_be_truncated(&more) {
                 return Err(Failure::limit(
                     "another server has more than the 65,535 channels or 8 MiB of names that it can list: use a \
                      narrower pattern",

@@ -36,8 +36,9 @@ pub(crate) fn mget(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
     start_holding(async move {
         let mut reply_values = ReplyValues::new(&caller.front_end.budget);
         let mut values = Vec::with_capacity(names.len());
-        let mut reads =
-            stream::iter(names).map(|name| caller.get(&name)).buffered(crate::commands::tasks::BESIDE_MAX);
+        let mut reads = stream::iter(names)
+            .map(|name| caller.get(&name))
+            .buffered(crate::commands::tasks::CONCURRENT_KEYS_MAX);
         while let Some(got) = reads.next().await {
             let value = plain(&*got?).ok().and_then(shown).map(|(value, _)| value.clone());
             reply_values.add(value.as_ref().map_or(0, Bytes::len), counts[values.len()]).await?;

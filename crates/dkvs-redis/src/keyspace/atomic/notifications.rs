@@ -32,7 +32,7 @@ pub(crate) struct Audience {
 
 /// How much of a batch's run has taken effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum CommitStatus {
     Decided,
     /// The batch's reads get their replies, but its deletions of expired keys were refused.
     OnlyReads,
@@ -67,20 +67,20 @@ impl Registers {
     }
 
     /// Acts on the notes of a run, before any of its clients gets a reply.
-    pub(super) async fn announce(&self, db: u8, batch: &Batch, notes: &[Note], standing: Standing) {
+    pub(super) async fn announce(&self, db: u8, batch: &Batch, notes: &[Note], status: CommitStatus) {
         let tracking = &self.audience.tracking;
         for note in notes {
             match note {
                 Note::Read(index, key, sighting) => {
                     if let Some(read) = &batch.transactions[*index].read
-                        && standing != Standing::Unknown
+                        && status != CommitStatus::Unknown
                     {
                         tracking.add_sighted(db, key, read, *sighting);
                     }
                 }
                 Note::Written(key) => tracking.invalidate_written(db, key),
                 Note::AllWritten => tracking.invalidate_bundle(db).await,
-                Note::Event(..) | Note::EventsLost if standing != Standing::Decided => {}
+                Note::Event(..) | Note::EventsLost if status != CommitStatus::Decided => {}
                 Note::Event(event, key, flags) => self.publish_event(db, *event, key, *flags),
                 Note::EventsLost => tracing::warn!(
                     db,

@@ -27,7 +27,7 @@ use super::batch::{Batch, JOBS_MAX, Ran};
 use super::jobs::{Job, StepSize};
 use super::kill_switch::KillSwitch;
 use super::next::{Attempt, Ended, Next, is_oversized, next};
-use super::notifications::Standing;
+use super::notifications::CommitStatus;
 use super::queue::Queue;
 use super::runner::{RunTimes, StepRunner};
 use super::undecided::{Sent, await_outcome};
@@ -202,11 +202,11 @@ impl<'a> Step<'a> {
         if ran.has_only_read && is_for_full_disk(&sent) {
             // Only a commit would prove that the snapshot was still current for the latecomers, so they must run again.
             outcomes.truncate(batch.older_len);
-            self.announce(queue, batch, &ran.notes, Standing::OnlyReads).await;
+            self.announce(queue, batch, &ran.notes, CommitStatus::OnlyReads).await;
             return Ended::ExpiredKeysStay { outcomes, is_expiry_fresh: ran.has_fresh_expiry };
         }
         if matches!(sent, Err(Error::Unknown(_))) {
-            self.announce(queue, batch, &ran.notes, Standing::Unknown).await;
+            self.announce(queue, batch, &ran.notes, CommitStatus::Unknown).await;
         }
         let decided = await_outcome(&mut self.transaction, sent, queue, &mut outcomes).await;
         let count = outcomes.len();
@@ -219,7 +219,7 @@ impl<'a> Step<'a> {
             }
             Some(Err(error)) => Ended::Unavailable { count, failure: error.into() },
             Some(Ok(Some(_version))) => {
-                self.announce(queue, batch, &ran.notes, Standing::Decided).await;
+                self.announce(queue, batch, &ran.notes, CommitStatus::Decided).await;
                 self.registers.expired_keys.fetch_add(ran.expired_count, Ordering::Relaxed);
                 // The forecast lets the next step guess its snapshot instead of reading it. But a guess has no server
                 // time, and the next batch probably needs the time if this one did.
@@ -240,13 +240,13 @@ impl<'a> Step<'a> {
         queue: &Queue<'_>,
         batch: &'n Batch,
         notes: &'n [Note],
-        standing: Standing,
+        status: CommitStatus,
     ) -> impl Future<Output = ()> + use<'a, 'n> {
         let registers = self.registers;
         let db = queue.name.db;
         async move {
             if !notes.is_empty() {
-                Box::pin(registers.announce(db, batch, notes, standing)).await;
+                Box::pin(registers.announce(db, batch, notes, status)).await;
             }
         }
     }

@@ -72,7 +72,7 @@ impl Registers {
     }
 
     /// Runs a change that must be applied exactly once, and retries it while the cluster is unavailable.
-    pub(crate) async fn run_surely(
+    pub(crate) async fn run_exactly_once(
         self: &Arc<Self>,
         name: RegisterName,
         command: Command,

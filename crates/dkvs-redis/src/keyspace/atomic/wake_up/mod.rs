@@ -181,7 +181,7 @@ impl Follower {
         for _ in 0..due_len {
             let Some((id, key, command)) = lock(&self.counts.awaited).pop_due() else { break };
             match self.count(state, &key, &command).await {
-                Err(failure) if failure.may_pass() => {
+                Err(failure) if failure.is_transient() => {
                     lock(&self.counts.awaited).mark(id);
                     return Err(failure);
                 }

@@ -25,7 +25,7 @@ const WATCHED_CHANGES_MAX: usize = 20;
 const POLLED_CHANGES_MIN: usize = 5;
 
 /// Blocked clients get an error after an outage of this length, as the readers of a watch do.
-const OUTAGE_MIN: Duration = Duration::from_secs(10);
+const OUTAGE_MAX: Duration = Duration::from_secs(10);
 
 /// A stream of states, each a short value, a descriptor or nothing.
 type Values = BoxStream<'static, Result<Option<Value>, Failure>>;
@@ -105,7 +105,7 @@ fn value_in(reply: Reply) -> Result<Option<Value>, Failure> {
     Ok(value)
 }
 
-/// Repeats a read while the cluster is unavailable, up to [`OUTAGE_MIN`].
+/// Repeats a read while the cluster is unavailable, up to [`OUTAGE_MAX`].
 pub(super) async fn outlast_outage<A, F>(read: impl Fn() -> F) -> Result<A, Failure>
 where
     F: Future<Output = Result<A, Error>>,
@@ -113,7 +113,7 @@ where
     let began = Instant::now();
     loop {
         match read().await {
-            Err(error) if !error.ends_watch() && began.elapsed() < OUTAGE_MIN => {}
+            Err(error) if !error.ends_watch() && began.elapsed() < OUTAGE_MAX => {}
             read => return Ok(read?),
         }
         sleep(READ_PAUSE).await;
