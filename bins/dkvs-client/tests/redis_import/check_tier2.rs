@@ -27,19 +27,15 @@ fn a_redis_that_fits_is_told_the_next_command() {
     };
     says("There is nothing to import.\n");
     redis.ask("SET color green");
-    says(&format!("start the DKVS servers, and run:\n  {import}/0\n"));
+    // Sessions look like this, and need a SET with NX, which quorum keys refuse.
+    says("database 0 becomes the bundle 16: end the application's Redis URL with /16");
+    says(&format!("start the DKVS servers, and run:\n  {import}/0 --db 16\n"));
     redis.ask("INCR visits");
     redis.ask("-n 3 SADD tags a");
-    says(&format!(
-        "This Redis fits.\n\nNext, start the DKVS servers with --redis-db0 atomic, and run:\n  {import}/0 --db 0\n  \
-         {import}/3 --db 3\n"
-    ));
     redis.eval("redis.call('GET','color')");
-    says("EVAL may use several keys in one step, which needs a bundle");
-    says("import it with --db 16, and select database 16 in the application");
     says(&format!(
-        "database 3 becomes the bundle 19: change the application's setting\n\nNext, start the DKVS servers with \
-         --redis-db0 bundle, and run:\n  {import}/0 --db 0\n  {import}/3 --db 19\n"
+        "database 3 becomes the bundle 19: end the application's Redis URL with /19\n\nNext, start the DKVS \
+         servers, and run:\n  {import}/0 --db 16\n  {import}/3 --db 19\n"
     ));
 
     // The earlier runs have left no command in the report.
@@ -72,7 +68,7 @@ fn each_obstacle_is_named_and_fails_the_check() {
     ] {
         assert!(all.code == 4 && all.text().contains(part), "{part}: {all:?}");
     }
-    assert!(all.text().contains("/3 --db 3\n") && !all.text().contains("--db 2"), "{all:?}");
+    assert!(all.text().contains("/3 --db 19\n") && !all.text().contains("/2 --db"), "{all:?}");
     let json = check(&redis, ":secret", "/3 --json").json();
     assert_eq!((&json["ok"], &json["kind"]), (&json!(false), &json!("does_not_fit")), "{json}");
     assert_eq!(names(&json["commands"]["refused"]), ["geoadd"]);
@@ -86,15 +82,17 @@ fn each_obstacle_is_named_and_fails_the_check() {
 }
 
 #[test]
-fn a_long_string_fits_quorum_keys_and_registers() {
+fn a_long_string_fits_a_bundle() {
     let Some(redis) = Redis::start(&[]) else { return };
     redis.eval("redis.call('SET','long',string.rep('x',2e6))");
     redis.ask("CONFIG RESETSTAT");
-    let quorum = check(&redis, ":secret", " --json");
-    assert_eq!((quorum.code, &quorum.json()["redis_db0"]), (0, &json!("quorum")), "{quorum:?}");
-    redis.ask("INCR visits");
-    let atomic = check(&redis, ":secret", " --json");
-    assert_eq!((atomic.code, &atomic.json()["redis_db0"]), (0, &json!("atomic")), "{atomic:?}");
+    let ran = check(&redis, ":secret", " --json");
+    let json = ran.json();
+    assert_eq!(
+        (ran.code, &json["redis_db0"], &json["bundles"]),
+        (0, &json!("bundle"), &json!({"0": 16})),
+        "{ran:?}"
+    );
 }
 
 #[test]

@@ -291,7 +291,7 @@ fn a_private_authority_and_a_client_certificate_come_from_files() {
     import("--cacert leaf.key").is_usage_error("leaf.key has no certificate");
     let files = "--cacert ca.pem --cert leaf.pem --key leaf.key";
     let checked = import(&format!("--check {files}"));
-    assert!(checked.code == 0 && checked.text().ends_with(&format!("/0 --db 0 {files}\n")), "{checked:?}");
+    assert!(checked.code == 0 && checked.text().ends_with(&format!("/0 --db 16 {files}\n")), "{checked:?}");
     assert_eq!(import(&format!("--db 1 {files}")).code, 0);
     cluster.run("register get cart").is(0, "OK hash with 1 element\napples\t3\n", "");
 }

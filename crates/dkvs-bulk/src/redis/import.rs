@@ -156,7 +156,9 @@ async fn import(
     for server in position.server..topology.servers() {
         let mut source = Source::new(topology.connect(server).await?).await?;
         for other in source.info.databases().filter(|database| *database != seed.url.database) {
-            note(&format!("database {other} has keys, too: end the URL with /{other} to import them"));
+            note(&format!(
+                "database {other} has keys, too. This run leaves them alone: a URL that ends with /{other} imports them"
+            ));
         }
         for caveat in caveats::of_server(&source) {
             if noted.insert(caveat.clone()) {

@@ -47,7 +47,7 @@ leaves bundles out.
 Examples:
   dkvs-client restore monday.gz --dry-run
   dkvs-client restore monday.gz --prefix user:
-  dkvs-client restore monday.gz --db 1 --yes";
+  dkvs-client restore monday.gz --db 16 --yes";
 
 /// What to restore, and whether to ask.
 #[derive(Debug, clap::Args)]

@@ -70,9 +70,9 @@ From a running Redis or Valkey:
   --check tells whether its keys and commands would fit, and how to import
   them. It needs no cluster, and looks at all databases unless the URL names
   one.
-  With --db, strings, hashes, lists, sets, sorted sets and streams become
-  registers, with their expiries. A stream keeps its groups, consumers and
-  pending entries.
+  With --db, such as --db 16, strings, hashes, lists, sets, sorted sets and
+  streams are copied into that Redis database, with their expiries. A stream
+  keeps its groups, consumers and pending entries.
   Other types, strings over 64 MiB and collections over 1 GiB are named, and
   the exit status is then 4.
   Without --db, strings become the keys of put and get, and all other keys are
@@ -96,7 +96,7 @@ Examples:
   zstd -dc all.jsonl.zst | dkvs-client import -
   dkvs-client import redis://127.0.0.1:6379 --check
   dkvs-client import redis://127.0.0.1:6379/0 --db 16
-  dkvs-client import rediss://:PASSWORD@HOST:6379 --cacert ca.pem";
+  dkvs-client import rediss://:PASSWORD@HOST:6379 --db 16 --cacert ca.pem";
 
 /// Operations on all keys.
 #[derive(Debug, Subcommand)]

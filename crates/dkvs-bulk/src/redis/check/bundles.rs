@@ -20,15 +20,12 @@ pub(super) fn len_of(found: &Measured) -> u64 {
     found.len.saturating_mul(copies).saturating_add(KEY_OVERHEAD + 2 * found.key.len()) as u64
 }
 
-/// Chooses a bundle for each database that needs one and fits. `uses_several_keys` says whether applications have run
-/// commands that may use several keys. It applies to all databases, because the statistics do not say where a command
-/// has run.
-pub(super) fn choose(databases: &BTreeMap<i64, Database>, uses_several_keys: bool) -> BTreeMap<i64, u8> {
+/// Chooses a bundle for each database that fits into one. Only a bundle runs all that an application may send, and
+/// the statistics of Redis do not show the options or the keys of its commands.
+pub(super) fn choose(databases: &BTreeMap<i64, Database>) -> BTreeMap<i64, u8> {
     let fitting = databases.iter().filter(|(_, database)| database.bundled_len <= LEN_MAX);
     let numbers = fitting.filter_map(|(number, _)| u8::try_from(*number).ok());
-    let mut numbers: Vec<_> = numbers
-        .filter(|number| BUNDLES.contains(number) || (uses_several_keys && *number < DATABASES))
-        .collect();
+    let mut numbers: Vec<_> = numbers.filter(|number| *number < BUNDLES.end).collect();
     // Database 0 and those from 16 on choose first, because applications can keep selecting them by the same number.
     numbers.sort_by_key(|number| (1..DATABASES).contains(number));
     let mut chosen = BTreeMap::new();
@@ -51,7 +48,6 @@ mod tests {
         let databases = lens
             .map(|(number, bundled_len)| (number, Database { bundled_len, ..Database::default() }))
             .into();
-        assert_eq!(choose(&databases, true), [(0, 16), (3, 19), (4, 17), (20, 20)].into());
-        assert_eq!(choose(&databases, false), [(20, 20)].into());
+        assert_eq!(choose(&databases), [(0, 16), (3, 19), (4, 17), (20, 20)].into());
     }
 }

@@ -59,8 +59,6 @@ struct Database {
     types: BTreeMap<String, Amount>,
     /// The keys that registers cannot hold.
     left_out: LeftOut,
-    /// Whether it has a key that quorum keys cannot hold.
-    needs_registers: bool,
     /// Its approximate size as a bundle, in bytes.
     bundled_len: u64,
     hashes_with_field_expiries: u64,
@@ -152,6 +150,5 @@ impl Database {
             Ok(_) => self.bundled_len = self.bundled_len.saturating_add(bundles::len_of(found)),
             Err(reason) => self.left_out.add(&reason, &found.key),
         }
-        self.needs_registers |= found.fit(Keyspace::Quorum).is_err();
     }
 }

@@ -89,8 +89,8 @@ fn command_lines(Classes { work, atomic, one_key, refused }: &Classes<'_>) -> Ve
     }
     let classes = [
         ("work", work),
-        ("need atomic keys: database 1 to 31, or 0 with --redis-db0 atomic or bundle", atomic),
-        ("need a bundle for several keys: database 16 to 31, or 0 with --redis-db0 bundle", one_key),
+        ("work, but not on the quorum keys of database 0", atomic),
+        ("work, but on several keys only in a bundle", one_key),
     ];
     let classes = classes.into_iter().map(|(title, class)| (title.to_owned(), class.iter().collect()));
     let refused = by_reason.into_iter().map(|(reason, class)| (format!("do not work ({reason})"), class));
@@ -123,8 +123,7 @@ fn conclusion(verdict: &Verdict) -> Vec<String> {
 }
 
 fn what_to_do_next(verdict: &Verdict) -> Vec<String> {
-    let mode = verdict.redis_db0.filter(|_| !verdict.is_quorum(0));
-    let mode = mode.map(|mode| format!(" with --redis-db0 {mode}")).unwrap_or_default();
+    let mode = if verdict.needs_atomic_db0() { " with --redis-db0 atomic" } else { "" };
     let title = match (verdict.fits(), verdict.next.is_empty()) {
         (true, true) => {
             return vec![format!("Next, start the DKVS servers{mode}. There is nothing to import.")];

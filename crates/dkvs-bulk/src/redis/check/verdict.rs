@@ -19,7 +19,8 @@ pub(super) struct Verdict {
     pub(super) obstacles: Vec<String>,
     /// What the check cannot verify, and the user must.
     pub(super) caveats: Vec<String>,
-    /// The mode that database 0 needs: `quorum`, `atomic` or `bundle`. `None` if nothing seems to use it.
+    /// The `--redis-db0` that an application needs to stay in database 0: `bundle`, or `atomic` if that database is too
+    /// large for a bundle. `None` if nothing seems to use it.
     pub(super) redis_db0: Option<&'static str>,
     /// The databases that become bundles, with their numbers in DKVS.
     pub(super) bundles: BTreeMap<i64, u8>,
@@ -33,13 +34,13 @@ const ONLY_IN_BUNDLES: [&str; 3] = ["bitop", "blmove", "brpoplpush"];
 impl Verdict {
     pub(super) fn of(survey: &Survey, url: &RedisUrl, files: &TlsFiles) -> Self {
         let classes = survey.calls.classes();
-        let redis_db0 = db0_mode(survey, &classes, url);
-        let bundles = bundles::choose(&survey.databases, !classes.one_key.is_empty());
+        let redis_db0 = db0_mode(survey, url);
+        let bundles = bundles::choose(&survey.databases);
         let mut verdict =
             Self { obstacles: Vec::new(), caveats: Vec::new(), redis_db0, bundles, next: Vec::new() };
         verdict.add_obstacles(survey, &classes);
         verdict.add_source_obstacles(survey);
-        verdict.add_bundle_caveats(survey, &classes);
+        verdict.add_database_caveats(survey, &classes);
         verdict.add_caveats(survey);
         for (&number, database) in &survey.databases {
             let Some(target) = verdict.target(number) else { continue };
@@ -47,9 +48,8 @@ impl Verdict {
             if keys == database.left_out.keys() {
                 continue;
             }
-            let db = if verdict.is_quorum(number) { String::new() } else { format!(" --db {target}") };
             let url = quoted(&one_line(&url.example(number)));
-            verdict.next.push(format!("dkvs-client import {url}{db}{}", options(files)));
+            verdict.next.push(format!("dkvs-client import {url} --db {target}{}", options(files)));
         }
         verdict
     }
@@ -58,16 +58,16 @@ impl Verdict {
         self.obstacles.is_empty()
     }
 
-    /// Whether a database is to become quorum keys.
-    pub(super) fn is_quorum(&self, number: i64) -> bool {
-        number == 0 && self.redis_db0 == Some(Db0::Quorum.name())
+    /// Whether the servers must be started with `--redis-db0 atomic`.
+    pub(super) fn needs_atomic_db0(&self) -> bool {
+        self.redis_db0 == Some(Db0::Atomic.name())
     }
 
     /// The number by which applications will select a database in DKVS. `None` if DKVS has no database for it.
     fn target(&self, number: i64) -> Option<i64> {
         match self.bundles.get(&number) {
-            Some(&bundle) if number != 0 => Some(bundle.into()),
-            _ => (number < DATABASES.into()).then_some(number),
+            Some(&bundle) => Some(bundle.into()),
+            None => (number < DATABASES.into()).then_some(number),
         }
     }
 
@@ -108,10 +108,7 @@ impl Verdict {
                     .into(),
             );
         }
-        let needs_multi = survey.databases.keys().any(|number| !self.is_quorum(*number));
-        let refused =
-            survey.refused.iter().map(String::as_str).filter(|name| needs_multi || *name != "MULTI");
-        let refused = Vec::from_iter(refused).join(", ");
+        let refused = Vec::from_iter(survey.refused.iter().map(String::as_str)).join(", ");
         if !refused.is_empty() {
             self.obstacles.push(format!(
                 "the import needs {refused}, which Redis refuses: see the ACL of this user, and rename-command"
@@ -119,35 +116,31 @@ impl Verdict {
         }
     }
 
-    fn add_bundle_caveats(&mut self, survey: &Survey, classes: &Classes<'_>) {
-        if classes.one_key.is_empty() {
-            return;
-        }
-        let commands = names(&classes.one_key);
-        if !self.bundles.is_empty() || survey.databases.is_empty() {
-            self.caveats.push(format!(
-                "{commands} may use several keys in one step, which needs a bundle: a database of up to 32 GiB that \
-                 more servers do not make faster. If each use stays on one key, registers do too"
-            ));
-        }
+    /// Says which database each application must select, and what a database gives up if no bundle can take it.
+    fn add_database_caveats(&mut self, survey: &Survey, classes: &Classes<'_>) {
         if self.redis_db0 == Some(Db0::Bundle.name()) {
             self.caveats.push(
-                "database 0 needs a bundle, and there are two ways. The commands below leave the application as it is, \
-                 but hide quorum keys from Redis clients. Or start the servers without --redis-db0, import it with \
-                 --db 16, and select database 16 in the application"
+                "database 0 becomes the bundle 16: end the application's Redis URL with /16. If it cannot choose a \
+                 database, start all servers with --redis-db0 bundle"
                     .into(),
             );
         }
         for (&number, database) in &survey.databases {
-            match self.target(number) {
-                Some(target) if target != number => self.caveats.push(format!(
-                    "database {number} becomes the bundle {target}: change the application's setting"
+            match self.bundles.get(&number) {
+                Some(&bundle) if number != 0 && number != i64::from(bundle) => self.caveats.push(format!(
+                    "database {number} becomes the bundle {bundle}: end the application's Redis URL with /{bundle}"
                 )),
-                Some(_) if !self.bundles.contains_key(&number) => self.caveats.push(format!(
-                    "no bundle has space for database {number}, with about {} MiB. There each use of {commands} must \
-                     stay on one key: on several keys MULTI is not atomic, and the others are refused",
-                    grouped(database.bundled_len >> 20)
-                )),
+                None if self.target(number).is_some() => {
+                    let uses = match &classes.one_key[..] {
+                        [] => String::new(),
+                        commands => format!(". Check the uses of {}", names(commands)),
+                    };
+                    self.caveats.push(format!(
+                        "no bundle has space for database {number}, with about {} MiB, so its keys become registers. \
+                         There a MULTI on several keys is not atomic, and a script may touch only one key{uses}",
+                        grouped(database.bundled_len >> 20)
+                    ));
+                }
                 Some(_) | None => {}
             }
         }
@@ -157,12 +150,6 @@ impl Verdict {
         self.caveats.extend(survey.caveats.iter().cloned());
         for (&number, database) in &survey.databases {
             self.caveats.extend(caveats::of_field_expiries(database.hashes_with_field_expiries, number));
-        }
-        if self.is_quorum(0) {
-            self.caveats.push(
-                "SET with NX, XX, GET or KEEPTTL, as in locks, needs --redis-db0 atomic and an import with --db 0"
-                    .into(),
-            );
         }
         if survey.lacks_calls {
             self.caveats.push("the commands are not checked, because Redis refuses INFO commandstats".into());
@@ -180,18 +167,14 @@ impl Verdict {
     }
 }
 
-/// Chooses the mode of database 0. Quorum keys are the default and faster, so they are chosen if they are known to
-/// suffice.
-fn db0_mode(survey: &Survey, classes: &Classes<'_>, url: &RedisUrl) -> Option<&'static str> {
+/// Chooses the mode of database 0. Quorum keys are never chosen: they refuse `SET` with `NX`, which sessions and locks
+/// need, and which the statistics of Redis do not tell from a plain `SET`.
+fn db0_mode(survey: &Survey, url: &RedisUrl) -> Option<&'static str> {
     let empty = Database::default();
-    // A Redis without keys still needs a mode, which then follows from its commands alone.
+    // A Redis without keys may still have an application.
     let db0 =
         if survey.databases.is_empty() && url.database == 0 { &empty } else { survey.databases.get(&0)? };
-    if !classes.one_key.is_empty() && db0.bundled_len <= bundles::LEN_MAX {
-        return Some(Db0::Bundle.name());
-    }
-    let needs_registers = db0.needs_registers || !classes.atomic.is_empty() || !classes.one_key.is_empty();
-    Some(if needs_registers || survey.lacks_calls { Db0::Atomic.name() } else { Db0::Quorum.name() })
+    Some(if db0.bundled_len <= bundles::LEN_MAX { Db0::Bundle.name() } else { Db0::Atomic.name() })
 }
 
 fn names(commands: &[Used<'_>]) -> String {
