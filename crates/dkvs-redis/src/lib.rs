@@ -11,7 +11,7 @@
 //! *siblings*, of which Redis clients see the latest. Commands that need agreement, such as `SETNX` and `LPOP`, run
 //! only on registers, which database 0 can be set to have too. `INCR`, `HSET` and others whose changes merge also run
 //! on the quorum keys that match `redis_merge_keys`. `docs/reference/redis-commands.md` lists all commands, and
-//! `redis-behavior.md` beside it all differences.
+//! `redis-behavior.md` beside it how they differ from Redis.
 //!
 //! The front end is an ordinary client of the cluster. It holds no data and knows nothing of storage, so it can stop at
 //! any time. In a cluster with a key, each client must authenticate, and may run only the commands of its role.

@@ -28,13 +28,17 @@ impl Terminal {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let ports = free_ports(3);
+        let redis_ports = free_ports(3);
         let configs = Path::new("configs/three-servers");
         fs::create_dir_all(directory.path().join(configs)).unwrap();
         for name in ["server-1.toml", "server-2.toml", "server-3.toml", "servers.txt"] {
             let file = configs.join(name);
             let mut text = fs::read_to_string(Path::new("..").join(&file)).unwrap();
-            for (server, port) in ports.iter().enumerate() {
-                text = text.replace(&format!("400{}", server + 1), &port.to_string());
+            for (server, (port, redis_port)) in (1..).zip(ports.iter().zip(&redis_ports)) {
+                for before in [':', ' '] {
+                    text = text.replace(&format!("{before}400{server}"), &format!("{before}{port}"));
+                }
+                text = text.replace(&format!(":638{server}"), &format!(":{redis_port}"));
             }
             fs::write(directory.path().join(file), text).unwrap();
         }
