@@ -18,11 +18,13 @@ use crate::{Collection, double_text};
 #[derive(Clone, Copy, Debug)]
 pub struct Readable<'a>(pub &'a Collection);
 
-/// The bytes as text, unless they have control characters other than white space. JSON needs six bytes for each.
+/// The bytes as text, if they are UTF-8 without control characters other than tabs and line breaks. JSON would escape
+/// such a character in up to six bytes, so base64 suits those values better.
 #[must_use]
 pub fn plain_text(bytes: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(bytes).ok()?;
-    // Most text has no byte that begins a control character. Without an early exit, the compiler checks many at once.
+    // Most text has no byte that begins a control character: 0xc2 begins U+0080 to U+009F. This is a `fold`, because
+    // `any` exits early, which keeps the compiler from checking many bytes at once.
     let is_suspect =
         bytes.iter().fold(false, |any, &byte| any | (byte < b' ') | (byte == 0x7f) | (byte == 0xc2));
     if is_suspect && text.chars().any(|c| c.is_control() && !matches!(c, '\n' | '\r' | '\t')) {

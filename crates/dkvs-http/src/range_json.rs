@@ -4,8 +4,8 @@
 //!   {"items":[{"context":"02…","etag":"02….1","expires_ms":null,"sort":"a","value":"x","written_ms":17}],
 //!    "next":null,"ok":true}
 //! ```
-//! It is written straight into the body, because a tree of JSON values costs more than reading the items from two
-//! owners. Fields are in the order of their names, as in all other answers.
+//! The JSON is written straight into the body, because building a tree of JSON values would take longer than reading
+//! the items from two owners. Fields are in the order of their names, as in all other answers.
 
 use std::io::{self, Write};
 
@@ -52,8 +52,8 @@ impl PageWriter {
         Ok(())
     }
 
-    /// Writes an item: its latest sibling, and all siblings if there are several. An item has a value, so its context
-    /// is never empty.
+    /// Writes an item: its latest sibling, and all siblings if there are several. Some sibling is a value, so the
+    /// context is never empty. The latest one may still be a concurrent deletion, which shows as `"deleted":true`.
     fn item(&mut self, Item { sort_key, got, .. }: &Item) -> io::Result<()> {
         let latest = got.versions().iter().find(|version| !version.has_expired());
         let latest = latest.expect("a page has only items with a value");
@@ -67,7 +67,8 @@ impl PageWriter {
             self.raw(r#","deleted":true"#);
         }
 
-        // The ETag equals the text of `got.cursor()`, but reuses the context's digits from above.
+        // The ETag is the text of `got.cursor()`, from which a watch resumes: the context, a dot, and the number of
+        // values. The context's digits are copied from above, so that they are formatted only once.
         self.raw(r#","etag":""#);
         self.0.extend_from_within(context);
         self.raw(".").value(&got.siblings().iter().flatten().count())?;

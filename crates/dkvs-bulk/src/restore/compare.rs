@@ -1,4 +1,5 @@
-//! Decides what a restore does to one key.
+//! Decides what a restore does to one key. Here `saved` is what the backup has, and `found` is what the cluster has. A
+//! key is *wanted* if the backup has a value for it that has not expired.
 //!
 //! A key that equals the backup is left alone, whatever this machine's clock says about its expiry.
 
@@ -17,9 +18,11 @@ pub(super) enum Effect {
     Delete,
     /// The key is as in the backup.
     Same,
-    /// The key has no value on either side: the backup's has expired, or another client has just deleted the key.
+    /// There is nothing to restore and nothing to delete: the backup's value has expired, or another client has just
+    /// deleted a key that the backup lacks.
     Gone,
-    /// Another client has written the key while the restore filled an empty cluster.
+    /// Another client has written the key while the restore filled an empty cluster, and its value stays. The code that
+    /// writes the key finds this out, so no function here returns it.
     Kept,
 }
 
@@ -35,7 +38,8 @@ pub(super) fn of_corrupt_key(saved: &[Sibling], now: WallMs) -> Effect {
     if is_wanted(saved, now) { Effect::Replace } else { Effect::Delete }
 }
 
-/// The effect on a collection that merges.
+/// The effect on a key that merges and holds a collection. The backup has its merged value, in the form of a
+/// register's.
 pub(super) fn of_collection(saved: &register::Value, found: &Got, now: WallMs) -> Effect {
     effect(!has_expired(saved.expires, now), has_live(found), found.last_write().as_ref() == Some(saved))
 }
@@ -55,6 +59,8 @@ pub(super) fn of_register(saved: Option<&RegisterLine>, found: Option<&Found>, n
     effect(saved.is_some_and(|saved| !has_expired(saved.expires, now)), found.is_some(), is_equal)
 }
 
+/// Chooses the effect. `exists` says that the cluster has a value. Both sides can be equal without one, for example if
+/// the value has expired since the backup.
 fn effect(is_wanted: bool, exists: bool, is_equal: bool) -> Effect {
     match (is_wanted, exists, is_equal) {
         (_, true, true) => Effect::Same,
@@ -66,9 +72,10 @@ fn effect(is_wanted: bool, exists: bool, is_equal: bool) -> Effect {
 }
 
 fn is_same_sibling(saved: &Sibling, found: &Version) -> bool {
+    // A server does not send the bytes of an expired value, so only its expiry and timestamp can be compared.
     let has_expired_since = saved.content != Content::Deleted && found.has_expired();
-    // A server replaces a timestamp that is ahead of its clock with its own time. So a stored value with an earlier
-    // timestamp also matches.
+    // An earlier restore may have stored this value with an earlier timestamp than the backup's, because a server
+    // replaces a timestamp that is ahead of its clock with its own time. So such a value also matches.
     let is_same_write = saved.written.is_none_or(|written| written >= found.written);
     (saved.is_equal(found) || has_expired_since) && saved.expires == found.expires && is_same_write
 }

@@ -38,7 +38,8 @@ struct ExplainedJson {
     kinds: KindsJson,
 }
 
-/// Like [`run`], but shows the bundle if Redis database 0 is one.
+/// Like [`run`] for database 0. A cluster may make that database another name for the first bundle, and the bundle's
+/// register is then shown.
 pub(super) async fn run_in_db0(
     cluster: &Cluster,
     key: &Bytes,
@@ -54,6 +55,8 @@ pub(super) async fn run_in_db0(
     run(client, db, key, common, out).await
 }
 
+/// Asks each acceptor for its vote, and prints the answers. In a bundle, the register is the bundle's, whatever `key`
+/// is.
 pub(super) async fn run(
     client: &Client,
     db: u8,
@@ -90,6 +93,7 @@ pub(super) async fn run(
     match out.format() {
         Format::Text | Format::Raw => {
             out.text(format_args!("database {db}, position {position}, partition {partition}\n"))?;
+            // The column VOTES says whether the acceptor takes part in Paxos. The last three columns are its vote.
             let heading =
                 ["ACCEPTOR", "VOTES", "PROMISE", "BALLOT", "VERSION", "HOLDS"].map(str::to_owned).to_vec();
             let rows = acceptors.iter().map(|acceptor| row(&ring, acceptor));

@@ -1,4 +1,5 @@
-//! Hands requests to the Redis front end of this process, which has a thread of its own.
+//! Hands requests to the Redis front end of this process, which has a thread of its own. Most come from the front ends
+//! of other servers, for example to deliver the messages of `PUBLISH`.
 
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;

@@ -2,8 +2,12 @@
 //!
 //! A `WrongRing` refusal shows that one of two servers has a stale view, so they exchange views. A member only pulls:
 //! it accepts a newer view only in reply to its own request to a server of its ring. Members push the view only to
-//! servers that could not pull it: a new or lone server, which knows no peers, and a server on the wrong disk, which
-//! may know the wrong ones.
+//! servers that could not pull it. A new server, or one that is a cluster by itself, knows no peers. A server on the
+//! wrong disk may know the wrong ones.
+//!
+//! A *disk* is the random id of a data directory, and a view names the disk of each server. Two views that name disks
+//! but share none are *foreign* to each other. In epoch 0 a view is just `servers.txt`, and names no disks. A server's
+//! *standing* is its report of its view, its disk, and its progress in a membership change.
 //!
 //! A server that has voted for the next view needs no exchange. It adopts that view as soon as a message carries the id
 //! of that view's ring.
@@ -32,6 +36,7 @@ use crate::shared::exclusion::Exclusion;
 use crate::shared::kind::all_totals;
 
 impl Membership {
+    /// The request for a peer's standing. It tells the peer this server's epoch and name.
     pub(super) fn question(&self) -> Ask {
         Ask::View { epoch: self.views.view().epoch, name: self.views.name.to_string() }
     }
@@ -43,8 +48,8 @@ impl Membership {
         }
     }
 
-    /// Fetches a peer's *standing*, its report of its view, disk and progress. Schedules gossip if the peer's view is
-    /// newer, because the server that ended a change may have left the cluster without announcing the new view.
+    /// Fetches a peer's standing. Schedules gossip if the peer's view is newer, because the server that ended a change
+    /// may have left the cluster without announcing the new view.
     pub(super) async fn fetch_standing(&self, server: ServerIndex) -> Option<Standing> {
         let standing = self.standing_of(server).await?;
         if standing.view.epoch > self.views.view().epoch {
@@ -53,8 +58,9 @@ impl Membership {
         Some(standing)
     }
 
-    /// Announces this view in a large cluster: the first server pings all others, and they ping it. If that server
-    /// fails, the regular pings spread the view instead.
+    /// Announces this view in a large cluster, where regular pings would take several intervals. The first server of
+    /// the old layout that is up pings all others, and they ping it. A ping between different views is refused, which
+    /// starts gossip. If that server fails, the regular pings spread the view instead.
     pub(super) async fn spread_view(&self) {
         let peers = &self.owners.peers;
         let Some(first) = self.first() else { return };
@@ -70,6 +76,7 @@ impl Membership {
     /// Reconciles views with the peers that were found to be on another ring.
     pub(super) async fn reconcile_views(&self) {
         let peers = &self.owners.peers;
+        // If a peer uses the ring of the view that this server has voted for, that view is decided.
         if let Some(view) = peers.other_ring.take().and_then(|ring| self.views.accepted_as(ring))
             && self.views.learn(view).await.is_ok()
         {
@@ -87,7 +94,8 @@ impl Membership {
         join_all_local(servers.into_iter().map(meet)).await;
     }
 
-    /// Exchanges views with a peer, and returns its standing.
+    /// Exchanges views with a peer, and returns its standing. This server adopts a newer view, and pushes its own to a
+    /// peer that is behind and could not pull it.
     pub(crate) async fn meet(&self, server: ServerIndex) -> Option<Standing> {
         let peers = &self.owners.peers;
         let standing = self.standing_of(server).await?;
@@ -107,8 +115,10 @@ impl Membership {
             return Some(standing);
         }
         peers.note_stranger(server, false);
+        // A peer without data may have just been added, and then does not know whom to ask for the view.
         let is_new = known.is_some() && standing.entries == 0 && !ours.is_first_layout();
-        // Until the first membership change, all members have the same server list.
+        // Until the first membership change, all members have the same server list. So a peer that has had no change,
+        // and has another list, is not of this cluster.
         let is_other_list = theirs.is_first_layout() && theirs.old.servers != ours.old.servers;
         let met = if theirs.epoch > ours.epoch && !is_other_disk && !is_other_list {
             self.views.learn(theirs).await.map_err(|error| error.to_string())
@@ -139,7 +149,8 @@ impl Membership {
             )
     }
 
-    /// Answers a request for the view. Schedules gossip if the caller's view is newer, or its disk may be empty.
+    /// Answers a caller, whose `epoch` and `name` are given, with this server's standing. Schedules gossip if the
+    /// caller's view is newer, or if the caller is still in epoch 0, as it would be on an empty disk.
     pub(crate) async fn answer(&self, epoch: u64, name: &str) -> Result<ReplicaAnswer, ReplicaError> {
         let peers = &self.owners.peers;
         let own = self.views.view().epoch;
@@ -165,8 +176,9 @@ impl Membership {
         Ok(Standing { view, disk, entries, is_done, left, protocol, bytes, free })
     }
 
-    /// Counts records, hints and registers. Initial keys, which the command line gives, do not count: tombstone GC
-    /// never collects them, so they resurrect nothing.
+    /// Counts records, hints and registers. With none, the disk is *empty*: it has no old value that could come back
+    /// after a delete. Initial keys, which the command line gives, do not count, because their tombstones are never
+    /// collected.
     pub(crate) fn entries(&self) -> u64 {
         let replica = &self.owners.replica;
         let totals = all_totals(replica);
@@ -176,14 +188,16 @@ impl Membership {
         totals.keys + totals.tombstones - initial_keys + hints
     }
 
-    /// Accepts a view pushed by a member, provided that this server loses no data by it.
+    /// Adopts a view that a member has pushed, provided that this server loses no data by it. The answer `Alive` means
+    /// that this server now has that epoch or a later one.
     pub(crate) async fn join(&self, view: &ViewReport) -> Result<ReplicaAnswer, ReplicaError> {
         let invalid = |reason: &str| ReplicaError::Refused(Refusal::Invalid(reason.into()));
         let view = View::try_from(view).map_err(|reason| invalid(&reason))?;
         let disk = self.views.disk().await?;
         let name = &self.views.name;
         let peers = &self.owners.peers;
-        // This check may await. So it runs before the local state is read, which could otherwise go stale.
+        // The *last founder* is a server whose `servers.txt` has no other server that is still in the cluster. This
+        // check may await. So it runs before the local state is read, which could otherwise go stale.
         let is_last_founder = self.is_last_founder_of(&view, disk).await;
         let ours = self.views.view();
         let is_empty = self.entries() == 0;
@@ -193,8 +207,8 @@ impl Membership {
         let replica = &self.owners.replica;
         if view.disks.get(name) == Some(&disk) {
             if !is_empty {
-                // The view names this disk, so the disk once stored later views than it has now. It must be an older
-                // copy.
+                // A disk that is settled in the view has stored the cluster's views. If it now has data and a view of
+                // one server, it must have been rolled back.
                 if ours.is_alone() && view.is_settled(name) {
                     replica.lose_vote();
                     self.exclude(Exclusion::OlderCopy);
@@ -202,8 +216,8 @@ impl Membership {
                 return Err(invalid("the disk is not empty"));
             }
         } else {
-            // The view names another disk for this server. Adopt it only if it belongs to this cluster, and only if
-            // this disk has no data to lose.
+            // The view does not name this disk. First, the view must be of this server's cluster: it must have another
+            // server or a disk in common with ours, unless this server is the last founder or has never had peers.
             let shares_disk = ours.epoch > 0 && !view.is_foreign_to(&ours);
             let is_related =
                 shares_server(&ours, &view, name) || shares_disk || is_last_founder && ours.epoch == 0;
@@ -213,6 +227,7 @@ impl Membership {
             if !view.lists(name) || !(is_related || is_alone) || is_foreign {
                 return Err(invalid("the view is that of another cluster"));
             }
+            // Second, this server must have nothing to lose: it is empty and in epoch 0, or has already left its ring.
             if !(is_out_of_its_ring || is_empty && ours.epoch == 0) {
                 if is_alone {
                     // Make the server wait for the members after a restart, too.
@@ -237,7 +252,7 @@ impl Membership {
         });
     }
 
-    /// Refuses all work from now on.
+    /// Refuses all work from now on. A later reason replaces an earlier one, except that `OlderCopy` stays.
     pub(crate) fn exclude(&self, why: Exclusion) {
         let exclusion = &self.owners.peers.exclusion;
         if exclusion.get() != Some(Exclusion::OlderCopy) && exclusion.replace(Some(why)) != Some(why) {

@@ -38,7 +38,8 @@
 //! the equal partitions of strategy 3).
 //!
 //! # The table
-//! The first servers of all walks, at most 65,536, are computed when the ring is built, so a lookup is a hash and two
+//! Partitions whose walks start at the same node share a list, so there are at most 65,536 lists. The first
+//! [`Ring::QUICK_OWNERS`] servers of each are computed when the ring is built, so a lookup is a hash and two array
 //! reads. One *backward* pass finds them all: a node's list is the next node's list, with this node's server moved to
 //! the front.
 //!
@@ -100,8 +101,9 @@ pub struct Node {
 
 /// The hash ring, with the preference list of every partition. Immutable; share it.
 ///
-/// Memory for each layout: 128 KiB, and 40 bytes a node. Once more than [`Ring::QUICK_OWNERS`] servers of a list are
-/// asked for, each node takes 2 more bytes for each server. That is 1 and 6 MiB for 100 servers of 256 nodes.
+/// Each layout takes 128 KiB of memory, and 40 bytes a node: 1 MiB for 100 servers of 256 nodes. Once more than
+/// [`Ring::QUICK_OWNERS`] servers of a list are asked for, each node takes 2 more bytes for each server, which makes 6
+/// MiB.
 #[derive(Clone)]
 pub struct Ring {
     id: RingId,
@@ -113,7 +115,7 @@ pub struct Ring {
     /// The number of each server's datacenter. Empty without datacenters.
     datacenter_of: Vec<Option<u8>>,
     features: Features,
-    /// The *groups* of registers, one for each distinct list of owners, computed at the first use.
+    /// Registers with the same list of owners form a *group*. The groups are computed at their first use.
     groups: OnceLock<Groups>,
 }
 
@@ -161,7 +163,7 @@ impl Placed {
         is_enough(votes, self.servers(), self.lost.len())
     }
 
-    /// Whether the layout has this server.
+    /// Whether the layout has this server, and the server has not lost its disk.
     #[must_use]
     pub fn has(&self, server: ServerIndex) -> bool {
         self.members.get(server.as_usize()) == Some(&true)
@@ -290,7 +292,8 @@ impl Ring {
         Self { groups: OnceLock::new(), ..self }
     }
 
-    /// The same ring, with other features. In epoch 0 they are not a part of its id.
+    /// The same ring, with another protocol and other [settings](Ring::features). In epoch 0 they are not part of its
+    /// id.
     #[must_use]
     pub fn with_features(self, features: Features) -> Self {
         Self { features, ..self }

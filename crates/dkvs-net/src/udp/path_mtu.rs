@@ -1,8 +1,8 @@
 //! Path MTU discovery: the longest datagram to each host.
 //!
 //! Datagrams are never fragmented. The kernel refuses one that exceeds the interface's MTU, or the MTU that a router
-//! has reported (RFC 1191, RFC 8201). Datagrams to that host then fall back to the default length, and after another
-//! refusal to the minimum. Longer messages go by TCP.
+//! has reported (RFC 1191, RFC 8201). The limit for that host then falls from the configured length to the default of
+//! 1,200 bytes, or to the minimum of 508 if the refused datagram was within the default. Longer messages go by TCP.
 //!
 //! There is no probing: a length never grows again, and an MTU black hole looks like packet loss.
 
@@ -13,7 +13,8 @@ use std::net::IpAddr;
 use dkvs_proto::limits::{DATAGRAM_LEN_DEFAULT, DATAGRAM_LEN_MIN};
 use rustix::io::Errno;
 
-/// Hosts with a lowered length. One more evicts another, which costs that host one more lost datagram.
+/// The most hosts whose lowered length is remembered. A further host evicts one of them, which then loses one more
+/// datagram before its length is lowered again.
 const HOSTS_MAX: usize = 16_384;
 
 #[derive(Debug)]

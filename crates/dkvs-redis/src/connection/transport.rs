@@ -8,7 +8,8 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, Ready};
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
-/// How often a blocked connection that is not read checks whether its client has disconnected.
+/// How often a connection checks whether its client has disconnected, while a command blocks and nothing reads the
+/// socket. A read would notice that by itself.
 pub(super) const GONE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A connection of a simulated network.

@@ -17,7 +17,8 @@ use crate::lock;
 use crate::requests::{Change, QuorumChoice};
 use crate::tracking::TrackedRead;
 
-/// Reaches quorum keys with the connection's N, R and W, and notes its writes for `WAIT`.
+/// A connection as its commands see it: its role, its database, and its N, R and W. Commands read and write quorum keys
+/// through it, and it notes their writes for `WAIT`.
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) front_end: Arc<FrontEnd>,
@@ -30,7 +31,8 @@ pub(crate) struct Caller {
     pub(crate) quorum_choice: QuorumChoice,
     /// Set while `EXEC` runs, where `WAIT` does not block.
     pub(crate) is_in_exec: bool,
-    /// The present command, if the client caches what it reads, and so must be told when its keys change.
+    /// Identifies the command in flight if the client uses `CLIENT TRACKING`, and so must be told when the keys that
+    /// the command reads change.
     pub(crate) tracked_read: Option<TrackedRead>,
     recent_writes: Arc<Mutex<RecentWrites>>,
 }
@@ -49,6 +51,8 @@ impl Caller {
         }
     }
 
+    /// Whether the role allows writes. A client without a role may write, because it gets this far only if the front
+    /// end needs no credentials.
     pub(crate) fn may_write(&self) -> bool {
         self.role.is_none_or(|role| role >= Role::Write)
     }
@@ -87,7 +91,7 @@ impl Caller {
         })
     }
 
-    /// Starts commands on a key that merges, as one step.
+    /// Starts commands on a key that merges, as one edit.
     pub(crate) fn edit(
         &self,
         key: Bytes,
@@ -113,12 +117,12 @@ impl Caller {
         }
     }
 
-    /// Whether `evict_from` names the selected database.
+    /// Whether the selected database is a *cache*: `evict_from` names it, so its values may be evicted.
     pub(crate) fn is_in_cache(&self) -> bool {
         self.front_end.config.eviction.covers(self.db, self.front_end.cluster.redis_db0())
     }
 
-    /// The register that all keys of the selected database share, if they do.
+    /// The register of the selected database, if that is a bundle.
     pub(crate) fn shared_register(&self) -> Option<RegisterName> {
         self.front_end.databases.keyspace(self.db)?.shared_register()
     }

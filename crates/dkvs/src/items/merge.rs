@@ -48,7 +48,8 @@ pub(super) fn merge(mut answers: Vec<OwnRange>, direction: Direction) -> MergedR
             owners.iter_mut().enumerate().filter_map(|(at, owner)| Some((at, &owner.peek()?.sort_key)));
         let Some((at, _)) = heads.min_by(|(_, a), (_, b)| direction.order(a, b)) else { break };
         let Some(OwnItem { sort_key, copy }) = owners[at].next() else { break };
-        // The owners before this one lack the item.
+        // `shared` is the first owner's copy, as long as all owners agree with it. `min_by` returns the first of equal
+        // keys, so the owners before `at` lack the item, and there is no agreement unless `at` is 0.
         let mut shared = if at == 0 { Some(copy) } else { None };
         for owner in &mut owners[at + 1..] {
             shared = agreed(shared, owner.next_if(|item| item.sort_key == sort_key).map(|item| item.copy));
@@ -67,7 +68,8 @@ pub(super) fn merge(mut answers: Vec<OwnRange>, direction: Direction) -> MergedR
     MergedRanges { items, reached }
 }
 
-/// Returns `whole`, the copy that includes the values, if `other` is the same record.
+/// Returns `whole`, the copy that includes the values, if `other` has the same digest, which is the `fingerprint`. They
+/// still differ if the other owner has dropped an expired value that `whole` may show.
 fn agreed(whole: Option<OwnCopy>, other: Option<OwnCopy>) -> Option<OwnCopy> {
     let (whole, other) = whole.zip(other)?;
     let is_agreed = whole.fingerprint == other.fingerprint && !hides_value(other.has_dropped, &whole);

@@ -9,15 +9,16 @@
 //!   the client's view is newer   the server will catch up: the client pauses and retries
 //!   same epoch, different rings  these are two clusters: the operation fails
 //! ```
+//! A view lists the ids of its servers' disks, and its *epoch* is a number that grows with each change. A view of
+//! another cluster is called *foreign*, and a server that reports one is a *stranger*.
+//!
 //! A newer view that shares no disk with the client's may belong to an earlier cluster with the same names, or all
 //! disks may have been replaced. The client adopts it only if no server answers for the cluster that it knows.
 //!
 //! The client also fetches the view if N exceeds the servers that it knows, and to learn W before its first put.
 //!
 //! A membership change fails many operations at once. Their fetches are coalesced: one asks, and all use the answer.
-//!
-//!  view lists the ids of its servers' disks, and its *epoch* is a number that grows with each change. A view of
-//! another cluster is called *foreign*.
+//! The lock `asked` admits one fetch at a time, and keeps the outcome of the last one that a refusal caused.
 
 use std::cmp::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -76,6 +77,7 @@ impl ClientCore {
             let _asked = self.asked().lock().await;
             loop {
                 let snapshot = &self.snapshot();
+                // `stranger` is the first server whose view is older or foreign, and `foreign` the first foreign view.
                 let stranger = &OnceLock::new();
                 let foreign = &OnceLock::new();
                 // A server that has left may have started a new cluster, or know only an old ring.
@@ -95,7 +97,9 @@ impl ClientCore {
                     // The answer may come from a server that has left. Ask again on the ring that it sent.
                     Ok(Outcome::Newer) => {}
                     Ok(_) => return Ok(()),
+                    // No server has sent the known view or a successor of it, so a newer foreign view is adopted.
                     Err(_) if foreign.get().is_some_and(|report| self.take_foreign(snapshot, report)) => {}
+                    // Some server has answered, but with no better view, so the client keeps its own.
                     Err(_) if stranger.get().is_some() => return Ok(()),
                     Err(reports) => return Err(snapshot.unavailable(reports, start)),
                 }
@@ -147,6 +151,7 @@ impl ClientCore {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             if matches!(refused, Error::Usage(_)) {
+                // The request may be impossible only because the client has not chosen its datacenter yet.
                 if snapshot.home.is_undecided(&snapshot.ring) {
                     return self.find_home(&[], deadline).await;
                 }
@@ -171,7 +176,8 @@ impl ClientCore {
         })
     }
 
-    /// Fetches the view of a server on another ring, and adopts it if it is newer.
+    /// Fetches the view of a server on another ring, and adopts it if it is newer. Returns how that view compares with
+    /// the one in `snapshot`.
     pub(crate) async fn outcome(
         &self,
         snapshot: &Arc<Snapshot>,
@@ -184,6 +190,7 @@ impl ClientCore {
             return Outcome::Newer;
         }
         let server = snapshot.name(refused_by);
+        // Another operation may have asked the same server while this one waited for the lock.
         if let Some(asked) = &*asked
             && asked.since >= refused_at
             && asked.server == server
@@ -235,7 +242,8 @@ impl ClientCore {
     }
 
     /// Asks the other servers for their view when `stranger` reports another cluster. It may have left and started
-    /// over, or have a new disk that the others do not know of. The operation then continues without it.
+    /// over, or have a new disk that the others do not know of. If one of them answers for the known cluster, the
+    /// result is `Behind` or `Newer`, so the operation is retried. Otherwise it is `Foreign`.
     async fn ask_the_others(
         &self,
         snapshot: &Arc<Snapshot>,
@@ -383,8 +391,8 @@ pub(crate) async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerR
     }
 }
 
-/// Like [`first_answer`], but with a delay so short that the last server, or at most the [`HEDGED_MAX`]th, still gets
-/// half of the time.
+/// Like [`first_answer`], but it chooses the delay. All servers, or the first [`HEDGED_MAX`], are asked within the
+/// first half of the time that is left.
 pub(crate) async fn hedged<A, F: Future<Output = Result<A, OwnerReport>>>(
     servers: Vec<ServerIndex>,
     deadline: Instant,

@@ -1,4 +1,5 @@
-//! `XREAD` and `XREADGROUP`, as the commands on single streams that they consist of. The caller does the waiting.
+//! Parses `XREAD` and `XREADGROUP`, and splits each into one command for each of its streams. The caller runs these
+//! commands, and does the waiting for `BLOCK`.
 
 use bytes::Bytes;
 
@@ -37,6 +38,7 @@ pub struct StreamRead {
     /// The most entries to return from each stream.
     pub count: usize,
     consumer: Bytes,
+    /// `NOACK` sets this: entries count as acknowledged when they are delivered, so they never become pending.
     is_acknowledged: bool,
     /// For each stream, the id after which it reads. `None` is `$` or `>`.
     starts: Vec<Option<StreamId>>,
@@ -66,7 +68,8 @@ impl StreamRead {
         Ok(read)
     }
 
-    /// The command that reads the stream at `index`.
+    /// The command that reads the stream at `index`. For `$`, it only returns the last id, for
+    /// [`anchor`](Self::anchor).
     pub fn step(&self, index: usize) -> Result<Command, ParseError> {
         let Self { count, is_acknowledged, .. } = *self;
         let command = match (&self.group, self.starts[index]) {

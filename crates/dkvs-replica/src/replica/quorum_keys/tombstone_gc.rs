@@ -1,8 +1,13 @@
 //! The replica's part in tombstone GC: lists deleted keys, and runs the phases of [`dkvs_core::tombstone_gc`] in
 //! batches.
 //!
-//! The keys of a batch are sorted, so if many are deleted, they form a [run](crate::replica::runs): one scan reads them
-//! all. The run is processed in chunks, which [keep up](crate::replica::keep_up) with the clients' deletes.
+//! A key's first owner leads a *round*, in which all servers prove that they have no older value. In the phase Watch, a
+//! server begins to *watch* the key for changes. Fence and Confirm check that it has not changed, and Forget removes
+//! the tombstone. A key *passes* a phase if the check succeeds on this server.
+//!
+//! The keys of a batch are sorted, so if they lie close together, one scan reads them all as a
+//! [run](crate::replica::runs). A batch is processed in chunks. They are throttled as background work, but only as far
+//! as they still [keep up](crate::replica::keep_up) with the clients' deletes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,7 +28,8 @@ use crate::kind::RecordKind;
 use crate::replica::runs::visit::Pacing;
 use crate::replica::{Replica, ReplicaError};
 
-/// The chunks of one message are throttled for at most this long, because its sender waits only for a second.
+/// A batch arrives in one message. Its chunks are throttled for at most this long in all, because the round's leader
+/// waits only a second for the answer.
 const SPACED_MAX: Duration = Duration::from_millis(400);
 
 /// The page size for the tombstone index.
@@ -33,8 +39,9 @@ const TOMBSTONES: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 64 << 1
 const CHECKS_PER_READ: usize = 4;
 
 impl<T: Store> Replica<T> {
-    /// Reads a page of the tombstone index, and returns the deleted keys in wanted partitions and the next cursor. A
-    /// cursor of `None` means the start as an argument, and the end as a result.
+    /// Reads a page of the tombstone index. Returns the deleted keys in wanted partitions, each with its record's
+    /// digest, and the cursor of the next page. The first page has `after` = `None`, and the cursor after the last is
+    /// `None`.
     pub async fn deleted_keys(
         self: &Rc<Self>,
         after: Option<Bytes>,
@@ -44,6 +51,7 @@ impl<T: Store> Replica<T> {
         let page = self
             .read(move |contents| scan::page(contents, Keyspace::Tombstones, start.as_deref(), TOMBSTONES));
         let page = page.await?;
+        // If corruption hides the page, the listing goes on with the next partition.
         let next = page.last().cloned().or_else(|| {
             let reason = &page.corruption.as_ref()?.0;
             tracing::error!(reason, ?after, "part of the list of deleted keys cannot be read");
@@ -52,6 +60,7 @@ impl<T: Store> Replica<T> {
         let wanted = page.entries.iter().filter(|(storage_key, _)| is_wanted(partition_at(storage_key)));
         let keys: Vec<Bytes> = wanted.filter_map(|(storage_key, _)| key_at(storage_key)).collect();
         let hashes = RefCell::new(vec![None; keys.len()]);
+        // A value that expired before this time counts as deleted: it has expired by every server's clock.
         let long_ago = self.clock.long_ago();
         let look = |index: usize| {
             let stored = self.committed(&keys[index]);
@@ -74,7 +83,8 @@ impl<T: Store> Replica<T> {
     /// Runs a GC phase for `keys` in a round of server `from`. Returns the indices of the keys that pass, in order.
     ///
     /// # Errors
-    /// When an entry cannot be read, or `check` fails. It is called after each wait, before the next key.
+    /// When an entry cannot be read, or `check` fails. The caller's `check` runs after each wait, before the next key,
+    /// and stops the phase if, for example, the ring has changed or the lease has ended.
     pub async fn gc_step(
         self: &Rc<Self>,
         from: ServerIndex,
@@ -115,7 +125,8 @@ impl<T: Store> Replica<T> {
         Ok((0..).zip(passes).filter(|(_, passes)| *passes).map(|(index, _)| index).collect())
     }
 
-    /// Calls `visit` with the index of each key, while its entry and its hints are cached.
+    /// Calls `visit` with the index of each key, while its entry and its hints are cached. Keys whose hints must first
+    /// be read from the disk come last.
     async fn visit_with_hints(
         self: &Rc<Self>,
         asked: &[ReapKey],

@@ -1,9 +1,13 @@
-//! The *counts* that blocked clients wait for in one register, such as the length of a list, and which of them are
-//! *due* to be recomputed.
+//! The *counts* that blocked clients wait for in one register, and which of them are *due* to be recomputed. A count is
+//! a command that says how much a key has to offer, such as the length of a list. A result above zero wakes clients.
 //!
-//! A count is due when it is new, and when its key has changed. A nonzero count is due after any change of the
-//! register. The clients that it has woken may have found the key empty in a version that this task has skipped, and
-//! gone back to sleep. If the key has since returned to its earlier state, no comparison shows a change.
+//! One task of the front end follows the register, and may skip some of its versions. A count is due when it is new,
+//! and when its key differs from the last version that the task saw.
+//!
+//! A nonzero count is due after any change of the register, even if its key looks the same. Suppose that a list has one
+//! element, and a client is woken. Another client pops the element first, so the woken one goes back to sleep. Then the
+//! same element is pushed again. If the task skips the version with the empty list, it sees no change of the key, and
+//! only a new result wakes the sleeper.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -24,6 +28,7 @@ pub(super) struct Awaited {
     last_number: u64,
     /// The due counts, oldest first. Some may have been removed from `counts`.
     due: VecDeque<CountId>,
+    /// The counts whose latest result is not 0, unless a new version has made them due since.
     nonzero: BTreeSet<CountId>,
 }
 
@@ -31,6 +36,7 @@ pub(super) struct Awaited {
 pub(super) struct CountId {
     /// The key's *order*: the hash by which a bundle's directory sorts it.
     order: u64,
+    /// A serial number, which tells apart the counts of keys with the same order.
     number: u64,
 }
 
@@ -79,6 +85,7 @@ impl Awaited {
         }
     }
 
+    /// Makes a count due, unless it is due already.
     pub(super) fn mark(&mut self, id: CountId) {
         if let Some(count) = self.counts.get_mut(&id)
             && !count.is_due
@@ -104,6 +111,7 @@ impl Awaited {
         }
     }
 
+    /// Sends a count's new result to those who wait for it.
     pub(super) fn tell(&mut self, id: CountId, counted: Result<Reply, Failure>) {
         let Some(count) = self.counts.get(&id) else { return };
         if !matches!(counted, Ok(Reply::Integer(0))) {
