@@ -13,7 +13,7 @@
 //! memtable, which hides the engine's copy. A snapshot taken earlier may lack some of them, so the flush first waits
 //! until all reads on such snapshots have ended.
 //!
-//!  long value is *separated*: the engine's trees hold only its first bytes, the [`Head`], and a blob file has the
+//! A long value is *separated*: the engine's trees hold only its first bytes, the [`Head`], and a blob file has the
 //! rest. A value is *lost* if its block in a table is corrupt. Its key is still known, but reading the value fails.
 
 use std::cmp::Ordering;

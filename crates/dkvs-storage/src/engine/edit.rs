@@ -3,7 +3,7 @@
 //!
 //! A failed edit may be retried.
 //!
-//!  long value is *separated*: its tree keeps the first bytes, and a blob file the rest. Trees count their garbage in
+//! A long value is *separated*: its tree keeps the first bytes, and a blob file the rest. Trees count their garbage in
 //! *weight*, an estimate of an entry's bytes on disk.
 
 use std::collections::BTreeMap;

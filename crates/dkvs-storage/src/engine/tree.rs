@@ -3,7 +3,7 @@
 //! Each keyspace has a tree. Records, registers and pages have [`SHARDS`] of them, by the first bits of their keys. A
 //! major compaction rewrites a whole tree. With shards it needs only that share of the data as free space.
 //!
-//!  tree counts its live data in *weight*, an estimate of an entry's bytes on disk.
+//! A tree counts its live data in *weight*, an estimate of an entry's bytes on disk.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -3,7 +3,7 @@
 //! An entry shows where the next one begins, but not the previous one. So a backward cursor first lists the offsets of
 //! all entries in a block.
 //!
-//!  table is divided into *sections*: runs of blocks, each with its own index.
+//! A table is divided into *sections*: runs of blocks, each with its own index.
 
 use std::cmp::Ordering;
 use std::ops::Range;

@@ -10,8 +10,8 @@
 //!
 //! Keys are stored in the order of their hashes, and there is no index. So a prefix or a pattern is a filter on a scan.
 //!
-//!  *page* here is one batch of results, not a page of a B-tree. An *element* is one piece of a key's contents: a field
-//! of a hash, a member of a set, a value in a list, an entry of a stream, or an item of a partition key.
+//! A *page* here is one batch of results, not a page of a B-tree. An *element* is one piece of a key's contents: a
+//! field of a hash, a member of a set, a value in a list, an entry of a stream, or an item of a partition key.
 
 // What a browser returns.
 mod contents;

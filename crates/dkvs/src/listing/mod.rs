@@ -13,7 +13,7 @@
 //!
 //! A key's partition depends only on the key, so any client can resume a listing at any time.
 //!
-//!  *name* is a key as servers store it. A register's name begins with its database, and an item's has both its
+//! A *name* is a key as servers store it. A register's name begins with its database, and an item's has both its
 //! partition key and its sort key.
 
 pub(crate) mod pace;

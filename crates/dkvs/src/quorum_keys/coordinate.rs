@@ -4,7 +4,7 @@
 //! [`Route`] decides when a write may fail over. An *edit*, which changes a key that merges, may fail over only while
 //! no server can have begun it, because an increment must not be applied twice.
 //!
-//!  server that fails to answer is *suspected*: for a while, the client asks it last.
+//! A server that fails to answer is *suspected*: for a while, the client asks it last.
 
 use std::sync::Arc;
 use std::time::Duration;

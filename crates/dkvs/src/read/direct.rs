@@ -8,7 +8,7 @@
 //! use it: here each key has its own quorum, and is hedged, fails over and finishes independently of the other keys in
 //! its message.
 //!
-//!  read is *hedged* by asking one more owner if an answer is late. `Rules` has what differs between quorum keys and
+//! A read is *hedged* by asking one more owner if an answer is late. `Rules` has what differs between quorum keys and
 //! registers.
 
 use bytes::Bytes;

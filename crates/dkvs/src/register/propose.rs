@@ -9,7 +9,7 @@
 //!   its first copy may still begin              wait until it cannot: the outcome is unknown
 //! ```
 //!
-//!  change's *first copy* is the one that is not marked as repeated. It must begin at most once. An owner is *passed
+//! A change's *first copy* is the one that is not marked as repeated. It must begin at most once. An owner is *passed
 //! over* once it has failed this command, and *suspected* if the client asks it last for all commands. A *reservation*
 //! makes a proposer hold back other changes for a transaction.
 

@@ -1,6 +1,6 @@
 //! Which owners a request waits for and asks, on a ring with datacenters. [`dkvs_core::quorum::scope`] has the rules.
 //!
-//!  request's *scope* names the datacenters in which it needs a quorum. The client's own datacenter is its *home*.
+//! A request's *scope* names the datacenters in which it needs a quorum. The client's own datacenter is its *home*.
 
 use std::net::SocketAddr;
 

@@ -4,7 +4,7 @@
 //! in a [`Snapshot`]. A newer view replaces it as a whole ([`mod@super::follow`]). Each attempt uses one snapshot
 //! throughout, because a [`ServerIndex`] may mean another server in the next.
 //!
-//!  snapshot also ranks the servers. A *suspect* has recently failed to answer, and is asked last. An *overdue* server
+//! A snapshot also ranks the servers. A *suspect* has recently failed to answer, and is asked last. An *overdue* server
 //! is late with the answer to a call in flight, and is asked just before the suspects.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! What the cache keeps of a read, and the handles of reads that use or fill it.
 //!
-//!  `Fill` is a read whose result is to be cached. A `Hit` is a read that has found an entry. It is valid once
+//! A `Fill` is a read whose result is to be cached. A `Hit` is a read that has found an entry. It is valid once
 //! *barriers*, requests that ask the owners what they have changed, have confirmed it.
 
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The read cache's hash table. It has one slot, a `Place`, for each key's hash, and evicts slots to stay within a
 //! budget of bytes.
 //!
-//!  slot also keeps its key's *debt*: a penalty for wasted caching, which each read of the key reduces. A key with too
+//! A slot also keeps its key's *debt*: a penalty for wasted caching, which each read of the key reduces. A key with too
 //! much debt is not cached.
 
 use std::cell::Cell;

@@ -1,6 +1,6 @@
 //! Fetches the pages of one version of a collection, from any of its owners.
 //!
-//!  *run* is one execution of a command or script on the pages fetched so far. If it misses a page, it is repeated
+//! A *run* is one execution of a command or script on the pages fetched so far. If it misses a page, it is repeated
 //! after a fetch. A *pin* keeps an owner from deleting this version of the tree after a change has replaced it.
 
 use std::pin::pin;

@@ -1,7 +1,7 @@
 //! Ends a run of a [transaction](super): commits its changes, or releases its reservation if it has none. A *run* is
 //! one execution of the transaction's code on a snapshot.
 //!
-//!  *reservation* makes other writers wait. A *guess* is a snapshot that was not read, but assumed to be what this
+//! A *reservation* makes other writers wait. A *guess* is a snapshot that was not read, but assumed to be what this
 //! client wrote last. The *forecast* says which of these the next run should use.
 
 use std::time::Duration;
