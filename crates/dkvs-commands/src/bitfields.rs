@@ -136,7 +136,7 @@ impl Access {
     }
 
     fn run(self, string: &mut StringDraft<'_>) -> Result<Option<i128>, CommandError> {
-        // The at most nine bytes around the field are read as one number.
+        // The field spans at most nine bytes, which are read as one number.
         let bytes = self.bytes();
         let around = bytes.clone().fold(0, |around, offset| around << 8 | i128::from(string.byte(offset)));
         let shift = 8 * bytes.end - self.bits().end;

@@ -243,7 +243,8 @@ impl Command {
     /// Fails if the command carries too many bytes. With a pager, which gives access to B-tree pages, strings and the
     /// commits of transactions may be longer.
     fn check_carried(&self, pager: Option<&Pager<'_>>) -> Result<(), CommandError> {
-        // A page commit is limited by its proposal, and a collection checks its own elements.
+        // These are checked elsewhere: a page commit against the limit of a proposal, and a command on a collection
+        // element by element.
         if matches!(self, Self::Graft(_) | Self::Collection(_)) {
             return Ok(());
         }

@@ -255,8 +255,8 @@ pub enum TimedCommand {
 }
 
 impl CommandError {
-    /// The reason if this is a refusal, where DKVS fails and Redis would succeed, and otherwise `None`. A limit rolls
-    /// back its whole script or transaction.
+    /// The reason if this is a refusal, where DKVS fails and Redis would succeed, and otherwise `None`. A refusal for a
+    /// limit rolls back the command's whole script or transaction.
     #[doc(hidden)]
     #[must_use]
     pub fn refusal(self) -> Option<RefusalReason> {

@@ -24,7 +24,7 @@ pub struct Event {
     pub name: &'static str,
 }
 
-/// The value of `notify-keyspace-events`. A bundle's descriptor holds it, so each transaction has it for free.
+/// The value of `notify-keyspace-events`. It is stored in a bundle's descriptor, which each transaction reads anyway.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventFlags(u16);
 

@@ -54,8 +54,8 @@ pub(crate) fn digits(number: f64) -> (String, i32) {
     (digits.to_string(), scale - decimal)
 }
 
-/// A power of ten that leaves 32 to 60 bits after the point. If two qualify, the starting point of the search selects
-/// the same as Redis.
+/// A power of ten that leaves 32 to 60 bits after the point. Two powers may qualify, so the search starts where that of
+/// Redis does, and finds the same one.
 fn power_for(exponent: i32) -> (Wide, i32) {
     let estimate = -(exponent + POWERS_LEN) * 30_103 / 100_000;
     let mut index = usize::try_from((estimate - POWER_FIRST) / POWER_STRIDE).unwrap_or(0);

@@ -172,6 +172,7 @@ fn join<'a>(
     if queue.len() >= LockCommand::CONTENDERS_MAX {
         return Ok(None);
     }
+    // A contender that rejoins goes before the waiters that first joined later, but never before the holder.
     let is_younger =
         |other: &str| since > 0 && number(other, 2).is_ok_and(|other| other == 0 || other > since);
     let place = (1..queue.len()).find(|place| is_younger(queue[*place])).unwrap_or(queue.len());

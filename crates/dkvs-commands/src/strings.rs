@@ -288,6 +288,7 @@ fn overwrite(
 fn range(len: usize, start: i64, end: i64) -> Range<usize> {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
     let index = |index: i64| if index < 0 { index.saturating_add(len).max(0) } else { index };
+    // Two offsets before the string would both become 0, and select the first byte although the range is empty.
     let is_reversed = start < 0 && end < 0 && start > end;
     let from = index(start);
     let to = index(end).min(len - 1);

@@ -6,7 +6,7 @@
 /// How far DKVS supports a command of Redis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Support {
-    /// The command works in every database. Some options may still need an atomic one, such as `NX` of `SET`.
+    /// The command works in every database. Some options may still need a register or a bundle, such as `NX` of `SET`.
     Everywhere,
     /// The command needs a register, or a key that merges if the command [merges](crate::Command::merges).
     Atomic,
@@ -21,7 +21,8 @@ pub enum Support {
 /// Lines of a label, a colon and names.
 const RECORD: &str = include_str!("support.txt");
 
-/// Commands that the front end does not know, for a reason.
+/// Commands that are left out of the front end's table on purpose, in the format of `RECORD` with the reason as the
+/// label.
 const LACKING: &str = "no step reaches two databases: move";
 
 impl Support {

@@ -149,7 +149,8 @@ impl Failure {
         Self::new(self.kind, text)
     }
 
-    /// The refusal of a long value. Redis's text names a setting that is far higher here.
+    /// The refusal of a value that is too long. It has a text of its own, because Redis's error names
+    /// `proto-max-bulk-len`, which is far above this limit.
     pub(crate) fn value_too_long() -> Self {
         let text =
             "ERR string exceeds maximum allowed size (64 MiB, or 8 MiB until all servers speak protocol 18)";

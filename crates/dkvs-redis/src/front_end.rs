@@ -73,7 +73,8 @@ pub(crate) struct FrontEnd {
     pub(crate) request_bytes: RequestBudget,
     /// Memory for subscriptions and blocked commands. They may stay for days, so long requests must not wait for them.
     pub(crate) waiter_bytes: Budget,
-    /// The number of connections that were closed since the last tick because their bundle was unavailable.
+    /// The number of connections that were closed since the last [`tick`](Self::tick) because their bundle was
+    /// unavailable.
     closed_by_outage: Arc<AtomicU64>,
     /// The number of closed connections whose waiting writes were dropped since the last tick.
     dropped_writes: Arc<AtomicU64>,

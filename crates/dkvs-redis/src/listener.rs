@@ -80,6 +80,7 @@ fn serve_tcp(
     let accepted = stream::poll_fn(move |cx| {
         listener.poll_accept(cx).map(|accepted| Some(accepted.and_then(Accepted::of_tcp)))
     });
+    // With several threads, each client must expect that the others send their puts to the server of this process.
     threads.iter().flat_map(|(_, other)| [other, &client]).for_each(Client::expect_local_puts);
     let front_end = FrontEnd::new(client, config, CommandStats::new(table::names()));
     let others = threads
@@ -130,6 +131,7 @@ async fn run(
     others: Vec<(Handle, Arc<FrontEnd>)>,
     stop: CancellationToken,
 ) {
+    // Adding 0 creates each series, so that a monitor sees the first refusal as an increase.
     for command in table::refused_by_quorum_keys() {
         front_end.config.metrics.count_refusals(RefusalReason::QuorumKeys, &command, 0);
     }
@@ -194,6 +196,7 @@ async fn run(
     // Closing the listener refuses reconnecting clients at once, so they try another server.
     drop(accepted);
     let mut ended = pin!(async { while connections.join_next().await.is_some() {} });
+    // After half of the grace period, long scripts and transactions are ended, so that their clients get an error.
     if timeout(STOP_GRACE / 2, &mut ended).await.is_err() {
         front_end.registers.long_steps.stop();
         // Connections that are left are closed when the set is dropped.
@@ -236,7 +239,8 @@ fn open(front_end: &Arc<FrontEnd>, address: SocketAddr, local: SocketAddr) -> Op
     Some(Session::new(client, front_end.clone()))
 }
 
-/// Sends the error and closes synchronously, because a refused connection counts against no limit.
+/// Sends the error and closes the socket at once. A task for that would count against no limit, so a flood of refused
+/// connections could pile up.
 fn refuse(stream: Transport) {
     let Transport::Left(stream) = stream else { return };
     let _ = stream.into_std().and_then(|mut stream| stream.write(b"-ERR max number of clients reached\r\n"));

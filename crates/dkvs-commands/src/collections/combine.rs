@@ -165,7 +165,8 @@ impl Combination {
         let mut sources: Vec<_> =
             tables.into_iter().zip(weights).map(|(table, weight)| Source { table, weight }).collect();
         if self.operator != Operator::Difference {
-            // Redis adds the scores in this order, which decides how they are rounded.
+            // The sources are sorted by size, because Redis adds their scores in that order, which decides the
+            // rounding.
             let mut numbered = Vec::from_iter(sources.into_iter().enumerate());
             numbered.sort_by_key(|(index, source)| {
                 self.full_counts.get(*index).copied().unwrap_or(source.table.len())

@@ -55,6 +55,7 @@ impl CollectionCommand {
             _ => return Err(ParseError::Unknown),
         };
         let mut command = operation.into_command()?;
+        // A scan keeps its cursor, which is its first argument, in the field `seed`.
         if let (Command::Collection(scan), [from, ..]) = (&mut command, arguments)
             && name.ends_with("scan")
         {

@@ -115,7 +115,8 @@ impl Draft<'_> {
                 remove_ranks(set, edit.removed)
             }
             Table::Paged(paged) => paged.apply(edit),
-            // Merges may leave a quorum key beyond the limit, and it must be able to shrink.
+            // A removal has no size limit, because merges may leave a quorum key beyond it, and that key must be able
+            // to shrink.
             Table::Flat(flat) if edit.added.is_empty() => edit.apply(flat, usize::MAX),
             // In a cluster with pages, a flat result may exceed the limit of a stored value, because it becomes a tree
             // before it is stored.

@@ -17,8 +17,8 @@ use super::sorted_sets::SortedSetCommand;
 use crate::error::CommandError;
 use crate::reply::Class;
 
-/// Limit on the elements of a collection that is stored whole, as by a restore. Merges may have grown it beyond what
-/// edits allow.
+/// Limit on the elements of a collection that is stored whole, as by a restore. It is higher than the limit for edits,
+/// because merges may have grown the collection beyond that.
 const STORED_ELEMENTS_MAX: usize = PARTS_LEN_MAX / 4;
 
 /// What a command does, in a form that can merge with concurrent edits.

@@ -256,7 +256,8 @@ impl<'a> Paged<'a> {
         Descriptor { root, flat_len: flat_len(self.kind, root), insertions, ..self.descriptor }.encode()
     }
 
-    /// Finds the places of added elements among the [`hashed`](Self::hashed) entries, and counts their `insertions`.
+    /// Finds the places of added elements among the [`hashed`](Self::hashed) entries. `insertions` is the counter from
+    /// which each new element gets its insertion number.
     fn place_by_hash<'e>(
         &self,
         added: Vec<(usize, Element<'e>)>,
@@ -305,6 +306,7 @@ impl<'a> Paged<'a> {
         if element.is_none_or(|element| element.name >= name) {
             return (first, element);
         }
+        // Several entries may have this key, and they are ordered by name.
         let end = self.tree.seek(&positions, key.saturating_add(1));
         let position = partition_point(first + 1..end, |position| self.element(position).name < name);
         (position, if position < end { Some(self.element(position)) } else { None })

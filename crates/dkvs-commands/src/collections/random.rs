@@ -68,6 +68,7 @@ impl Sample {
             Some(count) if size(count) < len => {
                 list_drawn(draft, shown, generator.distinct(size(count), draft)?.iter().copied())
             }
+            // The reply has all fields. `column` lists them even if their values would not fit a reply.
             Some(_) if table.kind() == Kind::HASH && !self.has_pairs => table.column(|field| field.name),
             Some(_) => shown.list(table.all()?, len_max),
         }

@@ -157,6 +157,7 @@ impl Cut {
     fn of_member(text: &Bytes, is_max: bool) -> Option<Self> {
         let cut = |is_after| Some(Self::Member { member: (&text.slice(1..)).into(), is_after });
         match text[..] {
+            // Redis reads these bounds as C strings, which end at a NUL byte.
             [b'-'] | [b'-', 0, ..] => Some(Self::Start),
             [b'+'] | [b'+', 0, ..] => Some(Self::End),
             [b'[', ..] => cut(is_max),

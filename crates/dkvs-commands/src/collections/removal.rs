@@ -58,7 +58,7 @@ pub(super) fn remove_ranks(
 
 /// The positions of the second entries, by which names are found, for the members with these ascending ranks.
 fn find_by_name(set: &Paged<'_>, ranks: &[Range<usize>]) -> Result<Vec<Range<usize>>, CommandError> {
-    // Each lookup may read a leaf, so more lookups would exceed the limits for reading or writing pages.
+    // Each lookup may read a leaf, so this many lookups could exceed the limits for reading or writing pages.
     if count(ranks) > set.pager.run_limits.pass_len_max / FILL_MAX {
         return Err(CommandError::ChangeTooLarge);
     }
@@ -71,6 +71,7 @@ fn find_by_name(set: &Paged<'_>, ranks: &[Range<usize>]) -> Result<Vec<Range<usi
     let mut fresh_tree = None;
     let mut positions = Vec::with_capacity(members.len());
     for (key, rank) in members {
+        // A tree keeps the pages of its lookups, so a full one is replaced to free them.
         if fresh_tree.as_ref().unwrap_or(&set.tree).is_full() {
             fresh_tree = Some(Tree::new(set.descriptor.root, set.pager));
         }

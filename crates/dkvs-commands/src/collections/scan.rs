@@ -27,7 +27,7 @@ const MATCH_WORK_MAX: usize = 8 << 20;
 /// The units of work that a pattern is charged at first.
 const MATCH_WORK_MIN: usize = 8 << 10;
 
-/// The elements and the bytes of one part, without `COUNT`. With it, a part has up to 1 MiB.
+/// The most elements and bytes in one part of a scan without `COUNT`. With `COUNT`, a part has up to 1 MiB.
 const PART_COUNT: usize = 1_000;
 const PART_LEN: usize = 128 << 10;
 

@@ -89,6 +89,7 @@ impl<'a> KeysCommand<'a> {
                 (key, &arguments[1..2], list_move(End::parse(from, SIDES)?, End::parse(to, SIDES)?))
             }
             ("smove", [key, _, member]) => {
+                // A move within one set changes nothing, and only replies whether the set has the member.
                 (key, &arguments[1..2], Operation::Set(SetCommand::Has(member.into())))
             }
             ("lmpop", [count, key, _, ..]) => {

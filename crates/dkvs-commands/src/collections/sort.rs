@@ -100,6 +100,7 @@ impl Sort {
             let positions = if self.is_descending { len - end..len - start } else { start..end };
             return Shown::Names.list(table.range(positions, self.is_descending)?, table.reply_len_max());
         }
+        // A reply with all elements has a known length, so one that is too long fails before the sort.
         if end - start == len {
             table.check_reply(&(0..len))?;
         }

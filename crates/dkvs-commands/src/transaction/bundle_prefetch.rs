@@ -1,5 +1,6 @@
-//! The prefetch hints that a *run*, one attempt at a batch of transactions, on a bundle sends to an owner, about the
-//! pages that it will need. Without them, each level of each tree would cost a page miss, and so another run.
+//! Prefetch hints for bundles. After a page miss, a *run* (one attempt at a batch of transactions) tells an owner which
+//! keys and commands it has, and the owner also sends the pages that those need. Without hints, each level of each tree
+//! would cost a page miss, and so another run.
 
 use std::collections::VecDeque;
 

@@ -58,6 +58,7 @@ impl BundleComparer {
         let mut compared_len = 0;
         // Each iteration opens the highest remaining level: page ids sort parents before their children.
         while let Some(level) = old.open.keys().chain(new.open.keys()).min().map(|id| id.level()) {
+            // A subtree that both versions share cannot differ.
             old.open.retain(|id, _| new.open.remove(id).is_none());
             let mut missing = Vec::new();
             for side in [&mut old, &mut new] {

@@ -15,7 +15,8 @@ use crate::tree::{PageLimits, PageSource, Pager};
 pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {
     let Ok(Prefetch { snapshot, commands }) = codec::decode(encoded) else { return };
     let mut pager = Pager::new(source, PageLimits::default(), PageIds::default());
-    // No result is stored, so only the client's run has to keep the limits of an older cluster.
+    // Long values are allowed even in an older cluster, because nothing is stored here. The client's own run enforces
+    // the limits.
     pager.has_long_values = true;
     if let Some(bundle) =
         snapshot.as_ref().filter(|snapshot| snapshot.kind == Kind::BUNDLE).and_then(Descriptor::of)

@@ -126,6 +126,7 @@ impl PageCommit {
     /// Whether each link of the new tree leads to a page of its own, which is new or lies below `snapshot`.
     fn is_whole(&self, root: Child, snapshot: Option<Child>, pager: &Pager<'_>) -> bool {
         let by_id = |child: Child| (child.id, child);
+        // `unlinked` has the pages that the new tree may link to, each only once.
         let mut unlinked = FxHashMap::from_iter(snapshot.map(by_id));
         for id in &self.replaced {
             if unlinked.remove(id).is_none() {

@@ -10,10 +10,11 @@ use super::run_source::{Delivery, RunSource};
 use crate::error::CommandError;
 use crate::tree::{LongRun, PageCache, PageLimits, PageMap, PageSource, Pager, RunLimits};
 
-/// The number of runs with a page miss that is normal for commands that do not depend on each other.
+/// Even commands that do not depend on each other may need this many runs with a page miss. Read-ahead begins after
+/// them.
 const MISSED_RUNS_USUAL: u32 = 2;
 
-/// A run reads ahead by at least and at most this many bytes, if at all.
+/// The least and the most bytes that a run wants to read ahead.
 const READ_AHEAD_MIN: usize = 16 << 10;
 const READ_AHEAD_MAX: usize = 4 << 20;
 

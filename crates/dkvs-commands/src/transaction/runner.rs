@@ -23,7 +23,7 @@ use crate::slot::Slot;
 use crate::stored_string::{check_string_write, flat_string_len_max, paginate_string};
 use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, PageSource, Pager};
 
-/// *Garbage* is the bytes of replaced pages. Owners sweep it once it has this many bytes, and half as many as the
+/// *Garbage* is the bytes of replaced pages. Owners sweep it once it exceeds both this many bytes and half of the
 /// collection.
 const GARBAGE_MIN: usize = 32 << 10;
 
@@ -121,6 +121,7 @@ impl<'a> Runner<'a> {
             self.base.set(Descriptor::of(stored));
         }
         let made_len = pager.made_len.get();
+        // The proposal has too many new pages, but this command's own would fit an empty one.
         let may_fit_alone = made_len > CHANGE_LEN_MAX && made_len <= others_len + CHANGE_LEN_MAX;
         self.is_crowded_out.set(may_fit_alone && reply == Reply::Error(CommandError::ChangeTooLarge));
         reply
@@ -190,7 +191,7 @@ pub(super) fn paginate_if_long(value: &mut Value, pager: &Pager<'_>) -> Result<(
     }
     match Paged::from_flat(value, pager) {
         Ok(descriptor) => value.bytes = descriptor,
-        // A register stores bytes of any kind, also of one that no command knows.
+        // A value that is no valid collection stays flat if it fits, because a register stores bytes of any kind.
         Err(_) if len <= VALUE_LEN_MAX => {}
         Err(error) => return Err(error),
     }

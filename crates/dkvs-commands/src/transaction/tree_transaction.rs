@@ -199,8 +199,8 @@ impl<'a> TreeTransaction<'a> {
         self.pager.as_ref().map_or(0, |pager| xxh3_64(&pager.next_id(0).to_bytes()))
     }
 
-    /// Whether [`keep_only`](Self::keep_only) is due, given that it has to scan `key_count` keys. It is never due for a
-    /// replay, since the proposer makes all those pages again.
+    /// Whether [`keep_only`](Self::keep_only) is due. It has to scan `key_count` keys, so more keys make it due later.
+    /// It is never due for a replay, since the proposer makes all those pages again.
     pub(super) fn has_many_new_pages(&self, key_count: usize) -> bool {
         self.pages_for_commit().is_some() && self.made_len() > self.slack() + key_count * SCRATCH_LEN_PER_KEY
     }

@@ -12,8 +12,8 @@ use crate::error::LONG_REPLY_LEN_MAX;
 pub(crate) const CHANGE_LEN_MAX: usize = 16 << 20;
 
 /// The higher limit on new pages if a sorted set or a bundle shrinks. A sorted set also lists its members by name, and
-/// there the members of one range of scores are scattered over all pages. Such a proposal still leaves part of the
-/// budget for votes in flight to one owner.
+/// there the members of one range of scores are scattered over all pages. The limit stays below the budget for the
+/// proposals in flight to one owner.
 pub(crate) const SHRINKING_LEN_MAX: usize = 48 << 20;
 
 /// Limit on the bytes that a transaction commits without pages: as a collection in one value, or as commands.

@@ -107,6 +107,7 @@ impl<'a> Pager<'a> {
         } else {
             (self.limits.collection_len_max, CommandError::CollectionFull)
         };
+        // A collection that is already beyond the limit may still change, as long as it does not grow.
         if collection_len(slot) > len_max.max(collection_len(&before)) {
             self.fail(error);
         }

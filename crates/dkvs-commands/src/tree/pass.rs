@@ -49,8 +49,8 @@ impl Tree<'_> {
     /// command.
     pub(crate) fn pass(&self, route: &Route<'_>, visit: Visitor<'_>) -> Result<(), CommandError> {
         if let Some(top) = self.top() {
-            // Callers visit all listed positions or fail, so the inner pages show whether the pass is too long. Without
-            // this check, a front end would fill its memory with leaves before it hit the limit.
+            // A pass over listed positions never ends early unless it fails, so the inner pages already show whether it
+            // is too long. Without this check, a front end would fill its memory with leaves before it hit the limit.
             let len_max = self.pager.run_limits.pass_len_max;
             if matches!(route, Route::Listed(_)) && self.root.len > len_max {
                 if self.leaves_len(top, 0, route) > len_max {
@@ -59,7 +59,7 @@ impl Tree<'_> {
                 // No leaf is worth fetching until all inner pages are available.
                 self.pager.check()?;
             }
-            // The visitor knows whether it has ended the pass.
+            // The result is not needed, because the visitor knows whether it has ended the pass.
             let _ = self.pass_node(top, 0, route, visit);
         }
         Ok(self.pager.check()?)

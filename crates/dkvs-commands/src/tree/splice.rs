@@ -173,6 +173,7 @@ impl<'a> Rewrite<'a> {
                 continue;
             }
             if !loose.is_empty() {
+                // Too few changed entries for a page of their own join those of their right neighbor.
                 if is_sparse(&loose, tree.pager)
                     && !branch.is_long_entry()
                     && let Some(neighbor) = tree.child(node, &branch)

@@ -52,7 +52,8 @@ pub(crate) fn begin(
         (Handler::Database(start), _) => start(caller, keyspace, arguments),
         // `INCR`, `HSET` and the like, which quorum keys run only if they merge.
         (Handler::Atomic(planner), Keyspace::Quorum) => {
-            // Another database would not cure a mistake in the arguments, so that is reported first.
+            // A mistake in the arguments is reported before the refusal, whose advice to use another database would not
+            // cure it.
             let plan = planner(arguments)?;
             let plan = merging::admitted(&caller.front_end, spec, plan)?;
             run(caller, keyspace, plan)

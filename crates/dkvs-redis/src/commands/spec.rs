@@ -41,6 +41,7 @@ pub(crate) struct Spec {
     pub(crate) is_quick: bool,
     pub(crate) subcommands: &'static [Spec],
     pub(crate) runs_before_auth: bool,
+    /// Whether a RESP2 client may send the command while it has subscriptions.
     pub(crate) runs_while_listening: bool,
     /// Whether `MULTI` queues it.
     pub(crate) is_queued: bool,
@@ -48,6 +49,7 @@ pub(crate) struct Spec {
     pub(crate) is_blocking: bool,
     /// Whether the command is `XREAD` or `XREADGROUP`, whose handlers are also only for scripts and transactions.
     pub(crate) reads_streams: bool,
+    /// What the command does while the front end *drains*, that is, sends its clients to other servers.
     pub(crate) while_draining: WhileDraining,
     /// Where the command is supported. `None` if that follows from the handler.
     pub(crate) support: Option<Support>,

@@ -102,6 +102,7 @@ impl Connection {
         let cluster = &self.session.front_end().cluster;
         let key = arguments.get(spec.keys.first)?;
         match keyspace.as_ref().ok()? {
+            // The usual path decides whether such a command is refused, or runs on a key that merges.
             Keyspace::Quorum if spec.needs_register() => None,
             Keyspace::Quorum => {
                 let QuorumChoice { n, r, scope, .. } = self.session.caller.quorum_choice;
@@ -109,6 +110,7 @@ impl Connection {
                 let answer = answer(spec, arguments, |command| Some(command.run(&mut Slot::new(value, 0))))?;
                 Some((hit, answer))
             }
+            // The command has a special handler for bundles, which the cache cannot run.
             Keyspace::Bundle(_) if spec.in_bundle.is_some() => None,
             Keyspace::Bundle(db) => {
                 let mut found = None;

@@ -62,6 +62,7 @@ impl Connection {
         }
         self.session.client.about().command = spec.name;
         self.count_keys(spec, &arguments);
+        // No reply can reach the client, so a read is skipped. Its writes still run.
         if self.presence.is_unreachable() && self.queue.is_none() && spec.is_read() {
             self.advance_reply_mode();
             return Ok(());

@@ -204,6 +204,7 @@ impl Connection {
 
     /// Waits for the client to read its replies. Evicts it if it stalls while the budget is overdrawn.
     async fn write_and_read_ahead(&mut self) -> std::io::Result<()> {
+        // A client that has not authenticated gets no memory for reading ahead.
         let mut is_reading = !self.session.must_authenticate();
         let Self { stream, output, backlog, session: Session { client, caller, .. }, .. } = self;
         let budget = &caller.front_end.budget;

@@ -25,6 +25,7 @@ impl Connection {
         let _charge = self.session.front_end().budget.charge(reply.payload_len());
         // Boxed, to keep the future of other replies small.
         Box::pin(self.send_in_parts(reply, version)).await?;
+        // The time that the client takes to read must not be charged to its next command.
         self.stopwatch = Stopwatch::start();
         Ok(())
     }
@@ -59,6 +60,7 @@ fn copied_len(reply: &Reply) -> usize {
     } else if let Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) = reply {
         sum_until_long(pairs.iter().map(|(first, second)| first.payload_len() + second.payload_len()))
     } else if matches!(reply, Reply::Bulk(value) if value.len() > COPY_LEN_MAX) {
+        // The output only references a long value.
         0
     } else {
         reply.payload_len()

@@ -82,7 +82,7 @@ use crate::keyspace::Keyspace;
 use crate::request_budget::RequestPermit;
 use crate::session::{Session, Watch};
 
-/// Initial estimate of a reply's length.
+/// The assumed length of a reply until the connection has seen some. It keeps the first pipeline shallow.
 const VALUE_LEN_FIRST: usize = 256 * 1024;
 
 pub(crate) struct Connection {
@@ -215,6 +215,7 @@ impl Connection {
     async fn run_arrived(&mut self) -> Result<(), End> {
         let mut has_run = false;
         self.db0 = None;
+        // The replies to all earlier requests have been written, and with them the error of a failed `WATCH`.
         if let Some(Watch::Failed { is_error_sent }) = self.session.watch.as_deref_mut() {
             *is_error_sent = true;
         }

@@ -17,8 +17,8 @@ use tokio::time::{Instant, timeout_at};
 use super::Connection;
 use super::transport::Transport;
 
-/// The socket is watched once the requests have waited this long. A client that has closed it earlier cannot have timed
-/// out, because few have a timeout below 100 ms.
+/// The socket is watched once the requests have waited this long. A client that closes it earlier is not considered
+/// timed out, because few clients have a timeout below 100 ms.
 const WATCHED_AFTER: Duration = Duration::from_millis(80);
 
 /// The approximate memory of a connection, without its requests.

@@ -147,6 +147,7 @@ impl Connection {
         }
     }
 
+    /// Delays the first write of a pipeline while its first copy still waits.
     async fn hold_resend(&mut self) {
         // The first write is a single command or `EXEC`, so the requests behind it are outside any transaction.
         if self.find_first_copy(false) == Some(FirstCopy::Waiting)

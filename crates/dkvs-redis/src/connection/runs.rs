@@ -13,7 +13,8 @@
 
 use std::collections::HashSet;
 
-/// A shorter run keeps its order. It costs few syncs, and may well be written by hand.
+/// The commands of a shorter run execute in order. That costs few syncs, and such a run may be written by hand, with an
+/// order that matters.
 const RUN_LEN_MIN: usize = 16;
 
 /// A longer run is split, so that the search for its end does not hold up other connections.

@@ -203,7 +203,8 @@ impl Connection {
             pace_commands(parts.len()).await;
         }
         match only_register(name, &parts) {
-            // A single command on a register is atomic by itself, and saves a round trip.
+            // A single command on a register needs no transaction to be atomic. So it falls through to the last arm,
+            // which saves a round trip.
             Some(name) if watched.is_some() || parts.len() > 1 || !name.keyspace().owners_run_commands() => {
                 self.transact(name, parts.into(), watched, true).await
             }
@@ -283,14 +284,14 @@ impl Connection {
 
     /// Runs the commands in order: each begins when the one before has taken effect, unless both belong to a long run.
     async fn batch(&mut self, mut parts: VecDeque<(ExecPart, Queued)>) -> Result<(), End> {
-        // Replies are sent while later commands still run, so clients that cache are told beforehand of all keys that
-        // the batch writes.
+        // Replies are sent while later commands still run. So all keys that the batch writes are invalidated in the
+        // clients' caches before it begins.
         self.track_step(parts.iter().map(|(_, queued)| queued), None);
         self.deliver_before_step().await?;
         self.begin_replies(parts.len());
         self.has_met_outage = false;
         let mut sent_at = Instant::now();
-        // The commands at the front that need not wait for each other.
+        // The number of commands at the front that need not wait for each other.
         let mut concurrent_left = 0;
         for index in 0.. {
             pace_commands(index).await;
@@ -441,7 +442,7 @@ impl Connection {
         self.flush_pipeline().await
     }
 
-    /// Notes the keys of the commands whose replies come next.
+    /// Reports the keys of these commands to [tracking](crate::tracking), for client-side caching.
     fn track_step<'q>(&self, commands: impl Iterator<Item = &'q Queued>, read: Option<&TrackedRead>) {
         if self.may_track() {
             for Queued { spec, db, arguments } in commands {
@@ -461,6 +462,7 @@ impl Connection {
     /// Begins the array of replies. No command blocks from now on, until `EXEC` has ended.
     fn begin_replies(&mut self, count: usize) {
         self.session.caller.is_in_exec = true;
+        // The array has begun, so an outage must give error replies from now on, and not close the connection.
         self.has_written = true;
         let wants_reply = self.advance_reply_mode();
         if wants_reply {

@@ -75,7 +75,7 @@ impl Trace {
 }
 
 impl UnderWay {
-    /// The hit that waits for its barriers.
+    /// The command's cache hit, unless the key's owners have already confirmed it.
     pub(super) fn hit(&self) -> Option<&Hit> {
         if let Stage::Cached(read) = &self.stage { read.hit.as_ref() } else { None }
     }

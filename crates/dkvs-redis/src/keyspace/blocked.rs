@@ -90,6 +90,7 @@ impl Wanted {
         let is_consumer = read.group.is_some();
         Ok(Self {
             count_commands,
+            // `XREAD` consumes nothing, so a new entry wakes all its readers.
             count: if is_consumer { read.count } else { 0 },
             wakes_on_error: is_consumer,
         })
@@ -150,7 +151,8 @@ impl Blocked {
     ) {
         while let Some(reply) = counts.next().await {
             let mut queues = lock(&self.queues);
-            // On another thread, an aborted task may still finish its current poll.
+            // The queue may have been replaced, because an aborted task can still finish its current poll on another
+            // thread.
             let Some(queue) = queues.get_mut(&name).filter(|queue| queue.watch.id() == tokio::task::id())
             else {
                 return;

@@ -178,7 +178,7 @@ async fn within_limits<'r, A, F: Future<Output = Result<A, Failure>>>(
     result
 }
 
-/// No stream may deliver entries if another one lacks the group.
+/// Whether all streams must first be checked for the group, because none may deliver entries if another lacks it.
 fn needs_check(read: &StreamRead) -> bool {
     read.group.is_some() && read.keys.len() > 1
 }

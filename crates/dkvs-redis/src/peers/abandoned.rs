@@ -80,6 +80,7 @@ pub(crate) enum FirstCopy {
 pub(crate) struct Abandoned {
     writes: Arc<AbandonedWrites>,
     fingerprint: u64,
+    /// Set if the write has met an outage, so that it may not have run.
     pub(crate) has_failed: bool,
 }
 

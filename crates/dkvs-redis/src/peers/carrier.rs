@@ -24,6 +24,7 @@ pub(super) fn ways<'a>(there: &'a [Arc<Outbox>], topic: &Topic, now: Instant) ->
     if direct.is_empty() {
         return direct;
     }
+    // The route of the messages in flight is kept, so that this one cannot overtake them.
     let carrier = match there.iter().find_map(|outbox| Some((outbox, outbox.way_in_use()?))) {
         Some((outbox, Way::Carrier)) => Some(outbox),
         Some((_, Way::Direct)) => None,

@@ -77,11 +77,13 @@ enum DrainState {
     #[default]
     Starting,
     Serving,
+    /// A reason has appeared, but may be transient.
     Doubting {
         since: Instant,
     },
     Draining {
         reason: Reason,
+        /// When all connections close. `None` once they have, or if they need not.
         close_at: Option<Instant>,
     },
 }

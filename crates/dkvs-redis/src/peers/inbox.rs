@@ -121,6 +121,7 @@ impl Inbox {
                 peers.abandoned.learn(&news);
                 FrontEndAnswer::Counts(Vec::new())
             }
+            // An unfit front end hides its address, so that the others send no clients to it.
             FrontEndAsk::Address if is_unfit(self.health()) => FrontEndAnswer::Absent,
             FrontEndAsk::Address => {
                 FrontEndAnswer::Address { host: address.host.clone(), port: address.port }

@@ -45,6 +45,7 @@ pub(super) struct Told {
     /// The oldest [version](crate::pubsub::Subscriptions::version) that it may filter by.
     version: u64,
     until: Option<Instant>,
+    /// How often it has been sent the topics.
     answers: u64,
 }
 
@@ -57,7 +58,7 @@ impl Interest {
             || self.patterns.iter().any(matches)
     }
 
-    /// Returns whether it is time to ask.
+    /// Returns whether it is time to request the topics, and if so records that a request is pending.
     pub(super) fn begin_asking(&mut self, now: Instant) -> bool {
         let is_due = self.ask_after.is_none_or(|after| now >= after);
         if is_due {
@@ -90,6 +91,7 @@ impl Told {
 
     /// Notes an answer with the topics of `version`, or of a later one.
     pub(super) fn answer(&mut self, version: u64, now: Instant) {
+        // The other front end may keep filtering by an older answer, whose lease has not ended.
         let version = if self.is_before(version, now) { self.version } else { version };
         *self = Self { version, until: Some(now + LEASE), answers: self.answers + 1 };
     }
@@ -99,8 +101,9 @@ impl Told {
         self.version < version && self.until.is_some_and(|until| now < until)
     }
 
-    /// Records that the other front end has dropped its filter, after news that was sent at `version` in the state
-    /// `before`. It may have requested the topics again meanwhile.
+    /// Records that the other front end has answered `Subscribed`, and so has dropped its filter. `before` and
+    /// `version` are from when that was sent. It may have requested the topics again meanwhile, and then still holds a
+    /// lease.
     pub(super) fn note_forgotten(&mut self, before: Self, version: u64) {
         self.version = version;
         let has_asked_again = self.answers != before.answers;

@@ -142,6 +142,7 @@ impl Peers {
         let mut remote =
             if self.cluster.has_registers() { self.cluster.remote_servers().0 } else { Vec::new() };
         let own = self.cluster.own_servers();
+        // The servers after this one come first, so that each index is a distance along the list.
         remote.sort_by_key(|name| Some(name) < own.first());
         let mut left = std::mem::take(&mut outboxes.by_name);
         let count = remote.len() + 1;
@@ -152,6 +153,7 @@ impl Peers {
             outbox
         };
         let in_order: Arc<[_]> = (1..).zip(remote).map(keep_or_open).collect();
+        // Without its own name this front end could not announce its topics. The new ring may reveal the name.
         if self.own_name.get().is_none() {
             for outbox in in_order.iter() {
                 outbox.tell_anew();
@@ -164,6 +166,7 @@ impl Peers {
         if is_first {
             probes::of_interval(&in_order, 0, false);
         }
+        // The remaining outboxes belong to servers that have left the ring.
         for (outbox, _) in left.into_values() {
             let peer = outbox.peer();
             outbox.close();
@@ -213,7 +216,8 @@ impl Peers {
         (outbox, closed.drop_guard())
     }
 
-    /// Requests the probes that are due. Sentinel clients that listen here may have any server as their master.
+    /// Requests the probes that are due. All servers are probed while Sentinel clients listen here for failovers,
+    /// because any server may be their master.
     pub(crate) fn probe(self: &Arc<Self>, interval: u64) {
         probes::of_interval(&self.follow_ring(), interval, self.subscriptions.has_failover_listeners());
     }
@@ -254,6 +258,8 @@ impl Peers {
         self.follow_ring().iter().find(|outbox| outbox.server == server).cloned()
     }
 
+    /// The name of the server through which the others reach this front end. It is found by sending an empty request to
+    /// each server of this process.
     async fn own_name(&self) -> Result<String, Nameless> {
         if let Some(name) = self.own_name.get() {
             return Ok(name.clone());

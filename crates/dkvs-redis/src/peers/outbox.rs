@@ -273,6 +273,7 @@ impl Outbox {
             let own = peers.upgrade()?.own_name().await;
             let is_announced = match own {
                 Ok(own) => cluster.ask_front_end(&self.server, FrontEndAsk::Subscribed(own)).await.is_some(),
+                // No other front end can have asked an unreachable one for its topics, so none filters.
                 Err(nameless) => nameless == Nameless::Unreachable,
             };
             if is_announced {
@@ -375,6 +376,7 @@ impl Outbox {
                 let _ = publisher.map(|publisher| publisher.send(*count));
             }
         }
+        // If a message has reached nobody, the topics there are requested, so that later ones can be filtered.
         let was_wanted = matches!(&answer, Some(FrontEndAnswer::Counts(counts)) if !counts.contains(&0));
         match way {
             _ if answer.is_none() || was_wanted => {}

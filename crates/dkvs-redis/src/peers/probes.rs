@@ -24,6 +24,7 @@ pub(super) fn of_interval(outboxes: &[Arc<Outbox>], interval: u64, wants_all: bo
         return outboxes.iter().for_each(|outbox| outbox.request_probe());
     }
     let is_amiss = |peer: Peer| !peer.is_up() || peer.address.is_some() && !peer.takes_clients();
+    // Each interval probes one neighbor, and one server that is down or has stopped taking clients.
     oldest(outboxes, 1, Outbox::is_neighbor);
     oldest(outboxes, 1, |outbox| is_amiss(outbox.peer()));
     if interval == 0 {

@@ -9,7 +9,8 @@ use crate::commands::lookup::checked;
 use crate::commands::spec::Spec;
 use crate::failure::Failure;
 
-/// Redis runs these commands in scripts, and the `HELP` of any command. Here they need more than a working copy.
+/// Commands that Redis runs in scripts but DKVS does not, because they need more than a working copy. The same holds
+/// for the `HELP` of any command.
 const ONLY_IN_SCRIPTS_OF_REDIS: [&str; 5] = ["cluster", "command", "info", "pubsub", "slowlog"];
 
 impl Invocation {

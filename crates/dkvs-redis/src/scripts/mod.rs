@@ -4,9 +4,9 @@
 //! a copy of its key's value. Its writes and messages take effect together afterwards, or not at all. Servers never see
 //! Lua.
 //!
-//! In a bundle it may touch all keys. Elsewhere, a script that declares several keys, or a quorum key, first runs
+//! In a bundle a script may touch all keys. Elsewhere, a script that declares several keys, or a quorum key, first runs
 //! without any. If it then touches one of them, that run is thrown away, and the script runs again on that key's
-//! register.
+//! register. If the key is a quorum key, the script is refused.
 
 pub(crate) mod eval;
 

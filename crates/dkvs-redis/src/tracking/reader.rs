@@ -72,6 +72,7 @@ impl TrackedRead {
         let redirect = lock(&reader.redirect).clone();
         match redirect.map(|redirect| redirect.client.upgrade().ok_or(redirect.id)) {
             None => tell(&reader.client, Notice::Stale(key), *command, budget),
+            // The reply goes to another connection, so this notice has none to wait for.
             Some(Ok(target)) => tell(&target, Notice::Stale(key), 0, budget),
             Some(Err(id)) => tell(&reader.client, Notice::RedirectBroken(id), 0, budget),
         }

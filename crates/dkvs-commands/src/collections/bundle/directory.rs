@@ -90,6 +90,7 @@ impl<'a> Directory<'a> {
     /// The first chunks of the keys on a timeline that expire before `time`.
     pub(crate) fn first_due(&self, timeline: Timeline, time: WallMs, chunks: usize) -> DueKeys {
         let due = self.due(timeline, time);
+        // With a page missing, the positions are wrong, and would request pages that are not needed.
         if self.tree.pager.has_fault() {
             return DueKeys::default();
         }

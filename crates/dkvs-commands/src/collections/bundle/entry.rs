@@ -35,7 +35,8 @@ pub struct KeyRecord {
     pub value: Value,
     /// A random number that changes with each write.
     pub revision: u64,
-    /// The server whose clock has set the expiry.
+    /// The server whose clock has set the expiry. Other servers allow a grace period before they consider the key
+    /// expired.
     pub timekeeper: u64,
 }
 

@@ -120,7 +120,7 @@ impl Claim {
             last_delivered: group.last_delivered.max(self.last_delivered_min),
             ..group
         })?;
-        // An id that is named twice finds its first claim here.
+        // The stream does not show this command's own changes, so an id that is named twice finds its first claim here.
         let mut claimed = BTreeMap::new();
         let mut reply = stream.new_reply();
         for &id in &self.ids {
@@ -254,8 +254,8 @@ impl DeliveryTime {
     }
 }
 
-/// Resets a delivery time from a clock that was ahead to now. Otherwise nobody could claim the entry until that time
-/// has come.
+/// Resets a delivery time that lies in the future, because a wrong clock stamped it, to now. Otherwise nobody could
+/// claim the entry until that time has come.
 fn correct_time(stream: &mut Stream<'_>, group: Group<'_>, pending: Pending<'_>) -> Result<(), CommandError> {
     if pending.delivered.saturating_sub(stream.now) <= AHEAD_MS_MAX {
         return Ok(());

@@ -23,7 +23,7 @@ pub(crate) struct Delivery {
     /// Asks for the consumer's pending entries above this id. `None` asks for new ones.
     pub(super) again_after: Option<StreamId>,
     pub(super) count: usize,
-    /// `NOACK`
+    /// `NOACK` sets this: entries count as acknowledged when they are delivered, so they never become pending.
     pub(super) is_acknowledged: bool,
 }
 

@@ -168,6 +168,7 @@ impl StreamDecoder {
                 entries_read,
             }
         } else if self.group != Some(section) {
+            // The record is only an index: a group by its name, or a part of a consumer's section.
             return Ok(None);
         } else if is_by_name {
             let Consumer { name, seen, active, .. } = Consumer::decode(record)?;

@@ -114,6 +114,7 @@ fn delete_consumer(stream: &mut Stream<'_>, group: Group<'_>, name: &[u8]) -> Re
     let held = stream.pending_in(consumer.section)?;
     let all = stream.pending_in(group.section)?;
     if held.len() == all.len() {
+        // The consumer has all pending entries of its group, so they are removed without being read.
         stream.records.cut(all);
     } else {
         for record in stream.records.read(held.clone())? {

@@ -37,7 +37,8 @@ impl Extent {
     }
 
     pub(super) fn lag(&self, group: Group<'_>) -> Option<i64> {
-        // A trim may have removed entries that the group has not read.
+        // If the group has not reached the first entry, it lags by all entries. Those that a trim has removed unread do
+        // not count.
         if self.entries.is_empty() || group.last_delivered.max(self.counters.deleted_max) < self.first_id {
             return i64::try_from(self.entries.len()).ok();
         }

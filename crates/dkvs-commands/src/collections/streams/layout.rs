@@ -32,8 +32,8 @@ use crate::error::CommandError;
 const SECTION_SHIFT: u32 = 44;
 const BY_ID: u64 = 1 << 43;
 
-/// An id's time must fit 43 bits of its address. From this time on it is shortened, so neighboring milliseconds share
-/// their first eight bytes. Until the year 2109, only ids that producers choose are that high.
+/// An address has only 43 bits for an id's time, so times from this one on lose their low bits, and neighboring
+/// milliseconds share their first eight bytes. Until the year 2109, only ids that producers choose are that high.
 const EXACT_MS_END: u64 = 1 << 42;
 
 /// The number of sections that a new group or consumer probes.

@@ -142,6 +142,7 @@ impl<'a> Records<'a> {
         while !positions.is_empty() {
             let middle = positions.start.midpoint(positions.end);
             match self.at(middle) {
+                // A record on a missing page reads as empty.
                 [] => return middle,
                 record if record < address => positions.start = middle + 1,
                 _ => positions.end = middle,

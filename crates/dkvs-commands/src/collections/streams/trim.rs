@@ -64,7 +64,8 @@ impl Trim {
         Ok(Reply::length(count))
     }
 
-    /// Trims as if the stream already had the `new` entry. Returns whether that entry survives the trim.
+    /// The trim of an `XADD`, which counts the `new` entry although the stream does not have it yet. Returns whether
+    /// that entry survives the trim.
     pub(super) fn run_before_adding(
         self,
         stream: &mut Stream<'_>,
@@ -96,6 +97,7 @@ impl Trim {
         let added = usize::try_from(stream.counters()?.added).unwrap_or(usize::MAX);
         let kept = entries.len() - allowed.len();
         let rest = last(&allowed, added.saturating_sub(kept) % BLOCK_COUNT);
+        // `rest` is the partial block at the end. It stays, unless it is long or the trim removes everything.
         if excess.min(limit) == length || stream.records.table.is_longer(&rest, BLOCK_LEN_MAX) {
             Ok(excess.min(limit))
         } else {

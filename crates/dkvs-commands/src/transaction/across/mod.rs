@@ -50,6 +50,7 @@ impl WorkingCopy<'_> {
             Operation::List(ListCommand::Move { from, to }) => {
                 self.move_element(key, from, &others[0], to)?
             }
+            // `SMOVE` is parsed as `Has`, which is what it does within one key.
             Operation::Set(SetCommand::Has(member)) => self.move_member(key, &others[0], &member)?,
             Operation::SortedSet(SortedSetCommand::KeepRange(range)) => {
                 self.store_range(key, &others[0], &range)?
@@ -94,6 +95,7 @@ impl WorkingCopy<'_> {
         if source == target {
             return self.operate(source, Operation::List(ListCommand::Move { from, to }));
         }
+        // As in Redis, a target of the wrong kind is an error only if the source exists.
         let target_check = self.operate(target, Operation::List(ListCommand::Len));
         if self.has(source)? {
             target_check?;

@@ -43,6 +43,7 @@ impl WorkingCopy<'_> {
         let pivot = combination.pivot(&lens);
         let pivot_value = pivot.map_or(Ok(None), |index| self.flat_value(&keys[index], len_max))?;
         let members = Table::of(pivot_value.as_ref(), combination.kinds())?.checked()?;
+        // Sources that are too long to read together are all searched by lookups, if they are longer than the pivot.
         let ratio_max = if lens.iter().sum::<usize>() < len_max { LOOKUP_RATIO_MIN } else { 1 };
         let read_len_max = pivot.map_or(usize::MAX, |index| ratio_max * lens[index]);
 

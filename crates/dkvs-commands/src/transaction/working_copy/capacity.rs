@@ -65,8 +65,8 @@ impl Growth {
         });
     }
 
-    /// Records a command that changes a key. Consumers lengthen a stream too, with pending entries, so only the command
-    /// identifies a producer.
+    /// Records a command that changes a key. The growth of a stream does not identify a producer, because pending
+    /// entries lengthen it too. So this looks for `XADD`.
     pub(super) fn note_change(&mut self, command: &Command) {
         self.adds_work |=
             self.reserves_left == 0 && matches!(command, Command::Collection(it) if it.adds_entry());

@@ -35,7 +35,8 @@ impl WorkingCopy<'_> {
     /// register the value that it had.
     #[must_use]
     pub fn effect(&self) -> Option<Effect> {
-        // The undo log ends at a flush, and when keys are written to the directory.
+        // The undo log lists no further keys after a flush or a write of the directory, so only a rough answer is
+        // possible.
         if self.undo.contents.is_some() {
             return Some(self.growth.effect());
         }

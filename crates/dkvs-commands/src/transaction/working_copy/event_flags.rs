@@ -39,6 +39,7 @@ impl WorkingCopy<'_> {
     fn write_anchor(&mut self) -> Result<(), CommandError> {
         let name = Bytes::from_static(ANCHOR_NAME);
         let anchor = KeyRecord::anchor();
+        // A client's key with the anchor's name is written back as it is.
         let other = self.record(&name)?.filter(|record| *record != anchor);
         let is_needed = !self.totals.event_flags.is_empty();
         self.write(&name, other.or(is_needed.then_some(anchor)))

@@ -54,6 +54,7 @@ impl WorkingCopy<'_> {
     /// Moves a key's value to another key, if it has one. A large collection keeps its pages.
     pub fn rename(&mut self, from: &Bytes, to: &Bytes) -> Result<(), CommandError> {
         self.begin_command()?;
+        // Only a key that has been looked up can be written.
         self.record(to)?;
         let Some(record) = self.record(from)?.filter(|record| !record.is_placeholder()) else {
             return Ok(());
@@ -77,6 +78,7 @@ impl WorkingCopy<'_> {
         }
         self.store(to, Some(copy), Event::of('g', "copy_to"))?;
         if let Some(record) = self.contents.touched.get_mut(to).and_then(|key| key.record.as_mut()) {
+            // The copy has the source's expiry, and so keeps the server whose clock has set it.
             record.timekeeper = source.timekeeper;
         }
         Ok(())
@@ -115,6 +117,7 @@ impl WorkingCopy<'_> {
     }
 }
 
+/// Copies a value's tree, if it has one, because no page may belong to two keys.
 fn with_new_pages(value: Value, pager: &Pager<'_>) -> Result<Value, CommandError> {
     let Some(descriptor) = Descriptor::of(&value) else { return Ok(value) };
     if descriptor.root.len > pager.run_limits.change_len_max {

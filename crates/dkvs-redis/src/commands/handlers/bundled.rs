@@ -102,6 +102,7 @@ pub(crate) fn bitop(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContex
     for (index, key) in keys.iter().enumerate() {
         let found = answer(&bundle.run(key, &Command::String(StringCommand::Get)))?;
         let source = if let Reply::Bulk(bytes) = found { bytes } else { Bytes::new() };
+        // Before the first source, the result is the operator's identity. Beyond the end of a source, it is 0.
         let beyond_earlier_sources = if index == 0 { start } else { 0 };
         result.resize(result.len().max(source.len()), beyond_earlier_sources);
         if result.len() * keys.len() > bundle.procedure_limits.bitop_len_max {
@@ -149,6 +150,7 @@ pub(crate) fn keys(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext
     if found.len() <= count_max {
         Ok(Reply::Array(found))
     } else {
+        // This kind of failure lets the command run again as a *long step*, which may list more keys.
         Err(Failure::new(FailureKind::Oversized, too_many_keys(count_max).text().to_owned()))
     }
 }

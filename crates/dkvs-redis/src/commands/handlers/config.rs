@@ -76,6 +76,7 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
             if !patterns.iter().any(matches) {
                 continue;
             }
+            // Only a client that names the parameter waits for it, and gets an error if it cannot be read.
             if name == EVENTS && typed.is_some() {
                 await_keyspace(&caller).await?;
             }

@@ -70,8 +70,8 @@ fn sample(caller: &Caller, keyspace: Keyspace) -> KeyPages {
     pages(caller, keyspace, Partition::new(0), SAMPLE_RECORDS)
 }
 
-/// Counts up to `exact_max` keys, and estimates the rest. Returns the servers' `kept` count early if the first keys
-/// show that there are far more than `exact_max`, and agree with that count.
+/// Counts up to `exact_max` keys, and estimates the rest. `kept` is the count that the servers keep. It is returned
+/// early if the first keys agree with it, and show that there are far more than `exact_max`.
 async fn count(
     mut pages: KeyPages,
     exact_max: u64,
@@ -172,6 +172,7 @@ async fn sample_registers(caller: &Caller) {
             drop(guard);
         });
     }
+    // The lock is free again once the sampling task has ended, whoever started it.
     drop(counting.lock().await);
 }
 

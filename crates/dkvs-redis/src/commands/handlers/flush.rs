@@ -47,14 +47,15 @@ pub(crate) fn flushdb(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) 
     start(async move { flush(&caller, keyspace).await.map(|()| Reply::OK) })
 }
 
-/// `FLUSHALL [ASYNC | SYNC]`: flushes all databases. Quorum keys belong to no database while database 0 is atomic, so
-/// they then stay.
+/// `FLUSHALL [ASYNC | SYNC]`: flushes all databases. If database 0 has registers or a bundle, the quorum keys belong to
+/// no database, and so are not deleted.
 pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
     check_flush(caller.front_end.config.flush, arguments)?;
     let caller = caller.clone();
     start(async move {
         let cluster = &caller.front_end.cluster;
         let has_bundles = || cluster.ring().features().speaks(BUNDLES_PROTOCOL);
+        // The view may be out of date, and the bundles would then keep their keys.
         if !has_bundles() {
             refresh(cluster, false).await;
         }

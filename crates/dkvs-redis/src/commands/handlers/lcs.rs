@@ -41,7 +41,7 @@ pub(crate) fn lcs(arguments: &[Bytes]) -> Result<Plan, Failure> {
 
 fn string(reply: &OperationReply) -> Result<&[u8], Failure> {
     let wrong = Failure::fixed("ERR The specified keys must contain string values");
-    // Only a large collection cannot be fetched.
+    // Any other reply means that the value is a large collection, which cannot be fetched whole.
     let OperationReply::Whole(value) = reply else { return Err(wrong) };
     let Some(value) = value else { return Ok(&[]) };
     if value.kind == Kind::STRING { Ok(&value.bytes) } else { Err(wrong) }

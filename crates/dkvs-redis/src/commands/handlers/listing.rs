@@ -116,6 +116,7 @@ pub(crate) fn keys(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> 
     let pattern = arguments[1].clone();
     start(async move {
         if glob::is_plain(&pattern) {
+            // A pattern without wildcards names one key. A quorum key cannot be empty, so reading that one would fail.
             let exists = (keyspace != Keyspace::Quorum || !pattern.is_empty())
                 && run_operation(&caller, keyspace, pattern.clone(), Command::Key(KeyCommand::Exists))
                     .await?
@@ -149,6 +150,7 @@ pub(crate) fn randomkey(caller: &Caller, keyspace: Keyspace, _: &[Bytes]) -> Res
     start(async move {
         let mut random = StdRng::seed_from_u64(machine::random());
         let start = Partition::new(random.random());
+        // The search begins at a random partition, and wraps around the ring.
         for (from, last) in [(start, Partition::new(u16::MAX)), (Partition::new(0), start)] {
             let mut pages = pages(&caller, keyspace, from, COUNT_DEFAULT);
             while let Some(page) = pages.try_next().await? {

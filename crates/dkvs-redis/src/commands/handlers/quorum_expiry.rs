@@ -92,6 +92,7 @@ fn action(time: Time) -> Result<UpdateAction, CommandError> {
     Ok(expiry(time)?.map_or(UpdateAction::ExpireNow, |expiry| UpdateAction::Expire(Some(expiry))))
 }
 
+/// Removes the value's expiry, `end`. A value without one needs no write.
 fn remove_end(end: Option<i64>) -> UpdateAction {
     end.map_or(UpdateAction::Keep, |_| UpdateAction::Expire(None))
 }

@@ -18,7 +18,8 @@ use crate::reply_budget::ReplyValues;
 use crate::requests::Change;
 use crate::session::Caller;
 
-/// The forms of `SET` that have to read the key first, as the metrics name them.
+/// The forms of `SET` that have to read the key first, so that plain quorum keys refuse them. The metrics use these
+/// names.
 pub(crate) const READING_SETS: [&str; 4] = ["SET NX", "SET XX", "SET GET", "SET KEEPTTL"];
 
 /// `GET key`

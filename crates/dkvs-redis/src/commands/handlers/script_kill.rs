@@ -45,7 +45,7 @@ async fn find_and_kill(caller: &Caller) -> Answer {
 }
 
 /// Collects the long steps of all front ends. If some front ends were not reached, it also returns a sentence that says
-/// so.
+/// so, for the error reply.
 async fn find(front_end: &FrontEnd) -> (Vec<Found>, Option<String>) {
     let own = front_end.registers.long_steps.reports();
     let mut steps: Vec<Found> = own.into_iter().map(|step| (None, step)).collect();

@@ -82,7 +82,8 @@ pub(crate) fn blocking_pop(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Ok(Plan::one(&pop.keys[0], pop.pop(), move |popped| Ok(with_key(key, answer(popped)?, is_nested))))
 }
 
-/// Adds the key to the reply of a pop with a count.
+/// Adds the key to the reply of a pop. With `is_nested` the elements form an array of their own, as in `LMPOP`.
+/// Otherwise they follow the key, as in `BLPOP`.
 pub(crate) fn with_key(key: Bytes, popped: Reply, is_nested: bool) -> Reply {
     // A packed reply has very many elements. Only a pop with a count returns that many, so the reply is nested.
     if let Reply::Packed(mut packed) = popped {

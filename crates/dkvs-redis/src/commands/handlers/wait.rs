@@ -58,7 +58,7 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
         });
         let confirmed: Vec<(_, usize)> = confirmed.await.into_iter().collect::<Result<_, Failure>>()?;
         let fewest = confirmed.iter().map(|(_, acked)| *acked).chain(fewest_before).min().unwrap_or(copies);
-        // A later `WAIT` may ask for more.
+        // The writes are put back, because a later `WAIT` may ask for more owners.
         let mut writes = caller.recent_writes();
         writes.keys.extend(confirmed.into_iter().filter(|(_, acked)| *acked < copies));
         writes.fewest_before = fewest_before;

@@ -70,7 +70,7 @@ pub(super) struct Ran {
     pub(super) has_used_time: bool,
     /// Whether its only changes are deletions of a bundle's expired keys, so that the replies hold without a commit.
     pub(super) has_only_read: bool,
-    /// Whether the batch has found an expired key that another server may still consider live.
+    /// Whether the batch has found a key that expired so recently that another server may still consider it live.
     pub(super) has_fresh_expiry: bool,
     /// How many more chunks of expired keys to purge, to keep pace with the keys with an expiry that the batch has
     /// written.
@@ -131,9 +131,10 @@ impl Batch {
                 }
             }
             if let Ok(applied) = &outcome {
-                // A transaction's *effect* tells a nearly full disk how early to refuse it. Popped elements that are
-                // being put back exist nowhere else, so their write ranks no worse than `Job`, the effect of a worker
-                // that drains a queue.
+                // A transaction's *effect* is its kind of write, by which a nearly full disk admits or refuses it. A
+                // batch has the effect that is refused first. Popped elements that are being put back exist nowhere
+                // else, so their write is admitted at least as long as `Job`, the effect of a worker that drains a
+                // queue.
                 let effect_max = if transaction.must_be_known { Effect::Job } else { Effect::Put };
                 effect = effect.max(applied.effect.min(Some(effect_max)));
                 replies_len += applied.replies_len;
@@ -157,6 +158,7 @@ impl Batch {
         let has_only_read = copy.is_bundle() && self.older_len > 0 && effect.is_none() && !is_purge;
         Ok(copy.finish()?.map(|(slot, mut changes)| {
             changes.effect = effect;
+            // Without a commit, nothing proves that the snapshot was current for the latecomers, so they run again.
             if !slot.is_changed {
                 outcomes.truncate(self.older_len);
             }

@@ -2,7 +2,8 @@
 //!
 //! Each transaction is first tried as a *short step*, in a batch with others. One that has too many commands, pages or
 //! instructions for that, or that keeps losing conflicts to other writers, starts again as a *long step*. It runs on a
-//! thread of its own, and *reserves* its register, so that the proposer holds back other changes:
+//! thread of its own, while the register's async task fetches and uploads its pages. That task also *reserves* the
+//! register, so that the proposer holds back other changes:
 //!
 //! ```text
 //!   its thread      the script ──asks──┐      ┌── goes on ──asks──┐       ┌── ends

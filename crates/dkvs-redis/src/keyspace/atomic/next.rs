@@ -43,8 +43,8 @@ pub(super) struct Attempt {
     pub(super) can_become_long: bool,
     /// Whether the attempt's batch may also delete expired keys, so that those deletions may be the cause of a refusal.
     pub(super) may_purge: bool,
-    /// Whether the step has had as many slow attempts as it may. Other writers would probably commit before the next
-    /// one ends, too.
+    /// Whether the step has reached its limit of slow attempts. Another attempt would probably lose to other writers
+    /// again.
     pub(super) is_outpaced: bool,
     /// How many chunks to purge before a full bundle refuses the transaction. `None` if purging would not help.
     pub(super) purge_chunks: Option<usize>,

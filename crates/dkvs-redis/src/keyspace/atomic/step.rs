@@ -63,8 +63,9 @@ impl Registers {
         }
     }
 
-    /// Waits until long values may be read and written.
+    /// Waits for the memory that a step with long values needs. Returns `None` if its values are probably short.
     async fn wait_for_memory(&self, queue: &Queue<'_>) -> Result<Option<LongPermit>, Failure> {
+        // Only long values wait for the reply budget. For those, this read returns the length instead of the value.
         if self.budget.is_overdrawn() {
             let read = queue.name.register(&self.cluster, None).run(&FETCH_SHORT).await?;
             if matches!(read.result, Reply::Integer(_)) {

@@ -83,6 +83,8 @@ impl Undecided<'_> {
                 drop(queued.caller.send(Err(failure)));
             }
         }
+        // The transactions behind the commit stay queued if nobody waits for it any more, or if their pipeline waits
+        // anyway.
         for queued in behind {
             if outcomes.is_empty() || is_beside_waiting(&queued) {
                 queue.push_back(queued);

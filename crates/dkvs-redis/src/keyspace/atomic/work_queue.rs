@@ -17,6 +17,7 @@ use crate::failure::Failure;
 use crate::lock;
 use crate::machine::workers::{THREADS_MAX, Workers};
 
+/// How long the *supervisor*, the task that starts workers and delivers their results, waits for a worker.
 const DELAY_MAX: Duration = Duration::from_millis(1);
 
 /// The work that waits for a worker: at most one entry for each register with a transaction.

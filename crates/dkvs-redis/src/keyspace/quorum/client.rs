@@ -148,6 +148,7 @@ impl QuorumClient {
         }
     }
 
+    /// Whether a long value has arrived since `time`, or within one timeout before it.
     fn has_long_since(&self, time: Instant) -> bool {
         lock(&self.long_at).is_some_and(|long_at| long_at + self.backpressure.timeout >= time)
     }

@@ -1,10 +1,10 @@
 //! Keeps up to date the *counts* that blocked clients wait for, such as the length of a list, with work in proportion
 //! to the changes.
 //!
-//! For a watch, the owners of a register rerun only one command after each change. That is enough for a pop on a
-//! register, but not for the keys of a bundle, nor for the readers of a stream, who each need another command. For
-//! those cases, one task follows the register's [`states`]. It compares each state of a bundle with the one before, and
-//! runs the commands of the [`awaited`] keys that differ. They run on that state, with the front end's cached pages.
+//! In a watch, the owners of a register rerun a single command after each change. That is enough for a pop on a
+//! register. But the keys of a bundle, and the readers of a stream, each need a different command. For those cases, one
+//! task follows the register's [`states`]. It compares each state of a bundle with the one before, and runs the
+//! commands of the [`awaited`] keys that differ. They run on that state, with the front end's cached pages.
 //!
 //! # Invariants
 //! - Each count either matches the task's current state, or is *due* to be recomputed. So skipping states loses no

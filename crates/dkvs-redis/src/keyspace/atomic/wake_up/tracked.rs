@@ -115,6 +115,7 @@ impl TrackedKeys<'_> {
         let changed = self.changed_orders(state.as_ref()).await;
         let has_changed = changed.as_ref().is_none_or(|orders| !orders.is_empty());
 
+        // If the states could not be compared, all entries are checked, and not only the new ones.
         let first_serial = if changed.is_some() { self.last_serial + 1 } else { 0 };
         let mut orders = self.tracking.orders_of(self.db, first_serial..=last_serial).await;
         orders.extend(changed.into_iter().flatten());
@@ -130,6 +131,7 @@ impl TrackedKeys<'_> {
     /// differ.
     async fn changed_orders(&mut self, after: Option<&Value>) -> Option<BTreeSet<u64>> {
         let Self { tracking, db, register, comparer, state, last_serial } = self;
+        // The first round has no earlier state to compare with, and checks all entries as new ones.
         if *last_serial == 0 || state.as_ref() == after {
             return Some(BTreeSet::new());
         }
