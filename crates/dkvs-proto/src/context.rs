@@ -120,6 +120,7 @@ impl ContextKeys {
     /// # Errors
     /// [`ContextError`] for anything that [`ContextKeys::encode`] did not make for this key, with one of these keys.
     pub fn decode(&self, key: &[u8], token: &[u8]) -> Result<VersionVector, ContextError> {
+        // Of the tokens that are too short for a checksum, `read` accepts only the empty one.
         let Some((body, sum)) = token.split_last_chunk() else { return read(token).ok_or(ContextError) };
         let sum = u64::from_be_bytes(*sum);
         let is_ours = |hasher| checksum(hasher, key, body) == sum;

@@ -1,4 +1,5 @@
-//! The encoding of a dot, which records, parts and contexts share.
+//! The encoding of a dot, which records, parts and contexts share. A dot names a write by its author, an [`Actor`], and
+//! a counter. The actor's epoch is unrelated to the epoch of a view.
 
 use dkvs_core::causal::version::{Actor, Dot};
 

@@ -26,6 +26,7 @@ pub(crate) const OVERHEAD_MAX: usize = 59;
 const LASTING_HEAD: u8 = 0;
 const EXPIRING_HEAD: u8 = 1;
 const MARKED_HEAD: u8 = 2;
+/// An element without a value: an increment has created it, so it starts at zero.
 const ZERO_ELEMENT: u8 = 3;
 const ELEMENT: u8 = 4;
 const SHARE: u8 = 5;

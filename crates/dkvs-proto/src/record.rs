@@ -99,6 +99,7 @@ pub fn encoded_len(record: &Record) -> usize {
 #[must_use]
 pub fn has_expiry(bytes: &[u8]) -> bool {
     let mut reader = Reader(bytes);
+    // The closure returns `None` as soon as it meets parts or an expiry.
     let mut skip_siblings = || {
         reader.u8().filter(|layout| *layout == PLAIN_LAYOUT)?;
         let entries = reader.u16()?;

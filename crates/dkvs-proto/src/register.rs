@@ -10,8 +10,8 @@
 //!          u32 CRC-32 of the body
 //! ```
 //! The *changes* are the last commands with their replies, kept to answer retries, and the *timekeeper* is the server
-//! whose clock has set the expiry. Integers are big-endian. The head has a checksum of its own, so listings and
-//! anti-entropy need not read long values.
+//! whose clock has set the expiry. The ballot's `step` is the sequence number of its proposal. Integers are big-endian.
+//! The head has a checksum of its own, so listings and anti-entropy need not read long values.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;

@@ -44,6 +44,7 @@ pub(crate) async fn compare(
         }
         let order = match (&wanted, &found) {
             (Some(wanted), Some(found)) => (wanted.order, &wanted.name).cmp(&(found.order, &found.name)),
+            // One side has ended. With `Equal`, the other side's key is taken below.
             _ => Ordering::Equal,
         };
         match (wanted.take_if(|_| order.is_le()), found.take_if(|_| order.is_ge())) {

@@ -104,6 +104,7 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
             self.followers_len += JOB_LEN + job.value_len();
             followers.push(job);
             if self.followers_len >= FOLLOWERS_LEN_MAX {
+                // No further job will come to fill the open runs for which the followers wait, so these are sent now.
                 self.flush();
             }
             return;

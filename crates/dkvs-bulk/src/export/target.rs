@@ -172,6 +172,7 @@ fn open_partial(path: &Path, header: &Header, is_gzip: bool) -> Result<(File, Re
         return Err(Error::Usage(format!("another export or backup is writing {shown}")));
     }
     let mut magic = [0; GZIP_MAGIC.len()];
+    // A compressed file that an earlier run has left cannot be resumed, so it is overwritten.
     let mut resume = if is_gzip && file.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC {
         ResumePoint::BEGINNING
     } else {

@@ -79,6 +79,8 @@ impl<R> Checked<R> {
         Self { reader, head: Vec::new(), tail: Vec::new(), crc: Crc::new(), has_checksum }
     }
 
+    /// Fails if the trailer has the wrong checksum, or if the file begins like a backup and has no trailer. A file with
+    /// neither comment is an export, and passes.
     fn check(&self) -> io::Result<()> {
         if self.tail == trailer(&self.crc) {
             self.has_checksum.store(true, Ordering::Release);

@@ -39,6 +39,7 @@ pub(super) fn check(line: &[u8]) -> Result<(), String> {
             let is_field = after.trim_ascii_start().starts_with(b":");
             rest = after;
             field = if is_field { string } else { b"" };
+            // Only the entry of a stream has this field.
             if field == b"fields" {
                 marks_max = STREAM_MARKS_MAX;
             }

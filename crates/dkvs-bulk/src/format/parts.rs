@@ -67,6 +67,7 @@ impl Joiner {
             Line::Key { key, holds: Holds::Register(register @ RegisterLine { part: Some(part), .. }) } => {
                 self.add(key, register, part)
             }
+            // A stream is checked and encoded only when its parts are joined, so a single line counts as one part.
             Line::Key { key, holds: Holds::Register(register) } if register.kind == Kind::STREAM => {
                 self.add(key, register, Part(1, 1))
             }

@@ -131,6 +131,7 @@ impl Sorter {
         let start = self.runs.last().map_or(0, |run| run.end);
         let run = start..self.file.stream_position()?;
         match self.runs.last_mut() {
+            // Entries in arrival order need no merge, so they all form one run.
             Some(last) if self.order.is_none() => last.end = run.end,
             _ if run.is_empty() => {}
             _ => self.runs.push(run.clone()),

@@ -139,6 +139,7 @@ impl KeyJob for CopyJob {
 
     async fn run_alone(self, cluster: &Cluster, in_run: RunOutcome) -> (Self::Outcome, usize) {
         let len = self.value_len();
+        // If the run's outcome was unknown and the value is there now, the run has probably written it.
         (self.write(cluster).await.map(|is_written| is_written || in_run == RunOutcome::Unknown), len)
     }
 }

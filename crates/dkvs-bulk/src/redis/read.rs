@@ -146,6 +146,7 @@ async fn in_transaction(
     }
     queued.push(replies.rest(start).await?);
     match queued.iter().find_map(error_in) {
+        // Redis is too full to queue commands. Reporting a torn read makes the next attempt use `WATCH`.
         Some(reason) if reason.starts_with("OOM ") => Ok(Outcome::Torn),
         Some(_) | None => Err(replies.peer.unreadable(key, &queued)),
     }

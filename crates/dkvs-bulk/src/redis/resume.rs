@@ -31,7 +31,7 @@ const KEYS: &str = "keys";
 const VALUES: &str = "values";
 const PROGRESS: &str = "progress.json";
 
-/// The longest pause between two saves. Below it, progress is saved each time the run's duration has doubled.
+/// The longest pause between two saves. The first pauses are shorter: each is as long as the import has run so far.
 const SAVE_PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// The maximum age of saved progress. Anything older is more likely a leftover than an interruption.

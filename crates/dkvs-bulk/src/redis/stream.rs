@@ -172,6 +172,8 @@ impl StreamReader {
                         self.pending(replies).await?;
                     }
                 }
+                // The group is pushed with its pending entries. Consumers that come before those make the reply
+                // invalid.
                 "consumers" if !has_begun => break,
                 "consumers" => {
                     for _ in 0..begin_array(replies).await? {

@@ -53,6 +53,7 @@ impl Restore {
             progress.update(merge.file_bytes(), || format!("reading bundles: {} keys", grouped(keys)));
         }
         let mut bundles = lines.finish().await.map_err(|error| error.into_error(bad))?;
+        // A bundle that only the cluster has is restored as an empty one, if the export has searched for bundles.
         if self.summary.header.with_bundles && pass != Pass::Fill {
             for db in self.bundles_in_use().await? {
                 if self.covers_bundle(db) && bundles.iter().all(|saved| saved.db != db) {

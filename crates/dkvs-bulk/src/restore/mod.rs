@@ -179,6 +179,7 @@ impl Restore {
 
     /// Visits each key of the file or the cluster that the restore covers, many of them concurrently.
     async fn walk(&self, pass: Pass, tally: &mut Tally) -> Result<(), Error> {
+        // A pass that fills an empty cluster only adds keys, so it needs no listing.
         let sections = if pass == Pass::Fill { Vec::new() } else { self.sections().await? };
         let mut merge =
             Merge::new(Contents::new(self.archive.input()?, pass.keep()), &self.cluster, sections);

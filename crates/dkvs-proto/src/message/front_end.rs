@@ -21,9 +21,9 @@ pub enum FrontEndAsk {
     Subscribers(#[serde(with = "wire::list")] Vec<Topic>),
     /// Lists the topics of one kind that have a subscriber, and whose name matches the given one as a glob pattern.
     Topics(Topic),
-    /// Asks for all topics that have a subscriber, and for [`FrontEndAsk::Subscribed`] if one is added within a minute.
-    /// The field is the name of the caller's server. The receiver declines with an empty list of counts. Needs protocol
-    /// 4.
+    /// Asks for all topics that have a subscriber. If the receiver gains a topic within a minute, it sends
+    /// [`FrontEndAsk::Subscribed`] to the caller, whose server the field names. The receiver may decline, by answering
+    /// with an empty list of counts. Needs protocol 4.
     Interest(#[serde(with = "wire::text")] String),
     /// The front end of the named server has a new topic, so its answer to [`FrontEndAsk::Interest`] no longer holds.
     Subscribed(#[serde(with = "wire::text")] String),
@@ -50,7 +50,8 @@ impl FrontEndAsk {
 /// A front end's answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FrontEndAnswer {
-    /// The server has no Redis front end. In answer to [`FrontEndAsk::Address`], it may also be unfit for clients.
+    /// The server has no Redis front end. In answer to [`FrontEndAsk::Address`], it may also mean that the front end is
+    /// unfit for clients.
     Absent,
     /// The answer to [`FrontEndAsk::Address`].
     Address {

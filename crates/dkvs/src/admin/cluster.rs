@@ -99,6 +99,7 @@ impl ClusterStatus {
             MemberState::Follows { .. } | MemberState::Behind { .. } => false,
         };
         let View { lost, new, .. } = &self.view;
+        // The change does not wait for a server whose disk is lost, unless the new layout has that server too.
         let is_needed = move |name: &&ServerName| {
             let Some(new) = new else { return false };
             !lost.contains(name) || new.servers.position(name).is_some()
@@ -327,6 +328,7 @@ impl ClientCore {
                     Ok(Answer::Admin(AdminAnswer::Refused(Refusal::AnotherServer)))
                 }
                 Ok(_) => ask(request, silence_max.max(COMMAND_TIME_MIN / 2)).await,
+                // The command itself was not sent, and `Absent` tells the caller that nothing was done.
                 Err(_) => Err(CallError::Absent(silence_max)),
             }
         } else {

@@ -74,6 +74,7 @@ pub fn copies(layout: &Layout, copies: &OwnCopies) -> Result<Layout, Error> {
     let mut own = layout.servers.own_copies().clone();
     own.extend(copies.clone());
     let checked = layout.servers.clone().with_own_copies(own.clone()).map_err(usage)?;
+    // All numbers are checked first. Only those that differ from the cluster's N are then stored.
     own.retain(|_, copies| *copies != layout.copies);
     Ok(Layout { copies: layout.copies, servers: checked.with_own_copies(own).map_err(usage)? })
 }

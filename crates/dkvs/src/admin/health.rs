@@ -54,6 +54,8 @@ pub struct ServerHealth {
 impl<S: Socket> Client<S> {
     /// Like [`Client::statuses`], but adds the health of each server.
     pub async fn health(&self, timeout: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
+        // If a server is on another ring, it or the client may only be behind. So the client refreshes its ring and
+        // checks again: first at once, and then after a new view has had time to spread.
         let mut pauses = [Duration::ZERO, VIEW_SPREADS].into_iter();
         loop {
             let snapshot = self.core.snapshot();

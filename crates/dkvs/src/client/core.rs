@@ -4,7 +4,7 @@
 //! crate that uses it. So each of them only wraps a non-generic *core*, such as [`ClientCore`], which does the work and
 //! is compiled here. An `async fn` is likewise compiled where it is awaited, so the cores box their larger futures.
 //!
-//! wo terms recur. A *snapshot* is the cluster as the client knows it: ring, addresses and defaults. A *window* limits
+//! Two terms recur. A *snapshot* is the cluster as the client knows it: ring, addresses and defaults. A *window* limits
 //! the operations in flight.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};

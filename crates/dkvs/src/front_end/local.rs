@@ -41,6 +41,7 @@ impl<S: Socket> Client<S> {
             let _asked = self.core.asked().lock().await;
             let snapshot = self.core.snapshot();
             if snapshot.ring.has_datacenters() {
+                // Replacing the snapshot chooses the client's datacenter anew, now from its local servers.
                 self.core.replace_snapshot(snapshot.with_home(snapshot.home.clone()));
             }
         }

@@ -80,6 +80,7 @@ impl ClientCore {
         let snapshot = self.snapshot();
         let ring = &snapshot.ring;
         let mut outcomes = vec![RunOutcome::Untouched; changes.len()];
+        // A run carries no N. So if the client has an N of its own, the caller has to write each quorum key alone.
         let has_usual_copies = db.is_some() || self.config().n.is_none_or(|n| n == ring.copies());
         if !ring.features().speaks(RUNS_PROTOCOL) || !has_usual_copies {
             return outcomes;

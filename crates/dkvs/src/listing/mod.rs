@@ -231,6 +231,7 @@ impl ClientCore {
                 None => last.number().checked_add(1).map(Partition::new),
                 Some((partition, _)) => Some(*partition),
             };
+            // `is_whole` says that the lists have reached the end of partition `from`.
             let is_whole = next != Some(from);
             if is_whole && let Some((partition, _)) = &reached {
                 // The lists stop inside a later partition. Its keys are dropped here, because the next page lists that
@@ -376,6 +377,7 @@ fn last_with_owners_of(ring: &Ring, from: Partition, counts: &[Count]) -> Partit
         count.datacenter.map_or(old.servers(), |datacenter| old.datacenters()[datacenter].servers)
     };
     if counts.iter().all(|count| count.quorum.n() == servers(count)) {
+        // Every server is an owner, so all partitions have the same owners.
         return Partition::new(u16::MAX);
     }
     let sorted = |partition| {

@@ -108,7 +108,8 @@ impl ClientCore {
         }
     }
 
-    /// Whether to retry a page that has failed.
+    /// Whether to retry a page that has failed. `is_late` says that its deadline has passed, so that a smaller request
+    /// may succeed.
     pub(crate) fn may_retry(
         &self,
         error: &Error,

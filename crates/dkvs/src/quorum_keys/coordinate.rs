@@ -150,6 +150,8 @@ where
             return None;
         }
         let mut next = self.candidates.unasked.take().or_else(|| route.next_server());
+        // If no candidate is left and one was only overloaded, a client that waits for slow servers tries them all
+        // again. It must not while an earlier attempt may still begin.
         if next.is_none()
             && route.end() != End::MayBegin
             && self.candidates.has_overloaded
@@ -171,7 +173,8 @@ where
         let Task { partition, kind, chosen, extension, is_short_only, is_edit, .. } = self.task;
         let is_forwarded =
             kind == QuorumKind::Write && !self.candidates.snapshot.coordinates(server, partition, chosen);
-        // These requests must not be sent again after the server restarts, because the first copy may have survived.
+        // `passed_on` keeps the transport from resending the request to a restarted server. A forwarded put or an edit
+        // may have survived the restart at other owners.
         let passed_on = is_forwarded || is_edit;
         if passed_on && !self.candidates.snapshot.has_answered_lately(server) {
             // An invalid N, R or W is refused before anything is sent, even a ping.

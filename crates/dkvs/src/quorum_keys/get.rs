@@ -282,6 +282,7 @@ impl GetCore {
         {
             return Ok(got);
         }
+        // A get joins a batch only if other reads are in flight, and only in its first attempt.
         let mut is_batched = !permit.is_only() && !is_short_only && self.key.len() <= BATCH_KEY_LEN_MAX;
         loop {
             let snapshot = self.client.snapshot();
@@ -299,6 +300,7 @@ impl GetCore {
             }
             match outcome {
                 ReadOutcome::Agreed(got) => return self.client.check_kind(got.kind()).map(|()| got),
+                // An owner has left the key out of the batch, so the loop now reads it alone.
                 ReadOutcome::Alone if !is_alone => {}
                 // The get retries alone, because the batch may have used another ring or an earlier deadline.
                 ReadOutcome::Failed(error)

@@ -108,6 +108,8 @@ impl OwnerOrder {
             rest.rotate_left(self.offset % rest.len());
         }
         snapshot.nearest_first(&mut owners);
+        // A local owner moves to the front. With R = 1 it does so only if it coordinates this client's puts, because
+        // the client could otherwise miss its own writes.
         if (quorum.r() > 1 || self.puts_locally)
             && let Some(at) = owners.iter().position(|owner| self.local.contains(owner))
         {

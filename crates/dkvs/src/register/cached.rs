@@ -32,6 +32,7 @@ impl RegisterCore {
     /// cache, otherwise at the owners.
     pub(super) async fn read_with_cache(&self, command: &Command) -> Result<Changed<Reply>, Error> {
         let began = Instant::now();
+        // A command that depends on the current time has to run at the owners, by their clock.
         if !command.needs_time() {
             let key = CacheKey::Register(&self.name);
             if let Some(hit) = self.client.with_cache(|cache| cache.find(key)).flatten()

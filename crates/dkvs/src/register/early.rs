@@ -58,6 +58,7 @@ impl ClientCore {
             () = polling => answer.await,
         };
         let took = start.elapsed();
+        // A message that a slow change has held up must not raise the estimate of the usual time.
         let had_slow_change = first_outcome_after.is_some_and(|first| took > first * 2);
         if !had_slow_change {
             usual.saw(took);

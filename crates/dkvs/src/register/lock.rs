@@ -160,6 +160,7 @@ impl LockCore {
             let first = contender.run(&join).await;
             let waiting = async {
                 let joined = match first {
+                    // Only a contender that has been in the queue before waits out an outage.
                     Err(error) if since > 0 && is_transient(&error) => persist(&contender, &join).await?,
                     joined => joined?,
                 };
@@ -192,6 +193,7 @@ impl LockCore {
         contender: &Contender,
         mut last: LockAnswer,
     ) -> Result<LockAnswer, RegisterError> {
+        // The join was refused: the queue is full, or the lock is held and this request does not wait.
         if last.standing == LockStanding::Outside {
             let conflict = RegisterError::Conflict { version: Some(last.version) };
             return Err(if self.waits { too_many_waiters("the lock").into() } else { conflict });
@@ -200,6 +202,8 @@ impl LockCore {
             if last.standing == LockStanding::Waiting {
                 (last.standing, last.version) = self.await_handover(contender, last.version).await?;
             }
+            // The client knows only that its lease began after its last request. If that was long ago, it renews the
+            // lease to learn how long it may hold the lock.
             if last.standing == LockStanding::Holding && Instant::now() >= contender.renewal_after(last.asked)
             {
                 last = persist(contender, &LockCommand::Renew(contender.id)).await?;

@@ -164,6 +164,7 @@ impl Operation for Submission<'_> {
             if let Some(owner) = self.route.next.take().or_else(|| self.best_owner()) {
                 return Some(owner);
             }
+            // All owners have failed. They are tried again, unless a full disk makes that pointless.
             if !attempts.maybe_done && attempts.error().kind() == ErrorKind::DiskFull {
                 break;
             }
@@ -326,6 +327,7 @@ impl Submission<'_> {
     ) -> Attempt<Executed> {
         if refusal == Refusal::NoVote {
             let now = Instant::now();
+            // Servers that are still starting do not vote yet, and waiting for them must not use up the timeout.
             if self.register.client.allow_for_start(now) > now {
                 attempts.extend();
             }
@@ -385,6 +387,8 @@ impl Submission<'_> {
             return Attempt::InVain;
         }
         if is_redirected {
+            // The owner that sent the redirection sees this owner as up. So only the client cannot reach it, and later
+            // commands would be redirected here in vain too.
             let until = Instant::now() + UNREACHABLE_FOR;
             *lock(&self.register.client.registers().unreachable) =
                 Some((self.route.snapshot.name(owner), until));

@@ -238,6 +238,7 @@ impl<'a> Rules for RegisterRules<'a> {
         match answer {
             Ok(Answer::Client(ClientAnswer::Held(held))) => Ok(held.into()),
             Ok(_) => {
+                // The owner has refused, perhaps because it has another view. The proposer runs the read instead.
                 self.snapshot.note_behind(owner);
                 Err(None)
             }

@@ -53,6 +53,7 @@ impl RegisterCore {
         self.watch_as(command, false, None, |_, reply| Ok(reply))
     }
 
+    /// Watches the reply of `command`. With `is_reply_only`, a new version with the same reply yields no item.
     pub(super) fn watch_as<T: Send + 'static>(
         &self,
         command: &Command,
@@ -104,6 +105,7 @@ impl<T: Send + 'static> Watcher for RegisterWatcher<T> {
             None => subscription.fresh().await?,
         };
         let present = state.register().version;
+        // The caller's version cannot be ahead of the register. Version 0 is exempt: the tombstone may be collected.
         if let Some(named) = named.filter(|named| (1..*named).contains(&present)) {
             return Err(Error::Usage(format!(
                 "the register is at version {present}, and has never had {named}, unless its disks were put back: name \

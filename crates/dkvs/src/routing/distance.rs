@@ -100,6 +100,7 @@ impl Distances {
         if now < it.due {
             return None;
         }
+        // This keeps a second measurement from beginning meanwhile. `end` sets the real time.
         it.due = now + PAUSE_MAX;
         Some(it.round_trip)
     }

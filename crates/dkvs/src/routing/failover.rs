@@ -63,6 +63,7 @@ impl ClientCore {
     ) -> Result<O::Output, Error> {
         loop {
             let next = operation.next_server(attempts).await;
+            // The search may have failed only because of the deadline. If that was just extended, it is repeated.
             if attempts.allow_for_slow_phase() && next.is_none() {
                 continue;
             }

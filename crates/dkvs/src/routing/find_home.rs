@@ -91,6 +91,7 @@ impl ClientCore {
         let probes: FuturesUnordered<_> = probed(snapshot).map(probe).collect();
         let mut answers = probes.filter_map(std::future::ready);
         let mut best = answers.next().await?;
+        // The other probes get a moment to beat the first answer, unless that is near and from `preferred`.
         let until = Instant::now() + NEAR;
         while best != (Duration::ZERO, false, preferred)
             && let Ok(Some(next)) = timeout_at(until, answers.next()).await

@@ -65,6 +65,7 @@ impl ClientCore {
             if due <= now {
                 self.measure(snapshot, server, now);
             }
+            // A far server is overdue only once its round trip has passed too.
             if let Ok(to) = snapshot.address_of(server)
                 && overdue.contains(&to)
                 && !self.endpoint().overdue(silence + round_trip).contains(&to)

@@ -86,7 +86,7 @@ impl ClientCore {
         self.snapshot().ring.features().speaks(LONG_VALUES_PROTOCOL)
     }
 
-    /// Encodes a command that may be a read, in a form that all servers know.
+    /// Encodes a command in a form that all servers know. In an older cluster, a scan is sent without its `COUNT`.
     pub(crate) fn encode_command(&self, command: &Command) -> Bytes {
         if let Command::Collection(command) = command
             && let Some(uncounted) = command.uncounted_scan()
@@ -139,6 +139,7 @@ impl ClientCore {
             if snapshot.ring.features().speaks(protocol) {
                 return Ok(snapshot);
             }
+            // Epoch 0 is the list in `servers.txt`. A later epoch means that the servers have agreed on a view.
             let has_met = snapshot.epoch > 0;
             if Instant::now() + ASK_PAUSE < deadline && !(has_met && start.elapsed() > UPGRADE_MAX) {
                 sleep(ASK_PAUSE).await;

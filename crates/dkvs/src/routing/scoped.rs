@@ -74,6 +74,7 @@ impl Snapshot {
         {
             owners[..=at].rotate_right(1);
         }
+        // If all owners are slow, every other server is a candidate, because any of them can forward the request.
         let is_slow = owners.iter().all(|&owner| self.is_slow(owner, overdue));
         let others = ring.owners(
             partition,

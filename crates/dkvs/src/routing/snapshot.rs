@@ -326,7 +326,8 @@ impl Snapshot {
         overdue: &[SocketAddr],
     ) -> Vec<ServerIndex> {
         let first = self.ring.owners(partition, (n + 1).max(Ring::QUICK_OWNERS));
-        // A client may reach only a few servers. Any of them can forward its operations.
+        // If the first servers are all slow, the whole preference list is used. The client may be able to reach only a
+        // few servers, and any of them can forward its operations.
         let is_slow = |server: &ServerIndex| self.is_slow(*server, overdue);
         let ring = &*self.ring;
         let mut candidates =
@@ -361,6 +362,7 @@ impl Snapshot {
         readers.retain(|reader| !without.contains(reader));
         self.nearest_first(&mut readers);
         self.slow_last(&mut readers, overdue);
+        // A reader is kept if it counts towards some quorum that still lacks readers.
         readers.retain(|reader| {
             let open = counts.iter_mut().filter(|(owners, needed)| *needed > 0 && owners.contains(reader));
             open.map(|(_, needed)| *needed -= 1).count() > 0

@@ -259,7 +259,8 @@ impl WindowPermit {
         self.is_only
     }
 
-    /// Notes the operation's error.
+    /// Notes whether the operation has failed because of an outage or overload. A register that a long step has
+    /// reserved is neither.
     pub(crate) fn failed(&mut self, error: &Error) {
         let is_held = matches!(error, Error::Unavailable(report) if report.is_held());
         self.has_failed = !is_held

@@ -14,6 +14,7 @@ use crate::quorum_keys::got::Got;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
     pub(super) context: Context,
+    /// The number of values that had not expired. `None` if unknown, because a context does not have it.
     pub(super) live: Option<usize>,
 }
 

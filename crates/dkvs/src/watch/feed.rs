@@ -1,6 +1,6 @@
 //! A *feed*: the task that follows one key for all its watchers in this client.
 //!
-//! he client has a *session* with each owner, on which the owner sends a *notice* when its copy changes. The feed
+//! The client has a *session* with each owner, on which the owner sends a *notice* when its copy changes. The feed
 //! adopts a state that a quorum's notices agree on, and otherwise reads the key.
 
 use std::sync::Arc;

@@ -39,6 +39,7 @@ impl StateVersion {
         } else if self.events.descends_from(&known.events) {
             Order::Later
         } else if self.events.is_empty() {
+            // This state has no record: either tombstone GC has removed it, or its owners have not received it yet.
             if known.live == 0 { Order::Same } else { Order::Unproven }
         } else if known.events.descends_from(&self.events) {
             Order::Earlier

@@ -73,6 +73,7 @@ impl ClientCore {
             // If even all owners hold an earlier state, their disks were rolled back, and the key has reverted too.
             next = KeyState::new(self.read_all_owners(key, chosen).await?, current, horizon);
         }
+        // A value that a wrong clock had expired may reappear. That is news, although the order is the same.
         let is_revived = current.is_some_and(|own| next.version.live > own.version.live);
         if order(&next) == Order::Same && !is_revived {
             return Ok(None);

@@ -104,6 +104,8 @@ impl Session {
             let is_outdated = self.client.ring().id() != self.owner.0;
             self.with_keys(|keys| {
                 let is_full = matches!(end, SessionEnd::Full);
+                // The feeds whose keys were sent lose this owner's notice. A full owner or a new ring affects all
+                // feeds.
                 let affected = if is_full || is_outdated { u64::MAX } else { keys.unsent };
                 for (_, feed) in keys.feeds.range(..affected) {
                     feed.hear(self.owner.1, is_full.then_some(Notice::Full));
@@ -140,6 +142,7 @@ impl Session {
         loop {
             last.sequence += 1;
             let mut request = last.clone();
+            // An *edit* here is a request that adds or removes keys. It is answered at once, and any other is parked.
             let is_edit = self.fill(&mut request);
             if !is_edit && self.with_keys(|keys| keys.feeds.is_empty() && keys.removed.is_empty()) {
                 return SessionEnd::Empty;

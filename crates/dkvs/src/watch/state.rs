@@ -63,6 +63,7 @@ impl State {
         match (self, notice) {
             (Self::Key(own), Notice::Key { .. }) => {
                 let told = version_of(notice)?;
+                // An owner that lacks the key, or still shows a value that has expired here, counts as being behind.
                 let lacks_key = told.events.is_empty() && own.version.live > 0;
                 let denies_expiry = told.events == own.version.events && told.live > own.version.live;
                 Some(if lacks_key || denies_expiry { Order::Earlier } else { told.against(&own.version) })

@@ -116,6 +116,7 @@ impl ReadCache {
             return None;
         }
         let entry = self.usable_entry(key)?.clone();
+        // A hit would have to wait for an owner that is late, whereas an ordinary read can ask another.
         if self.feeds_of(&entry).any(Feed::is_late) {
             return None;
         }

@@ -90,7 +90,8 @@ impl Transaction {
         self.forecast.source = SnapshotSource::Reservation;
     }
 
-    /// Caches the pages that `command` has stored, and leaves a forecast for the register's next transaction.
+    /// Caches the pages that `command` has stored if it is a page commit (a `Graft`), and leaves a forecast for the
+    /// register's next transaction.
     fn note_commit(&mut self, run: &TransactionRun, value: Option<Value>, command: &Command, version: u64) {
         if let Some(reader) = &run.reader {
             reader.note_bundle(value.as_ref());
@@ -104,6 +105,7 @@ impl Transaction {
         } else {
             value.as_ref().is_none_or(stays_whole)
         };
+        // A guess is worth trying only if no other client has written between this client's last two commits.
         let source = if self.forecast.written == Some(run.version) && can_guess {
             // Copy the value, because a slice would pin the buffer that it came in.
             SnapshotSource::Guess(

@@ -146,6 +146,7 @@ impl LongRunState {
         self.pinned_at = Instant::now();
         reader.renew_pin().await?;
         let Some((receivers, pin)) = &mut self.upload else { return Ok(()) };
+        // A write of no pages renews the pin. It is sent as a removal, so that a nearly full disk accepts it.
         receivers.effect = Effect::Removal;
         receivers.write(*pin, Vec::new()).await
     }

@@ -48,6 +48,7 @@ impl Transaction {
                 (SnapshotSource::Read, _) if self.has_register_clocks() => {
                     self.read_directly(has_pages).await?
                 }
+                // A reservation also replaces the direct read in an older cluster, where that returns no time.
                 (SnapshotSource::Read | SnapshotSource::Reservation | SnapshotSource::Guess(_), _) => {
                     self.reserve(has_pages).await?
                 }
