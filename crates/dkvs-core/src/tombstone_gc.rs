@@ -163,6 +163,7 @@ impl Watches {
     /// Records the end of the operation that [`Watches::begin`] gave `number`. It sends no more records of the key.
     pub fn ended(&mut self, key: &[u8], number: u64, now: Duration) {
         self.under_way.end(key);
+        // No fence waits for an operation that began after the latest fence.
         if number > self.last_fence || self.rounds.values().all(|round| round.draining.is_empty()) {
             return;
         }
@@ -208,11 +209,13 @@ impl Watches {
         key: &Bytes,
         now: Duration,
     ) -> bool {
+        // The next start would restore an initial pair, so its tombstone must stay.
         if self.given.contains(key) {
             return false;
         }
         if self.rounds.get(&from).is_none_or(|known| known.number != round) {
             if phase != ForgetStep::Watch {
+                // This server does not know the round, so it has no watch. Only Forget needs none.
                 return phase == ForgetStep::Forget;
             }
             self.rounds.insert(from, WatchedRound::new(round, now));

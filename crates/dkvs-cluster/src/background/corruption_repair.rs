@@ -74,7 +74,8 @@ async fn one(owners: &Rc<Owners>, key: Bytes) -> Result<(), ReplicaError> {
     if replica.delist_if_whole(&key).await? {
         return Ok(());
     }
-    // The second counter is how often corruption was found again before its repair.
+    // The second counter is how often corruption was found again before its repair. If it grows while the other owners
+    // are asked, their replies may be stale, and `repair` does nothing.
     let [_, again, _] = replica.damage();
     let others = placement::other_holders(&peers.ring, peers.me, Partition::of_key(&key));
     let nothing = Record::new();

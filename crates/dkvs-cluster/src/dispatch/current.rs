@@ -74,6 +74,7 @@ impl Service for CurrentDispatcher {
     fn handle(self: &Rc<Self>, arrived: Arrived, reply: Responder) {
         self.notice.note(&arrived.request);
         let dispatcher = self.dispatcher();
+        // If the caller uses the ring of the view that this server has voted for, that view is decided.
         if let Some(view) = ring_of(&arrived).and_then(|ring| dispatcher.membership.views.accepted_as(ring))
             && dispatcher.owners.peers.check().is_ok()
         {

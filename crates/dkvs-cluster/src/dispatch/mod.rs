@@ -89,6 +89,7 @@ impl Dispatcher {
             Request::Client(request) => self.client(request, lease, reply),
             Request::Replica(request) => self.replica(from, request, lease, reply),
             Request::Admin(request) => {
+                // An `Explain` without a key asks for the server's health, which needs no matching ring.
                 if let AdminRequest::Explain { ring, key } = &request
                     && !key.is_empty()
                     && let Err(refusal) = self.check(*ring, key)
@@ -147,6 +148,7 @@ impl Dispatcher {
         }
         self.status.activity.count(&request);
         match request {
+            // These requests name the owner that they are meant for, whose address this server may have taken over.
             ClientRequest::Read(Read { owner, .. })
             | ClientRequest::List(List { owner, .. })
             | ClientRequest::ListItems(List { owner, .. })
@@ -245,9 +247,9 @@ impl Dispatcher {
         });
     }
 
-    /// Passes on the result `checked`, except in a cluster with datacenters if the request may come from a client that
-    /// predates them. Such a request is refused with a message that says why. A newer client responds by fetching the
-    /// ring.
+    /// Passes on the result `checked`, unless the cluster has datacenters and the client may predate them: it sends a
+    /// put or get without a scope, or a direct read for another ring. Such a request is refused with a message that
+    /// says why. A newer client responds by fetching the ring.
     fn refuse_old_client(
         &self,
         request: &ClientRequest,

@@ -56,6 +56,7 @@ impl Dispatcher {
         if writes.len() > WRITES_MAX {
             return reply.refuse(Refusal::Invalid("too many writes in one run".into()));
         }
+        // The request may have been executed before, and its writes must not be applied twice.
         if reply.may_be_repeated() {
             return reply.send(ClientAnswer::RunWritten(vec![RunOutcome::Unknown; writes.len()]));
         }

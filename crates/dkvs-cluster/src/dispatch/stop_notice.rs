@@ -37,6 +37,7 @@ impl StopNotice {
     /// Extends the notice period for a request that has arrived.
     pub(crate) fn note(&self, request: &Request) {
         let is_edit = matches!(request, Request::Client(ClientRequest::Edit(_)));
+        // A client's ping is a read of no keys.
         let is_ping =
             matches!(request, Request::Client(ClientRequest::ReadMany(read)) if read.keys.is_empty());
         if is_edit || is_ping {

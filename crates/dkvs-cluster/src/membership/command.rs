@@ -123,6 +123,7 @@ impl Membership {
         said_lost: BTreeSet<ServerName>,
     ) -> Result<View, String> {
         let mut lost = BTreeSet::new();
+        // A server that stays, and serves on the disk that the view names, has lost nothing or was replaced already.
         for name in &said_lost {
             if !(goal.has(name) && view.disks.contains_key(name) && self.serves(name).await) {
                 lost.insert(name.clone());

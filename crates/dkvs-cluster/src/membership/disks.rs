@@ -147,6 +147,8 @@ fn disk_of(
     // The disk joined in the current change, so it may already hold copies.
     let is_filling = !is_settled && view.goal().has(name);
     let has_known_disk = standing.is_none_or(|standing| known == Some(&standing.disk));
+    // `stays` says that the server keeps its disk. One that is declared lost keeps only a disk that has joined in the
+    // current change, as when the command is repeated.
     let stays = if is_lost { is_filling && has_known_disk } else { is_settled || is_filling };
     let used = view.features().protocol();
     let spoken = standing.map(|standing| Wish::from_bits(standing.protocol));

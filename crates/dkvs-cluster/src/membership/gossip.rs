@@ -126,6 +126,7 @@ impl Membership {
             let began = peers.begin();
             let join = Ask::Join(Box::new(ViewReport::from(&*ours)));
             let joined = peers.ask(server, join, Instant::now() + ANSWER_MAX).await;
+            // A peer that has adopted the view, and is on its proper disk, counts as up for the failure detector.
             if joined.is_ok() && !is_other_disk {
                 peers.learn(server, began, None);
             }
@@ -222,6 +223,7 @@ impl Membership {
             let is_related =
                 shares_server(&ours, &view, name) || shares_disk || is_last_founder && ours.epoch == 0;
             let is_alone = ours.epoch == 0 && ours.is_alone();
+            // This server has left its ring if a later view had no place for it, or for its disk.
             let is_out_of_its_ring = peers.over.is_cancelled() && peers.exclusion.get().is_some();
             let is_foreign = view.is_foreign_to(&ours) && !is_out_of_its_ring;
             if !view.lists(name) || !(is_related || is_alone) || is_foreign {

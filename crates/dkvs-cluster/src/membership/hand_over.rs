@@ -47,6 +47,7 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
         // too.
         let Highest { promise, floor, .. } = replica.highest_promises();
         let inherit = Ask::Register(RegisterAsk::Inherit { promise, floor });
+        // The bounds go to the servers that share a changing partition with this one, and to all new servers.
         let is_heir = |server| peers.is_partner(server) || !ring.stays(server);
         for server in peers.others().filter(|&server| ring.layouts()[1].has(server) && is_heir(server)) {
             peers.pace(server).await;

@@ -27,6 +27,7 @@ impl Membership {
         let name = &self.views.name;
         let ours = self.views.view();
         let is_claimed = view.disks.get(name).is_some_and(|known| *known != disk);
+        // A last founder still serves with its own list, and the view names it with another disk.
         if !is_claimed || !ours.lacks_disks() || shares_server(&ours, view, name) || peers.check().is_err() {
             return false;
         }
@@ -42,6 +43,7 @@ impl Membership {
         }
         self.claim_checked_at.set(Some(Instant::now()));
         let is_list_silent = || peers.others().all(|server| !peers.is_up(server));
+        // The list is checked twice, because one of its servers may answer during the wait.
         !view.is_first_layout() && is_list_silent() && self.is_running(view).await && is_list_silent()
     }
 
@@ -53,6 +55,7 @@ impl Membership {
         let members = standings.iter().filter(|(name, standing)| {
             view.disks.get(name) == Some(&standing.disk) && standing.view.epoch == view.epoch
         });
+        // `view.disks` includes this server, so half of them are a majority of the others.
         2 * members.count() >= view.disks.len()
     }
 }

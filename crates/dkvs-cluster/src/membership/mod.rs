@@ -226,6 +226,7 @@ impl Membership {
         };
         let kinds: Vec<_> = RecordKind::ALL.into_iter().filter(is_moved).collect();
         let lacks_vote = kinds.iter().any(|kind| !is_trusted_in(*kind, replica));
+        // A new server has no data to transfer. It only has to be able to vote on registers.
         if !old.has(peers.me) {
             return ChangeProgress { is_done: !lacks_vote, left: 0 };
         }
@@ -268,6 +269,7 @@ impl Membership {
             let unasked = awaited.len();
             awaited
                 .extend(join_all_local(few.into_iter().map(&unless_confirmed)).await.into_iter().flatten());
+            // One of these few has still not confirmed, so asking the rest would be in vain.
             if awaited.len() > unasked {
                 return;
             }

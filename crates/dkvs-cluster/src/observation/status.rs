@@ -110,6 +110,7 @@ impl Status {
                 .explain_register(ring, &name)
                 .await
                 .map_or_else(AdminAnswer::Refused, AdminAnswer::Register),
+            // An `Explain` without a key is the request for the server's health.
             AdminRequest::Explain { key, .. } if key.is_empty() => {
                 AdminAnswer::Health(self.monitor().check())
             }
@@ -172,6 +173,7 @@ impl Status {
         let counters = peers.endpoint.counters();
         let disk_free = replica.free_space();
         let health = self.monitor().check();
+        // `poisoned` tells older clients why writes are refused. A full disk has fields of its own.
         let is_poisoned = !health.state.takes_writes() && health.state != HealthState::DiskFull;
         StatusReport {
             version: dkvs_metrics::build_info::semantic_version(),

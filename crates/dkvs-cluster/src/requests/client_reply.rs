@@ -117,6 +117,7 @@ fn outcome_of(operation: Operation, copy: &OwnCopy) -> Outcome {
 /// arrive constantly. Backups and copies of large collections are excluded because they would yield to themselves.
 pub(crate) fn is_foreground(request: &ClientRequest) -> bool {
     if let ClientRequest::ReadPages(read) = request {
+        // A prefetch runs a client's commands, so a client waits for it. Other reads of pages count as copies.
         return !read.prefetch.is_empty();
     }
     !matches!(

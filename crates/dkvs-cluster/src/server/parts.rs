@@ -228,6 +228,7 @@ impl ServerParts {
         let peers = &owners.peers;
         let ring = &peers.ring;
         tasks.spawn(dispatcher.membership.clone().run(self.config.timeout_max));
+        // Only a membership change leaves copies that this server no longer owns, or hints for a server that has left.
         if !ring.is_first_layout() {
             if !ring.is_changing() {
                 tasks.spawn(cleanup::run(self.replica.clone(), ring.clone(), peers.me));

@@ -153,6 +153,7 @@ pub(super) fn first_dispatcher(
     if !is_member {
         dispatcher.membership.leave(seat, ring_id);
     } else if is_first_view && config.is_joining {
+        // A joining server serves nobody until it has its cluster's view.
         dispatcher.owners.peers.exclusion.set(Some(Exclusion::EmptyDisk));
     }
     dispatcher

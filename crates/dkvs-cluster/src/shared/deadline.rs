@@ -33,8 +33,8 @@ pub(crate) struct Deadline {
     pub(crate) regular: Instant,
     /// When the client gives up, unless it waits for progress.
     asked: Instant,
-    /// Its `step` is the length of the *regular time*, from the arrival to `regular`. Its `limit` is the latest end of
-    /// overtime.
+    /// The limits in the form that calls use. `step` is the length of the *regular time*, from the arrival to
+    /// `regular`, and `limit` is the latest end of overtime.
     extension: Extension,
 }
 

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`owners`] | one interface to local and remote copies |
+//! | [`runs`] | divides a bulk write among the owners |
 //! | [`peers`] | calls to other servers, and the failure detector |
 //! | [`datacenters`] | the lag of other datacenters, and the staggering of anti-entropy with them |
 //! | [`cluster_clock`] | the median of the servers' clocks |

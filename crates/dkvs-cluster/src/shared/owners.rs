@@ -148,6 +148,7 @@ impl Owners {
             Ok(ReplicaAnswer::Relayed { holders, missed }) => Ok(Relayed { holders, missed }),
             Ok(_) => Err(another_question()),
             Err(reason) => {
+                // Overload and a stale view pass quickly, so they are no reason to prefer another relay.
                 if !matches!(reason, OwnerAnswer::Refused(Refusal::Overloaded | Refusal::WrongRing { .. })) {
                     self.peers.work(server).failed_as_relay.set(Some(Instant::now()));
                 }
@@ -176,7 +177,8 @@ impl Owners {
         self.peers.transfer(transfer, call).await
     }
 
-    /// The write options for hinted handoff and anti-entropy.
+    /// The write options for hinted handoff and anti-entropy. With datacenters, their cause makes the receiver count
+    /// the records as *catching up*, which postpones anti-entropy between datacenters.
     pub(crate) fn catch_up(&self) -> WriteOptions {
         let cause = if self.peers.ring.has_datacenters() { Cause::CatchUp } else { Cause::Background };
         WriteOptions { cause, ..WriteOptions::BACKGROUND }

@@ -268,8 +268,8 @@ impl Features {
     }
 }
 
-/// A server's own protocol and setting: the protocol and the mode of database 0 that a server wants the view to have,
-/// or that all servers agree on.
+/// The protocol and the mode of database 0 that one server wants the view to have. [`Wish::and`] combines several
+/// wishes into the one that all those servers share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wish {
     /// The newest protocol spoken.

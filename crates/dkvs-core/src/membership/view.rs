@@ -240,14 +240,14 @@ impl View {
     }
 
     /// Whether the server `name` would skip a whole membership change by moving from this view to `later`. A change
-    /// ends only when every server has confirmed it, so if it would, that server's disk must have been rolled back.
+    /// ends only when every server has confirmed it, so a skipped change shows that the server's disk was rolled back.
     #[must_use]
     pub fn skips_a_change(&self, later: &Self, name: &ServerName) -> bool {
         later.is_settled(name) && later.old.servers.iter().any(|entry| !self.lists(&entry.name))
     }
 
-    /// Whether the next view must record the servers' disks. A single server does not, so it stays free to join a
-    /// cluster.
+    /// Whether the next view must record the servers' disks. A single server records none, so that it stays free to
+    /// join a cluster.
     #[must_use]
     pub fn lacks_disks(&self) -> bool {
         self.epoch == 0 && self.old.servers.len() > 1
@@ -258,7 +258,7 @@ impl View {
     /// A decision needs a majority, with two exceptions:
     /// - In epoch 0 a voter may have lost its votes unnoticed, so all servers not declared lost must agree.
     /// - If the voters that are left are a bare majority, and one of them comes back on a new disk, the others may
-    ///   decide that alone. That is safe, because every majority includes them.
+    ///   decide on its replacement without it. That is safe, because every majority includes them.
     #[must_use]
     pub fn is_decided_by(&self, votes: usize, proposed: &Self) -> bool {
         let servers = self.old.servers.len();
@@ -399,6 +399,7 @@ impl View {
     pub fn granted(&self, wish: Wish) -> Option<Self> {
         let before = self.settings();
         let next = before.granted(wish);
+        // Even without a new setting, a view is due if the disks have yet to be recorded.
         let is_due = next != before || wish.protocol == before.protocol && self.lacks_disks();
         let has_first_layout = self.epoch > 0 && self.is_first_layout();
         if self.new.is_some() {

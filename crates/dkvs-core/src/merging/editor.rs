@@ -79,6 +79,7 @@ impl<'a> Editor<'a> {
 
     /// Adds to the number with this name, which is zero if it is absent.
     pub fn add(&mut self, kind: Kind, name: &[u8], by: i64) {
+        // The zero of an absent field is timed to lose against any value that is set concurrently.
         let written = if kind == Kind::STRING { self.start_of_counter() } else { Hlc::default().next() };
         let heads = self.begin(kind);
         let element = match self.longest_lived(name, &heads) {
@@ -183,6 +184,7 @@ impl<'a> Editor<'a> {
         if heads.is_empty() {
             return vec![self.begin_anew(kind)];
         }
+        // A later plain sibling, the counter's *base*, has invalidated its seals (see `fold.rs`).
         if self.has_base() {
             self.remove_elements(is_seal);
         }
@@ -289,6 +291,7 @@ impl<'a> Editor<'a> {
         dot
     }
 
+    /// Moves the edit's timestamp past all of the record's.
     fn tick(&mut self) {
         self.hlc = self.hlc.max(self.record.last_written().unwrap_or_default().next());
     }

@@ -92,6 +92,7 @@ impl Editor<'_> {
         if has_share || actors.len() < self.shares_max {
             return None;
         }
+        // A seal is useless unless the elements can be folded afterwards.
         self.start_of(head, &rivals)?;
         // The seal copies the timestamp of the latest value. As a zero it loses that tie, until the fold removes the
         // value.
@@ -102,6 +103,7 @@ impl Editor<'_> {
     }
 
     fn folds(&self) -> Vec<Fold> {
+        // A fold needs at least two elements, one of them a zero that this actor has written.
         if self.dotted_elements().nth(1).is_none() || !self.dotted_elements().any(|one| self.is_own_zero(one))
         {
             return Vec::new();

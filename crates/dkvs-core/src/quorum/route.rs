@@ -86,7 +86,10 @@ impl Route {
         match reply {
             RouteReply::Coordinated => return true,
             RouteReply::Refused if !self.maybe_done => return true,
+            // An earlier attempt may have done the write, so the refusal is not its outcome. But all other servers
+            // would refuse too, so `may_begin` ends the failover.
             RouteReply::Refused => self.may_begin = true,
+            // After a restart, other servers may still be working on what the old process began.
             RouteReply::Unable => self.may_begin = maybe_done_before,
             RouteReply::Nonsense => self.maybe_done = true,
             RouteReply::Unanswered { maybe_done, may_begin } => {

@@ -75,8 +75,8 @@ impl Promises {
     /// # Errors
     /// When a higher round was promised.
     pub fn prepare(&mut self, group: GroupId, round: Round, held: Option<Ballot>) -> Result<(), TooLate> {
-        // A state can be newer than the promise, but only after a *recovery*, in which an operator lets servers vote
-        // despite a rollback or corruption.
+        // The round must not be below that of the key's state either. That state can be newer than the promise only
+        // after a *recovery*, in which an operator lets servers vote despite a rollback or corruption.
         held.unwrap_or_default().round.raise(round)?;
         self.group(group).round.raise(round)?;
         self.highest.promise = self.highest.promise.max(round);

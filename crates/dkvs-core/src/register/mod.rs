@@ -26,7 +26,7 @@
 //! 3. An answer comes from a state that a quorum holds under one ballot.
 //! 4. A command that its client retries takes effect once, or ends as unknown.
 //! 5. Tombstone GC removes a key only when all owners hold its tombstone, and no other server holds anything.
-//! 6. States spread only by proposals. Anti-entropy finds differences, and copies nothing.
+//! 6. States spread by proposals. Anti-entropy copies only states that are known to be decided.
 //! 7. An acceptor that may have lost votes casts no more.
 //! 8. A vote is valid in one view only, and a decision needs a quorum in each layout of that view.
 //!

@@ -168,7 +168,9 @@ impl<'a, S: Clone> Proposer<'a, S> {
     pub fn applied(&mut self, must_write: bool) {
         let Stage::Applying(status) = self.stage else { panic!("commands ran without a state to run on") };
         self.stage = match (status, must_write) {
+            // Even an unchanged state is proposed, if no quorum is known to hold it.
             (_, true) | (BaseStatus::Newest, false) => Stage::MustAccept,
+            // A higher round may have replaced the state, and only a quorum's promises can rule that out.
             (BaseStatus::LastProposal, false) => Stage::MustPrepare,
             (BaseStatus::Decided, false) => Stage::Decided(self.newest_ballot()),
         };

@@ -28,11 +28,13 @@ const DUEL_GAP: Duration = Duration::from_micros(4 * ROUND_TRIP_US_MAX);
 #[derive(Clone, Debug, Default)]
 pub struct Rounds {
     groups: BTreeMap<GroupId, Lead>,
+    /// The sequence number of the last ballot.
     step: u64,
     /// How long the last refusal took to arrive.
     round_trip_us: u64,
 }
 
+/// This server's round in one group, and its backoff there.
 #[derive(Clone, Copy, Debug, Default)]
 struct Lead {
     round: Option<Round>,

@@ -112,6 +112,8 @@ impl Placed {
         datacenter: Option<usize>,
         n: usize,
     ) -> impl Iterator<Item = ServerIndex> {
+        // `len` is how much of the preference list is searched. The owners of all datacenters come first in it, but a
+        // datacenter's further servers may be anywhere after them.
         let len = match datacenter {
             None => n,
             Some(datacenter) if n <= self.datacenters[datacenter].copies => self.copies,

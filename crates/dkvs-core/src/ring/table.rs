@@ -155,6 +155,7 @@ impl Zones {
         let mut spread = Vec::with_capacity(walk.len());
         self.spread(walk, walk.len(), &mut spread);
         let start = lists.len();
+        // The first servers of each datacenter are its owners. They move to `lists`, and the rest follow them.
         let mut met = [0; DATACENTERS_MAX];
         spread.retain(|&server| {
             let datacenter = self.datacenters[server.as_usize()];
@@ -173,6 +174,7 @@ impl Zones {
     fn spread(&self, walk: &[ServerIndex], len: usize, lists: &mut Vec<ServerIndex>) {
         let start = lists.len();
         lists.extend_from_slice(&walk[..len]);
+        // If each zone has only one server, the walk is in order already.
         if self.round_starts.len() == 1 {
             return;
         }

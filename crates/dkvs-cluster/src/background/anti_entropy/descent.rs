@@ -81,6 +81,7 @@ impl AntiEntropyRound<'_> {
     pub(super) async fn compare_page(&self, after: &Bytes, until: Partition) -> Result<Option<Bytes>, Halt> {
         let mut has_pushed = false;
         loop {
+            // A failure in another part of the round closes the permits.
             if self.exchanges.permits.is_closed() {
                 return Err(Halt::Over);
             }
@@ -104,6 +105,7 @@ impl AntiEntropyRound<'_> {
                 Pushed::Until(end) => return Ok(Some(end)),
                 Pushed::All => return Ok(None),
             }
+            // Another server is pushing runs to this one, so this round would only fetch the same records.
             if self.is_being_filled() {
                 return Err(Halt::Busy);
             }
@@ -115,7 +117,8 @@ impl AntiEntropyRound<'_> {
                 Repair::Merge => {
                     let on_both = self.copy_missing(&differences).await?;
                     if self.is_ahead.get() == Some(true) && !has_pushed && !on_both.is_empty() {
-                        // Compare the page again after the push, so that only the keys that still differ are pulled.
+                        // This server has lately had the newer records, so it pushes first. The page is then compared
+                        // again, so that only the keys that still differ are pulled.
                         self.push_all(on_both).await?;
                         has_pushed = true;
                         continue;

@@ -70,6 +70,7 @@ impl ExchangePermits {
             if let Err(halt) = done {
                 self.permits.close();
                 self.serial.close();
+                // `Over` only follows from another failure, so that failure replaces it.
                 if matches!(first, Ok(()) | Err(Halt::Over)) {
                     first = Err(halt);
                 }

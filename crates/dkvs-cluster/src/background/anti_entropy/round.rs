@@ -30,7 +30,8 @@ pub(super) enum RoundEnd {
     Agreed,
     /// This many records were transferred. The next round verifies the result.
     Repaired(u64),
-    /// One side is still building its Merkle tree, or is busy with a third server.
+    /// The round has to be repeated: one side is still building its Merkle tree or is busy with a third server, or a
+    /// far pair may not compare all its partitions yet.
     Later,
 }
 
@@ -59,6 +60,7 @@ impl AntiEntropyRound<'_> {
         }
         let exchanged = match extent {
             Extent::Nothing => return Ok(RoundEnd::Later),
+            // A far pair begins with the partitions of which each server is the first owner in its datacenter.
             Extent::Led(led) => {
                 self.exchange_all(&led).await?;
                 self.stagger.has_led.set(true);

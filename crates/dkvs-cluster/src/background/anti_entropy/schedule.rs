@@ -70,6 +70,7 @@ impl AntiEntropySchedule {
         let extra_round = &peers.work(server).anti_entropy[kind];
         let until_visit = || peers.until_visit(server, anti_entropy.interval.max(RETRY / 10));
         let mut needs_extra_round = is_partner || !extra_round.is_done.get() || self.is_lag_unknown();
+        // A large cluster spreads its first rounds, so that a server does not call all peers at once.
         if !is_partner && peers.is_large() {
             let pause = if needs_extra_round {
                 FIRST_ROUND_SPACING * peers.positions_ahead(server)
@@ -97,6 +98,7 @@ impl AntiEntropySchedule {
             if is_unsettled {
                 pause = pause.min(RETRY);
             }
+            // A *whole* round includes the large partitions that other rounds skip for a while.
             let mut needs_whole_round = is_unsettled || self.is_lag_unknown();
             extra_round.is_done.set(!(needs_extra_round || needs_whole_round));
             needs_whole_round |= timeout(pause, extra_round.requested.notified()).await.is_ok();

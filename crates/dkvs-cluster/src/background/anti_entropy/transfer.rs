@@ -100,6 +100,7 @@ impl AntiEntropyRound<'_> {
             theirs.extend(read_record(record).map(|record| (key.clone(), EntryHash::of(key, &record))));
         };
         self.pull_and_note(&keys, note).await?;
+        // A record that still differs from the peer's after the pull has something that the peer lacks.
         let mut newer = Vec::new();
         let pulled = keys.len();
         for key in keys {
@@ -141,6 +142,7 @@ impl AntiEntropyRound<'_> {
             drop((permits, in_use));
             match merged {
                 Ok(()) => self.pair.moved.set(self.pair.moved.get() + moved),
+                // Some record of the batch cannot be merged here. Exchanging them one by one saves the rest.
                 Err(ReplicaError::Refused(Refusal::Invalid(_))) => self.exchange_each(asked).await?,
                 Err(error) => return Err(error.into()),
             }
@@ -231,6 +233,7 @@ impl AntiEntropyRound<'_> {
             replica.load(&key).await?;
             match replica.merge(&key, &theirs, WriteOptions::BACKGROUND, &Lease::unlimited()) {
                 Ok(merged) => replica.done(merged.commit).await?,
+                // The two records are too large to merge, which no retry fixes.
                 Err(ReplicaError::Refused(Refusal::Invalid(_))) => return Ok(()),
                 Err(error) => return Err(error.into()),
             }

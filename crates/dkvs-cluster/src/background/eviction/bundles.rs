@@ -74,6 +74,7 @@ impl Evictor {
             return None;
         }
         let name = name_of(bundle.db, &bundle_key(bundle.db));
+        // Without a majority, no front end could delete the bundle's keys.
         if len == 0 || !self.registers.has_majority(&name) {
             return Some(Vec::new());
         }

@@ -106,6 +106,7 @@ impl Evictor {
         let mut bundles = self.own_bundles(&caches.bundles).await;
         let bundle_bytes: u64 = bundles.iter().map(CacheBundle::len).sum();
         let excess = (record_bytes + bundle_bytes).saturating_sub(bytes_max);
+        // The bundles whose expiries cannot be read here are left to their other owners.
         let unknown_bytes = self.read_runs(&mut bundles, excess).await;
         let excess = excess.saturating_sub(unknown_bytes);
 

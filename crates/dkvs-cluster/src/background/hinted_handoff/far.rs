@@ -95,6 +95,7 @@ impl BatchSender<'_> {
             return Ok(None);
         };
         let options = WriteOptions { durability: *durability, copies, ..self.courier.owners.catch_up() };
+        // The hint may end on a disk that has the write already, so this server first keeps a copy in its own record.
         if relay != self.server || peers.ring.is_changing() {
             let record = record::to_vec(record).into();
             let options = WriteOptions { durability: *durability, ..WriteOptions::BACKGROUND };

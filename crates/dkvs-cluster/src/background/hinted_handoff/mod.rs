@@ -54,7 +54,8 @@ pub(crate) async fn run(owners: Rc<Owners>, server: ServerIndex) {
     let courier = Courier { owners: &owners, server: Some(server), target: peers.target(server) };
     let is_far = peers.is_far(server);
     let may_relay = |other| !peers.ring.is_far(other, server) && peers.is_up(other);
-    // The hints of a server that is leaving go to the other owners, so it need not be up.
+    // The peer need not always be up. If it is leaving, its hints go to the other owners. If it is far, another server
+    // in its datacenter can receive them.
     let may_go =
         || peers.is_up(server) || !peers.ring.stays(server) || is_far && peers.others().any(may_relay);
     let news = &peers.work(server).hinted_handoff;

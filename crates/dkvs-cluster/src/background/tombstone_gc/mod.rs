@@ -105,6 +105,7 @@ pub(crate) async fn run(
     let mut schedule = GcSchedule::default();
     let mut is_behind = false;
     loop {
+        // A full round has left tombstones behind, so the next one waits for neither the interval nor a time slot.
         let is_due = is_behind || {
             sleep(interval).await;
             schedule.next_interval(&owners.peers)

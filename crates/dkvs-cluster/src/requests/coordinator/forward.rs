@@ -34,6 +34,7 @@ impl Coordinator {
         times: Times,
         lease: &Lease,
     ) -> Result<ClientAnswer, NotCoordinated> {
+        // A put is forwarded at most once, so that it cannot circle among servers.
         if put.forwarded {
             return Err(NotCoordinated { failure: Failure::Refused(Refusal::NotOwner), end: End::NotDone });
         }

@@ -105,6 +105,7 @@ impl Coordinator {
             return None;
         };
         if !replica.load_now([&arrived.request.put.key]) {
+            // A put is queued again only once, because the load of its key may keep failing.
             if arrived.has_waited_for_disk {
                 self.spawn(self.clone().put_alone(arrived));
             } else {
@@ -174,6 +175,7 @@ impl Coordinator {
                 Some(Err(not_coordinated)) => not_coordinated,
                 None => return Err(quorum_missed(w, std::iter::empty(), Vec::new(), *times)),
             };
+            // This server may coordinate a sloppy put as a stand-in, but not while an owner may still begin it.
             let may_stand_in = put.sloppy && !put.forwarded && end != End::MayBegin;
             if !may_stand_in {
                 return Err(failure);

@@ -63,6 +63,7 @@ impl Coordinator {
         let ActivePut { key, event, write, clients_ring, .. } = put;
         let ring = &self.owners.peers.ring;
         let has_moved = clients_ring.id() != ring.id();
+        // The ring may have changed during the put, and the answer must use the indices of the client's ring.
         let for_client = |server: ServerIndex| {
             if has_moved {
                 clients_ring.servers().position(&ring.servers()[server].name)
@@ -80,6 +81,7 @@ impl Coordinator {
             answers.filter(|(_, answer)| matches!(answer, Answer::Ok)).map(|(server, _)| server).collect();
         let contexts = self.owners.peers.endpoint.keys().contexts();
         let context = match event {
+            // From this protocol on, a context also identifies its put.
             Some(event) if clients_ring.features().speaks(WATCH_PROTOCOL) => {
                 let is_only_in_hints = acked.is_empty();
                 contexts.encode_put(key, &event.seen, event.dot, is_only_in_hints)

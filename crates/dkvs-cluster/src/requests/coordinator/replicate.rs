@@ -161,6 +161,7 @@ impl Replication {
                 WriteStep::Relay(owner) => self.send_to_relay(index, &put, owner),
                 WriteStep::StandIn { owner, server } => self.send_to_stand_in(index, &put, owner, server),
                 WriteStep::Answer if self.coordinator.try_answer(&mut put) => {}
+                // Both actions have to wait: an answer gets here only if the budget for replication is exhausted.
                 WriteStep::Answer | WriteStep::SecondEvent(_) if is_in_batch => {
                     return self.split_off(put, Some(action));
                 }

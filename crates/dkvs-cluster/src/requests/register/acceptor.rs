@@ -91,6 +91,7 @@ impl Registers {
                 let state = Accepted::read(state.clone()).ok().filter(|state| !state.head().is_damaged);
                 let state = state.ok_or_else(malformed)?;
                 let accepted = replica.accept_with(purpose, group, name, &state, delta);
+                // `Behind` means that this server lacks pages of the proposal. It pulls them, and then votes.
                 if matches!(accepted, Err(Voted::Behind))
                     && let Some(descriptor) = state.descriptor()
                 {
@@ -173,6 +174,7 @@ impl Registers {
             if let Ok(held) = fitting.collect() {
                 return answer(Ok(held));
             }
+            // Some read needs a thread of the store, so the whole answer begins anew in a task.
             len.set(0);
         }
         // A read that needs more pages is left out, and the client repeats it in a message of its own.

@@ -121,6 +121,7 @@ impl Registers {
                     // were deleted as garbage, and need no repair.
                     return Err(Refusal::Overloaded);
                 }
+                // Pages that are still unreadable after their repair end the retries.
                 if read.unreadable == repaired || !self.repair_pages(name, read.unreadable.clone()).await {
                     return Err(Refusal::Damaged);
                 }
@@ -159,6 +160,7 @@ impl AppliedBatch {
         clock: Reading,
         runner: Option<Runner<'_>>,
     ) -> Self {
+        // No command has run yet, so only an expiry can have changed the proposal.
         let ends_expired_value = proposal.is_changed;
         let len_before = collection_len(&proposal.state);
         let mut entries = Vec::new();

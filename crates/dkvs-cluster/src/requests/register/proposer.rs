@@ -255,6 +255,7 @@ impl Registers {
         let mut refusal = None;
         for command in commands {
             let Job::Change(change) = &command.job else { return Ok(()) };
+            // The first owner that a client tries proposes as usual, and a repeated change must learn its outcome.
             if command.request.passed_over.is_empty() || change.stamp.is_repeated {
                 return Ok(());
             }

@@ -180,6 +180,7 @@ impl Registers {
         if orders.len() > ORDERS_MAX {
             return answer(Vec::new());
         }
+        // The client has failed at these owners, so it must not be redirected to them.
         for outbox in passed_over.iter().filter_map(|owner| self.outboxes.get(owner.as_usize())) {
             outbox.is_suspected.set(true);
         }
@@ -330,6 +331,7 @@ impl Registers {
         if matches!(command.job, Job::Release(_)) {
             self.end(command, Outcome::Done { version: 0, reply: Bytes::new() });
         } else if ended.is_some() {
+            // The commit that ends a reservation skips the queue, or a waiting change would invalidate it.
             queue.waiting.push_front(command);
         } else if queue.waiting.len() < WAITING_MAX {
             queue.waiting.push_back(command);
@@ -385,6 +387,7 @@ impl Registers {
             match command.job {
                 Job::Read(_) | Job::Repropose => reads.push(command),
                 Job::Change(_) | Job::Reserve(..) | Job::Release(_) => {
+                    // Naming this server makes the client retry here, and not at another proposer.
                     self.end(command, Outcome::Elsewhere(self.owners.peers.me));
                 }
             }
@@ -402,6 +405,7 @@ impl Registers {
         if waiting.is_empty() {
             return None;
         }
+        // A reservation that is still here has run out of time.
         *holder = None;
         let reserve =
             waiting.iter().take(COMMANDS_MAX).position(|command| matches!(command.job, Job::Reserve(..)));

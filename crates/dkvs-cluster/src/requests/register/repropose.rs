@@ -101,6 +101,7 @@ impl Registers {
             });
             for (indices, outcomes) in join_all_local(asked).await {
                 for &index in indices {
+                    // A register that gets no outcome goes to no further owner, because this one may be merely slow.
                     is_open[index] = false;
                 }
                 for (&index, outcome) in indices.iter().zip(outcomes) {
@@ -131,6 +132,7 @@ impl Registers {
         let deadline = commands.iter().map(QueuedCommand::deadline).min().unwrap_or_else(Instant::now);
         settled.holders.extend(tally.voters());
         if awaited.iter().any(|&owner| owner != peers.me && peers.is_distant(owner)) {
+            // This entry makes later reproposals share the outcome; see `join_reproposal`.
             self.crossing.borrow_mut().entry(name.clone()).or_default();
         }
         let registers = self.clone();

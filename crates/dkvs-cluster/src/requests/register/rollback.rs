@@ -158,6 +158,7 @@ impl Registers {
         let replica = &self.owners.replica;
         let testimonies = &self.disk_check.testimonies;
         let first_round = &Semaphore::new(WITNESSES_AT_ONCE);
+        // Each witness is asked again and again, until it confirms. `last` is its previous answer.
         let attempts = |server: ServerIndex| {
             Box::pin(stream::unfold(None, move |last| async move {
                 let _permit = match last {
@@ -252,6 +253,7 @@ impl Registers {
         let close = self.close_witnesses();
         let has_one_host = close.iter().all(|&server| peers.shares_host(server));
         let counts = |server| has_one_host || !peers.shares_host(server);
+        // If all witnesses are close ones, the majority that the caller demands is enough.
         close.len() == peers.others().count()
             || close.into_iter().any(|server| counts(server) && self.has_confirmed(server))
     }

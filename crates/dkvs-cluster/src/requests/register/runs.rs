@@ -299,7 +299,8 @@ impl<'a> RunProposer<'a> {
         let own = Promise { ballot, state: own.held, floor: own.floor };
         let next = |proposer: &mut Proposer<'_, Accepted>| proposer.next(&mut registers.rounds.borrow_mut());
 
-        // The other owners have already been asked for promises, so there is no point in skipping the first phase.
+        // `true` marks the proposer as cut off, which keeps it from skipping the first phase. The other owners have
+        // been asked for their promises already.
         let mut proposer = Proposer::new(group, round, Some(own.clone()), true);
         next(&mut proposer);
         proposer.promised(registers.owners.peers.me, own);
@@ -317,8 +318,9 @@ impl<'a> RunProposer<'a> {
             | ProposerStep::NoQuorum { .. } => return None,
         };
         let (mut proposal, _) = registers.begin_proposal(state);
+        // Only an expiry can have changed the proposal so far.
         let ends_expired_value = proposal.is_changed;
-        // A background run has a purpose, and a register without a ballot has no state here. Such a run must not
+        // A background run, which is one with a purpose, skips a register that has no state here. It would otherwise
         // recreate a collected state as a new tombstone.
         if self.purpose.is_some() && ballot.is_none() || !(self.change)(index, &mut proposal) {
             return None;

@@ -147,6 +147,7 @@ impl Registers {
     }
 
     async fn flush(self: Rc<Self>) {
+        // The other tasks of this tick may still add questions.
         others_first().await;
         let mut calls = FuturesUnordered::new();
         for Packed { key: Lane { to, .. }, items, bytes: len, .. } in self.unsent.open.take() {
@@ -167,7 +168,7 @@ impl Registers {
         // Extend the deadline for a slow acceptor, so that it is neither marked as down nor sent the states again.
         let extension = Some(Extension { step: CALL_MAX, limit: asked_at + self.config.timeout_max });
         // The path to a distant acceptor may have little bandwidth, and a second copy of a state would only lengthen
-        // its queue.
+        // its queue. So such a call lasts as long as any of its questions is awaited.
         let awaited_until = match awaited_until {
             Some(until) if self.owners.peers.is_distant(to) => until,
             Some(_) | None => asked_at,
@@ -200,6 +201,7 @@ impl Registers {
             Voted::Refused(Refusal::Overloaded | Refusal::WrongRing { .. }) => {
                 return self.ask_again(question);
             }
+            // One corrupt register is no reason to suspect the acceptor.
             Voted::Refused(Refusal::Damaged) => {}
             Voted::Refused(_) => outbox.is_suspected.set(true),
             Voted::Behind => {

@@ -99,6 +99,7 @@ impl Watches {
         let served = match sessions.entry(id) {
             Entry::Occupied(served) => served.into_mut(),
             // The revision counts the client's changes to its set of keys. Only the first of them may begin a session.
+            // The answer `None` tells the client that its session is lost.
             Entry::Vacant(_) if watch.revision != 1 || watch.add.is_empty() => {
                 return answer(reply, Ok(None));
             }

@@ -165,11 +165,13 @@ impl Copies {
         let head = replica.synced_register(&subject.key)?.ok()?.map(|accepted| accepted.head());
         let now = self.registers.confirmed_time()?.now;
         let Some(held) = self.registers.show(&subject.key, Some(command), Some(now)) else {
+            // The value may have expired, which only the proposer can decide.
             return Some(ObservedCopy { notice: Notice::Unread, digest: digest(head?.version), again: None });
         };
         let again = head.and_then(|head| head.expires).map(|at| TimerClock::Cluster.at(at.saturating_add(1)));
         let Ok(held) = held else {
-            // The client reads a large collection itself.
+            // The client reads a large collection itself. The digest is inverted, so that it differs from the one
+            // above, which the same version gets once it has expired.
             return Some(ObservedCopy { notice: Notice::Unread, digest: !digest(head?.version), again });
         };
         let ballot = held.ballot.map(|ballot| (ballot.round.number, ballot.round.random, ballot.step));

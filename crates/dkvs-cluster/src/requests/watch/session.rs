@@ -92,6 +92,7 @@ impl Session {
         }
         self.sequence = watch.sequence;
         self.revision = watch.revision;
+        // A request that adds or removes keys is answered at once. Any other one may be parked.
         self.deadline = Instant::now() + if is_edit { Duration::ZERO } else { PARKED_MAX };
         for id in &watch.remove {
             self.remove(*id);
@@ -156,6 +157,7 @@ impl Session {
         self.timers.extend(reading.again.map(|timer| (timer, id)));
         let is_news = watched.told.replace(reading.digest) != Some(reading.digest);
         if !is_news {
+            // `next_marked` has listed the key, but there is no notice for the client to acknowledge.
             self.unheard.pop();
         }
         is_news

@@ -26,6 +26,7 @@ const WITNESSES: usize = 2;
 /// The latest time that a witness reports; `None` if none replies. A server without peers trusts its own clock.
 pub(crate) async fn time(peers: Rc<Peers>) -> Option<WallMs> {
     if peers.others().next().is_none() {
+        // The latest possible time contradicts no expiry.
         return Some(WallMs::MAX);
     }
     let far: Vec<_> = peers.successors().filter(|&server| peers.is_far(server)).collect();

@@ -48,11 +48,13 @@ struct Hinted {
     oldest_new: Option<Ms>,
 }
 
+/// The writes that a datacenter may lack, although they are neither in flight nor in a hint.
 struct Unsure {
     oldest: Ms,
     /// When it became unknown what the datacenter lacks. Anti-entropy rounds that began earlier cannot resolve that
     /// doubt.
     noted: Ms,
+    /// The partitions that anti-entropy has compared since `noted`.
     compared: PartitionSet,
 }
 

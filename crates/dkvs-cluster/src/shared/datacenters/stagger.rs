@@ -53,6 +53,7 @@ impl Stagger {
     pub(crate) async fn extent(&self, peers: &Peers, far: ServerIndex) -> Result<Extent, OwnerAnswer> {
         let ring = &peers.ring;
         let me = peers.me;
+        // Only one server of a pair compares the led partitions, and only once between two complete rounds.
         let may_lead = me < far && !self.has_led.get();
         if may_lead && (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) {
             return Ok(Extent::Led(led_partitions(ring, me, far)));

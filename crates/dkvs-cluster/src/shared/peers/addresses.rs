@@ -19,6 +19,7 @@ impl Peers {
     pub(crate) fn note_call_from(&self, server: ServerIndex, from: SocketAddr) {
         match self.addresses.current(server) {
             Ok(current) if current == from => {}
+            // The peer still seems to answer at its known address. Expecting an answer there lets a ping check that.
             Ok(_) if self.answers(server) => self.expect_answer(server, self.now()),
             Ok(_) | Err(_) => self.addresses.note_found_at(server, from),
         }

@@ -68,6 +68,7 @@ impl Peers {
     }
 
     pub(super) fn note(&self, server: ServerIndex, began: Duration, end: CallEnd) {
+        // Either the peer itself has answered or nobody has, so no member of another cluster is at its address.
         if matches!(end, CallEnd::Answered | CallEnd::Unanswered) {
             self.strangers.borrow_mut().remove(&server);
         }
@@ -81,6 +82,7 @@ impl Peers {
             CallEnd::Unanswered | CallEnd::Excluded => self.expect_answer(server, began),
             CallEnd::Runs | CallEnd::SaysNothing => {}
         }
+        // The list of suspects has changed, so it must be sent to the neighbors again.
         if self.is_up(server) != was_up {
             for neighbor in self.neighbors() {
                 self.pings(neighbor).news.notify_one();

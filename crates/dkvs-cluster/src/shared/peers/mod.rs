@@ -111,7 +111,7 @@ pub(crate) struct Peers {
     /// Set once this server has moved to another ring.
     next_ring: Cell<Option<RingId>>,
     pub(crate) exclusion: Cell<Option<Exclusion>>,
-    /// Cancelled when this server leaves the ring.
+    /// Cancelled when a newer view supersedes this ring.
     pub(crate) over: CancellationToken,
     ping_interval: Duration,
     /// The longest lease of any message, because tombstone GC waits only this long for messages to expire.
@@ -175,6 +175,7 @@ impl Peers {
         }
         Self {
             detector,
+            // Only a rollback excludes a server on every ring. The other reasons depend on the view.
             exclusion: Cell::new(self.exclusion.get().filter(|why| *why == Exclusion::OlderCopy)),
             start: self.start,
             pacer: self.pacer.clone(),
@@ -277,6 +278,7 @@ impl Peers {
         }
         // The response time of a server in another datacenter reflects its distance, not its load.
         let is_quick = is_quick(&ask) && !self.is_far(to);
+        // These calls move bulk data, possibly over a wide-area network, so they need TCP's congestion control.
         let wants_link = matches!(ask, Ask::Relay { .. } | Ask::Register(RegisterAsk::Pages(_)));
         let request = Request::Replica(ReplicaRequest { ring: self.ring.id(), from: self.me, to, ask });
         let address = self.addresses.current(to).ok();

@@ -47,6 +47,7 @@ impl Coordinator {
     /// Queues an edit.
     pub(crate) fn edit(self: &Rc<Self>, edit: Edit, lease: Lease, reply: ClientReply) {
         let times = Times::new(edit.timeout_ms, self.timeout_max, &lease);
+        // The edit may have run before, and must not run twice. So its outcome is unknown.
         if reply.may_be_repeated() {
             return reply.send(ClientAnswer::Failed(self.too_late(edit.w, times)));
         }
@@ -99,6 +100,7 @@ impl Coordinator {
     /// Ends a round that has written nothing.
     fn fail_round(self: &Rc<Self>, EditRound { name, edits, .. }: EditRound, failure: Failure) {
         let answer = match failure {
+            // Only the read has missed its quorum. `Failed` would mean that the outcome is unknown.
             Failure::Quorum(missed) => ClientAnswer::Edited(Err(missed)),
             Failure::Refused(_) => ClientAnswer::Failed(failure),
         };

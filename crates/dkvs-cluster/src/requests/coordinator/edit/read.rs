@@ -137,6 +137,7 @@ impl Coordinator {
             let Some(comparison) = open[index].take_if(|one| one.progress() != Progress::Pending) else {
                 continue;
             };
+            // The write also needs this server's record to be cached and intact, which `own_digest` checks.
             if comparison.progress() == Progress::Reached && self.own_digest(comparison.key()).is_some() {
                 puts.extend(self.write_round(comparison.planned, &Record::new()));
             } else {

@@ -108,6 +108,7 @@ impl Registers {
         root: PageId,
     ) -> bool {
         let Some(catch_up) = self.catch_up(name) else {
+            // Too many catch-ups are under way. That is no failure, so the caller tries again.
             tokio::time::sleep(YIELD_AFTER).await;
             return true;
         };
@@ -199,6 +200,7 @@ impl Registers {
 
     async fn run_catch_up(self: Rc<Self>, name: Bytes, catch_up: Rc<CatchUp>, _permit: Permit) {
         let peers = &self.owners.peers;
+        // If the other owners that are up are no quorum, clients wait for this server. Its pull is then not throttled.
         let is_needed = || !self.group(&name).is_quorum(|owner| owner != peers.me && peers.is_up(owner));
         loop {
             let base = catch_up.backlog.borrow().as_ref().map(|backlog| backlog.base.clone());
@@ -215,6 +217,7 @@ impl Registers {
                 };
                 let pulled =
                     pull.await.inspect_err(|error| tracing::debug!(%error, "cannot pull a collection now"));
+                // A backlog that has begun anew during the pull has another base, and stays for the next pull.
                 let backlog =
                     catch_up.backlog.borrow_mut().take_if(|backlog| Rc::ptr_eq(&backlog.base, &base));
                 if let (Ok(()), Some(backlog)) = (pulled, backlog) {
