@@ -21,9 +21,10 @@ pub struct EndpointConfig {
     /// Longest datagram sent, in bytes. Longer messages go by TCP, and hosts behind a smaller MTU get shorter
     /// datagrams. Datagrams of any length are received.
     pub datagram_len_max: usize,
-    /// Calls in flight. One more fails with [`CallError::Full`](crate::CallError::Full).
+    /// The most calls in flight. A further call fails with [`CallError::Full`](crate::CallError::Full).
     pub calls_max: usize,
-    /// Client requests in progress, and separately those of other servers. One more is answered as overloaded.
+    /// The most client requests in progress. The same limit applies separately to the requests of other servers. A
+    /// further request is answered as overloaded.
     pub requests_max: usize,
     /// Has no effect.
     #[deprecated(note = "`calls_max` and `requests_max` limit waiting messages")]

@@ -14,7 +14,7 @@ pub struct Counters {
     pub received: AtomicU64,
     /// Datagrams sent.
     pub sent: AtomicU64,
-    /// Datagrams that were foreign, corrupt or malformed, and answers that matched no call.
+    /// Datagrams that were unauthenticated, corrupt or malformed, and answers that matched no call.
     pub junk: AtomicU64,
     /// Hellos, the first messages of handshakes, that were answered.
     pub greeted: AtomicU64,

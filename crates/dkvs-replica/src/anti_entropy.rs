@@ -120,6 +120,7 @@ impl AntiEntropy {
 
     /// Grants or renews an exchange, unless another peer is exchanging one of the same partitions.
     fn admit(&self, from: ServerIndex) -> bool {
+        // Peers in other datacenters stagger their rounds themselves, so they need no grant.
         if self.with(from).is_far {
             return true;
         }
@@ -182,11 +183,14 @@ impl AntiEntropy {
             }
             Compare::Keys { after, until, last, entries } => {
                 let HashPage { hashes: ours, end, .. } = replica.hashes(self.keyspace, after, until).await?;
+                // Compare only as far as both servers' pages reach. An empty `last` means the end of the range.
                 let last = match end {
                     Some(end) if last.is_empty() || end < last => end,
                     _ => last,
                 };
                 let is_compared = |storage_key: &Bytes| last.is_empty() || *storage_key <= last;
+                // The answer is worded for the peer: `theirs` has the keys whose digests it has not sent, and `yours`
+                // the indices of its digests that this server lacks.
                 let known: BTreeSet<EntryHash> = entries.iter().copied().collect();
                 let mut held = BTreeSet::new();
                 let mut theirs = Vec::new();

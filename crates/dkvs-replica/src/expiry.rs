@@ -66,9 +66,9 @@ pub async fn run_counting<T: Store, F: Future<Output = Option<WallMs>>>(
     remove_parts: impl AsyncFn(&Bytes),
     is_first_owner: impl Fn(&[u8]) -> bool,
 ) {
-    // A cancelled run may have left `next_expiry` too high.
+    // An earlier instance of this task may have been cancelled while `next_expiry` was too high.
     replica.note_expiry(0);
-    // On the previous ring this server may have been its own witness.
+    // Discard the last confirmed time, because on the previous ring this server may have been its own witness.
     clock.witness(0);
     let mut is_next_known = false;
     loop {
@@ -76,6 +76,7 @@ pub async fn run_counting<T: Store, F: Future<Output = Option<WallMs>>>(
         if replica.next_expiry.get() >= clock.long_ago() {
             continue;
         }
+        // The first pass only looks up the next expiry in the index, so it needs no witness.
         if std::mem::replace(&mut is_next_known, true)
             && let Some(time) = witness().await
         {

@@ -36,6 +36,7 @@ fn search(
         let range = KeyRange { start: start.clone(), end, is_reverse: false };
         let found = match contents.scan_range(keyspace, &range, limit) {
             Ok(mut page) => page.pop().map(|(storage_key, _)| storage_key),
+            // Treat corruption like a key without the mark, so that the search moves on to the next prefix.
             Err(StoreError::Corrupt { .. }) => Some(from.clone().into()),
             Err(error) => return Err(error),
         };
@@ -43,6 +44,7 @@ fn search(
         if found.starts_with(&start) {
             return Ok(Some(found.slice(prefix_len..)));
         }
+        // The seek has landed on an unmarked key. Continue at its prefix if that is a later one, or else at the next.
         let later = found.get(..prefix_len).filter(|later| **later > *from);
         prefix = later.map(<[u8]>::to_vec).or_else(|| successor(from));
     }

@@ -122,6 +122,7 @@ fn stage_record(
     EntryPair { storage_key, first, second }: EntryPair,
     salt: EntryHash,
 ) -> Totals {
+    // A corrupt entry becomes an empty, incomplete one, which the other owners will repair.
     let lost = || Entry { is_incomplete: true, ..Entry::default() };
     let stored = match (&first, second.clone().map(Stored::read)) {
         (None, Some(Ok(stored))) => stored,

@@ -167,6 +167,8 @@ async fn pass<T: Store>(
                 }
                 pace.spend(bytes.max(entries * entry_len_min)).await;
                 let Some((Corrupt(reason), gap)) = unreadable_gap else { continue };
+                // Skip the unreadable partitions, and have their Merkle leaves rebuilt, so that anti-entropy repairs
+                // them.
                 *after = Some(start_of(Partition::new(*gap.end())).into());
                 for partition in gap {
                     replica.invalidate(kind, Partition::new(partition));

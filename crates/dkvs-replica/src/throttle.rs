@@ -59,6 +59,7 @@ pub struct Pieces {
     queue: Mutex<()>,
     /// When the next chunk may begin, if clients are active.
     free_at: Cell<Instant>,
+    /// When the last client request arrived.
     asked: Cell<Option<Instant>>,
     /// When the present period of [`CLIENTS_STAY`] began.
     period: Cell<Instant>,
@@ -148,6 +149,7 @@ impl Pieces {
     /// Runs a chunk, and sets the pause after it.
     async fn charge<A>(&self, work: impl Future<Output = A>) -> A {
         let began = Instant::now();
+        // A pause that was too short for a timer has been skipped, and is added to the next one.
         let owed = self.free_at.get().saturating_duration_since(began).min(PAUSE_MIN);
         let done = work.await;
         let factor = PAUSE_FACTOR_MAX.min(1 + self.recent_requests() / REQUESTS_PER_PAUSE);

@@ -99,6 +99,7 @@ impl Condition {
     pub(crate) fn pause(&self, time: Duration) -> bool {
         let is_closing = self.is_closing.lock().unwrap_or_else(PoisonError::into_inner);
         let waited = self.news.wait_timeout_while(is_closing, time, {
+            // The predicate holds only on its first call, so any wake-up ends the pause.
             let mut is_first = true;
             move |is_closing| std::mem::take(&mut is_first) && !*is_closing
         });

@@ -8,8 +8,8 @@
 //! ```
 //! A key may occur in several layers, and the newest write wins.
 //!
-//! nly the memtables are frozen in a snapshot. The engine (the LSM trees and blob files) may change under it, because a
-//! flush adds a segment's writes. That is safe. A snapshot taken after the segment was full has the same writes in a
+//! Only the memtables are frozen in a snapshot. The engine (the LSM trees and blob files) may change under it, because
+//! a flush adds a segment's writes. That is safe. A snapshot taken after the segment was full has the same writes in a
 //! memtable, which hides the engine's copy. A snapshot taken earlier may lack some of them, so the flush first waits
 //! until all reads on such snapshots have ended.
 //!

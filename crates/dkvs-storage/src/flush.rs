@@ -103,6 +103,7 @@ impl Flusher<'_> {
         let free_bytes = self.budget().free_bytes;
         let Self { engine, is_logged, .. } = self;
         self.condition.attempt_for_wal("a flush of the log", is_logged, || {
+            // Do not begin a flush that could take the space that is kept for the WAL.
             if segment.len() > free_bytes {
                 return Err(StoreError::io("flush", &segment.path, Errno::NOSPC.into()));
             }

@@ -95,6 +95,7 @@ impl Workers {
             contents.full.push_back(Arc::clone(&memtable));
             condition.wal_bytes.fetch_add(segment.len(), Ordering::Relaxed);
             condition.backpressure.segment_is_full();
+            // No read has begun yet, so the sender is dropped at once, and the flush waits for none.
             let (_, early_reads) = mpsc::channel();
             let _ = flushes.send(FullSegment { segment, memtable, early_reads, flushed: readings.clone() });
         }

@@ -1,6 +1,6 @@
 //! The callers' side of the store on disk: appends commits to the WAL, and notifies the store's threads of them.
 //!
-//! he *follower* thread copies commits into the memtable. It normally reads them back from the WAL, but some batches
+//! The *follower* thread copies commits into the memtable. It normally reads them back from the WAL, but some batches
 //! are *handed* to it in memory. To *roll* is to end the WAL's current file, its *segment*, and begin the next.
 
 use std::collections::VecDeque;
@@ -140,6 +140,7 @@ impl Writer {
         let len = batch.byte_len();
         Arc::clone(&self.condition).guarded("a commit", || self.append(&batch))?;
         let end = self.segment.len();
+        // A short synced commit has passed the end of the zeros, so write more for the commits that follow.
         if durability == Durability::Fsync
             && end > self.preallocated
             && (1..=SHORT_COMMIT_LEN).contains(&(end - start))
@@ -154,6 +155,7 @@ impl Writer {
             self.waiting.push_back((self.begun, FollowerAction::Apply { batch, end, _permit: permit }));
         }
         self.waiting.push_back((self.begun, FollowerAction::Follow(end)));
+        // Only the first unsynced commit has to schedule a sync.
         if durability == Durability::Interval && !self.condition.is_unsynced.swap(true, Ordering::SeqCst) {
             let _ = self.syncs.send(Sync::Soon);
         }
@@ -166,6 +168,7 @@ impl Writer {
         self.deferred = self.begun;
         let (to, answered) = oneshot::channel();
         let answer = CommitNotice { to, len };
+        // A commit that needs no sync still queues at the sync thread if an earlier one waits there.
         if needs_sync || self.asked > self.done {
             self.asked = self.begun;
             let _ = self.syncs.send(Sync::CommitNotice { needs_sync, answer });
@@ -248,6 +251,7 @@ impl Writer {
         }
         let is_one_segment =
             || !self.ready.iter().any(|action| matches!(action, FollowerAction::Next { .. }));
+        // The follower is woken only for a full chunk or a new segment. A read sends it the rest.
         let can_wait = match self.ready.last() {
             None => true,
             Some(FollowerAction::Follow(len)) => is_one_segment() && len - self.followed < FOLLOW_CHUNK_BYTES,

@@ -116,6 +116,7 @@ impl HostName {
                 state.stale.take_if(|stale| *stale == Stale::Moved(address));
                 state.resolved = Ok(address);
             }
+            // A failed lookup keeps the known address.
             (Err(_), Ok(_)) => {}
             (Err(error), Err(_)) => state.resolved = Err(no_address(&self.name, &error.to_string())),
         }

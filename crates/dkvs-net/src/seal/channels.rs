@@ -51,7 +51,8 @@ const CHANNELS_MAX: usize = 65_536;
 
 const _: () = assert!(HELLOS_PER_SECOND_MAX as u64 * CHANNEL_LIFE.as_secs() < CHANNELS_MAX as u64);
 
-/// Channels whose callers have not yet proved their address. One more evicts the oldest.
+/// The most *half-open* channels, whose callers have not yet proved their address. At the limit, a new one evicts the
+/// oldest.
 const HALF_OPEN_MAX: usize = 1_024;
 
 /// A datagram that belongs to a channel or a handshake.
@@ -380,6 +381,7 @@ impl Channels {
 
     /// Authenticates a hello.
     fn trust(&mut self, hello: &[u8]) -> Result<(TrustedHello, Credential), Junk> {
+        // A client-only port, which has no lease clock, accepts no callers.
         if self.clock.is_none() {
             return Err(Junk::Stranger);
         }

@@ -12,7 +12,7 @@ use crate::config::EndpointConfig;
 use crate::lock;
 use crate::rpc::client::in_flight::PEERS_MAX;
 
-/// Idle connections to all servers together. One more is closed instead.
+/// The most idle connections to all servers together. At the limit, a connection is closed after its call.
 const IDLE_MAX: usize = 8 * PEERS_MAX;
 
 /// What a connection is used for. Each purpose has its own limit, so calls of different purposes do not wait for each

@@ -129,6 +129,7 @@ impl Datagrams {
     }
 }
 
+/// What a received datagram leaves for the event loop to do.
 pub(crate) enum Taken<'a> {
     /// The answer to send back.
     Hello(Vec<u8>),

@@ -25,6 +25,7 @@ pub(super) fn read_all(
     mut met: impl FnMut(ScanItem),
 ) -> Result<(), StoreError> {
     let mut after: Option<Bytes> = None;
+    // The first partition and the reason of an unreadable range. It is reported once the scan can read again.
     let mut gap: Option<(u16, String)> = None;
     loop {
         let page = scan::page(contents, keyspace, after.as_deref(), PAGE)?;

@@ -50,6 +50,7 @@ impl PageKeys {
 
     /// The range of the pages at one level of the B-tree, after `after`, or of the whole level if that is `None`.
     pub(crate) fn in_level(self, level: u8, after: Option<PageId>) -> KeyRange {
+        // A page id begins with 255 minus its level.
         let first = [&self.0[..], &[!level]].concat();
         KeyRange {
             end: [&first[..], &[u8::MAX; 16]].concat().into(),

@@ -213,6 +213,7 @@ impl<T: Store> Replica<T> {
         {
             state.corruption.lens.insert(storage_key.clone(), len);
         }
+        // This corruption has been logged, counted and listed before.
         if listed == RepairStatus::InPlace {
             return;
         }
@@ -231,6 +232,7 @@ impl<T: Store> Replica<T> {
         let list = &mut state.corruption;
         list.count_finding(CacheKey::record(RecordKind::QuorumKey, key));
         list.again += u64::from(listed != RepairStatus::No);
+        // A record whose corrupt entry was replaced counts as waiting already.
         list.waiting += u64::from(listed != RepairStatus::Replaced);
         list.staged.put(Keyspace::Meta, list_key(&storage_key), Bytes::new());
         list.next.fresh.insert(storage_key);
@@ -255,6 +257,7 @@ impl<T: Store> Replica<T> {
     fn write_again(&self, key: &Bytes) {
         let state = &mut *self.state.borrow_mut();
         let stored = state.quorum_keys.newest(key);
+        // Writing a placeholder would destroy an entry that may be readable again later.
         if !stored.is_placeholder() {
             state.corruption.next.fresh.insert(storage_key_of(key));
             self.stage(state, key, &mut stored.entry());

@@ -92,12 +92,14 @@ impl Names {
                     visited = key_at(storage_key).or(visited);
                 }
             }
+            // Corruption ends the request at the last key that was visited.
             let (Some(end), None) = (page.last(), &page.corruption) else { break };
             let next = if self.has(end) { Some(end.clone()) } else { self.skip(end) };
             let Some(next) = next.filter(|next| partition_at(next) <= last) else { return Ok(Reached::End) };
             after = next.max(end.clone());
             at_once = (2 * visits).clamp(AT_ONCE_MIN, AT_ONCE_MAX);
             skipped += page.entries.len() - visits;
+            // Bound the work of a request that meets mostly the other kind. It ends with a made-up key as its cursor.
             if !self.has(end)
                 && skipped > SKIPS_PER_VISIT * listing.visits_max
                 && let Some(passed) = last_passed(start, &after)

@@ -140,6 +140,7 @@ impl Listing {
         for storage_key in &self.corrupt {
             replica.handle_corrupt(self.kind, storage_key);
         }
+        // `records` is the `records_max` with which another owner's listing covers the same page.
         let records = if self.values_len >= VALUES_LEN_MAX { self.visits } else { self.visits_max };
         let records = u32::try_from(records).unwrap_or(u32::MAX);
         OwnRun { listed: Listed { keys: self.keys, reached }, contents: self.contents, records }

@@ -130,6 +130,8 @@ impl<T: Store> Replica<T> {
         loop {
             self.load(key).await?;
             self.load_hints(None, key).await?;
+            // A key without an entry has nothing to pin. It is at hand only while the cache is complete, which may have
+            // ended while the hints were loaded.
             if self.is_at_hand(key) {
                 return Ok(());
             }

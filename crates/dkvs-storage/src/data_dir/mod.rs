@@ -291,6 +291,7 @@ impl DataDir {
         let staging = self.path.join(STAGING);
         let store = self.store_path();
         let swap = || {
+            // A staged store without a manifest is incomplete, and a `store/` with one needs no replacement.
             if !disk_store::has_manifest(&staging)? || disk_store::has_manifest(&store)? {
                 return Ok(());
             }

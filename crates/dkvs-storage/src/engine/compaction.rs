@@ -172,6 +172,7 @@ impl<'a> Compactor<'a> {
     ) -> Result<bool, StoreError> {
         let engine = self.engine;
         let mut output = engine.tables.create(tree)?;
+        // `stopped_bytes` is the output so far of the merges that have paused for this one.
         let stopped_bytes = engine.unfinished_bytes.load(Ordering::Relaxed);
         let copied = self.copy(&version, inputs.clone(), &mut output, stopped_bytes);
         engine.unfinished_bytes.store(stopped_bytes, Ordering::Relaxed);
@@ -230,6 +231,7 @@ impl<'a> Compactor<'a> {
             if !self.condition.pause(Duration::ZERO) {
                 return Ok(false);
             }
+            // On a full disk, a merge goes on only while it has written nothing: so far it only drops garbage.
             if self.budget().free_bytes == 0 && output.len() > 0 {
                 return Err(StoreError::io("merge tables in", &self.engine.dir.path, Errno::NOSPC.into()));
             }

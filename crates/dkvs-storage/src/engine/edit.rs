@@ -55,6 +55,7 @@ impl Engine {
         let mut edit = EngineEdit::new(self);
         let has_blobs = self.catalog().blobs.values().any(|file| file.live > 0);
         let stride = (memtable.len() / SAMPLES).max(1) as u64;
+        // The sample begins at a pseudo-random offset, so that successive flushes sample different keys.
         let mut numbers = xxh3_64(&next_commit.to_le_bytes()) % stride..;
         for keyspace in Keyspace::ALL {
             for ((key, value), number) in memtable.after(keyspace, None).zip(&mut numbers) {

@@ -17,6 +17,7 @@ const WINDOW: usize = 32;
 /// Moving averages of the share of misses, in parts of [`ALL`]. One of two concurrent updates may be lost.
 #[derive(Debug)]
 pub(crate) struct HitRate {
+    /// The average over all gets, including those that a caller serves at once.
     of_all: AtomicUsize,
     /// The average over only the gets that the read threads make.
     of_waiting: AtomicUsize,

@@ -13,7 +13,7 @@
 //! Both threads sync their new files, change the state in memory, and then [save](Engine::save) the manifest. Replaced
 //! files stay until that has succeeded. So a crash finds all of a change or nothing, and a failed save may be repeated.
 //!
-//! he *head* of a long value is its first bytes. Such a value is *separated*: the rest is in a blob file.
+//! The *head* of a long value is its first bytes. Such a value is *separated*: the rest is in a blob file.
 
 pub(crate) mod manifest;
 

@@ -152,6 +152,7 @@ impl Tree {
                 version.live = version.live.saturating_add(counted).saturating_sub(earlier.live);
                 self.skipped.store(0, Ordering::Relaxed);
             }
+            // The number of newer tables may have changed, so the inputs are located from the oldest end.
             let end = version.tables.len() - (earlier.tables.len() - inputs.end);
             version.tables.splice(end - inputs.len()..end, output);
         });

@@ -47,6 +47,8 @@ pub(super) fn check(dir: &Path, is_stopped: bool) -> Result<(), StoreError> {
         if rest.iter().all(|&byte| byte == 0) {
             continue;
         }
+        // Only a kill may leave a partial batch, and only as the very last one. A `MAGIC` shows that a batch ends
+        // later.
         if is_stopped || number != last || rest.windows(MAGIC.len()).any(|bytes| bytes == MAGIC) {
             return Err(hole(&path, end));
         }

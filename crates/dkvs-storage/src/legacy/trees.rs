@@ -53,6 +53,7 @@ pub(crate) fn migrate(dir: &Path) -> Result<(), StoreError> {
     }
     let trees = dir.join(DIR);
     if trees.exists() {
+        // The old trees are removed only once the new manifest is readable and durable.
         Manifest::read(&Dir::os(dir))?;
         let removed = files::sync_dir(dir).and_then(|()| files::remove_dir(&trees));
         removed.map_err(|e| StoreError::io("remove", trees, e))?;

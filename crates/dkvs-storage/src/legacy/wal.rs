@@ -40,6 +40,7 @@ pub(super) fn read(dir: &Path, is_stopped: bool) -> Result<Memtable, StoreError>
         }
         let bytes = Bytes::from(fs::read(&path).map_err(unreadable(&path))?);
         let may_be_torn = first == last && !is_stopped;
+        // After a crash, a segment other than the first may still have zeros in place of its header.
         let is_young = !is_stopped && first > 1 && bytes.iter().take(HEADER.len()).all(|&byte| byte == 0);
         if !bytes.starts_with(HEADER) && !is_young {
             return Err(hole(&path, 0));

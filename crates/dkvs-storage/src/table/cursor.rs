@@ -216,6 +216,7 @@ impl TableCursor {
         let index = self.table.index(self.section)?;
         let blocks = self.block..index.blocks().min(self.block + self.read_ahead);
         let mut read = self.table.blocks(self.section, &index, blocks);
+        // Any of these blocks may be the corrupt one, so retry with the first alone.
         if let Err(StoreError::Corrupt { .. }) = read {
             self.read_ahead = 1;
             read = self.table.blocks(self.section, &index, self.block..self.block + 1);

@@ -99,6 +99,7 @@ impl TableFile {
             let offset = extent.offset + start as u64;
             let part = bytes.get(start..start + len).and_then(<[u8]>::split_last_chunk);
             let Some((part, _)) = part.filter(|(part, sum)| checksum(self.id, offset, part) == **sum) else {
+                // The page cache may hold wrong bytes, so the next attempt must reach the disk.
                 if wait == Wait::ForDisk {
                     self.uncache(extent);
                 }

@@ -187,6 +187,7 @@ impl Table {
         wait: Wait,
         rebuild: impl FnOnce(&[u8]) -> Option<Vec<u8>>,
     ) -> Result<Vec<u8>, StoreError> {
+        // A read that must not wait is repeated on a read thread, which does the salvage.
         if wait == Wait::Never || !matches!(error, StoreError::Corrupt { .. }) {
             return Err(error);
         }

@@ -54,6 +54,7 @@ pub(crate) fn recover(dir: &Dir, first: u64, mark: &SyncMark) -> Result<Wal, Sto
     let mut dropped = Vec::new();
     let mut next = first;
     for (number, path) in segments(dir)? {
+        // Keep the segments that continue the commits without a gap.
         if number == next {
             let prefix = SegmentPrefix::read(&*dir.fs, path, number)?;
             next = prefix.next;
@@ -67,6 +68,7 @@ pub(crate) fn recover(dir: &Dir, first: u64, mark: &SyncMark) -> Result<Wal, Sto
     }
     let rewrite = || -> io::Result<Wal> {
         for (number, path) in dropped {
+            // A segment before `first` has been flushed, so only a later one is a loss.
             if number > first {
                 tracing::warn!(log = %path.display(), "writes that were not synced before a power cut are lost");
             }

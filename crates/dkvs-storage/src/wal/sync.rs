@@ -81,6 +81,7 @@ impl Syncer {
                 }
                 Sync::Soon => _ = self.due.get_or_insert_with(|| Instant::now() + self.flush_interval),
                 Sync::Next(segment) => {
+                    // The old segment and the new one's name must be durable before the mark moves into the new one.
                     result = result.and_then(|()| self.sync()).and_then(|()| self.sync_dir());
                     self.segment = segment;
                     // The new segment may already have commits whose `Soon` arrived before this message. The sync above

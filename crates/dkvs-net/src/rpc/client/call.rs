@@ -203,6 +203,8 @@ impl Call {
     /// The round-trip sample that an answer or notice arriving at `now` gives, if any.
     pub(super) fn sample(&self, now: Instant) -> Option<Sample> {
         match self.times_sent {
+            // Only the first reply to a datagram measures a round trip, and a parked request is answered late on
+            // purpose.
             _ if self.sign_of_life || self.is_parked || self.lane == Lane::Link => None,
             0 => None,
             1 => Some(Sample::Took(now - self.sent_at)),
@@ -217,17 +219,21 @@ impl Call {
         if self.is_parked {
             self.repeat_at = now + PARKED_PAUSE;
         }
+        // A call's own connection may be stuck while probes are answered. So such a call is extended only if the server
+        // says that it is executing the request.
         if !self.is_on_stream
             || matches!(&said, Said::Encoded(Kind::UseStream, body) if body.starts_with(IS_EXECUTING))
         {
             self.extend(now);
         }
+        // This is the sign of life for which `link_ended` has kept a put waiting.
         if self.has_lost_link {
             return self.end(End::LinkBroken, woken);
         }
         let is_about_request = is_by_link || self.lane != Lane::Link;
         let heard = match &said {
             Said::Encoded(Kind::Busy, _) => return self.is_busy = true,
+            // The request has not started, so it counts as unsent. The timer queues it on the link again.
             Said::Encoded(Kind::Expired, _) if is_by_link && self.lane == Lane::Link => {
                 self.times_sent = 0;
                 self.has_expired = true;

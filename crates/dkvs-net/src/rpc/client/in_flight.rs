@@ -127,6 +127,7 @@ impl Peers {
         let distance = peer.distance.map_or(self.nearest, Distance::round_trip);
         let silent_at = silence.map_or(deadline, |silence| deadline.min(now + allowed(silence, distance)));
         let timeout = peer.timeout(&self.round_trips, now).clamp(self.retransmit_min, self.retransmit_max);
+        // These calls need few retransmissions: TCP recovers its own losses, and a parked request is expected to wait.
         let timeout = if question.wants_link || question.is_parked { self.retransmit_max } else { timeout };
         let retransmit_interval = timeout.min((silent_at - now) / SILENCE_PART).max(self.retransmit_min);
         // A jitter of ±25% makes callers that started together drift apart. It uses integers, because every call pays
@@ -177,6 +178,7 @@ impl Peers {
             is_late: false,
             state: CallState::Waiting(waker.cloned()),
         });
+        // A call that could be hedged gets a finer timer, if its answer is due before any retransmission.
         if lane == Lane::Datagram
             && call.failover_after.is_some()
             && let Some(usual) = peer.round_trips.timeout(now).filter(|&usual| usual < self.retransmit_min)

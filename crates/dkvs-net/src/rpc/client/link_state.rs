@@ -106,6 +106,7 @@ impl LinkState {
     pub(super) fn close(&mut self, now: Instant, woken: &mut Woken) {
         let is_retired = self.link.as_ref().is_some_and(|link| link.is_retired);
         woken.extend(self.link.take().and_then(|link| link.task));
+        // A retired link has not failed, so its successor may open at once.
         self.opens_from = Some(if is_retired { now } else { now + REOPEN_PAUSE });
     }
 

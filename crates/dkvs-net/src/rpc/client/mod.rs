@@ -347,6 +347,7 @@ impl Stage {
             let answered = |answer| Answered { answer, maybe_done_before: false, is_busy: ended.is_busy };
             return Poll::Ready(answer_in(said).map(answered));
         }
+        // Without an answer the call moves to the slow path, which takes over its handle.
         let idle = InFlight { shared: call.shared.clone(), to: call.to, id: None };
         let begun = std::mem::replace(call, idle);
         *self = Self::Long(Box::pin(begun.go_on(ended, question.clone())));
@@ -368,6 +369,7 @@ impl Future for InFlight {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Ended> {
         let id = self.id.expect("a call is awaited after it has begun");
         let ended = ready!(self.shared.with(|Datagrams { peers, .. }| peers.poll(self.to, id, cx)));
+        // `Peers::poll` has removed an answered call, so there is nothing left to forget.
         if let End::Heard(Heard::Answer(..)) = ended.end {
             self.id = None;
         }
@@ -407,6 +409,7 @@ impl InFlight {
             let was_sent = lane != Lane::Announced && times_sent > 0;
             copies.is_busy |= is_busy;
             match (lane, &end) {
+                // An announcement has no body, so it does not count as a transmission of the request.
                 (Lane::Announced, _) => {}
                 (Lane::Link, End::LinkBroken) => {
                     // The idle connections have probably broken too, and the link's task may not have closed them yet.

@@ -187,6 +187,7 @@ impl Shared {
                     self.with(|Datagrams { outbox, .. }| outbox.greet(to));
                     return Ok(OnStream::Expired);
                 }
+                // Drop a pooled connection to another process of the server.
                 Ok(stream) if stream.session != channel.session => continue,
                 Ok(mut stream) => {
                     let exchanged = self.exchange(to, &mut stream, channel, &frame, copies, was_sent).await;
@@ -213,10 +214,13 @@ impl Shared {
                         Exchanged::Overloaded => Err(copies.refused()),
                     };
                 }
-                // A restarted server may be at the other end of a new connection.
+                // A retry could reach a restarted server, which would execute the request again. `passed_on` forbids
+                // that.
                 Err(error) if options.passed_on && copies.unanswered_on_stream => {
                     return Err(CallError::Broken(Arc::new(error)));
                 }
+                // Give up at the second new connection that breaks. Pooled ones do not count: they may have broken
+                // while idle.
                 Err(error) if is_new && has_new_one_broken => {
                     // If the request was never sent in full, the server closed the connection to reclaim its memory.
                     let is_refused = !copies.any();

@@ -276,6 +276,7 @@ impl Serving {
             if frame.body.is_empty() {
                 self.announced(now, *from, sender.session, frame);
             } else if link.as_ref().is_some_and(|link| link.has_answer(frame.id, *oldest)) {
+                // The long answer is already on its way, on the caller's link.
                 self.notice(frame.id, Kind::Working, Bytes::new(), Caller::Datagram(*from, None));
             } else {
                 self.take_frame(now, *from, *sender, frame, Caller::Datagram(*from, link), service);
@@ -335,6 +336,7 @@ impl Serving {
         let Taken { from, sender: Sender { session, role }, id, expires, request, len } = taken;
         // A local link never repeats a request, so its answers need not be kept.
         let is_at_most_once = !request.is_idempotent() && !caller.is_local();
+        // Only requests that may wait are deduplicated. A retransmission of any other is simply executed again.
         let is_tracked = request.takes_time();
         let lease = if is_tracked {
             let lease = self.clock.extensible_lease(expires, now);
@@ -351,6 +353,7 @@ impl Serving {
                 Admission::Working => return self.notice(id, Kind::Working, Bytes::new(), caller),
                 Admission::Answered(kind, body) => return self.notice(id, kind, body, caller),
                 Admission::Over => return,
+                // A link delivers no duplicates, so there the refusal is safe.
                 Admission::Full if matches!(caller, Caller::Link(_)) => return self.overloaded(id, caller),
                 // Stay silent: `Overloaded` promises that a put will never start. The server cannot remember this one,
                 // so a duplicate still in flight may start once there is capacity.
@@ -364,6 +367,8 @@ impl Serving {
             }
             lease
         };
+        // A stopping server lets the service say that nothing was done. It cannot promise that if it has forgotten this
+        // session's earlier requests.
         if self.is_closing.get()
             && is_at_most_once
             && !self.may_repeat(session)

@@ -138,6 +138,7 @@ impl Responder {
         }
         let (kind, body) = answer.encode();
         let body = Bytes::from(body);
+        // The request ends here with its answer, so `drop` must not end it again.
         self.is_tracked = false;
         self.server.ended(self.session, self.id, Some((kind, body.clone())));
         self.server.notice(self.id, kind, body, caller);
@@ -248,12 +249,15 @@ impl Answering for Serving {
                 }
             }
             Caller::Link(on) => {
+                // Within the process an answer is never encoded, so its length does not matter.
                 let is_free = on.link.is_local() && !on.is_short_only;
                 let len = if is_free { 0 } else { answer.encoded_len() };
                 if len > if on.is_short_only { COPIES_LEN_MAX } else { LINK_BODY_LEN_MAX } {
                     return self.use_stream(id, Caller::Link(on));
                 }
                 let budget = &self.clients.stream_bytes;
+                // `COPIES_LEN_MAX` is about what fits a datagram. Only longer answers to clients are charged to the
+                // budget.
                 let is_long = len > COPIES_LEN_MAX;
                 let charged =
                     if is_long && answer.kind() == Kind::ClientAnswer { len.min(budget.limit()) } else { 0 };

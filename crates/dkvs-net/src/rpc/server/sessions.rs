@@ -238,6 +238,7 @@ impl Sessions {
             session.answers.insert(id, answer);
         }
         self.answers = self.answers - before + session.len();
+        // A session that has acknowledged answers stays, because its `oldest` identifies late duplicates.
         if session.len() == 0 && session.oldest == 0 {
             self.sessions.remove(&name);
         }

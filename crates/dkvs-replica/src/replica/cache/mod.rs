@@ -298,6 +298,7 @@ impl Cache {
         let found = self.cache.find(key);
         let row = found.unwrap_or_else(|| self.add(key, Bytes::new()));
         let (_, cached) = &mut self.cache[row];
+        // `len` counts only clean entries, and has not counted one that was just added.
         if cached.is_clean() && found.is_some() {
             self.len -= cached.len(key);
         }
@@ -410,6 +411,7 @@ impl Cache {
                 self.queue.push_back(row);
             } else {
                 self.len -= cached.len(key);
+                // An empty entry only says that its key is absent, so the cache stays complete without it.
                 self.is_complete &= cached.committed.is_empty();
                 self.cache.remove(row);
             }

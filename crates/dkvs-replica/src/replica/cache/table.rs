@@ -81,8 +81,10 @@ impl<V: Default> Table<V> {
             self.maps[map].find(hash.doubled(), |_| true).map(|&(_, row)| row)
         };
         let mut rows: SmallVec<[_; 64]> = hashes.iter().map(by_hash).collect();
+        // Prefetch the rows into the CPU's cache.
         std::hint::black_box(rows.iter().flatten().map(|&row| self[row].0.len()).sum::<usize>());
         for (row, key) in rows.iter_mut().zip(keys) {
+            // The rows were matched by hash alone, so a collision needs a full lookup.
             if row.is_some_and(|row| self[row].0[..] != *key.as_ref()) {
                 *row = self.find(key.as_ref());
             }

@@ -137,6 +137,7 @@ impl CachedRows {
             && let Some(last) = self.rows.last().cloned()
         {
             self.remove(&last);
+            // If the dropped row was in the complete part, that part now ends earlier.
             if self.complete_until.as_ref().is_none_or(|until| last <= *until) {
                 self.complete_until = Some(self.rows.last().cloned().unwrap_or_else(first_position));
             }

@@ -157,6 +157,7 @@ impl<T: Store> Replica<T> {
             return Ok(0);
         }
         let commit = state.commits.next();
+        // `true` exempts the hint from the budget, since it only gets shorter.
         state.hints.keep(target, key, hint, true, commit);
         self.in_use.note_change(key);
         self.wake_commit_task();
@@ -181,6 +182,7 @@ impl<T: Store> Replica<T> {
         }
         self.in_use.note_change(key);
         self.wake_commit_task();
+        // With nothing staged, the next commit may never begin, so the caller waits for the previous one.
         Ok(if state.hints.cache.has_staged() { commit } else { commit - 1 })
     }
 

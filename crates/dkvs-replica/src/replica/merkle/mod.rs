@@ -130,6 +130,7 @@ impl MerkleTree {
         for change in changes {
             let is_known = self.leaves.get(partition_at(&change.storage_key)).is_some();
             match &mut self.meanwhile {
+                // The snapshot of the page in flight lacks this change, so the rebuild must get it after that page.
                 Some(meanwhile) if !is_known || change.change.is_none() => meanwhile.push(change),
                 Some(_) | None => self.apply(&change),
             }
@@ -151,6 +152,7 @@ impl MerkleTree {
                 if let Some(rebuild) = in_rebuild {
                     *rebuild = LeafRebuild::begin(partition);
                 }
+                // An unknown old entry may mean a repair, so the unreadable partitions are tried again.
                 for other in std::mem::take(&mut self.unreadable) {
                     self.invalidate(other);
                 }
@@ -175,6 +177,7 @@ impl MerkleTree {
         for change in self.meanwhile.take().unwrap_or_default() {
             self.apply(&change);
         }
+        // Once all leaves are known, replace a checkpoint that lacks some.
         self.is_checkpoint_wanted = self.journal.is_partial && self.first_in_doubt().is_none();
         corrupt
     }
@@ -219,6 +222,7 @@ impl MerkleTree {
 
     /// Ends a page that has run into unreadable entries, and skips the partitions of that `gap`.
     pub(crate) fn end_page_at(&mut self, page: &EntryPage, gap: RangeInclusive<u16>) -> Vec<Bytes> {
+        // The page was read only for the census of the registers, and not for this tree.
         if self.meanwhile.is_none() {
             return Vec::new();
         }
@@ -232,6 +236,7 @@ impl MerkleTree {
         corrupt
     }
 
+    /// Gives an unreadable partition a leaf that matches no peer's.
     fn give_up(&mut self, partition: Partition) {
         self.leaves.set(partition, Some(self.salted_hash(partition, &[])));
         self.unreadable.insert(partition);

@@ -146,6 +146,7 @@ impl Journal {
         // The keys of a bulk operation are sorted, so many of them share a delta.
         for changes in changes.chunk_by(|a, b| partition_at(&a.storage_key) == partition_at(&b.storage_key)) {
             let sum = changes.iter().try_fold(EntryHash::ZERO, |sum, leaf| Some(sum ^ leaf.change?));
+            // A delta of zero marks a leaf as unknown, so changes that cancel out must not be written.
             if sum != Some(EntryHash::ZERO) {
                 push_leaf(&mut deltas, partition_at(&changes[0].storage_key), sum.unwrap_or(EntryHash::ZERO));
             }

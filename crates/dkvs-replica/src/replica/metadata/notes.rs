@@ -16,7 +16,8 @@ impl<T: Store> Replica<T> {
     /// Writes an item of server metadata. It is synced when the returned commit is done.
     pub fn note(&self, name: &'static [u8], note: &impl Serialize) -> Result<u64, ReplicaError> {
         match self.admit_reclaim() {
-            // A server that cannot persist a view stays on the old ring, and cannot even serve reads.
+            // A server that cannot persist a view stays on the old ring, and cannot even serve reads. So a note is
+            // written even if the disk is nearly full, or flushes are failing.
             Err(ReplicaError::Refused(Refusal::DiskFull { free, .. })) if free >= NOTE_FREE_BYTES_MIN => {}
             Err(ReplicaError::Refused(Refusal::Storage(_))) => {}
             admitted => admitted?,

@@ -64,6 +64,7 @@ impl<T: Store> Replica<T> {
         if !entry.record.fits() {
             return Err(too_many_versions());
         }
+        // Write only if the entry has changed: by more copies, by news from the quorum, or by a new dot.
         if entry.ask_copies(options.copies) || is_news || entry.own != own_before {
             self.admit_entry(state, key, &entry, options.cause)?;
             self.stage(state, key, &mut entry);

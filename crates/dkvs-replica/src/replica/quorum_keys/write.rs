@@ -70,6 +70,7 @@ impl<T: Store> Replica<T> {
         let has_expired = self.has_expired_value(&entry) && !self.has_live_value(&entry);
         let event = self.make_event(state, key, &mut entry, write)?;
         self.siblings.warn_if_many(self.config.siblings, key, siblings, entry.record.siblings().len());
+        // A retry of a put that was already applied gets no new dot, and needs no write.
         if entry.ask_copies(options.copies) || entry.own != own {
             self.admit_entry(state, key, &entry, options.cause)?;
             self.stage(state, key, &mut entry);
@@ -91,6 +92,7 @@ impl<T: Store> Replica<T> {
         options: WriteOptions,
         valid: &Lease,
     ) -> Result<Made, ReplicaError> {
+        // This checks only the lowest level of free space. `admit_entry` checks what the result needs.
         self.admit(valid, Need::Reclaim)?;
         let state = &mut *self.state.borrow_mut();
         let mut entry = state.quorum_keys.newest(key).entry();
@@ -217,8 +219,8 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Removes a key that this server no longer owns, unless a request has asked for more than N copies, and `reach`
-    /// says that so many include this server.
+    /// Removes a key that this server no longer owns. The key stays if a request has asked for more than N copies, and
+    /// `reach`, given that number, says that this server holds one of them.
     pub(crate) fn leave(&self, key: &Bytes, reach: impl Fn(u16) -> bool) -> Result<(), ReplicaError> {
         self.admit_reclaim()?;
         let state = &mut *self.state.borrow_mut();

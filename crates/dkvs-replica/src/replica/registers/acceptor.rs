@@ -168,6 +168,7 @@ impl<T: Store> Replica<T> {
         let head = proposed.head();
         let need = match head.kind {
             None => need_of_tombstone(purpose, name, &before, proposed),
+            // The held value is only accepted again, under another ballot.
             Some(_) if held.is_some_and(|held| held.version == head.version) => Need::Repair,
             Some(_) => need_of_value(purpose),
         };
@@ -184,6 +185,7 @@ impl<T: Store> Replica<T> {
         if !has_pages {
             return Err(Voted::Behind);
         }
+        // A repeated proposal is stored already, and only has to wait for its commit.
         if held != Some(head.ballot) {
             self.stage_tree(state, name, &before, proposed.bytes(), delta);
             self.stage_register(state, name, proposed.bytes().clone());

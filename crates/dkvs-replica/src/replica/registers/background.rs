@@ -48,6 +48,7 @@ impl<T: Store> Replica<T> {
             .filter(|(name, entry)| *entry < end && is_wanted(name))
             .collect();
         let names = Vec::from_iter(entries.iter().map(|(name, _)| name.clone()));
+        // A corrupt state may have become readable again, and is then no longer due.
         if due == Due::Damaged {
             for entries in entries.chunks(LOADS_AT_ONCE) {
                 try_join_all(entries.iter().map(|(name, entry)| self.reload_register(name, entry))).await?;
@@ -73,6 +74,7 @@ impl<T: Store> Replica<T> {
         if is_current(cache.newest(name)) {
             return true;
         }
+        // If the register has an uncommitted write, that commit updates the index itself.
         if !is_current(cache.committed(name)) && state.commits.is_done(cache.commit_of(name)) {
             state.notes.delete(Keyspace::RegistersDue, entry.clone());
             self.wake_commit_task();

@@ -163,6 +163,7 @@ impl Census {
             Some(_) => beyond(Some(page.last().unwrap_or(&start))),
             None => page.last().cloned(),
         };
+        // A *slot* is one database's part of a partition. The slots between two consecutive entries are empty.
         let mut empty = Vec::new();
         let mut next_slot = slot_after(&start);
         for (storage_key, bytes) in &page.entries {
@@ -175,6 +176,7 @@ impl Census {
         }
         empty.retain(|slots| !slots.is_empty());
         self.occupancy.end_listing(&empty, &in_flight.written);
+        // Count the changes that the page's snapshot has missed, as far as the position has now passed them.
         for (storage_key, change) in &in_flight.changes {
             self.count(storage_key, *change);
         }

@@ -69,6 +69,7 @@ impl<T: Store> Replica<T> {
         let mark = Accepted::damaged(Ballot { round, step: recoveries.into() });
         state.registers.common.cache.insert(name, mark.bytes().clone());
         state.change_log.push(RecordKind::Register, name);
+        // This corruption has been logged, counted and listed before.
         if listed.is_some() {
             return;
         }
@@ -80,6 +81,7 @@ impl<T: Store> Replica<T> {
             reason = reason.0,
             "a stored register is corrupt: the other owners will repair it"
         );
+        // End all Paxos rounds, so that no late proposal can replace the lost state with an older one.
         self.change_promises(state, Promises::lose_state);
         state.registers.common.cache.hold(name);
         let storage_key = storage_key_of(name);

@@ -122,6 +122,7 @@ impl DatabaseWalk {
         let from = partition_at(after).number().checked_add(is_past_db.into())?;
         let partition = self.partitions.next_from(Partition::new(from)).filter(|next| *next <= self.last)?;
         let mut position = start_of(partition).to_vec();
+        // A scan begins after its position, so place that near the end of the previous database.
         position.extend(self.db.checked_sub(1).into_iter().flat_map(|before| [before, u8::MAX]));
         Some(Bytes::from(position).max(after.clone()))
     }

@@ -87,6 +87,7 @@ pub(super) struct Registers {
     counter_found: Option<u64>,
     /// The disks whose servers have confirmed `counter_found`.
     witnesses: BTreeSet<DiskId>,
+    /// The highest vote counter received from each other disk.
     heard: BTreeMap<DiskId, u64>,
     /// The start of the expiry index, in memory. `None` until eviction first requests it.
     pub(super) cached_rows: Option<CachedRows>,
@@ -133,6 +134,7 @@ impl Registers {
         if start == Start::Unclean && !config.is_original && note.trust == Trust::Proven {
             note.trust = Trust::Unproven;
         }
+        // Persist the doubt, because the next start may no longer see its cause.
         if note.trust != Trust::Proven {
             note.stage(batch);
         }
@@ -141,6 +143,7 @@ impl Registers {
             (_, Start::New) => Voting::Yes,
             (_, Start::Clean | Start::Unclean) => Voting::Checking,
         };
+        // A store without states has an empty Merkle tree, however the last process ended.
         let tree_start = if saved.has_states { start } else { Start::New };
         let [keys, tombstones, bytes] = note.totals;
         let census =
@@ -246,6 +249,7 @@ impl Registers {
     /// Adds what a clean stop saves.
     pub(super) fn close(&mut self, batch: &mut Batch) {
         self.stage_votes(batch);
+        // Without registers, the next start needs neither saved leaves nor a census.
         if self.common.totals != Totals::default() {
             self.common.tree.close(batch);
             self.census.stage(self.counter, batch);

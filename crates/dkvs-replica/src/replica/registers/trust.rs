@@ -30,6 +30,7 @@ impl<T: Store> Replica<T> {
         registers.heard.retain(|disk, _| view.disks.values().any(|member| member == disk));
         match registers.recoveries.replace(recoveries) {
             Some(before) if before == recoveries => return,
+            // After a new recovery, a disk that has lost votes is checked again, and may then vote.
             Some(_) if registers.trust == Trust::Lost => {
                 registers.trust = Trust::Unproven;
                 registers.voting = Voting::Checking;
@@ -64,6 +65,7 @@ impl<T: Store> Replica<T> {
         let mut state = self.state.borrow_mut();
         let registers = &mut state.registers;
         let recovered = u64::from(registers.recoveries.unwrap_or(0)) << COUNTER_BITS;
+        // A new disk cannot lack votes, and a recovery excuses all counters from before it.
         if registers.counter_found.is_none_or(|found| heard <= found.max(recovered)) {
             registers.witnesses.insert(witness);
         } else {
@@ -87,7 +89,8 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Ends the check of a server that has no witnesses. Its counter is above 0 from now on.
+    /// Ends the check of a server that has no witnesses. It raises a counter of 0, so that later starts can tell that
+    /// the disk has been confirmed before.
     pub fn confirm_lone_disk(&self) {
         self.set_trust(Trust::Proven, Voting::Yes);
         if self.vote_counter_due() == 0 {

@@ -77,6 +77,7 @@ impl Peers {
                     }
                 }
             }
+            // An answer on the link is overdue, so check that the link still works.
             if has_probed {
                 peer.link.ping(now, woken);
             }

@@ -92,7 +92,8 @@ impl<V: Service> ServerLinkTask<'_, V> {
                 has_moved = true;
             }
         }
-        // The task is woken when a record is flushed, or a request has ended.
+        // Without capacity the link is not read. The task is woken again when a record is flushed, or a request has
+        // ended.
         if self.has_capacity() {
             if self.poll_receive(cx)?.is_ready() {
                 self.is_pinged |= self.owes_sign_of_life();

@@ -121,6 +121,7 @@ impl Marks {
     pub(super) fn pass(&mut self, id: PageId) {
         self.passed = Some(id);
         if let Some(level) = self.levels.get_mut(&id.level()) {
+            // A page that is kept only for its pin may be garbage once the pin ends.
             self.leaves_garbage |= level.kept.remove(&id) == Some(KeptAs::Pinned);
         }
     }

@@ -145,6 +145,8 @@ impl<T: Store> Replica<T> {
             (Some(was), Some(is)) => {
                 // A full disk cannot wait until there is enough garbage for a regular sweep.
                 let needs_space = self.was_full.get() && was.root != is.root;
+                // A tree that does not build on the held one leaves uncounted garbage. The generation changes when the
+                // counted garbage is worth a sweep.
                 !is_descendant || was.generation != is.generation || needs_space
             }
             (Some(_), None) => true,

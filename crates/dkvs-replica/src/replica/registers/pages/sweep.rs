@@ -214,6 +214,8 @@ impl<T: Store> Replica<T> {
 
     /// Runs a sweep over all pages. Its deletions are committed after the state that it began with.
     pub async fn finish_sweep(&self, mut sweep: Sweep) -> Result<Swept, ReplicaError> {
+        // If no further sweep is due, this one is the last of its series. It drops the inventory, and so verifies all
+        // pages.
         let is_followed = sweep.marks.borrow().leaves_garbage;
         sweep.inventory.take_if(|_| !is_followed);
         loop {
@@ -276,7 +278,8 @@ impl<T: Store> Replica<T> {
         ids.map(|id| (id, cached(id).map_or(Found::Unread, Found::Intact))).collect()
     }
 
-    /// Marks the next pages of a level, from the roots and from all parents.
+    /// Marks the next pages of a level, from the roots and from all parents. The leaves of a bundle's directory link to
+    /// the roots of collections, so they are parents of any lower level too.
     async fn mark_beyond(&self, sweep: &mut Sweep, horizon: &Horizon) -> Result<(), ReplicaError> {
         let Horizon(level) = *horizon;
         let pinned = self.state.borrow().registers.pages.pinned(&sweep.name);
