@@ -1,7 +1,7 @@
 //! The configuration of a test cluster. Most fields set the server's setting of the same name. Where that name is not
 //! the usual term, the comment gives both.
 //!
-//! here are two starting points. [`Plan::of`] is for tests that control everything: names are made up, clocks stand
+//! There are two starting points. [`Plan::of`] is for tests that control everything: names are made up, clocks stand
 //! still, and neither anti-entropy nor tombstone GC runs. `Plan::from`, which `Cluster::start(3)` uses, behaves like a
 //! real cluster.
 
