@@ -9,9 +9,10 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
-use dkvs::Operation;
-use dkvs::browse::{Browser, Paging};
-use dkvs_json::{SummaryJson, contents_json};
+use dkvs::browse::{Browser, Contents, ContentsPage, Names, Paging, Search, SummaryPage};
+use dkvs::{Bytes, Operation};
+use dkvs_commands::ReadableBytes;
+use dkvs_json::{Cuts, SummaryJson, contents_json};
 use dkvs_metrics::Permit;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,10 +24,10 @@ use crate::api::Api;
 use crate::request::{bytes_in_query, settings};
 use crate::syntax::Flag;
 
-/// The requests that a front end works on at once. Each may scan many keys, and applications must not wait for that.
+/// A front end works on so many requests at once. Each may scan many keys, and applications must not wait for that.
 pub(crate) const AT_ONCE_MAX: usize = 2;
 
-/// How long the others wait for a permit.
+/// Further requests wait this long for a permit.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// Servers that take longer are left out of the estimates.
@@ -39,10 +40,16 @@ const LIMIT_DEFAULT: usize = 50;
 pub(crate) struct BrowseQuery {
     prefix: Option<String>,
     pattern: Option<String>,
+    kind: Option<String>,
+    #[serde(default)]
+    group: Flag,
     key: Option<String>,
     element: Option<String>,
     #[serde(default)]
     reverse: Flag,
+    #[serde(default)]
+    whole: Flag,
+    raw: Option<usize>,
     cursor: Option<String>,
     limit: Option<usize>,
 }
@@ -68,11 +75,21 @@ pub(crate) async fn list(
 ) -> Response {
     let answer = async {
         let browser = browser_in(&front_end, &uri)?;
-        let BrowseQuery { key: None, element: None, reverse: Flag(false), cursor, limit, .. } =
-            settings(query)?
+        let BrowseQuery {
+            key: None,
+            element: None,
+            reverse: Flag(false),
+            whole: Flag(false),
+            raw: None,
+            kind,
+            group,
+            cursor,
+            limit,
+            ..
+        } = settings(query)?
         else {
             return Err(usage(
-                "key, element and reverse are not for lists: to open a key, add /value to the path",
+                "key, element, reverse, whole and raw are not for lists: to open a key, add /value to the path",
             ));
         };
         let prefix = bytes_in_query(&uri, "prefix").unwrap_or_default();
@@ -80,15 +97,20 @@ pub(crate) async fn list(
         if pattern.is_some() && !prefix.is_empty() {
             return Err(usage("give either prefix or pattern: the pattern `user:*` has the prefix `user:`"));
         }
+        let names = match (&pattern, group.0) {
+            (None, false) => Names::Prefix(&prefix),
+            (None, true) => Names::Grouped(&prefix),
+            (Some(pattern), false) => Names::Pattern(pattern),
+            (Some(_), true) => {
+                return Err(usage("groups begin after a prefix: give one in place of the pattern"));
+            }
+        };
+        let kind = kind.map(|name| name.parse()).transpose().map_err(|wrong| error(&wrong))?;
         let limit = limit.unwrap_or(LIMIT_DEFAULT);
         let _permit = await_permit(&front_end).await?;
-        let page = match &pattern {
-            Some(pattern) => browser.list_matching(pattern, cursor.as_deref(), limit).await,
-            None => browser.list(&prefix, cursor.as_deref(), limit).await,
-        };
+        let page = browser.search(Search { names, kind }, cursor.as_deref(), limit).await;
         let page = page.map_err(|failure| error(&failure))?;
-        let keys = Vec::from_iter(page.keys.iter().map(SummaryJson::of));
-        done(&front_end, json!({ "keys": keys, "scanned": page.scanned, "next": page.next }))
+        done(&front_end, list_json(&page, group.0))
     };
     front_end.count(Operation::List, answer).await
 }
@@ -100,9 +122,21 @@ pub(crate) async fn open(
 ) -> Response {
     let answer = async {
         let browser = browser_in(&front_end, &uri)?;
-        let BrowseQuery { prefix: None, pattern: None, reverse, cursor, limit, .. } = settings(query)? else {
+        let BrowseQuery {
+            prefix: None,
+            pattern: None,
+            kind: None,
+            group: Flag(false),
+            reverse,
+            whole,
+            raw,
+            cursor,
+            limit,
+            ..
+        } = settings(query)?
+        else {
             return Err(usage(
-                "prefix and pattern are for lists: leave them out, or remove /value from the path",
+                "prefix, pattern, kind and group are for lists: leave them out, or remove /value from the path",
             ));
         };
         let key = bytes_in_query(&uri, "key").ok_or_else(|| usage("the parameter `key` is missing"))?;
@@ -116,9 +150,35 @@ pub(crate) async fn open(
         let _permit = await_permit(&front_end).await?;
         let page = browser.open_page(key, paging).await;
         let page = page.map_err(|failure| error(&failure))?.ok_or_else(no_value)?;
-        done(&front_end, contents_json(&page))
+        match raw {
+            Some(place) => with_body("application/octet-stream", raw_value(&page, place)?, &front_end.memory),
+            None => {
+                done(&front_end, contents_json(&page, if whole.0 { Cuts::NONE } else { Cuts::FOR_DISPLAY }))
+            }
+        }
     };
     front_end.count(Operation::List, answer).await
+}
+
+fn list_json(page: &SummaryPage, is_grouped: bool) -> Value {
+    let keys = Vec::from_iter(page.keys.iter().map(SummaryJson::of));
+    let mut body = json!({ "keys": keys, "scanned": page.scanned, "next": page.next });
+    if is_grouped {
+        let groups = page.groups.iter();
+        body["groups"] = groups
+            .map(|(prefix, count)| json!({ "prefix": ReadableBytes(prefix), "count": count }))
+            .collect();
+        body["keys_left_out"] = page.keys_left_out.into();
+    }
+    body
+}
+
+/// Returns the bytes of a string's sibling. The latest has place 0.
+fn raw_value(page: &ContentsPage, place: usize) -> Result<Bytes, Early> {
+    let Contents::Values(siblings) = &page.contents else {
+        return Err(usage("only strings and counters have raw bytes: read other kinds with `whole`"));
+    };
+    siblings.get(place).and_then(|sibling| sibling.value.clone()).ok_or_else(no_value)
 }
 
 fn browser_in(front_end: &FrontEnd, uri: &Uri) -> Result<Browser, Early> {

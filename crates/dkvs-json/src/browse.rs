@@ -1,4 +1,4 @@
-//! The JSON of the data browser: keys and their contents. Long values are truncated.
+//! Keys and their contents, for people to look at. Long values are cut, except for downloads.
 
 use dkvs::Bytes;
 use dkvs::browse::{ConsumerGroup, Contents, ContentsPage, Sibling, StreamEntry, Summary};
@@ -6,14 +6,24 @@ use dkvs_commands::{Contender, ReadableBytes};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// The most bytes that are shown of a string, summed over its siblings.
+/// A string is cut to so many bytes, which its siblings share.
 const STRING_LEN_MAX: usize = 64 << 10;
 
-/// The most bytes that are shown of an item, an element, or a field of a stream's entry.
-const ELEMENT_LEN_MAX: usize = 4 << 10;
+/// The limits at which the elements of a collection are cut.
+#[derive(Clone, Copy, Debug)]
+pub struct Cuts {
+    /// The most bytes of an item, an element, or a field of a stream's entry.
+    element_len_max: usize,
+    /// The most fields of an entry.
+    fields_max: usize,
+}
 
-/// The most fields that are shown of a stream's entry.
-const FIELDS_MAX: usize = 64;
+impl Cuts {
+    /// These limits leave as much as a person looks at.
+    pub const FOR_DISPLAY: Self = Self { element_len_max: 4 << 10, fields_max: 64 };
+    /// These limits cut no element.
+    pub const NONE: Self = Self { element_len_max: usize::MAX, fields_max: usize::MAX };
+}
 
 /// A key with its kind, size and expiry.
 #[derive(Serialize)]
@@ -46,18 +56,18 @@ impl<'a> SummaryJson<'a> {
 
 /// The fields of a key's summary, with those of its contents.
 #[must_use]
-pub fn contents_json(ContentsPage { summary, contents, next }: &ContentsPage) -> Value {
+pub fn contents_json(ContentsPage { summary, contents, next }: &ContentsPage, cuts: Cuts) -> Value {
     let mut page = json!(SummaryJson::of(summary));
     page["next"] = next.as_deref().into();
     match contents {
         Contents::Values(all) => page["values"] = siblings(all, STRING_LEN_MAX),
         Contents::Items(items) => {
-            page["items"] = items.iter().map(|(sort_key, all)| item(sort_key, all)).collect();
+            page["items"] = items.iter().map(|(sort_key, all)| item(sort_key, all, cuts)).collect();
         }
-        Contents::Elements(rows) => page["elements"] = rows.iter().map(|cells| row(cells)).collect(),
+        Contents::Elements(rows) => page["elements"] = rows.iter().map(|cells| row(cells, cuts)).collect(),
         Contents::Lock(contenders) => page["contenders"] = contenders.iter().map(contender).collect(),
         Contents::Stream(stream) => {
-            page["entries"] = stream.entries.iter().map(entry).collect();
+            page["entries"] = stream.entries.iter().map(|one| entry(one, cuts)).collect();
             page["groups"] = stream.groups.iter().map(group).collect();
             page["groups_left_out"] = stream.groups_left_out.into();
         }
@@ -73,26 +83,26 @@ fn siblings(all: &[Sibling], len_max: usize) -> Value {
     all.iter().map(sibling).collect()
 }
 
-fn item(sort_key: &[u8], all: &[Sibling]) -> Value {
-    json!({ "sort": ReadableBytes(sort_key), "values": siblings(all, ELEMENT_LEN_MAX) })
+fn item(sort_key: &[u8], all: &[Sibling], cuts: Cuts) -> Value {
+    json!({ "sort": ReadableBytes(sort_key), "values": siblings(all, cuts.element_len_max) })
 }
 
-fn row(cells: &[Bytes]) -> Value {
-    cells.iter().map(|cell| excerpt(cell, ELEMENT_LEN_MAX)).collect()
+fn row(cells: &[Bytes], cuts: Cuts) -> Value {
+    cells.iter().map(|cell| excerpt(cell, cuts.element_len_max)).collect()
 }
 
 fn contender(Contender { id, ttl_ms, label }: &Contender) -> Value {
     json!({ "id": format!("{id:016x}"), "label": label, "ttl_ms": ttl_ms })
 }
 
-fn entry(StreamEntry { id, fields }: &StreamEntry) -> Value {
-    let shown: Value = fields.iter().take(FIELDS_MAX).map(|pair| row(pair)).collect();
-    json!({ "id": id, "fields": shown, "fields_left_out": fields.len().saturating_sub(FIELDS_MAX) })
+fn entry(StreamEntry { id, fields }: &StreamEntry, cuts: Cuts) -> Value {
+    let shown: Value = fields.iter().take(cuts.fields_max).map(|pair| row(pair, cuts)).collect();
+    json!({ "id": id, "fields": shown, "fields_left_out": fields.len().saturating_sub(cuts.fields_max) })
 }
 
 fn group(group: &ConsumerGroup) -> Value {
     json!({
-        "name": excerpt(&group.name, ELEMENT_LEN_MAX),
+        "name": excerpt(&group.name, Cuts::FOR_DISPLAY.element_len_max),
         "consumers": group.consumers,
         "pending": group.pending,
         "last_delivered": group.last_delivered,

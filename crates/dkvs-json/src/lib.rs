@@ -15,7 +15,7 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use activity::activity_json;
 #[doc(hidden)]
-pub use browse::{SummaryJson, contents_json};
+pub use browse::{Cuts, SummaryJson, contents_json};
 pub use datacenter::DatacenterJson;
 pub use key::{Copies, CopiesJson, KeyCopy};
 pub use register::AcceptorJson;

@@ -11,7 +11,7 @@ use super::summary::Summary;
 pub struct ContentsPage {
     /// The summary of the whole key.
     pub summary: Summary,
-    /// What is on this page.
+    /// The part of the key that is on this page.
     pub contents: Contents,
     /// The cursor of the next page; `None` at the end.
     pub next: Option<String>,
@@ -40,7 +40,7 @@ pub struct Sibling {
     pub value: Option<Bytes>,
     /// When the value was written. `None` for a register, which does not store that time.
     pub written: Option<WallMs>,
-    /// When it expires.
+    /// The time at which the value expires.
     pub expires: Option<WallMs>,
 }
 

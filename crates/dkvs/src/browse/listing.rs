@@ -1,38 +1,30 @@
 //! Fills one page of a listing of keys. It scans the keys' names, and reads only the keys that match.
 
-use std::time::Duration;
-
 use bytes::Bytes;
-use dkvs_commands::glob;
 use dkvs_core::register::VALUE_LEN_MAX;
 use dkvs_core::register::bundle::BUNDLES;
 use dkvs_net::join::join_all;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
+use super::partial_list::{PartialList, SummaryPage};
 use super::ring_cursor::RingCursor;
+use super::search::{Names, Search};
 use super::summary::{KeyKind, Summary};
 use super::version::{DirectoryPart, RegisterVersion};
-use super::{Browser, READ_LEN_MAX, Space, check_limit, parse_cursor, wrong_cursor};
+use super::{Browser, Space, check_limit, parse_cursor, wrong_cursor};
 use crate::client::Client;
 use crate::error::Error;
 use crate::listing::pace::Pace;
 use crate::listing::walk::RETRY_PAUSE;
 use crate::listing::{KeyPage, Listing};
 
-/// A page stops scanning after this many keys, or after this time. The time also bounds the scan of tombstones.
-const SCANNED_MAX: usize = 50_000;
-const SCAN_TIME_MAX: Duration = Duration::from_millis(500);
-
-/// A page reads no further key after this time.
-const READ_TIME_MAX: Duration = Duration::from_secs(2);
-
-/// How many records a page's first request asks for. Later requests ask for more.
+/// A page's first request scans so many records. Later requests scan more.
 const FIRST_RECORDS: usize = 256;
 
-/// How many keys one scan of a bundle's directory returns.
+/// One scan of a bundle's directory visits so many keys.
 const BUNDLE_SCAN_COUNT: usize = 1_000;
 
 /// Concurrent reads of keys. A value's length is known only once it is read, so a page may exceed its byte limit by
@@ -41,35 +33,6 @@ const READS_AT_ONCE: usize = 4;
 
 /// Bounds the cost of matching, which may grow with the pattern's length times the key's length.
 const PATTERN_LEN_MAX: usize = 256;
-
-/// Some keys of a space.
-#[derive(Debug, Default)]
-pub struct SummaryPage {
-    /// The keys found. May be empty although more pages follow.
-    pub keys: Vec<Summary>,
-    /// The number of keys that were compared with the prefix or the pattern.
-    pub scanned: usize,
-    /// The cursor of the next page; `None` at the end.
-    pub next: Option<String>,
-}
-
-/// Which keys are listed.
-#[derive(Clone, Copy)]
-enum Filter<'a> {
-    All,
-    /// Keys with this prefix, which is never empty.
-    Prefix(&'a Bytes),
-    Pattern(&'a [u8]),
-}
-
-/// A page that is being filled.
-struct PartialList<'a> {
-    page: SummaryPage,
-    filter: Filter<'a>,
-    limit: usize,
-    read_len: usize,
-    start: Instant,
-}
 
 impl Browser {
     /// Lists up to `limit` keys that begin with `prefix`. A key that exists throughout the listing is on exactly one
@@ -80,8 +43,7 @@ impl Browser {
         cursor: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<SummaryPage, Error>> {
-        let filter = if prefix.is_empty() { Filter::All } else { Filter::Prefix(prefix) };
-        self.list_filtered(filter, cursor, limit)
+        self.search(Search { names: Names::Prefix(prefix), kind: None }, cursor, limit)
     }
 
     /// Like [`Browser::list`], for the keys that match a glob pattern as in `SCAN … MATCH`.
@@ -91,33 +53,29 @@ impl Browser {
         cursor: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<SummaryPage, Error>> {
-        self.list_filtered(Filter::Pattern(pattern), cursor, limit)
+        self.search(Search { names: Names::Pattern(pattern), kind: None }, cursor, limit)
     }
 
-    fn list_filtered<'a>(
+    /// Like [`Browser::list`], for any search. A key that exists throughout is listed or counted on exactly one page.
+    pub fn search<'a>(
         &'a self,
-        filter: Filter<'a>,
+        search: Search<'a>,
         cursor: Option<&'a str>,
         limit: usize,
     ) -> BoxFuture<'a, Result<SummaryPage, Error>> {
         Box::pin(async move {
             check_limit(limit)?;
-            let mut list = PartialList {
-                page: SummaryPage::default(),
-                filter,
-                limit,
-                read_len: 0,
-                start: Instant::now(),
-            };
-            match filter {
-                Filter::Prefix(prefix) if cursor.is_none() => match self.summary(prefix.clone()).await {
+            if matches!(search.names, Names::Pattern(pattern) if pattern.len() > PATTERN_LEN_MAX) {
+                return Err(Error::Usage(format!("a pattern has at most {PATTERN_LEN_MAX} bytes")));
+            }
+            let mut list = PartialList::new(search, limit);
+            if let Some(name) = search.names.whole()
+                && cursor.is_none()
+            {
+                match self.summary(name.clone()).await {
                     Err(wrong @ Error::Usage(_)) => return Err(wrong),
-                    read => list.add(prefix, read)?,
-                },
-                Filter::Pattern(pattern) if pattern.len() > PATTERN_LEN_MAX => {
-                    return Err(Error::Usage(format!("a pattern has at most {PATTERN_LEN_MAX} bytes")));
+                    read => list.add(name, read)?,
                 }
-                Filter::All | Filter::Prefix(_) | Filter::Pattern(_) => {}
             }
             list.page.next = match self.space {
                 Space::Database(db) if BUNDLES.contains(&db) => {
@@ -176,23 +134,25 @@ impl Browser {
     /// Reads matching keys into the page until it is full, but at least one. Returns how many of `keys` it has
     /// consumed.
     async fn read_matching(&self, list: &mut PartialList<'_>, keys: &[Bytes]) -> Result<usize, Error> {
-        let matching = list.matching(keys);
-        let mut rest = &matching[..];
-        while !rest.is_empty() {
-            let (chunk, later) = rest.split_at(rest.len().min(list.free()).min(READS_AT_ONCE));
-            let reads = Vec::from_iter(chunk.iter().map(|&index| self.summary(keys[index].clone())));
-            for (&index, read) in chunk.iter().zip(join_all(reads).await) {
+        let mut passed = 0;
+        while passed < keys.len() && (passed == 0 || list.may_read()) {
+            let mut batch = Vec::new();
+            while passed < keys.len() && batch.len() < list.free().min(READS_AT_ONCE) {
+                let key = &keys[passed];
+                passed += 1;
+                // A key is counted without a read, unless its kind matters.
+                if list.search.names.matches(key) && (list.search.kind.is_some() || !list.try_count(key)) {
+                    batch.push(key);
+                }
+            }
+            let reads = Vec::from_iter(batch.iter().map(|&key| self.summary(key.clone())));
+            for (key, read) in batch.into_iter().zip(join_all(reads).await) {
                 list.read_len += read.iter().flatten().map(read_len_of).sum::<usize>();
-                list.add(&keys[index], read)?;
+                list.add(key, read)?;
             }
-            if let Some(&unread) = later.first()
-                && !list.may_read()
-            {
-                return Ok(unread);
-            }
-            rest = later;
         }
-        Ok(keys.len())
+        // Keys that do not match cost nothing, and may be the last of the listing.
+        Ok(passed + keys[passed..].iter().take_while(|key| !list.search.names.matches(key)).count())
     }
 
     /// Fills `list` by scanning a bundle's directory, and returns the next cursor.
@@ -206,16 +166,18 @@ impl Browser {
         let mut may_scan = list.may_scan();
         let mut bundle = RegisterVersion::read(&self.client, db, &Bytes::new()).await?;
         while may_scan {
-            let count = if matches!(list.filter, Filter::All) { list.free() } else { BUNDLE_SCAN_COUNT };
+            let count = if matches_all(list.search) { list.free() } else { BUNDLE_SCAN_COUNT };
             let mut part = bundle.scan(cursor, count).await?;
-            if let Some(&surplus) = list.matching(&part.keys).get(list.free()) {
+            if let Some(&surplus) = matching(list.search, &part).get(list.free()) {
                 // More keys match than fit. Only a shorter scan yields the cursor just before the first surplus key.
                 // That scan is cheap, because the B-tree pages that it needs are already fetched.
                 part = bundle.scan(cursor, surplus).await?;
             }
-            for index in list.matching(&part.keys) {
+            for index in matching(list.search, &part) {
                 let key = &part.keys[index];
-                list.add(key, bundle.summary(key.clone()).await)?;
+                if !list.try_count(key) {
+                    list.add(key, bundle.summary(key.clone()).await)?;
+                }
             }
             list.page.scanned += part.keys.len();
             list.read_len = bundle.fetched_len();
@@ -236,46 +198,19 @@ impl Browser {
     }
 }
 
-impl PartialList<'_> {
-    /// The indices of the keys that belong on the page. The prefix itself was read before the scan.
-    fn matching(&self, keys: &[Bytes]) -> Vec<usize> {
-        let matches = |key: &Bytes| match self.filter {
-            Filter::All => true,
-            Filter::Prefix(prefix) => key.starts_with(prefix) && key != prefix,
-            Filter::Pattern(pattern) => glob::matches(pattern, key),
-        };
-        (0..keys.len()).filter(|&index| matches(&keys[index])).collect()
-    }
-
-    fn add(&mut self, key: &Bytes, read: Result<Option<Summary>, Error>) -> Result<(), Error> {
-        let summary = match read {
-            // A key that is corrupt or unreadable must not fail the whole listing.
-            Err(error) if error.is_corruption() || matches!(error, Error::Usage(_)) => Some(Summary {
-                error: Some(error.to_string()),
-                ..Summary::new(key.clone(), KeyKind::Unreadable)
-            }),
-            read => read?,
-        };
-        self.page.keys.extend(summary);
-        Ok(())
-    }
-
-    /// How many more keys fit.
-    fn free(&self) -> usize {
-        self.limit.saturating_sub(self.page.keys.len())
-    }
-
-    fn may_read(&self) -> bool {
-        self.free() > 0 && self.read_len < READ_LEN_MAX && self.start.elapsed() < READ_TIME_MAX
-    }
-
-    fn may_scan(&self) -> bool {
-        self.may_read() && self.page.scanned < SCANNED_MAX && self.start.elapsed() < SCAN_TIME_MAX
-    }
+fn matches_all(search: Search<'_>) -> bool {
+    search.kind.is_none() && matches!(search.names, Names::Prefix(prefix) if prefix.is_empty())
 }
 
-/// Scans one part of a bundle's directory. Like a walk over the ring, it retries while servers are down, except on the
-/// first page.
+/// Returns the indices of the keys whose names and kinds match.
+fn matching(search: Search<'_>, part: &DirectoryPart) -> Vec<usize> {
+    let matches = |&index: &usize| {
+        search.kind.is_none_or(|kind| kind == part.kinds[index]) && search.names.matches(&part.keys[index])
+    };
+    (0..part.keys.len()).filter(matches).collect()
+}
+
+/// Scans a bundle. After the first page it waits for servers that are down, as a walk over the ring does.
 async fn retry_scan(client: &Client, db: u8, cursor: u64) -> Result<DirectoryPart, Error> {
     let mut first_failure = None;
     loop {

@@ -8,18 +8,21 @@
 //! - The work for a page depends neither on the number of keys nor on the size of a collection. A call that reaches a
 //!   limit returns a shorter page, and a cursor that lies beyond the one that it was given.
 //!
-//! Keys are stored in the order of their hashes, and there is no index. So a prefix or a pattern is a filter on a scan.
+//! Keys are stored in the order of their hashes, and there is no index. So a prefix, a pattern or a kind is a filter on a
+//! scan, and groups are counted during a scan.
 //!
 //! A *page* here is one batch of results, not a page of a B-tree. An *element* is one piece of a key's contents: a
 //! field of a hash, a member of a set, a value in a list, an entry of a stream, or an item of a partition key.
 
-// What a browser returns.
+// These types are what a browser returns.
 mod contents;
 mod summary;
 
-// Lists of keys.
+// These modules list keys.
 mod listing;
+mod partial_list;
 mod ring_cursor;
+mod search;
 
 // Reading one key of each kind. The module `version` takes the snapshot of a register or a bundle, on which `registers`
 // and `streams` run their commands.
@@ -37,7 +40,8 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 pub use self::contents::{ConsumerGroup, Contents, ContentsPage, Sibling, StreamEntry, StreamPage};
-pub use self::listing::SummaryPage;
+pub use self::partial_list::SummaryPage;
+pub use self::search::{Names, Search};
 pub use self::summary::{KeyKind, Summary};
 use self::version::RegisterVersion;
 use crate::client::Client;

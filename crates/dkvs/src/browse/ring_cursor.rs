@@ -14,7 +14,7 @@ use crate::listing::Listing;
 
 pub(super) struct RingCursor {
     pub(super) partition: Partition,
-    /// The last name that was listed in the partition. Empty at its start.
+    /// The last name that was listed in the partition. It is empty at the partition's start.
     pub(super) after: Bytes,
 }
 

@@ -1,4 +1,6 @@
-//! The metadata that a listing shows for each key.
+//! The kind, size and expiry of a key.
+
+use std::str::FromStr;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
@@ -19,9 +21,9 @@ pub struct Summary {
     pub count: Option<u64>,
     /// Whether `bytes` and `count` cover only the first items of a partition key.
     pub has_more: bool,
-    /// When the last of its values expires.
+    /// The time at which the last of its values expires.
     pub expires: Option<WallMs>,
-    /// Why it is [unreadable](KeyKind::Unreadable).
+    /// The reason why the key is [unreadable](KeyKind::Unreadable).
     pub error: Option<String>,
 }
 
@@ -57,7 +59,20 @@ impl Summary {
 }
 
 impl KeyKind {
-    /// The kind's name in JSON. Kinds that Redis has too are named as in `TYPE`.
+    const ALL: [Self; 10] = [
+        Self::String,
+        Self::Counter,
+        Self::Hash,
+        Self::List,
+        Self::Set,
+        Self::SortedSet,
+        Self::Stream,
+        Self::Lock,
+        Self::Items,
+        Self::Unreadable,
+    ];
+
+    /// Returns the kind's name in JSON. Kinds that Redis has too are named as in `TYPE`.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -83,6 +98,20 @@ impl KeyKind {
             Kind::SORTED_SET => Self::SortedSet,
             Kind::STREAM => Self::Stream,
             _ => return Err(unreadable()),
+        })
+    }
+}
+
+impl FromStr for KeyKind {
+    type Err = Error;
+
+    fn from_str(name: &str) -> Result<Self, Error> {
+        let found = Self::ALL.into_iter().find(|kind| kind.name() == name);
+        found.ok_or_else(|| {
+            Error::Usage(format!(
+                "there is no such kind: give one of {}",
+                Self::ALL.map(Self::name).join(", ")
+            ))
         })
     }
 }

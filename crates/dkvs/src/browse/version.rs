@@ -11,6 +11,7 @@ use dkvs_commands::transaction::{RunPages, WorkingCopy};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::register::bundle::BUNDLES;
 
+use super::summary::KeyKind;
 use super::{READ_LEN_MAX, wrong_cursor};
 use crate::client::Client;
 use crate::error::Error;
@@ -24,6 +25,8 @@ pub(super) struct RegisterVersion {
 /// Some keys of a bundle.
 pub(super) struct DirectoryPart {
     pub(super) keys: Vec<Bytes>,
+    /// The kind of each key, as `TYPE` tells it.
+    pub(super) kinds: Vec<KeyKind>,
     pub(super) next: Option<u64>,
 }
 
@@ -63,16 +66,18 @@ impl RegisterVersion {
         .await
     }
 
-    /// Like `SCAN` in a bundle.
+    /// Scans a bundle's directory, as `SCAN` does.
     pub(super) async fn scan(&mut self, cursor: u64, count: usize) -> Result<DirectoryPart, Error> {
         self.run(count, &|copy, count| {
             let mut keys = Vec::new();
-            let visit = |key: &[u8], _| {
+            let mut kinds = Vec::new();
+            let visit = |key: &[u8], kind| {
+                kinds.push(KeyKind::of(kind).unwrap_or(KeyKind::Unreadable));
                 keys.push(Bytes::copy_from_slice(key));
                 true
             };
             let next = copy.scan(cursor, count, visit).map_err(rejected)?;
-            Ok(DirectoryPart { keys, next: if next == 0 { None } else { Some(next) } })
+            Ok(DirectoryPart { keys, kinds, next: if next == 0 { None } else { Some(next) } })
         })
         .await
     }
