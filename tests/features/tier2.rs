@@ -71,9 +71,13 @@ mod job_queues {
 }
 
 mod live_page {
+    mod address_tier2;
     mod browser;
     mod data_tier2;
+    mod downloads_tier2;
     mod finding_tier2;
+    mod groups_tier2;
+    mod layout_tier2;
     mod tier2;
 }
 

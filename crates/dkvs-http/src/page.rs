@@ -23,7 +23,7 @@ const HTML: &str = concat!(
     "</style>\n",
     include_str!("page/body.html"),
     "<script>\n'use strict';\n",
-    // What all parts use.
+    // All other scripts use these.
     include_str!("page/dom.js"),
     include_str!("page/format.js"),
     include_str!("page/clock.js"),
@@ -31,27 +31,32 @@ const HTML: &str = concat!(
     include_str!("page/excerpts.js"),
     include_str!("page/requests.js"),
     include_str!("page/access.js"),
-    // The cluster.
+    // These scripts show the cluster.
     include_str!("page/ring.js"),
     include_str!("page/servers.js"),
     include_str!("page/chart.js"),
     include_str!("page/cluster.js"),
     include_str!("page/activity.js"),
-    // The data.
+    // These scripts show the data.
     include_str!("page/spaces.js"),
     include_str!("page/navigation.js"),
     include_str!("page/summary.js"),
+    include_str!("page/search.js"),
     include_str!("page/listing.js"),
+    include_str!("page/rows.js"),
+    include_str!("page/groups.js"),
     include_str!("page/json.js"),
     include_str!("page/values.js"),
+    include_str!("page/fields.js"),
     include_str!("page/opened.js"),
+    include_str!("page/download.js"),
     include_str!("page/owners.js"),
-    // Last, because it starts the page.
+    // This script comes last, because it starts the page.
     include_str!("page/main.js"),
     "</script>\n",
 );
 
-/// The page's Content Security Policy.
+/// Returns the page's Content Security Policy.
 pub(crate) fn policy() -> String {
     let script = hash("script");
     let style = hash("style");
@@ -61,7 +66,7 @@ pub(crate) fn policy() -> String {
     )
 }
 
-/// The CSP hash of the page's only `element`. The browser rejects any other script or style.
+/// Returns the CSP hash of the page's only `element`. The browser rejects any other script or style.
 fn hash(element: &str) -> String {
     let start = format!("<{element}>");
     let end = format!("</{element}>");

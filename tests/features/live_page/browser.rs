@@ -43,8 +43,8 @@ impl Page {
     /// Waits until an expression is true.
     pub(super) fn wait_for(&mut self, expression: &str) {
         let look = format!(
-            "new Promise(done => {{ const start = performance.now(); const look = () => {{ \
-             if ({expression}) done(true); else if (performance.now() - start > 50000) done(document.body.innerText); \
+            "new Promise(done => {{ const start = Date.now(); const look = () => {{ \
+             if ({expression}) done(true); else if (Date.now() - start > 50000) done(document.body.innerText); \
              else setTimeout(look, 10); }}; look(); }})"
         );
         assert_eq!(self.value(&look), true, "waited in vain for {expression}");
@@ -75,6 +75,28 @@ impl Page {
     pub(super) fn submit(&mut self, id: &str, text: &str) {
         let field = format!("document.getElementById({id:?})");
         self.value(&format!("{field}.value = {}; {field}.form.requestSubmit()", json!(text)));
+    }
+
+    /// Chooses an option of the menu with this id, as soon as the menu is shown.
+    pub(super) fn choose(&mut self, id: &str, option: &str) {
+        let menu = format!("document.getElementById({id:?})");
+        self.wait_for(&format!("{menu}.checkVisibility()"));
+        self.value(&format!("{menu}.value = {option:?}; {menu}.dispatchEvent(new Event('change'))"));
+    }
+
+    /// Waits until the elements of a CSS selector have exactly these texts.
+    pub(super) fn wait_for_texts(&mut self, selector: &str, texts: &[&str]) {
+        self.wait_for(&format!(
+            "JSON.stringify([...document.querySelectorAll({selector:?})].map(element => element.textContent)) \
+             === JSON.stringify({})",
+            json!(texts)
+        ));
+    }
+
+    /// Gives the window this size, in CSS pixels.
+    pub(super) fn resize(&mut self, width: u32, height: u32) {
+        let directory = tempfile::tempdir().unwrap();
+        self.value(&format!("!look {width} {height} light {}/page.png", directory.path().display()));
     }
 
     /// Chooses `keys`, `items` or a database, and searches it.

@@ -58,6 +58,21 @@ impl Site {
         assert_eq!(answer.status, 200, "{path}: {}", answer.text());
     }
 
+    /// Runs one command, whose words may have any bytes.
+    pub(super) async fn call(&mut self, words: &[&[u8]]) {
+        let mut request = format!("*{}\r\n", words.len()).into_bytes();
+        for word in words {
+            request.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+        }
+        self.redis.send(request).await;
+        let reply = self.redis.reply_bytes().await;
+        assert!(!reply.starts_with(b"-"), "{}", reply.escape_ascii());
+    }
+
+    pub(super) fn page_at(&self, address: &str) -> Page {
+        Page::open(&format!("http://{}/{address}", self.web))
+    }
+
     pub(super) async fn run(&mut self, commands: &str) {
         for command in commands.split("; ") {
             let words =
@@ -127,7 +142,13 @@ async fn quorum_keys_and_items_open_with_any_bytes_as_text() {
     page.wait_for_text("#value", "Open it under “Items”");
 
     site.put("keys/quote", br#"["say \"hi\"\n\\"]"#);
-    check_key(page, "keys", "quote", "string", &[concat!("[\n  ", r#""say \"hi\"\n\\""#, "\n]")]);
+    check_key(
+        page,
+        "keys",
+        "quote",
+        "string",
+        &[concat!("[\n  ", r#""say \"hi\""#, "\n  ", r#"\\""#, "\n]")],
+    );
 
     // A binary value in a table does not take an element for each byte.
     site.put("items/photos/a", &[0xff; 50]);

@@ -8,17 +8,13 @@ use super::data_tier2::{ODD_SHOWN, Site};
 const FIRST_CELLS: &str = "#value td:first-child .bytes";
 
 /// Joins what `word` makes of the numbers from 1 to `count`.
-fn numbered(count: usize, separator: &str, word: impl Fn(usize) -> String) -> String {
+pub(super) fn numbered(count: usize, separator: &str, word: impl Fn(usize) -> String) -> String {
     Vec::from_iter((1..=count).map(word)).join(separator)
 }
 
 /// Chooses the reverse order, and waits for its first row.
 fn reverse(page: &mut Page, first: &str) {
-    page.wait_for("document.getElementById('order').checkVisibility()");
-    page.value(
-        "{ const order = document.getElementById('order'); order.value = 'reverse'; \
-         order.dispatchEvent(new Event('change')) }",
-    );
+    page.choose("order", "reverse");
     page.wait_for(&format!("document.querySelector({FIRST_CELLS:?})?.textContent === {first:?}"));
 }
 

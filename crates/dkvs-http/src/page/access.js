@@ -1,6 +1,6 @@
-// The credential, and the parts of the page that it opens. The server decides; the page follows its answers.
+// Keeps the credential, and shows the parts of the page that it opens. The server decides; the page follows its answers.
 
-/** It is gone when the tab is closed, and no other site can read it. */
+/** The credential is gone when the tab is closed, and no other site can read it. */
 let credential = sessionStorage.getItem('credential');
 
 /** @typedef {'none' | 'read' | 'admin'} Access */
@@ -12,7 +12,7 @@ let access = 'none';
 const authorization = () => credential ? { authorization: `Bearer ${credential}` } : {};
 
 /**
- * A change removes all names and values from the page, and asks anew for what is allowed.
+ * A change of access removes all names and values from the page, and asks anew for what is allowed.
  * @param {Access} granted
  */
 function setAccess(granted) {

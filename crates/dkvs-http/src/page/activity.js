@@ -1,4 +1,4 @@
-// The slowest commands and the busiest keys, from /v2/activity.
+// Shows the slowest commands and the busiest keys, from /v2/activity.
 
 const ACTIVITY_ROWS = 6;
 
@@ -77,8 +77,7 @@ function busyRow({ space, key, per_second: rate, is_cut: isCut }) {
   button.onclick = () => {
     if (!isCut) return visitKey(space, name);
     // Only the start of the key is known.
-    // The start of the name must not be taken for a pattern.
-    field('prefix').value = name.replace(/[*?[]/g, hexEscapes);
+    typePrefix(name);
     visitSpace(space);
     $('prefix').focus();
   };

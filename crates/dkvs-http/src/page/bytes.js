@@ -1,12 +1,12 @@
 // Converts between bytes and their spelling: text in which all that cannot be seen, or is no UTF-8, is an escape.
 // Different bytes have different spellings. So the page holds each key as its spelling, which a user can also type.
 //
-// On the way, bytes are a binary string, with one character for each byte, as `atob` returns.
+// Inside these conversions, bytes are a binary string, with one character for each byte, as `atob` returns.
 
 const SHORT_ESCAPES = new Map([['\\', '\\\\'], ['\n', '\\n'], ['\r', '\\r'], ['\t', '\\t']]);
 const ESCAPE = /(\\[\\nrt]|\\x[\da-fA-F]{2}|\\u\{[\da-fA-F]{1,6}\})/;
 const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/u;
-/** What has the shape of a UTF-8 sequence, or else one byte. */
+/** Matches what has the shape of a UTF-8 sequence, or else one byte. */
 const SEQUENCE = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|./gs;
 
 /** @param {string} byte */
@@ -24,7 +24,7 @@ const percentEncoded = binary => binary.replace(/[^\w.:-]/g, byte => `%${hex(byt
 /** @param {string} binary */
 const hexEscapes = binary => binary.replace(/./gs, byte => `\\x${hex(byte)}`);
 
-/** A table, because one page of a collection may have millions of bytes. */
+/** Bytes are spelled from a table, because one page of a collection may have millions of bytes. */
 const BYTE_SPELLINGS = Array.from({ length: 256 }, (_, code) => String.fromCharCode(code))
   .map(byte => SHORT_ESCAPES.get(byte) ?? (/[ -~]/.test(byte) ? byte : hexEscapes(byte)));
 
@@ -35,7 +35,7 @@ function spellSequence(sequence) {
     const character = decodeURIComponent(percentEncoded(sequence));
     return INVISIBLE.test(character) ? `\\u{${character.codePointAt(0)?.toString(16)}}` : character;
   } catch {
-    return hexEscapes(sequence); // An overlong form, a surrogate, or beyond Unicode.
+    return hexEscapes(sequence); // The sequence is overlong, a surrogate, or beyond Unicode.
   }
 }
 

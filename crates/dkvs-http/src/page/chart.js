@@ -1,7 +1,9 @@
-// A chart of the last minute.
+// Draws a chart of the last minute.
 
-const SAMPLES = 60;           // seconds in the charts
-const HEADROOM = 1.16;        // keeps the lines of a chart below the number at its top
+/** A chart has one sample for each second. */
+const SAMPLES = 60;
+/** This factor keeps the lines of a chart below the number at its top. */
+const HEADROOM = 1.16;
 
 class Chart {
   constructor(figure, title, names, format) {

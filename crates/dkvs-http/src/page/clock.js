@@ -1,4 +1,4 @@
-// Ages and TTLs that count on without a request. They follow the server's clock, since the browser's may be wrong.
+// Shows ages and TTLs that count on without a request. They follow the server's clock, since the browser's may be wrong.
 
 let serverAheadMs = 0;
 
@@ -16,7 +16,7 @@ const WORDINGS = {
 
 /**
  * @param {'age' | 'ttl' | 'expiry'} wording
- * @param {number} ms Since 1970.
+ * @param {number} ms The time is in milliseconds since 1970.
  */
 function moment(wording, ms) {
   const attributes = { 'data-wording': wording, 'data-ms': ms, title: new Date(ms).toLocaleString() };

@@ -1,14 +1,15 @@
-// What /v2/status tells of the whole cluster: the headline, traffic, datacenters, registers and anti-entropy.
+// Shows what /v2/status tells of the whole cluster: the headline, traffic, datacenters, registers and anti-entropy.
 
 const PAIRS_SHOWN = 6;
-const LAG_CALM = 2000;        // milliseconds of lag that writes in flight explain
+/** Writes in flight explain a lag of up to so many milliseconds. */
+const LAG_CALM = 2000;
 
 const charts = [
   new Chart($('traffic'), 'Requests per second', ['reads', 'writes'], short),
   new Chart($('latency'), 'Write latency of quorum keys', ['median', 'p99'], millis),
 ];
 
-/** The time within which this part of the writes was done, from the numbers in the buckets. */
+/** Estimates a percentile of the writes' latency from the buckets of a histogram. */
 function quantile(times, part) {
   const all = sum(times, count => count);
   if (all <= 0) return null;
@@ -29,7 +30,7 @@ function setHeadline(text, how, sub) {
   write($('sub'), sub);
 }
 
-/** The servers that come and go, and the work that is left. */
+/** Describes a membership change: the servers that join or leave, and the work that is left. */
 function inWords({ joining, leaving, waits_for: absent, partitions_left: left }) {
   const list = (names, one, many) => names.length ? `${names.map(label).join(', ')} ${names.length === 1 ? one : many}. ` : '';
   const work = left ? `${plural(left, 'partition')} to compare.` : 'Almost done.';
@@ -39,7 +40,7 @@ function inWords({ joining, leaving, waits_for: absent, partitions_left: left })
 
 const copiesOf = count => plural(count, 'copy', 'copies');
 
-/** Each datacenter's servers, and the age of the oldest write that it may lack. */
+/** Shows each datacenter's servers, and the age of the oldest write that it may lack. */
 function showDatacenters(datacenters, own) {
   $('datacenters-section').hidden = !datacenters.length;
   $('datacenters').replaceChildren(...datacenters.map(({ name, servers: count, up, copies, lag_ms: lag }) => {
@@ -52,7 +53,7 @@ function showDatacenters(datacenters, own) {
   }));
 }
 
-/** Whether this page's server reaches no majority of a register's owners. */
+/** Returns whether this page's server reaches no majority of a register's owners. */
 const haveRegistersStopped = datacenters => datacenters.length > 0
   && 2 * sum(datacenters, ({ up, copies }) => Math.min(up, copies)) <= sum(datacenters, ({ copies }) => copies);
 
@@ -84,7 +85,7 @@ function showHeadline(change, datacenters, own) {
   document.title = down ? `${down} down · DKVS` : bad ? `${bad[1].word} · DKVS` : 'DKVS';
 }
 
-/** Hints that wait for a server, and the anti-entropy state of each pair. */
+/** Shows the hints that wait for a server, and the anti-entropy state of each pair. */
 function showCopies(reports) {
   const rows = [], seen = new Set();
   for (const report of reports) {
@@ -112,7 +113,7 @@ function showCopies(reports) {
   $('copies').replaceChildren(...items);
 }
 
-/** Who votes, what the servers hold, and how their commands have ended. */
+/** Shows which servers vote, how many registers they hold, and the outcomes of their commands. */
 function showRegisters(reports, hasRegisters, db0, stopped) {
   const row = (name, text, isOdd) => make('li', isOdd ? { class: 'busy' } : {}, make('span', {}, name), make('span', {}, text));
   const all = reports.map(report => report.registers).filter(Boolean), total = field => sum(all, one => one[field]);

@@ -23,7 +23,7 @@ function make(name, attributes = {}, ...children) {
 }
 
 /**
- * A button that looks like a link.
+ * Makes a button that looks like a link.
  * @param {Child} content
  * @param {() => void} action
  */
@@ -36,7 +36,10 @@ function link(content, action) {
 /** @param {Child[]} cells */
 const tableRow = (...cells) => make('tr', {}, ...cells.map(cell => make('td', {}, cell)));
 
-/** @param {string} text The page's own words, where users' text could stand. */
+/**
+ * Marks the page's own words in a place where users' text could stand.
+ * @param {string} text
+ */
 const remark = text => make('span', { class: 'remark' }, text);
 
 /** @param {Error} error */

@@ -1,11 +1,13 @@
 // Shows users' bytes, with their escapes marked. Long ones come in portions, because a browser takes seconds to lay
 // out the escapes of a whole photo.
 
-/** Characters of a spelling that are shown at first: in a name or a table, and of a value that stands alone. */
+/** The first portion is short in a name or a table, and long for a value that stands alone. */
 const SHORT_PORTION = 240;
 const LONG_PORTION = 4000;
 /** A table may have thousands of short portions, so one with more escapes than this is marked as a whole. */
 const MARKED_ESCAPES_MAX = 6;
+/** A shortened name keeps so many characters of its end, where the names in a list often differ. */
+const NAME_END = 10;
 
 /** @param {string} escape */
 const escapeView = escape => make('span', { class: escape === '\\n' ? 'escape line-end' : 'escape' }, escape);
@@ -33,7 +35,7 @@ function appendPortion(view, spelling, length) {
 }
 
 /**
- * Only the first portion, for buttons and titles.
+ * Shows only the first portion, for buttons and titles.
  * @param {string} spelling
  */
 function nameView(spelling) {
@@ -43,7 +45,23 @@ function nameView(spelling) {
 }
 
 /**
- * The first portion, and a button for the next.
+ * Shows a name on one line. If the line is too short, the middle of the name gives way.
+ * @param {string} spelling
+ */
+function oneLineView(spelling) {
+  if (spelling.length <= 2 * NAME_END) return nameView(spelling);
+  const units = spelling.split(ESCAPE).flatMap((part, place) => place % 2 ? part : [...part]);
+  const start = make('span');
+  const end = make('span');
+  let cut = units.length;
+  for (let length = 0; length < NAME_END; length += units[cut].length) cut -= 1;
+  if (appendPortion(start, units.slice(0, cut).join(''), SHORT_PORTION)) start.append(remark('…'));
+  appendPortion(end, units.slice(cut).join(''), SHORT_PORTION);
+  return make('span', { class: 'bytes two-parts' }, start, end);
+}
+
+/**
+ * Shows the first portion, and a button for the next.
  * @param {string} spelling
  */
 function spellingView(spelling, length = SHORT_PORTION) {
@@ -56,10 +74,18 @@ function spellingView(spelling, length = SHORT_PORTION) {
   return make('span', { class: 'bytes' }, text, rest && more);
 }
 
+/**
+ * @param {Excerpt | null} excerpt
+ * @returns {excerpt is { start: Bytes, bytes: number }}
+ */
+const isCut = excerpt => excerpt !== null && typeof excerpt !== 'string' && 'start' in excerpt;
+
+/** @param {Excerpt} excerpt */
+const spellStart = excerpt => spell(isCut(excerpt) ? excerpt.start : excerpt);
+
 /** @param {Excerpt} excerpt */
 function excerptView(excerpt, length = SHORT_PORTION) {
-  if (typeof excerpt === 'string' || 'base64' in excerpt) return spellingView(spell(excerpt), length);
-  const view = spellingView(spell(excerpt.start), length);
-  view.append(remark(` (the start of ${bytes(excerpt.bytes)})`));
+  const view = spellingView(spellStart(excerpt), length);
+  if (isCut(excerpt)) view.append(remark(` (the start of ${bytes(excerpt.bytes)})`));
   return view;
 }

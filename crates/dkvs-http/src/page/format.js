@@ -1,4 +1,4 @@
-// Numbers, sizes and times as people read them.
+// Formats numbers, sizes and times as people read them.
 
 const sum = (list, of) => list.reduce((total, item) => total + of(item), 0);
 const whole = number => Math.round(number).toLocaleString('en');
@@ -17,7 +17,7 @@ function bytes(count) {
   return step ? `${(count / step[1]).toFixed(count / step[1] < 10 ? 1 : 0)}\u00a0${step[0]}` : `${count}\u00a0B`;
 }
 
-/** For disks, rounded as in `dkvs-client status`. */
+/** Formats a disk's size, and rounds it as `dkvs-client status` does. */
 function gibibytes(count) {
   const number = count / 2 ** 30;
   return `${number < 10 ? number.toFixed(1) : whole(Math.floor(number))}\u00a0GiB`;

@@ -1,9 +1,11 @@
-// Indents a value that is JSON. It only moves white space: parsing and printing would round large numbers, and drop
-// repeated names.
+// Lays out a value that is JSON. The text is not parsed and printed, because that would round large numbers and drop
+// repeated names. Only white space changes, and a string's `\n` becomes a line break.
 
-const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/gs;
+const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/gs;
 /** Without a limit, deep nesting would take quadratic space. */
 const INDENT_MAX = 16;
+/** In a table, an object or array stays on one line if it has at most so many characters. */
+const INLINE_JSON_MAX = 76;
 
 /**
  * Returns the text if it is a whole JSON object or array.
@@ -20,27 +22,52 @@ function jsonText(value) {
 }
 
 /**
- * @param {string} json
- * @param {number} length Of the first portion.
+ * Maps the place of each opening bracket to the length of its object or array, if that were on one line.
+ * @param {string[]} tokens
  */
-function indentedView(json, length) {
-  let depth = 0;
-  const newLine = () => `\n${'  '.repeat(Math.min(depth, INDENT_MAX))}`;
-  let spelling = '';
-  for (const [token] of json.matchAll(JSON_TOKEN)) {
-    if (token === '{' || token === '[') {
-      depth += 1;
-      spelling += token + newLine();
-    } else if (token === '}' || token === ']') {
-      depth -= 1;
-      spelling += newLine() + token;
-    } else if (token === ',') spelling += token + newLine();
-    else if (token === ':') spelling += ': ';
-    // JSON has escaped its backslashes already.
-    else if (token.startsWith('"')) spelling += spell(token).replaceAll('\\\\', '\\');
-    else spelling += token.replace(/\s/g, '');
+function inlineLengths(tokens) {
+  const lengths = new Map();
+  const open = [];
+  let length = 0;
+  for (const [place, token] of tokens.entries()) {
+    if (token === '{' || token === '[') open.push({ place, start: length });
+    length += token.includes('\\n') ? INLINE_JSON_MAX : token.length + Number(token === ',' || token === ':');
+    const closed = token === '}' || token === ']' ? open.pop() : null;
+    if (closed) lengths.set(closed.place, length - closed.start);
   }
-  const view = spellingView(spelling, length);
+  return lengths;
+}
+
+/**
+ * Returns a spelling with real line breaks.
+ * @param {string} json
+ * @param {number} inlineMax An object or array of up to this length stays on one line.
+ */
+function layOutJson(json, inlineMax) {
+  const tokens = json.match(JSON_TOKEN) ?? [];
+  const lengths = inlineLengths(tokens);
+  const isInline = []; // It has an entry for each open bracket.
+  const newLine = () => `\n${'  '.repeat(Math.min(isInline.length, INDENT_MAX))}`;
+  return tokens.map((token, place) => {
+    if (token === '{' || token === '[') {
+      isInline.push(lengths.get(place) <= inlineMax);
+      return isInline.at(-1) ? token : token + newLine();
+    }
+    if (token === '}' || token === ']') return isInline.pop() ? token : newLine() + token;
+    if (token === ',') return isInline.at(-1) ? ', ' : token + newLine();
+    if (token === ':') return ': ';
+    if (!token.startsWith('"')) return token.replace(/\s/g, '');
+    // JSON has escaped its backslashes already.
+    return spell(token).replaceAll('\\\\', '\\').replace(/\\./g, escape => escape === '\\n' ? newLine() : escape);
+  }).join('');
+}
+
+/**
+ * @param {string} laidOut
+ * @param {number} length The length of the first portion.
+ */
+function jsonView(laidOut, length) {
+  const view = spellingView(laidOut, length);
   view.classList.add('json');
   return view;
 }

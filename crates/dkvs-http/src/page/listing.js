@@ -1,63 +1,54 @@
-// The list of keys. Keys are hashed, so a search is a scan. Each action of the user pays for a few bounded
-// steps of it, and nothing else scans.
+// Scans for the keys of a search. Keys lie in the order of their hashes, so no search can seek. Each action of the
+// user pays for a bounded number of requests, and nothing else scans.
 
 const KEYS_WANTED = 50;
+/** A grouped search lists so many keys beside its groups, and counts the others. */
+const UNGROUPED_KEYS_MAX = 200;
 const SCAN_STEPS_MAX = 4;
-const TYPING_PAUSE_MS = 350;
-/** A text without one of these is a prefix. */
-const WILDCARD = /[*?]|\[.*\]/;
+/** Groups and rare kinds are right only at the end of a scan, so their search goes on for this time. */
+const LONG_SCAN_MS = 20_000;
 
 const listRequests = new Latest();
-const byName = new Intl.Collator('en', { numeric: true }).compare;
 
 /**
- * @typedef {object} Listing
+ * @typedef {object} Scan
  * @property {Space} space
- * @property {string} name What was typed, as the spelling of a key. It is the prefix, unless there is a pattern.
- * @property {string | null} pattern
- * @property {Map<string, HTMLElement>} keys The row of each.
+ * @property {Map<string, HTMLElement>} keys The row of each listed key.
+ * @property {Map<string, Group>} groups The listed groups, by their prefix.
+ * @property {number} leftOut The matching keys that are neither listed nor in a listed group.
  * @property {number} scanned
  * @property {string | null} cursor
+ *
+ * @typedef {Search & Scan} Listing
  */
 
 /** @type {Listing | null} */
 let listing = null;
-let typingTimer = 0;
 
 function clearListing() {
   listRequests.cancel();
   clearTimeout(typingTimer);
   listing = null;
-  empty('keys', 'listed');
+  empty('groups', 'keys', 'listed');
   $('more-keys').hidden = true;
 }
 
 /**
- * Throws if an escape is malformed.
- * @param {string} typed
- */
-function parseSearch(typed) {
-  if (!WILDCARD.test(typed)) return { name: spellBinary(parseSpelling(typed)), pattern: null };
-  // Only a pattern has escapes such as `\*`.
-  const isSpelling = !typed.split(ESCAPE).some((part, place) => place % 2 === 0 && part.includes('\\'));
-  return { name: isSpelling ? spellBinary(parseSpelling(typed)) : '', pattern: spellBinary(parsePattern(typed)) };
-}
-
-/**
- * Begins a search for what the user has typed. Returns it, unless it is malformed or another has replaced it.
- * @param {(search: Listing) => void} [onPage] Called after each step of the scan.
+ * Begins the search that the controls describe. Returns it, unless it is malformed or another has replaced it.
+ * @param {(search: Listing) => void} [onPage] The scan calls it after each step.
  */
 async function listKeys(onPage) {
   clearListing();
+  drawSearchControls();
   if (chosenSpace === null) return null;
   let sought;
   try {
-    sought = parseSearch(field('prefix').value);
+    sought = readSearch();
   } catch (error) {
     $('listed').append(errorText(error));
     return null;
   }
-  const begun = { space: chosenSpace, ...sought, keys: new Map(), scanned: 0, cursor: null };
+  const begun = { space: chosenSpace, ...sought, keys: new Map(), groups: new Map(), leftOut: 0, scanned: 0, cursor: null };
   listing = begun;
   await scanOn(begun, onPage);
   return listing === begun ? begun : null;
@@ -69,27 +60,20 @@ async function listKeys(onPage) {
  */
 async function scanOn(search, onPage) {
   const signal = listRequests.begin();
-  const wanted = search.keys.size + KEYS_WANTED;
+  const wanted = search.isGrouped ? Infinity : search.keys.size + KEYS_WANTED;
+  const deadline = performance.now() + LONG_SCAN_MS;
+  const isLong = search.isGrouped || search.kind !== null;
   write($('listed'), 'Searching…');
-  const filter = { prefix: search.pattern === null ? search.name || null : null, pattern: search.pattern };
   try {
-    if (search.pattern !== null && search.name && search.cursor === null) {
-      // A whole name may look like a pattern, as `list[0]` does.
-      const named = await askValue(search.space, { key: search.name, limit: '1' }, signal).catch(() => null);
-      if (named) addKeys(search, [named]);
-    }
-    for (let step = 0; step < SCAN_STEPS_MAX && search.keys.size < wanted; step++) {
-      const query = { ...filter, cursor: search.cursor, limit: String(KEYS_WANTED) };
-      /** @type {KeyPage} */
-      const page = await ask(withQuery(`v2/browse/${search.space}`, query), signal);
-      addKeys(search, page.keys);
-      search.scanned += page.scanned;
-      search.cursor = page.next;
+    if (search.cursor === null) await addNamesakeOfPattern(search, signal);
+    for (let step = 0; search.keys.size < wanted && (isLong ? performance.now() < deadline : step < SCAN_STEPS_MAX); step++) {
+      await scanStep(search, signal);
       onPage?.(search);
-      if (page.next === null) break;
+      if (search.cursor === null) break;
+      if (isLong) write($('listed'), `Searching… ${whole(search.scanned)} scanned`);
     }
     write($('listed'), searchResult(search));
-    write($('more-keys'), isFiltered(search) ? 'Search on' : 'Show more');
+    write($('more-keys'), isSample(search) ? 'Show more' : 'Search on');
     $('more-keys').hidden = search.cursor === null;
   } catch (error) {
     if (signal.aborted) return;
@@ -99,127 +83,52 @@ async function scanOn(search, onPage) {
   }
 }
 
+/**
+ * A whole name may look like a pattern, as `list[0]` does.
+ * @param {Listing} search
+ * @param {AbortSignal} signal
+ */
+async function addNamesakeOfPattern(search, signal) {
+  if (search.pattern === null || !search.name) return;
+  const named = await askValue(search.space, { key: search.name, limit: '1' }, signal).catch(() => null);
+  if (named && (search.kind === null || search.kind === named.kind)) addKeys(search, [named]);
+}
+
+/**
+ * @param {Listing} search
+ * @param {AbortSignal} signal
+ */
+async function scanStep(search, signal) {
+  const { name, pattern, kind, isGrouped, cursor } = search;
+  const free = isGrouped ? UNGROUPED_KEYS_MAX - search.keys.size : KEYS_WANTED;
+  const prefix = pattern === null ? name || null : null;
+  const query = { prefix, pattern, kind, group: isGrouped ? 'true' : null, cursor, limit: String(Math.max(1, free)) };
+  /** @type {KeyPage} */
+  const page = await ask(withQuery(`v2/browse/${search.space}`, query), signal);
+  search.scanned += page.scanned;
+  search.cursor = page.next;
+  search.leftOut += (page.keys_left_out ?? 0) + page.keys.slice(free).length;
+  addGroups(search, page.groups ?? []);
+  addKeys(search, page.keys.slice(0, free));
+}
+
 /** @param {Listing} search */
-const isFiltered = ({ name, pattern }) => name !== '' || pattern !== null;
+const isSample = ({ name, pattern, kind, isGrouped }) => name === '' && pattern === null && kind === null && !isGrouped;
+
+/** @param {Listing} search */
+const foundCount = ({ keys, groups, leftOut }) => keys.size + sum([...groups.values()], group => group.count) + leftOut;
 
 /** @param {Listing} search */
 function searchResult(search) {
-  const { name, pattern, keys, scanned, cursor } = search;
-  const found = plural(keys.size, 'key');
-  if (cursor !== null) return isFiltered(search) ? `${found} among ${whole(scanned)} scanned so far` : `A sample of ${found}`;
-  if (keys.size) return found;
-  if (pattern !== null) return 'No key here matches this pattern.';
-  return name ? 'No key here starts like this.' : 'There are no keys here.';
+  const { name, pattern, kind, leftOut, scanned, cursor } = search;
+  const count = foundCount(search);
+  const found = plural(count, 'key');
+  const rest = leftOut ? `. ${whole(leftOut)} of them are not shown: type more, or turn the groups off.` : '';
+  if (cursor !== null) return isSample(search) ? `A sample of ${found}` : `${found} among ${whole(scanned)} scanned so far${rest}`;
+  if (count) return found + rest;
+  const ofKind = kind === null ? '' : ' of this kind';
+  if (pattern !== null) return `No key${ofKind} here matches this pattern.`;
+  return name ? `No key${ofKind} here starts like this.` : `There are no keys${ofKind} here.`;
 }
 
-/**
- * Inserts rows in the order of their names. Those that are there stay, because they may be thousands.
- * @param {Listing} search
- * @param {Summary[]} summaries
- */
-function addKeys({ space, keys }, summaries) {
-  const rows = [...$('keys').children];
-  for (const summary of summaries) {
-    const key = spell(summary.key);
-    if (keys.has(key)) continue;
-    const name = make('button', { class: 'link', 'data-id': key, title: key, tabindex: -1 }, nameView(key));
-    const row = /** @type {HTMLElement} */ (tableRow(name, '', '', ''));
-    fillKeyRow(row, summary);
-    row.onclick = () => visitKey(space, key);
-    keys.set(key, row);
-    const place = placeAmong(rows, key);
-    $('keys').insertBefore(row, rows[place] ?? null);
-    rows.splice(place, 0, row);
-  }
-  markOpenedKey();
-}
-
-/**
- * A binary search for the first row that follows a key.
- * @param {Element[]} rows
- * @param {string} key
- */
-function placeAmong(rows, key) {
-  let low = 0;
-  let high = rows.length;
-  while (low < high) {
-    const middle = (low + high) >> 1;
-    if (byName(buttonOf(rows[middle])?.dataset.id ?? '', key) > 0) high = middle;
-    else low = middle + 1;
-  }
-  return low;
-}
-
-/**
- * @param {Element} row
- * @param {Summary} summary
- */
-function fillKeyRow(row, summary) {
-  const [, kind, size, ttl] = row.children;
-  kind.replaceChildren(kindBadge(summary));
-  size.replaceChildren(make('span', { title: sizeText(summary) }, countText(summary) || sizeText(summary)));
-  ttl.replaceChildren(summary.expires_ms ? moment('ttl', summary.expires_ms) : '–');
-}
-
-/** @param {Element | null | undefined} row */
-const buttonOf = row => row?.querySelector('button');
-
-/**
- * Brings a row up to date with what the opened key has shown.
- * @param {string} key
- * @param {Summary | null} summary `null` if the key is gone.
- */
-function updateListedKey(key, summary) {
-  const row = listing?.keys.get(key);
-  if (!row) return;
-  row.classList.toggle('gone', summary === null);
-  if (summary !== null) fillKeyRow(row, summary);
-}
-
-/** The list is one stop for the Tab key. The arrow keys move inside it. */
-function markOpenedKey() {
-  const before = $('keys').querySelector('[tabindex="0"]');
-  before?.setAttribute('tabindex', '-1');
-  before?.removeAttribute('aria-current');
-  const current = buttonOf(opened && listing?.keys.get(opened.key));
-  current?.setAttribute('aria-current', 'true');
-  (current ?? buttonOf($('keys')))?.setAttribute('tabindex', '0');
-}
-
-/** @param {KeyboardEvent} event */
-function moveInList(event) {
-  if (!['ArrowDown', 'ArrowUp'].includes(event.key) || event.isComposing) return;
-  event.preventDefault();
-  const row = /** @type {Element} */ (event.target).closest('tr');
-  if (event.key === 'ArrowDown') buttonOf(row ? row.nextElementSibling : $('keys'))?.focus();
-  else (buttonOf(row?.previousElementSibling) ?? $('prefix')).focus();
-}
-
-$('form').onsubmit = async event => {
-  event.preventDefault();
-  loadSpaces();
-  const openedBefore = opened;
-  /** @param {Listing} search */
-  const openTyped = search => {
-    if (search.name && opened === openedBefore) visit(search.space, search.name);
-  };
-  const ended = await listKeys(search => {
-    if (search.keys.has(search.name)) openTyped(search);
-  });
-  // A key that is absent, or cannot be read, still has owners to show.
-  if (ended?.keys.size === 0 && ended.pattern === null) openTyped(ended);
-};
-
-$('prefix').oninput = () => {
-  clearTimeout(typingTimer);
-  typingTimer = setTimeout(listKeys, TYPING_PAUSE_MS);
-};
-$('prefix').onkeydown = moveInList;
-$('keys').onkeydown = moveInList;
 $('more-keys').onclick = () => listing && scanOn(listing);
-
-document.onkeydown = event => {
-  if (event.key !== '/' || event.ctrlKey || event.metaKey || event.target instanceof HTMLInputElement) return;
-  event.preventDefault();
-  $('prefix').focus();
-};

@@ -2,7 +2,7 @@
 
 const POLL_PAUSE_MS = 1000;
 const STATUS_TIMEOUT_MS = 5000;
-/** The activity and the owners of the opened key are polled in one of this many rounds. */
+/** The activity and the owners of the opened key are polled once in so many rounds. */
 const DETAIL_ROUNDS = 3;
 
 const statusRequests = new Latest();
@@ -33,7 +33,7 @@ function showConnection(isConnected) {
   setHeadline('The server of this page does not answer', 'warn', `${age} Trying again.`);
 }
 
-/** Runs until it is called again. */
+/** Polls until the next call takes over. */
 async function pollStatus() {
   const signal = statusRequests.begin();
   for (let round = 0; !signal.aborted; round++) {

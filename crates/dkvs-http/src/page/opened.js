@@ -1,4 +1,4 @@
-// The opened key: reads it a page at a time, from either end, or one element of it.
+// Reads the opened key a page at a time, from either end, or one element of it.
 //
 // It follows changes by polling. A browser has six HTTP/1.1 connections to a host for all its windows, so six streams
 // of events would leave none for any other request.
@@ -6,6 +6,8 @@
 const FOLLOW_PAUSE_MS = 1000;
 /** Each poll may read the whole value, so a larger key is read only on demand. */
 const FOLLOWED_BYTES_MAX = 64_000;
+/** JSON that is cut cannot be laid out, so the cut values of a record are read whole if they have at most this sum. */
+const UNCUT_BYTES_MAX = 500_000;
 
 /** @type {Partial<Record<Kind, [forward: string, reverse: string]>>} */
 const ORDERS = {
@@ -15,7 +17,7 @@ const ORDERS = {
   items: ['Lowest first', 'Highest first'],
 };
 
-/** @type {Partial<Record<Kind, string>>} What the user types to look up an element. */
+/** @type {Partial<Record<Kind, string>>} The user types this to look up an element. */
 const LOOKUPS = { hash: 'A field', set: 'A member', zset: 'A member', stream: 'An ID', items: 'The start of a sort key' };
 
 const valueRequests = new Latest();
@@ -25,7 +27,7 @@ const valueRequests = new Latest();
  * @property {Space} space
  * @property {string} key
  * @property {boolean} isReversed
- * @property {string | null} element The one that is looked up.
+ * @property {string | null} element The element that is looked up.
  * @property {ValuePage | null} first The first page, if it is shown.
  * @property {string | null} cursor
  * @property {boolean} isPaged The user has asked for more pages, which a poll must not take away.
@@ -40,25 +42,24 @@ function closeKey() {
   opened = null;
   empty('name', 'summary', 'value', 'shown');
   clearOwners();
+  clearDownload();
+  $('download').hidden = true;
   $('opened').hidden = true;
   $('tools').hidden = true;
-  field('element').value = '';
   field('element').setCustomValidity('');
-  field('order').value = 'forward';
   $('more-value').hidden = true;
   $('unopened').hidden = false;
 }
 
-/**
- * @param {Space} space
- * @param {string} key
- */
-function openKey(space, key) {
+/** @param {Pick<OpenedKey, 'space' | 'key' | 'isReversed' | 'element'>} wanted */
+function openKey(wanted) {
   closeKey();
-  $('name').append(spellingView(key));
+  $('name').append(spellingView(wanted.key));
+  field('order').value = wanted.isReversed ? 'reverse' : 'forward';
+  field('element').value = wanted.element ?? '';
   $('opened').hidden = false;
   $('unopened').hidden = true;
-  showKey({ space, key, isReversed: false, element: null });
+  showKey(wanted);
 }
 
 /**
@@ -94,7 +95,7 @@ async function readFirstPage(view) {
   const signal = valueRequests.begin();
   const before = $('value').firstChild;
   try {
-    drawFirstPage(view, await askValue(view.space, pageQuery(view), signal));
+    drawFirstPage(view, await askFirstPage(view, signal));
   } catch (error) {
     if (signal.aborted) return;
     if (error.status === 404) await drawAbsence(view, signal);
@@ -104,7 +105,19 @@ async function readFirstPage(view) {
 }
 
 /**
- * What the view of a value shows. The expiry of the key, and so of a single value, is in the line above it.
+ * @param {OpenedKey} view
+ * @param {AbortSignal} signal
+ */
+async function askFirstPage(view, signal) {
+  const page = await askValue(view.space, pageQuery(view), signal);
+  if (page.kind !== 'hash' || page.next !== null) return page;
+  const cutBytes = sum(page.elements?.flat().filter(isCut), cut => cut.bytes);
+  if (cutBytes === 0 || cutBytes > UNCUT_BYTES_MAX) return page;
+  return askValue(view.space, { ...pageQuery(view), whole: 'true' }, signal);
+}
+
+/**
+ * Returns what the view of a value shows. It leaves out the key's expiry, which stands in the line above the view.
  * @param {ValuePage | null} page
  */
 function contentOf(page) {
@@ -117,12 +130,14 @@ function contentOf(page) {
  * @param {ValuePage} page
  */
 function drawFirstPage(view, page) {
-  // Drawing the same again would drop the user's selection.
+  // Drawing the same content again would drop the user's selection.
   if (view.isPaged || contentOf(page) !== contentOf(view.first)) redraw($('value'), valueView(page));
   view.first = page;
   view.isPaged = false;
   if (page.items?.length) view.sortKey ??= spell(page.items[0].sort);
   drawTools(page.kind);
+  // Each sibling has a button of its own.
+  $('download').hidden = page.kind === 'unreadable' || (page.values?.length ?? 0) > 1;
   finishPage(view, page);
 }
 
@@ -159,7 +174,7 @@ async function readNextPage(view) {
     finishPage(view, page);
   } catch (error) {
     if (signal.aborted) return;
-    // The cursor is that of another kind, or the key is gone.
+    // The cursor belongs to another kind, or the key is gone.
     if (error.status === 400 || error.status === 404) return readFirstPage(view);
     $('shown').replaceChildren(errorText(error));
   }
@@ -192,6 +207,7 @@ async function drawAbsence(view, signal) {
   view.first = null;
   view.isPaged = false;
   empty('summary', 'shown');
+  $('download').hidden = true;
   $('more-value').hidden = true;
   updateListedKey(key, null);
   if (wasAbsent) return;
@@ -245,6 +261,7 @@ function applyTools() {
   }
   const isReversed = field('order').value === 'reverse';
   showKey({ space: opened.space, key: opened.key, isReversed, element });
+  saveAddress();
 }
 
 $('lookup').onsubmit = event => {

@@ -1,9 +1,9 @@
-// Where the opened key lives: the copy on each of its owners, from /v2/explain.
+// Shows where the opened key lives: the copy on each of its owners, from /v2/explain.
 
 const ownerRequests = new Latest();
 let isAskingOwners = false;
 
-/** Equal for equal copies: the hash of a quorum key's record, or the ballot of a register. */
+/** Equal copies have equal marks: the hash of a quorum key's record, or the ballot of a register. */
 const mark = copy => copy.hash ?? copy.accepted?.ballot;
 const isUnseen = copy => !copy.version_vector?.length && !copy.accepted;
 
@@ -35,7 +35,7 @@ async function loadOwners() {
   $('place').hidden = false;
 }
 
-/** Lets a request finish that waits for a silent owner, which a busy key would otherwise cancel again and again. */
+/** A request may wait for a silent owner. It is left to finish, because each change of a busy key would cancel it. */
 function refreshOwners() {
   if (!isAskingOwners) loadOwners();
 }

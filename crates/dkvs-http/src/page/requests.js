@@ -6,7 +6,7 @@ const TIMEOUT_MS = 15_000;
 class Failure extends Error {
   /**
    * @param {string} message
-   * @param {number} status 0 unless DKVS itself has answered.
+   * @param {number} status The status is 0 unless DKVS itself has answered.
    */
   constructor(message, status = 0) {
     super(message);
@@ -34,7 +34,7 @@ const sleep = ms => new Promise(done => setTimeout(done, ms));
 
 /**
  * @param {string} path
- * @param {Record<string, string | null>} parameters Spellings. Those that are null are left out.
+ * @param {Record<string, string | null>} parameters The values are spellings. A null value is left out.
  */
 function withQuery(path, parameters) {
   const pairs = Object.entries(parameters).flatMap(([name, value]) => value === null ? [] : `${name}=${toUrl(value)}`);
@@ -47,8 +47,38 @@ function withQuery(path, parameters) {
  * @param {AbortSignal} signal
  */
 async function ask(path, signal, timeoutMs = TIMEOUT_MS) {
+  return jsonOf(await send(path, signal, timeoutMs), signal);
+}
+
+/**
+ * Returns the answer's bytes, or throws as `ask` does.
+ * @param {string} path
+ * @param {AbortSignal} signal
+ * @param {number} timeoutMs
+ */
+async function askBytes(path, signal, timeoutMs) {
+  const answer = await send(path, signal, timeoutMs);
+  if (!answer?.ok) await jsonOf(answer, signal);
+  const body = await answer?.blob().catch(() => null);
+  if (!body || signal.aborted) throw new Failure('the answer has broken off');
+  return body;
+}
+
+/**
+ * @param {string} path
+ * @param {AbortSignal} signal
+ * @param {number} timeoutMs
+ */
+function send(path, signal, timeoutMs) {
   const options = { headers: authorization(), signal: AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]) };
-  const answer = await fetch(path, options).catch(() => null);
+  return fetch(path, options).catch(() => null);
+}
+
+/**
+ * @param {Response | null} answer
+ * @param {AbortSignal} signal
+ */
+async function jsonOf(answer, signal) {
   const json = await answer?.json().catch(() => null);
   if (!answer || signal.aborted) throw new Failure('the server of this page does not answer');
   if (!json || (!answer.ok && !json.error)) throw new Failure(`the answer, with status ${answer.status}, cannot be read`);

@@ -13,7 +13,7 @@ const point = (fraction, radius) => {
 const arc = (from, to, radius) => `M${point(from, radius)}A${radius} ${radius} 0 ${to - from > .5 ? 1 : 0} 1 ${point(to, radius)}`;
 const fractionOf = hex => parseInt(hex.slice(0, 8), 16) / 2 ** 32;
 
-/** A node serves the part of the ring that ends at its token. */
+/** A virtual node serves the part of the ring that ends at its token. */
 function parts() {
   const found = new Map([...servers.keys()].map(name => [name, /** @type {number[][]} */ ([])]));
   if (ring.nodes.length === 0) {
@@ -47,7 +47,7 @@ function drawRing() {
   svg.setAttribute('aria-label', `The ring has ${plural(sum(ring.servers, server => server.nodes), 'virtual node')}. First copies: ${shares}.`);
 }
 
-/** Shows the place of the key, and the nodes of its owners: the first ones clockwise. */
+/** Shows the key's position, and the first virtual node of each owner clockwise from there. */
 function drawWalk(position, owners) {
   const walk = $('walk'), start = fractionOf(position);
   const tokens = owners.map(owner => {

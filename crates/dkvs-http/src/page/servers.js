@@ -1,11 +1,13 @@
-// The list of servers: the color, health and request rate of each.
+// Draws the list of servers, with the color, health and request rate of each.
 
 const BOUNDS_MS = [.1, .2, .5, 1, 2, 5, 10, 20, 50, 100, 200, 500, 1e3, 2e3, 5e3, 1e4, 1e4];
-// Hue, saturation and lightness. No red and no amber: these colors tell of problems.
+// Each color is a hue, a saturation and a lightness. Red and amber are reserved for problems.
 const COLORS = [[222, 71, 56], [174, 78, 33], [268, 74, 67], [198, 80, 45], [318, 48, 58], [240, 30, 42], [158, 45, 52], [290, 40, 40]];
 
-const servers = new Map();    // by name: color, elements, counters before, rates
-let alike = {};               // whether all servers have the same hosts, or ports
+/** Maps a server's name to its color, its elements, its previous counters and its rates. */
+const servers = new Map();
+/** Tells whether all servers have the same host, and whether they have the same port. */
+let alike = {};
 
 function paint(element, name) {
   const [h, s, l] = servers.get(name)?.color ?? [0, 0, 50];
@@ -17,7 +19,7 @@ function paint(element, name) {
 
 const hostAndPort = name => [name.slice(0, name.lastIndexOf(':')), name.slice(name.lastIndexOf(':'))];
 
-/** The part of a server's name that tells it from the others. */
+/** Returns the part of a server's name that tells it from the others. */
 function label(name) {
   const [host, port] = hostAndPort(name);
   return alike.hosts ? port : alike.ports ? host : name;
@@ -77,7 +79,7 @@ function addServers(reports) {
   }
 }
 
-/** One word for a server, how bad it is, and since when. */
+/** Returns a server's state in one word, with its severity and its start. */
 function judge(server, report) {
   if (report.health !== 'down') {
     server.missed = 0;
@@ -90,12 +92,12 @@ function judge(server, report) {
     return [report.health.replaceAll('_', ' '), how[report.health] ?? 'bad'];
   }
   server.missed += 1;
-  // Nobody knows for how long a server has been down that this page has never seen up.
+  // If the page has never seen a server up, it cannot know for how long that server has been down.
   if (server.seen) server.since ??= Date.now();
   return server.missed > 1 ? ['down', 'bad'] : ['does not answer', 'warn'];
 }
 
-/** Requests since the answer before. A server that was started again counts from 0. */
+/** Counts the requests since the previous status. A restarted server counts from 0. */
 function traffic(server, report) {
   const now = { at: report.uptime_ms, by: Object.fromEntries((report.requests ?? []).map(row => [row.operation, row])) };
   const before = server.last;

@@ -1,4 +1,4 @@
-// The choice of a space: the quorum keys, the partition keys of items, or a database. Each has its own names.
+// Lets the user choose a space: the quorum keys, the partition keys of items, or a database. Each has its own names.
 
 const FIRST_BUNDLE = 16;
 const DATABASES = Array.from({ length: 32 }, (_, db) => String(db));
@@ -21,7 +21,7 @@ const isBundle = space => Number(space) >= FIRST_BUNDLE;
 /** @param {Space} space */
 const spaceName = space => ({ keys: 'Quorum keys', items: 'Items' })[space] ?? `Database ${space}`;
 
-/** @returns {Space} What a Redis client sees in its database 0. */
+/** @returns {Space} The space that a Redis client sees as its database 0. */
 const redisDefault = () => ({ atomic: '0', bundle: String(FIRST_BUNDLE) })[overview?.redis_db0 ?? ''] ?? 'keys';
 
 const usedDatabases = () => (overview?.databases ?? []).map(({ db }) => String(db));
@@ -66,7 +66,7 @@ async function firstSpaceWithKeys() {
 
 async function loadSpaces() {
   const signal = overviewRequests.begin();
-  // Every database can be chosen without it, and the listing reports an outage.
+  // Every database can be chosen without the overview, and the listing reports an outage.
   overview = await ask('v2/browse', signal).catch(() => overview);
   if (!signal.aborted) drawSpaces();
 }
@@ -85,5 +85,5 @@ $('db').append(
   make('optgroup', { label: 'Registers' }, ...DATABASES.slice(0, FIRST_BUNDLE).map(spaceOption)),
   make('optgroup', { label: 'Bundles' }, ...DATABASES.slice(FIRST_BUNDLE).map(spaceOption)));
 $('db').onchange = () => visitSpace(field('db').value);
-// Not at each change, because the arrow keys go on from the chosen option.
+// The menu is reset only when it loses the focus, because the arrow keys go on from the chosen option.
 $('db').onblur = () => { field('db').value = ''; };

@@ -1,6 +1,6 @@
-// The kind and size of a key in words, for the list and for the opened key.
+// Puts the kind and size of a key into words, for the list and for the opened key.
 
-/** @type {Partial<Record<Kind, [one: string, many?: string]>>} What the count of each kind counts. */
+/** @type {Partial<Record<Kind, [one: string, many?: string]>>} The unit in which each kind is counted. */
 const UNITS = {
   hash: ['field'],
   list: ['element'],
@@ -11,10 +11,13 @@ const UNITS = {
   items: ['item'],
 };
 
+/** @param {Kind} kind */
+const kindName = kind => kind === 'zset' ? 'sorted set' : kind;
+
 /** @param {Summary} summary */
 function kindBadge({ kind, count }) {
   if (kind === 'string' && count !== null && count > 1) return make('span', { class: 'kind siblings' }, `${count} siblings`);
-  return make('span', { class: `kind ${kind}` }, kind === 'zset' ? 'sorted set' : kind);
+  return make('span', { class: `kind ${kind}` }, kindName(kind));
 }
 
 /** @param {Summary} summary */

@@ -1,9 +1,9 @@
-// The JSON of /v2/browse and /v2/activity, for the type checker. This file is not served.
+// Declares the JSON of /v2/browse and /v2/activity for the type checker. This file is not served.
 
 type Bytes = string | { base64: string };
 /** Long bytes are cut to their start. */
 type Excerpt = Bytes | { start: Bytes; bytes: number };
-/** `keys`, `items`, or the number of a database. */
+/** A space is `keys`, `items`, or the number of a database. */
 type Space = string;
 type Kind = 'string' | 'counter' | 'hash' | 'list' | 'set' | 'zset' | 'stream' | 'lock' | 'items' | 'unreadable';
 type Child = Node | string;
@@ -25,12 +25,14 @@ interface Summary {
 
 interface KeyPage {
   keys: Summary[];
+  groups?: { prefix: Bytes; count: number }[];
+  keys_left_out?: number;
   scanned: number;
   next: string | null;
 }
 
 interface Value {
-  /** `null` for a deletion. */
+  /** A deletion has the value `null`. */
   value: Excerpt | null;
   written_ms: number | null;
   expires_ms: number | null;

@@ -14,16 +14,20 @@ const COLUMNS = {
 const DATE_AND_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: 'short', timeStyle: 'medium' });
 
 /**
- * The first page of a key. The rows of later pages go to the end of its last table.
+ * Draws the first page of a key. The rows of later pages go to the end of its last table.
  * @param {ValuePage} page
  * @returns {Child[]}
  */
 function valueView(page) {
   const { kind, values = [] } = page;
   if (kind === 'unreadable') return [make('p', { class: 'error' }, sentence(page.error ?? 'the key cannot be read'))];
+  if (kind === 'hash' && page.next === null) return [table([], recordRows(page.elements ?? []), 'record')];
   const columns = COLUMNS[kind];
   if (columns) return [...groupsView(page), table(columns, valueRows(page), kind)];
   const cards = valueCards(values, LONG_PORTION);
+  for (const [place, caption] of [...cards.querySelectorAll('.card > .note')].entries()) {
+    if (values.length > 1 && values[place].value !== null) caption.prepend(link('Download', () => download(place)));
+  }
   cards.classList.toggle('sum', kind === 'counter');
   if (values.length < 2) return [cards];
   return [make('p', { class: 'note' }, 'These writes did not see each other. All stay until a client merges them.'), cards];
@@ -32,13 +36,25 @@ function valueView(page) {
 /** @param {ValuePage} page */
 function valueRows({ items, entries, contenders, elements = [] }) {
   return items?.map(itemRow) ?? entries?.map(entryRow) ?? contenders?.map(contenderRow)
-    ?? elements.map(cells => tableRow(...cells.map(cell => excerptView(cell))));
+    ?? elements.map(cells => tableRow(...cells.map((cell, place) => place ? cellView(cell) : excerptView(cell))));
+}
+
+/**
+ * Draws a value in a table. JSON is laid out, and binary data always begins with a short portion.
+ * @param {Excerpt} value
+ * @param {(spelling: string) => number} lengthOf Returns the length of the first portion of a text.
+ */
+function cellView(value, lengthOf = () => SHORT_PORTION) {
+  const json = jsonText(value);
+  if (json === null) return excerptView(value, typeof value === 'string' ? lengthOf(spell(value)) : SHORT_PORTION);
+  const laidOut = layOutJson(json, INLINE_JSON_MAX);
+  return jsonView(laidOut, lengthOf(laidOut));
 }
 
 /**
  * @param {string[]} columns
  * @param {Element[]} rows
- * @param {Kind | 'groups'} content
+ * @param {Kind | 'groups' | 'record'} content
  */
 function table(columns, rows, content) {
   const head = make('tr', {}, ...columns.map(column => make('th', {}, column)));
@@ -49,14 +65,14 @@ function table(columns, rows, content) {
 /** @param {Value['value']} value */
 const valueOrDeletion = (value, length = SHORT_PORTION) => value === null ? remark('deleted') : excerptView(value, length);
 
-/** @param {Value[]} values Siblings, the latest first. */
+/** @param {Value[]} values The latest sibling comes first. */
 function valueCards(values, length = SHORT_PORTION) {
   return make('ol', { class: 'cards' }, ...values.map(({ value, written_ms: written, expires_ms: expires }, place) => {
     const caption = make('p', { class: 'note' }, values.length === 1 ? 'Value' : place ? 'Sibling' : 'Latest');
     if (written) caption.append(' · ', moment('age', written));
     if (values.length > 1) caption.append(...expiryAfterFacts(expires));
     const json = jsonText(value);
-    const content = make('div', {}, json === null ? valueOrDeletion(value, length) : indentedView(json, length));
+    const content = make('div', {}, json === null ? valueOrDeletion(value, length) : jsonView(layOutJson(json, 0), length));
     if (json !== null) caption.prepend(indentSwitch(content, json));
     return make('li', { class: 'card' }, caption, content);
   }));
@@ -70,7 +86,7 @@ function indentSwitch(content, json) {
   let isIndented = true;
   const button = link('Raw', () => {
     isIndented = !isIndented;
-    content.replaceChildren(isIndented ? indentedView(json, LONG_PORTION) : excerptView(json, LONG_PORTION));
+    content.replaceChildren(isIndented ? jsonView(layOutJson(json, 0), LONG_PORTION) : excerptView(json, LONG_PORTION));
     write(button, isIndented ? 'Raw' : 'Indent');
   });
   return button;
@@ -90,10 +106,10 @@ function itemRow({ sort, values }) {
 
 /** @param {NonNullable<ValuePage['entries']>[number]} entry */
 function entryRow({ id, fields, fields_left_out: leftOut }) {
-  const pairs = fields.flatMap(([name, value]) => [make('dt', {}, excerptView(name)), make('dd', {}, excerptView(value))]);
+  const pairs = fields.flatMap(([name, value]) => [make('dt', {}, excerptView(name)), make('dd', {}, cellView(value))]);
   const rest = leftOut ? remark(`and ${plural(leftOut, 'more field')}`) : '';
   const name = make('div', {}, excerptView(id));
-  // Other numbers are hardly times, but ids that a program has chosen.
+  // An id outside these years is probably a number that a program has chosen, and no time.
   const ms = Number(id.split('-')[0]);
   if (ms >= 1e12 && ms < 1e13) name.append(make('p', { class: 'note' }, DATE_AND_TIME.format(ms)));
   return tableRow(name, make('div', {}, make('dl', { class: 'fields' }, ...pairs), rest));

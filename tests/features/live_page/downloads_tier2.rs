@@ -1,0 +1,112 @@
+//! The live page saves values as files.
+
+use serde_json::{Value, json};
+
+use super::browser::{Page, has_browser};
+use super::data_tier2::Site;
+use super::finding_tier2::numbered;
+
+/// Opens a page that keeps its last file in `saved`, in place of writing it to the disk.
+fn page_with_files(site: &Site) -> Page {
+    let mut page = site.page();
+    page.value(
+        "{ const files = new Map(); URL.createObjectURL = file => (files.set('blob:file', file), 'blob:file'); \
+         HTMLAnchorElement.prototype.click = function () { \
+         window.saved = { name: this.download, file: files.get(this.href) } }; 0 }",
+    );
+    page
+}
+
+/// Clicks a button, and returns the name and the bytes of the file.
+fn download(page: &mut Page, button: &str) -> (Value, Vec<u8>) {
+    page.value("window.saved = null");
+    page.click(button);
+    page.wait_for("saved");
+    let bytes = page.value("saved.file.arrayBuffer().then(buffer => [...new Uint8Array(buffer)])");
+    (page.value("saved.name"), serde_json::from_value(bytes).unwrap())
+}
+
+fn open(page: &mut Page, space: &str, key: &str) {
+    page.find(space, key);
+    page.wait_for_texts("#name", &[key]);
+}
+
+fn download_json(page: &mut Page, space: &str, key: &str) -> Value {
+    open(page, space, key);
+    let (name, bytes) = download(page, "#download");
+    assert_eq!(name, format!("{key}.json"));
+    serde_json::from_slice(&bytes).unwrap()
+}
+
+#[tokio::test]
+async fn a_string_is_saved_with_its_exact_bytes_under_a_safe_name() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    let photo = Vec::from_iter((0..=255).cycle().take(300_000));
+    site.run("SELECT 16").await;
+    site.call(&[b"SET", b"../\xff/run.exe", &photo]).await;
+    site.call(&[b"SET", b"..", b""]).await;
+    site.put("keys/cart", &photo);
+    site.put("keys/cart", b"tea\r\n");
+    let page = &mut page_with_files(&site);
+
+    open(page, "16", r"../\xff/run.exe");
+    assert!(download(page, "#download") == (json!("xff_run.exe.bin"), photo.clone()));
+    open(page, "16", "..");
+    assert_eq!(download(page, "#download"), (json!("value.txt"), Vec::new()));
+
+    open(page, "keys", "cart");
+    assert_eq!(download(page, ".card:first-child .note .link"), (json!("cart.txt"), b"tea\r\n".to_vec()));
+    assert!(download(page, ".card:last-child .note .link") == (json!("cart.bin"), photo));
+    // The page does not follow a key of this size, so it still shows the siblings at their old places.
+    site.put("keys/cart", b"milk");
+    page.click(".card:last-child .note .link");
+    page.wait_for_text("#downloaded", "Nothing was downloaded: the key changed");
+    page.assert_no_script_errors();
+}
+
+#[tokio::test]
+async fn a_collection_is_saved_whole_or_the_page_says_why_not() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    let long = "x".repeat(10_000);
+    site.run(&format!("SELECT 16; RPUSH queue {} {long}", numbered(450, " ", |job| job.to_string()))).await;
+    site.call(&[b"HSET", b"job", b"data", b"\xff\x00"]).await;
+    site.run(&format!("XADD events 1-1 {}", numbered(70, " ", |field| format!("f{field} v")))).await;
+    site.put("items/room/a", long.as_bytes());
+    site.call(&[&[&b"RPUSH"[..], b"huge"][..], &vec![&b"x"[..]; 100_001]].concat()).await;
+    let page = &mut page_with_files(&site);
+
+    let mut rows = Vec::from_iter((0..450).map(|index| [index.to_string(), (index + 1).to_string()]));
+    rows.push(["450".into(), long.clone()]);
+    assert_eq!(
+        download_json(page, "16", "queue"),
+        json!({ "key": "queue", "kind": "list", "elements": rows })
+    );
+    assert_eq!(download_json(page, "16", "job")["elements"], json!([["data", { "base64": "/wA=" }]]));
+    assert_eq!(download_json(page, "16", "events")["entries"][0]["fields"][69], json!(["f70", "v"]));
+    assert_eq!(download_json(page, "items", "room")["items"][0]["values"][0]["value"], long);
+
+    page.value("window.saved = null");
+    open(page, "16", "huge");
+    page.click("#download");
+    page.wait_for_text("#downloaded", "Nothing was downloaded: the page saves at most 100,000 elements");
+
+    // The list rotates between two pages, which leaves its size as it was.
+    open(page, "16", "queue");
+    page.value(
+        "{ const real = fetch; fetch = (path, options) => !path.includes('cursor=200') ? real(path, options) \
+         : new Promise(go => window.resume = () => go(real(path, options))); 0 }",
+    );
+    page.click("#download");
+    page.wait_for("window.resume");
+    site.run("LMOVE queue queue LEFT RIGHT").await;
+    page.value("resume()");
+    page.wait_for_text("#downloaded", "Nothing was downloaded: the key changed");
+    assert_eq!(page.value("saved"), Value::Null);
+    page.assert_no_script_errors();
+}
