@@ -24,7 +24,7 @@ use crate::api::Api;
 use crate::request::{bytes_in_query, settings};
 use crate::syntax::Flag;
 
-/// A front end works on so many requests at once. Each may scan many keys, and applications must not wait for that.
+/// A front end works on this many requests at once. Each may scan many keys, and applications must not wait for that.
 pub(crate) const AT_ONCE_MAX: usize = 2;
 
 /// Further requests wait this long for a permit.

@@ -1,4 +1,4 @@
-//! Keys and their contents, for people to look at. Long values are cut, except for downloads.
+//! The JSON of the data browser: keys and their contents. Long values are truncated, except for downloads.
 
 use dkvs::Bytes;
 use dkvs::browse::{ConsumerGroup, Contents, ContentsPage, Sibling, StreamEntry, Summary};
@@ -6,7 +6,7 @@ use dkvs_commands::{Contender, ReadableBytes};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// A string is cut to so many bytes, which its siblings share.
+/// A string is cut to this many bytes, which its siblings share.
 const STRING_LEN_MAX: usize = 64 << 10;
 
 /// The limits at which the elements of a collection are cut.

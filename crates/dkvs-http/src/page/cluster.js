@@ -1,7 +1,7 @@
 // Shows what /v2/status tells of the whole cluster: the headline, traffic, datacenters, registers and anti-entropy.
 
 const PAIRS_SHOWN = 6;
-/** Writes in flight explain a lag of up to so many milliseconds. */
+/** Writes in flight explain a lag of up to this many milliseconds. */
 const LAG_CALM = 2000;
 
 const charts = [

@@ -7,7 +7,7 @@ const DOWNLOAD_PAGE_ROWS = 200;
 /** The longest string needs this time on a slow connection. */
 const DOWNLOAD_TIMEOUT_MS = 300_000;
 const FILE_NAME_MAX = 100;
-/** The browser may read a file's bytes for so long after the click. */
+/** The browser may read a file's bytes for this long after the click. */
 const FILE_KEPT_MS = 60_000;
 
 const CHANGED_MEANWHILE = 'the key changed while it was read';

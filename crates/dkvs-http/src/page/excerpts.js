@@ -6,7 +6,7 @@ const SHORT_PORTION = 240;
 const LONG_PORTION = 4000;
 /** A table may have thousands of short portions, so one with more escapes than this is marked as a whole. */
 const MARKED_ESCAPES_MAX = 6;
-/** A shortened name keeps so many characters of its end, where the names in a list often differ. */
+/** A shortened name keeps this many characters of its end, where the names in a list often differ. */
 const NAME_END = 10;
 
 /** @param {string} escape */

@@ -3,10 +3,10 @@
 
 /** BullMQ's fields lead in this order. They say which job it is, why it has failed, and what it was given. */
 const LEADING_FIELDS = ['name', 'failedReason'];
-/** A field stands beside others if its name and value have at most so many characters. */
+/** A field stands beside others if its name and value have at most this many characters. */
 const BRIEF_NAME_MAX = 12;
 const BRIEF_VALUE_MAX = 14;
-/** A long value is folded after so many lines or characters, unless it is the last. */
+/** A long value is folded after this many lines or characters, unless it is the last. */
 const FOLDED_LINES = 9;
 const FOLDED_LENGTH = 600;
 

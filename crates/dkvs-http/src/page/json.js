@@ -4,7 +4,7 @@
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/gs;
 /** Without a limit, deep nesting would take quadratic space. */
 const INDENT_MAX = 16;
-/** In a table, an object or array stays on one line if it has at most so many characters. */
+/** In a table, an object or array stays on one line if it has at most this many characters. */
 const INLINE_JSON_MAX = 76;
 
 /**

@@ -2,7 +2,7 @@
 // user pays for a bounded number of requests, and nothing else scans.
 
 const KEYS_WANTED = 50;
-/** A grouped search lists so many keys beside its groups, and counts the others. */
+/** A grouped search lists this many keys beside its groups, and counts the others. */
 const UNGROUPED_KEYS_MAX = 200;
 const SCAN_STEPS_MAX = 4;
 /** Groups and rare kinds are right only at the end of a scan, so their search goes on for this time. */

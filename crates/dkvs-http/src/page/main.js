@@ -2,7 +2,7 @@
 
 const POLL_PAUSE_MS = 1000;
 const STATUS_TIMEOUT_MS = 5000;
-/** The activity and the owners of the opened key are polled once in so many rounds. */
+/** The activity and the owners of the opened key are polled once in this many rounds. */
 const DETAIL_ROUNDS = 3;
 
 const statusRequests = new Latest();

@@ -21,10 +21,10 @@ use crate::listing::pace::Pace;
 use crate::listing::walk::RETRY_PAUSE;
 use crate::listing::{KeyPage, Listing};
 
-/// A page's first request scans so many records. Later requests scan more.
+/// A page's first request scans this many records. Later requests scan more.
 const FIRST_RECORDS: usize = 256;
 
-/// One scan of a bundle's directory visits so many keys.
+/// One scan of a bundle's directory visits this many keys.
 const BUNDLE_SCAN_COUNT: usize = 1_000;
 
 /// Concurrent reads of keys. A value's length is known only once it is read, so a page may exceed its byte limit by
@@ -210,7 +210,8 @@ fn matching(search: Search<'_>, part: &DirectoryPart) -> Vec<usize> {
     (0..part.keys.len()).filter(matches).collect()
 }
 
-/// Scans a bundle. After the first page it waits for servers that are down, as a walk over the ring does.
+/// Scans one part of a bundle's directory. Like a walk over the ring, it retries while servers are down, except on the
+/// first page.
 async fn retry_scan(client: &Client, db: u8, cursor: u64) -> Result<DirectoryPart, Error> {
     let mut first_failure = None;
     loop {

@@ -8,8 +8,8 @@
 //! - The work for a page depends neither on the number of keys nor on the size of a collection. A call that reaches a
 //!   limit returns a shorter page, and a cursor that lies beyond the one that it was given.
 //!
-//! Keys are stored in the order of their hashes, and there is no index. So a prefix, a pattern or a kind is a filter on a
-//! scan, and groups are counted during a scan.
+//! Keys are stored in the order of their hashes, and there is no index. So a prefix, a pattern or a kind is a filter on
+//! a scan, and groups are counted during a scan.
 //!
 //! A *page* here is one batch of results, not a page of a B-tree. An *element* is one piece of a key's contents: a
 //! field of a hash, a member of a set, a value in a list, an entry of a stream, or an item of a partition key.

@@ -11,14 +11,14 @@ use super::search::Search;
 use super::summary::{KeyKind, Summary};
 use crate::error::Error;
 
-/// A page scans no further after so many keys, or after this time. The time also bounds the scan of tombstones.
+/// A page scans no further after this many keys, or after this time. The time also bounds the scan of tombstones.
 const SCANNED_MAX: usize = 50_000;
 const SCAN_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// A page reads no further key after this time.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// A page scans no further once it has so many groups. It cannot drop one, because the sums would then be wrong.
+/// A page scans no further once it has this many groups. It cannot drop one, because the sums would then be wrong.
 const GROUPS_MAX: usize = 5_000;
 
 /// Some keys of a space.
