@@ -456,6 +456,7 @@ mod tests {
         for (number, entry) in (1..).zip(&ring) {
             let mut config = Config::read(&directory.join(format!("server-{number}.toml"))).unwrap();
             assert_eq!(config.listen.take(), Some(entry.name.to_string()));
+            assert_eq!(config.redis.take(), Some(format!("127.0.0.1:638{number}")));
             assert_eq!(config.ring_file.take(), Some(directory.join("servers.txt")));
             assert_eq!(config, small);
         }

@@ -18,7 +18,6 @@ use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::{name_of, partition_of};
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::keys::{credential, secrets, write_key};
-use dkvs_tests::many::key;
 use dkvs_tests::processes::{Process, binary};
 use dkvs_tests::redis::RawClient;
 use dkvs_tests::sandbox::Sandbox;
@@ -120,7 +119,7 @@ impl Servers {
 
     /// Starts the clients that this machine has. Without timeouts, none would leave a frozen server.
     fn counters(&self, fault: Fault, proxy: Option<SocketAddr>) -> Vec<Counter> {
-        let mut keys = (0..).map(key);
+        let mut keys = (0..).map(|number| format!("counter:{number}"));
         let mut start = |mode: String, program, module, addresses: &[SocketAddr]| {
             let (mut program, key) = (client_program(program, &[module])?, keys.next()?);
             program

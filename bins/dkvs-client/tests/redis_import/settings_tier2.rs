@@ -299,7 +299,7 @@ fn a_redis_without_the_commands_of_administrators_is_copied() {
     let options = Vec::from_iter(removed.into_iter().flat_map(|name| ["--rename-command", name, ""]));
     let Some(redis) = Redis::with_long_keys(&options) else { return };
     let url = format!("redis://:secret@127.0.0.1:{}", redis.port);
-    assert_checked(&url, 0, "/0 --db 0\n");
+    assert_checked(&url, 0, "/0 --db 16\n");
     assert_checked(&url, 0, "expiries of hash fields");
     let ran = one_server().run(&format!("import --db 1 {url}"));
     assert_copies(&ran, "6");
