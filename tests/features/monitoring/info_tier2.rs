@@ -17,7 +17,7 @@ use crate::redis::replies_tier2::real_redis;
 const EQUAL: &str = "redis_mode arch_bits uptime_in_days connected_clients blocked_clients maxmemory maxmemory_human \
     maxmemory_policy number_of_cached_scripts loading async_loading pubsub_channels pubsub_patterns \
     pubsubshard_channels role connected_slaves master_repl_offset cluster_enabled total_system_memory \
-    total_system_memory_human";
+    total_system_memory_human tracking_clients tracking_total_items";
 
 /// Counters that the same commands raise by the same amount. The calls of each command do so too.
 const COUNTERS: &str = "total_connections_received total_commands_processed rejected_connections expired_keys \
