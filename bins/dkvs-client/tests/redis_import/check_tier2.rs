@@ -26,6 +26,8 @@ fn a_redis_that_fits_is_told_the_next_command() {
         assert!(ran.code == 0 && ran.text().contains(part) && !ran.text().contains("secret"), "{ran:?}");
     };
     says("There is nothing to import.\n");
+    let empty = check(&redis, ":secret", "/1");
+    assert!(empty.text().contains("end the application's Redis URL with /17"), "{empty:?}");
     redis.ask("SET color green");
     // Sessions look like this, and need a SET with NX, which quorum keys refuse.
     says("database 0 becomes the bundle 16: end the application's Redis URL with /16");

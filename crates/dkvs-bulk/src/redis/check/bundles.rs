@@ -26,8 +26,9 @@ pub(super) fn choose(databases: &BTreeMap<i64, Database>) -> BTreeMap<i64, u8> {
     let fitting = databases.iter().filter(|(_, database)| database.bundled_len <= LEN_MAX);
     let numbers = fitting.filter_map(|(number, _)| u8::try_from(*number).ok());
     let mut numbers: Vec<_> = numbers.filter(|number| *number < BUNDLES.end).collect();
-    // Database 0 and those from 16 on choose first, because applications can keep selecting them by the same number.
-    numbers.sort_by_key(|number| (1..DATABASES).contains(number));
+    // Database 0 chooses first, because only the bundle 16 can stand in for it. The databases above 16 follow, so that
+    // they keep their numbers.
+    numbers.sort_by_key(|&number| (1..=BUNDLES.start).contains(&number));
     let mut chosen = BTreeMap::new();
     for number in numbers {
         let mut candidates = [BUNDLES.start + number % DATABASES].into_iter().chain(BUNDLES);
@@ -49,5 +50,11 @@ mod tests {
             .map(|(number, bundled_len)| (number, Database { bundled_len, ..Database::default() }))
             .into();
         assert_eq!(choose(&databases), [(0, 16), (3, 19), (4, 17), (20, 20)].into());
+    }
+
+    #[test]
+    fn no_database_takes_the_number_of_one_that_can_stay() {
+        let databases = [0, 16, 17].map(|number| (number, Database::default())).into();
+        assert_eq!(choose(&databases), [(0, 16), (16, 18), (17, 17)].into());
     }
 }

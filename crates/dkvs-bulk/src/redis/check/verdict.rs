@@ -34,13 +34,16 @@ const ONLY_IN_BUNDLES: [&str; 3] = ["bitop", "blmove", "brpoplpush"];
 impl Verdict {
     pub(super) fn of(survey: &Survey, url: &RedisUrl, files: &TlsFiles) -> Self {
         let classes = survey.calls.classes();
-        let redis_db0 = db0_mode(survey, url);
-        let bundles = bundles::choose(&survey.databases);
+        // A Redis without keys may still have an application, which uses the database of the URL.
+        let unused = BTreeMap::from([(url.database, Database::default())]);
+        let databases = if survey.databases.is_empty() { &unused } else { &survey.databases };
+        let bundles = bundles::choose(databases);
+        let redis_db0 = db0_mode(databases, &bundles);
         let mut verdict =
             Self { obstacles: Vec::new(), caveats: Vec::new(), redis_db0, bundles, next: Vec::new() };
         verdict.add_obstacles(survey, &classes);
         verdict.add_source_obstacles(survey);
-        verdict.add_database_caveats(survey, &classes);
+        verdict.add_database_caveats(databases, &classes);
         verdict.add_caveats(survey);
         for (&number, database) in &survey.databases {
             let Some(target) = verdict.target(number) else { continue };
@@ -117,7 +120,7 @@ impl Verdict {
     }
 
     /// Says which database each application must select, and what a database gives up if no bundle can take it.
-    fn add_database_caveats(&mut self, survey: &Survey, classes: &Classes<'_>) {
+    fn add_database_caveats(&mut self, databases: &BTreeMap<i64, Database>, classes: &Classes<'_>) {
         if self.redis_db0 == Some(Db0::Bundle.name()) {
             self.caveats.push(
                 "database 0 becomes the bundle 16: end the application's Redis URL with /16. If it cannot choose a \
@@ -125,7 +128,7 @@ impl Verdict {
                     .into(),
             );
         }
-        for (&number, database) in &survey.databases {
+        for (&number, database) in databases {
             match self.bundles.get(&number) {
                 Some(&bundle) if number != 0 && number != i64::from(bundle) => self.caveats.push(format!(
                     "database {number} becomes the bundle {bundle}: end the application's Redis URL with /{bundle}"
@@ -169,12 +172,9 @@ impl Verdict {
 
 /// Chooses the mode of database 0. Quorum keys are never chosen: they refuse `SET` with `NX`, which sessions and locks
 /// need, and which the statistics of Redis do not tell from a plain `SET`.
-fn db0_mode(survey: &Survey, url: &RedisUrl) -> Option<&'static str> {
-    let empty = Database::default();
-    // A Redis without keys may still have an application.
-    let db0 =
-        if survey.databases.is_empty() && url.database == 0 { &empty } else { survey.databases.get(&0)? };
-    Some(if db0.bundled_len <= bundles::LEN_MAX { Db0::Bundle.name() } else { Db0::Atomic.name() })
+fn db0_mode(databases: &BTreeMap<i64, Database>, bundles: &BTreeMap<i64, u8>) -> Option<&'static str> {
+    let mode = if bundles.contains_key(&0) { Db0::Bundle } else { Db0::Atomic };
+    databases.contains_key(&0).then(|| mode.name())
 }
 
 fn names(commands: &[Used<'_>]) -> String {
