@@ -63,6 +63,46 @@ async fn a_failed_job_shows_all_its_fields_on_a_laptop() {
 }
 
 #[tokio::test]
+async fn a_large_payload_spoils_neither_its_layout_nor_the_stack_trace() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    let data = json!({ "photo": "x".repeat(600_000) }).to_string();
+    let stacktrace =
+        format!(r#"["f\u00fcr \u202e{}\nlast line"]"#, r"\n    at send (mail.js:2:44)".repeat(200));
+    site.run("SELECT 16").await;
+    site.call(&[b"HSET", b"job", b"data", data.as_bytes(), b"stacktrace", stacktrace.as_bytes()]).await;
+    let mut page = site.page_at("?db=16#job");
+    page.wait_for_text("#shown", "2 fields");
+    let values = page.texts("#value .json");
+    assert!(
+        values[0].starts_with("{\n  \"photo\": \"xxx") && values[0].contains("the start of"),
+        "{}",
+        values[0]
+    );
+    assert!(values[1].contains(r"für \u202e") && values[1].contains("last line"), "{}", values[1]);
+    page.assert_no_script_errors();
+}
+
+#[tokio::test]
+async fn the_foot_of_the_panes_stays_in_view_when_the_spaces_take_two_lines() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    for db in 16..28 {
+        site.run(&format!("SELECT {db}; SET k v")).await;
+    }
+    let mut page = site.page_at("?db=16#k");
+    page.resize(1366, 768);
+    page.wait_for_text("#spaces", "Database 27");
+    page.wait_for("document.querySelector('.spaces').offsetHeight > 60");
+    page.wait_for("$('opened').getBoundingClientRect().bottom <= innerHeight");
+    page.assert_no_script_errors();
+}
+
+#[tokio::test]
 async fn a_long_key_takes_one_line_and_keeps_its_end() {
     if !has_browser() {
         return;

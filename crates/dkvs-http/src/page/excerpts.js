@@ -1,10 +1,10 @@
-// Shows users' bytes, with their escapes marked. Long ones come in portions, because a browser takes seconds to lay
+// Shows users' bytes, with their escapes marked. Long ones come in chunks, because a browser takes seconds to lay
 // out the escapes of a whole photo.
 
-/** The first portion is short in a name or a table, and long for a value that stands alone. */
-const SHORT_PORTION = 240;
-const LONG_PORTION = 4000;
-/** A table may have thousands of short portions, so one with more escapes than this is marked as a whole. */
+/** The first chunk is short in a name or a table, and long for a value that stands alone. */
+const SHORT_CHUNK = 240;
+const LONG_CHUNK = 4000;
+/** A table may have thousands of short chunks, so one with more escapes than this is marked as a whole. */
 const MARKED_ESCAPES_MAX = 6;
 /** A shortened name keeps this many characters of its end, where the names in a list often differ. */
 const NAME_END = 10;
@@ -18,7 +18,7 @@ const escapeView = escape => make('span', { class: escape === '\\n' ? 'escape li
  * @param {string} spelling
  * @param {number} length
  */
-function appendPortion(view, spelling, length) {
+function appendChunk(view, spelling, length) {
   const parts = []; // Text and escapes alternate.
   let taken = 0;
   for (const [place, part] of spelling.split(ESCAPE, 2 * length).entries()) {
@@ -28,19 +28,19 @@ function appendPortion(view, spelling, length) {
     parts.push(text);
     taken += text.length;
   }
-  const isDense = length <= SHORT_PORTION && Math.floor(parts.length / 2) > MARKED_ESCAPES_MAX;
+  const isDense = length <= SHORT_CHUNK && Math.floor(parts.length / 2) > MARKED_ESCAPES_MAX;
   if (isDense) view.append(make('span', { class: 'dense' }, parts.join('')));
   else view.append(...parts.map((part, place) => place % 2 ? escapeView(part) : part));
   return spelling.slice(taken);
 }
 
 /**
- * Shows only the first portion, for buttons and titles.
+ * Shows only the first chunk, for buttons and titles.
  * @param {string} spelling
  */
 function nameView(spelling) {
   const view = make('span', { class: 'bytes' }, spelling ? '' : remark('empty'));
-  if (appendPortion(view, spelling, SHORT_PORTION)) view.append(remark('…'));
+  if (appendChunk(view, spelling, SHORT_CHUNK)) view.append(remark('…'));
   return view;
 }
 
@@ -55,20 +55,20 @@ function oneLineView(spelling) {
   const end = make('span');
   let cut = units.length;
   for (let length = 0; length < NAME_END; length += units[cut].length) cut -= 1;
-  if (appendPortion(start, units.slice(0, cut).join(''), SHORT_PORTION)) start.append(remark('…'));
-  appendPortion(end, units.slice(cut).join(''), SHORT_PORTION);
+  if (appendChunk(start, units.slice(0, cut).join(''), SHORT_CHUNK)) start.append(remark('…'));
+  appendChunk(end, units.slice(cut).join(''), SHORT_CHUNK);
   return make('span', { class: 'bytes two-parts' }, start, end);
 }
 
 /**
- * Shows the first portion, and a button for the next.
+ * Shows the first chunk, and a button for the next.
  * @param {string} spelling
  */
-function spellingView(spelling, length = SHORT_PORTION) {
+function spellingView(spelling, length = SHORT_CHUNK) {
   const text = make('span', {}, spelling ? '' : remark('empty'));
-  let rest = appendPortion(text, spelling, length);
+  let rest = appendChunk(text, spelling, length);
   const more = link('…\u00a0more', () => {
-    rest = appendPortion(text, rest, 2 * LONG_PORTION);
+    rest = appendChunk(text, rest, 2 * LONG_CHUNK);
     if (!rest) more.remove();
   });
   return make('span', { class: 'bytes' }, text, rest && more);
@@ -83,9 +83,12 @@ const isCut = excerpt => excerpt !== null && typeof excerpt !== 'string' && 'sta
 /** @param {Excerpt} excerpt */
 const spellStart = excerpt => spell(isCut(excerpt) ? excerpt.start : excerpt);
 
+/** @param {{ bytes: number }} excerpt */
+const cutRemark = excerpt => remark(` (the start of ${bytes(excerpt.bytes)})`);
+
 /** @param {Excerpt} excerpt */
-function excerptView(excerpt, length = SHORT_PORTION) {
+function excerptView(excerpt, length = SHORT_CHUNK) {
   const view = spellingView(spellStart(excerpt), length);
-  if (isCut(excerpt)) view.append(remark(` (the start of ${bytes(excerpt.bytes)})`));
+  if (isCut(excerpt)) view.append(cutRemark(excerpt));
   return view;
 }

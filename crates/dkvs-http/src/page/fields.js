@@ -35,7 +35,7 @@ function recordRows(fields) {
   const ranked = fields.map(cells => ({ cells, rank: fieldRank(cells), name: spellStart(cells[0]) }));
   ranked.sort((one, other) => one.rank - other.rank || byName(one.name, other.name));
   return ranked.map(({ cells: [name, value], rank }, place) => {
-    const row = tableRow(excerptView(name), cellView(value, place === ranked.length - 1 ? () => 2 * LONG_PORTION : foldedLength));
+    const row = tableRow(excerptView(name), cellView(value, place === ranked.length - 1 ? () => 2 * LONG_CHUNK : foldedLength));
     row.classList.toggle('brief', rank === 0);
     return row;
   });

@@ -1,17 +1,19 @@
 // Lays out a value that is JSON. The text is not parsed and printed, because that would round large numbers and drop
-// repeated names. Only white space changes, and a string's `\n` becomes a line break.
+// repeated names. Only white space changes. In strings, `\n` becomes a line break, and escaped letters become letters.
 
-const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/gs;
+/** The last string lacks its closing quote if the server has cut the value. */
+const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*(?:"|\\?$)|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/gs;
 /** Without a limit, deep nesting would take quadratic space. */
 const INDENT_MAX = 16;
 /** In a table, an object or array stays on one line if it has at most this many characters. */
 const INLINE_JSON_MAX = 76;
 
 /**
- * Returns the text if it is a whole JSON object or array.
+ * Returns the text if it is a JSON object or array, or if it was cut and begins like one.
  * @param {Excerpt | null} value
  */
 function jsonText(value) {
+  if (isCut(value)) return typeof value.start === 'string' && /^\s*(\[\s*)*(\{\s*"|\[\s*")/.test(value.start) ? value.start : null;
   if (typeof value !== 'string' || !/^\s*[{[]/.test(value)) return null;
   try {
     JSON.parse(value);
@@ -58,16 +60,29 @@ function layOutJson(json, inlineMax) {
     if (token === ':') return ': ';
     if (!token.startsWith('"')) return token.replace(/\s/g, '');
     // JSON has escaped its backslashes already.
-    return spell(token).replaceAll('\\\\', '\\').replace(/\\./g, escape => escape === '\\n' ? newLine() : escape);
+    return spell(withLetters(token)).replaceAll('\\\\', '\\').replace(/\\./g, escape => escape === '\\n' ? newLine() : escape);
   }).join('');
 }
 
 /**
- * @param {string} laidOut
- * @param {number} length The length of the first portion.
+ * Python writes each letter beyond ASCII as an escape. Other escapes stay, because they may stand for something unseen.
+ * @param {string} token
  */
-function jsonView(laidOut, length) {
+function withLetters(token) {
+  return token.replace(/\\u[0-9a-f]{4}|\\./gi, escape => {
+    const character = escape.length === 6 ? String.fromCharCode(parseInt(escape.slice(2), 16)) : '';
+    return /^\p{L}$/u.test(character) ? character : escape;
+  });
+}
+
+/**
+ * @param {string} laidOut
+ * @param {Excerpt | null} value The value that was laid out.
+ * @param {number} length The number of characters that are shown at first.
+ */
+function jsonView(laidOut, value, length) {
   const view = spellingView(laidOut, length);
   view.classList.add('json');
+  if (isCut(value)) view.append(cutRemark(value));
   return view;
 }

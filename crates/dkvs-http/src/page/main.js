@@ -8,6 +8,12 @@ const DETAIL_ROUNDS = 3;
 const statusRequests = new Latest();
 let lastHeardMs = 0;
 
+// The panes end at the lower edge of the window, however many lines the header and the spaces take above them.
+new ResizeObserver(() => {
+  const top = document.querySelector('.browser')?.getBoundingClientRect().top ?? 0;
+  requestAnimationFrame(() => $('data').style.setProperty('--above', `${Math.round(top + scrollY)}px`));
+}).observe($('page'));
+
 /** @param {AbortSignal} signal */
 async function loadStatus(signal) {
   const status = await ask('v2/status', signal, STATUS_TIMEOUT_MS);

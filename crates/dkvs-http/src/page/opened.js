@@ -6,7 +6,7 @@
 const FOLLOW_PAUSE_MS = 1000;
 /** Each poll may read the whole value, so a larger key is read only on demand. */
 const FOLLOWED_BYTES_MAX = 64_000;
-/** JSON that is cut cannot be laid out, so the cut values of a record are read whole if they have at most this sum. */
+/** The values of a hash that the server has cut are read whole, as long as they have at most this sum. */
 const UNCUT_BYTES_MAX = 500_000;
 
 /** @type {Partial<Record<Kind, [forward: string, reverse: string]>>} */
@@ -111,9 +111,18 @@ async function readFirstPage(view) {
 async function askFirstPage(view, signal) {
   const page = await askValue(view.space, pageQuery(view), signal);
   if (page.kind !== 'hash' || page.next !== null) return page;
-  const cutBytes = sum(page.elements?.flat().filter(isCut), cut => cut.bytes);
-  if (cutBytes === 0 || cutBytes > UNCUT_BYTES_MAX) return page;
-  return askValue(view.space, { ...pageQuery(view), whole: 'true' }, signal);
+  const cut = (page.elements ?? []).flatMap(cells => isCut(cells[1]) ? [{ cells, length: cells[1].bytes }] : []);
+  if (cut.length === 0) return page;
+  if (sum(cut, ({ length }) => length) <= UNCUT_BYTES_MAX) return askValue(view.space, { ...pageQuery(view), whole: 'true' }, signal);
+  // The shortest values are read one by one, so that a large payload does not cost a job its stack trace.
+  let bytesLeft = UNCUT_BYTES_MAX;
+  for (const { cells, length } of cut.sort((one, other) => one.length - other.length)) {
+    bytesLeft -= length;
+    if (bytesLeft < 0 || isCut(cells[0])) break;
+    const found = await askValue(view.space, { key: view.key, element: spellStart(cells[0]), whole: 'true' }, signal);
+    cells[1] = found.elements?.[0]?.[1] ?? cells[1];
+  }
+  return page;
 }
 
 /**

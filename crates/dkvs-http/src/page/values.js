@@ -24,7 +24,7 @@ function valueView(page) {
   if (kind === 'hash' && page.next === null) return [table([], recordRows(page.elements ?? []), 'record')];
   const columns = COLUMNS[kind];
   if (columns) return [...groupsView(page), table(columns, valueRows(page), kind)];
-  const cards = valueCards(values, LONG_PORTION);
+  const cards = valueCards(values, LONG_CHUNK);
   for (const [place, caption] of [...cards.querySelectorAll('.card > .note')].entries()) {
     if (values.length > 1 && values[place].value !== null) caption.prepend(link('Download', () => download(place)));
   }
@@ -40,15 +40,15 @@ function valueRows({ items, entries, contenders, elements = [] }) {
 }
 
 /**
- * Draws a value in a table. JSON is laid out, and binary data always begins with a short portion.
+ * Draws a value in a table. JSON is laid out, and binary data always begins with a short chunk.
  * @param {Excerpt} value
- * @param {(spelling: string) => number} lengthOf Returns the length of the first portion of a text.
+ * @param {(spelling: string) => number} lengthOf Returns the length of the first chunk of a text.
  */
-function cellView(value, lengthOf = () => SHORT_PORTION) {
+function cellView(value, lengthOf = () => SHORT_CHUNK) {
   const json = jsonText(value);
-  if (json === null) return excerptView(value, typeof value === 'string' ? lengthOf(spell(value)) : SHORT_PORTION);
+  if (json === null) return excerptView(value, typeof value === 'string' ? lengthOf(spell(value)) : SHORT_CHUNK);
   const laidOut = layOutJson(json, INLINE_JSON_MAX);
-  return jsonView(laidOut, lengthOf(laidOut));
+  return jsonView(laidOut, value, lengthOf(laidOut));
 }
 
 /**
@@ -63,30 +63,31 @@ function table(columns, rows, content) {
 }
 
 /** @param {Value['value']} value */
-const valueOrDeletion = (value, length = SHORT_PORTION) => value === null ? remark('deleted') : excerptView(value, length);
+const valueOrDeletion = (value, length = SHORT_CHUNK) => value === null ? remark('deleted') : excerptView(value, length);
 
 /** @param {Value[]} values The latest sibling comes first. */
-function valueCards(values, length = SHORT_PORTION) {
+function valueCards(values, length = SHORT_CHUNK) {
   return make('ol', { class: 'cards' }, ...values.map(({ value, written_ms: written, expires_ms: expires }, place) => {
     const caption = make('p', { class: 'note' }, values.length === 1 ? 'Value' : place ? 'Sibling' : 'Latest');
     if (written) caption.append(' · ', moment('age', written));
     if (values.length > 1) caption.append(...expiryAfterFacts(expires));
     const json = jsonText(value);
-    const content = make('div', {}, json === null ? valueOrDeletion(value, length) : jsonView(layOutJson(json, 0), length));
-    if (json !== null) caption.prepend(indentSwitch(content, json));
+    const content = make('div', {}, json === null ? valueOrDeletion(value, length) : jsonView(layOutJson(json, 0), value, length));
+    if (value !== null && json !== null) caption.prepend(indentSwitch(content, value, json));
     return make('li', { class: 'card' }, caption, content);
   }));
 }
 
 /**
  * @param {Element} content
- * @param {string} json
+ * @param {Excerpt} value
+ * @param {string} json The text of the value.
  */
-function indentSwitch(content, json) {
+function indentSwitch(content, value, json) {
   let isIndented = true;
   const button = link('Raw', () => {
     isIndented = !isIndented;
-    content.replaceChildren(isIndented ? jsonView(layOutJson(json, 0), LONG_PORTION) : excerptView(json, LONG_PORTION));
+    content.replaceChildren(isIndented ? jsonView(layOutJson(json, 0), value, LONG_CHUNK) : excerptView(value, LONG_CHUNK));
     write(button, isIndented ? 'Raw' : 'Indent');
   });
   return button;
