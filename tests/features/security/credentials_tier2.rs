@@ -168,7 +168,8 @@ const WRITES: &str = "\
     set setbit setex setnx setrange sinterstore smove spop spublish srem sunionstore unlink xack xadd xautoclaim \
     xclaim xdel xgroup|create xgroup|createconsumer xgroup|delconsumer xgroup|destroy xgroup|setid \
     xreadgroup xsetid xtrim zadd zdiffstore zincrby zinterstore zmpop zpopmax zpopmin zrangestore \
-    zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore";
+    zrem zremrangebylex zremrangebyrank zremrangebyscore zunionstore \
+    pfadd pfmerge";
 
 /// Commands that need the role `admin`.
 const FOR_ADMINS: [&str; 16] = [
@@ -284,8 +285,11 @@ async fn a_redis_client_lists_the_connections_of_its_own_credential_and_an_admin
         assert_eq!(client.last(&format!("AUTH {}; CLIENT SETNAME {name}", *line)).await, "OK");
         clients.push(client);
     }
+    let all = clients.last_mut().unwrap().ask("CLIENT LIST").await;
+    let ids = Vec::from_iter(all.split_whitespace().filter_map(|field| field.strip_prefix("id=")));
+    let by_ids = format!("CLIENT LIST ID {}", ids.join(" "));
     for (client, (name, _, _, expected)) in clients.iter_mut().zip(table) {
-        for command in ["CLIENT LIST", "CLIENT LIST TYPE normal", "CLIENT LIST ID 1 2 3 4 5 6"] {
+        for command in ["CLIENT LIST", "CLIENT LIST TYPE normal", &by_ids] {
             let list = client.ask(command).await;
             let names: Vec<_> = list.split(' ').filter_map(|field| field.strip_prefix("name=")).collect();
             assert_eq!(names.join(" "), expected, "{command} of the {name}");
