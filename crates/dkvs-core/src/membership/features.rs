@@ -112,6 +112,10 @@ pub const LONG_VALUES_PROTOCOL: u16 = 18;
 #[doc(hidden)]
 pub const NOTIFICATIONS_PROTOCOL: u16 = 18;
 
+/// The protocol in which servers share the names of revoked clients.
+#[doc(hidden)]
+pub const REVOCATIONS_PROTOCOL: u16 = 19;
+
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
 #[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
 pub const THIRD_PROTOCOL: u16 = REGISTER_CLOCKS_PROTOCOL;
