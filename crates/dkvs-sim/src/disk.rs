@@ -29,6 +29,22 @@ pub struct Copy {
     tree: Tree,
     /// The time of the copy.
     pub at: Micros,
+    /// What a snapshot keeps beyond the data. `None` for a copy of the files.
+    marks: Option<Marks>,
+}
+
+/// What tells a starting server about the past of its directory.
+#[derive(Clone, Copy, Debug)]
+struct Marks {
+    is_clean: bool,
+    is_copy: bool,
+}
+
+impl Copy {
+    /// Whether a server that starts on this copy can tell that it is one.
+    pub(crate) fn is_evident(&self) -> bool {
+        self.marks.is_none()
+    }
 }
 
 /// The disk of a server. Clones are the same disk.
@@ -71,12 +87,24 @@ impl Disk {
     /// Copies the disk, as a backup would.
     #[must_use]
     pub fn copy(&self, at: Micros) -> Copy {
-        Copy { tree: self.lock().visible.clone(), at }
+        Copy { tree: self.lock().visible.clone(), at, marks: None }
+    }
+
+    /// Takes a snapshot of the disk, as a volume manager would. It keeps even the mark of a clean stop.
+    pub(crate) fn snapshot(&self, at: Micros) -> Copy {
+        let platter = self.lock();
+        let marks = Marks { is_clean: platter.is_clean, is_copy: platter.is_copy };
+        Copy { tree: platter.visible.clone(), at, marks: Some(marks) }
     }
 
     /// Puts an older copy on the disk of a stopped server.
     pub fn restore(&self, copy: &Copy) {
         self.0.restore(copy.tree.clone());
+        if let Some(Marks { is_clean, is_copy }) = copy.marks {
+            let mut platter = self.lock();
+            platter.is_clean = is_clean;
+            platter.is_copy = is_copy;
+        }
     }
 
     /// Whether a starting server could prove that its directory is no copy.

@@ -70,6 +70,10 @@ pub enum DiskFault {
     Copy,
     /// The server is killed and its disk replaced by the last copy.
     Restore(Host),
+    /// The server's disk gets a snapshot, for a later `RollBack`.
+    Snapshot(Host),
+    /// The server is killed and its disk returns to its snapshot. Unlike with a copy, nothing on the disk shows that.
+    RollBack(Host),
     /// Bits flip in a stored record.
     Flip(Host),
     /// A copy of a register is damaged.

@@ -9,9 +9,9 @@
 //! The next one may be damaged after that server is back and the auditor has read every key with R = N. So at
 //! most W - 1 of the servers that acknowledged a record ever lose it.
 //!
-//! These faults count as damage: an older copy put back, a flipped bit in a record, and a power cut that takes
-//! acknowledged writes. A killed process is no damage, and neither is a power cut with `fsync`. They may hit all
-//! servers at once. The loss of a whole disk is a membership change, so it belongs to the runs with changes.
+//! These faults count as damage: an older copy or a snapshot put back, a flipped bit in a record, and a power cut that
+//! takes acknowledged writes. A killed process is no damage, and neither is a power cut with `fsync`. They may hit
+//! all servers at once. The loss of a whole disk is a membership change, so it belongs to the runs with changes.
 
 mod clock;
 
@@ -60,12 +60,15 @@ pub(crate) fn strikes(plan: &Plan) -> Vec<Strike> {
     }
     strikes.extend(late::plan(plan, &mut seed::random(plan.seed, "late", 0)));
     strikes.extend(cuts);
+    strikes.extend(disk::rollback(plan));
     strikes.extend(owners::plan(plan));
     strikes.extend(registers::plan(plan));
     clock::vary(plan, &mut strikes);
     merging::add_theme(plan, &mut strikes);
     if plan.reap_interval.is_some() {
-        strikes.retain(|strike| !matches!(strike.fault, Fault::Disk(DiskFault::Restore(_))));
+        strikes.retain(|strike| {
+            !matches!(strike.fault, Fault::Disk(DiskFault::Restore(_) | DiskFault::RollBack(_)))
+        });
     }
     strikes.sort_by_key(|strike| strike.at);
     strikes

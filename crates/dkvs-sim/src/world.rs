@@ -66,6 +66,7 @@ pub struct World {
     /// Servers whose disks may have kept them from writing hints.
     hindered: BTreeMap<Host, Hindered>,
     copies: Vec<Copy>,
+    snapshots: BTreeMap<Host, Copy>,
     damaged: Option<Damaged>,
 }
 
@@ -86,6 +87,7 @@ impl World {
             paused: BTreeMap::new(),
             hindered: BTreeMap::new(),
             copies: Vec::new(),
+            snapshots: BTreeMap::new(),
             damaged: None,
         }
     }
@@ -454,12 +456,21 @@ impl World {
         self.copies = self.shared.servers.iter().map(|parts| parts.disk.copy(at)).collect();
     }
 
+    pub(crate) fn take_snapshot(&mut self, server: Host) {
+        self.snapshots.insert(server, self.shared.servers[server].disk.snapshot(self.now()));
+    }
+
     pub(crate) fn restore(&mut self, server: Host) -> bool {
-        if !self.may_damage(server) || self.copies.is_empty() {
-            return false;
-        }
+        self.put_back(server, self.copies.get(server).cloned())
+    }
+
+    pub(crate) fn roll_back(&mut self, server: Host) -> bool {
+        self.put_back(server, self.snapshots.get(&server).cloned())
+    }
+
+    fn put_back(&mut self, server: Host, copy: Option<Copy>) -> bool {
+        let Some(copy) = copy.filter(|_| self.may_damage(server)) else { return false };
         self.kill(server);
-        let copy = self.copies[server].clone();
         losses::restore(&self.shared, server, &copy, self.now());
         self.damage(server, Damage::Restored { server: index(server), at: self.now(), back_to: copy.at });
         true

@@ -6,12 +6,35 @@ use dkvs_fake_disk::DiskConditions;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::{server, shuffled};
-use crate::faults::{DiskFault, Fault};
+use super::{QUIET, server, shuffled};
+use crate::faults::{DiskFault, Fault, ProcessFault, Strike};
 use crate::plan::{DISK_FREE_BYTES_MIN, Plan};
 use crate::registers::losses;
-use crate::seed::pick;
+use crate::seed::{self, pick};
 use crate::world::World;
+
+/// Time enough for a clean stop.
+const STOP: Duration = Duration::from_millis(1_500);
+
+/// In half of the runs with damage, one disk gets a snapshot and later returns to it. The snapshot is that of a clean
+/// stop, or of the middle of a run.
+pub(super) fn rollback(plan: &Plan) -> Vec<Strike> {
+    let random = &mut seed::random(plan.seed, "rollback", 0);
+    if !plan.damage || random.random_bool(0.5) {
+        return Vec::new();
+    }
+    let server = server(plan, random);
+    let mut strikes = Vec::new();
+    let mut at = QUIET + plan.chaos.mul_f64(random.random_range(0.0..0.3));
+    if random.random_bool(0.5) {
+        strikes.push(Strike { at, lasts: STOP + QUIET, fault: Fault::Process(ProcessFault::Stop(server)) });
+        at += STOP;
+    }
+    strikes.push(Strike { at, lasts: Duration::ZERO, fault: Fault::Disk(DiskFault::Snapshot(server)) });
+    at += 2 * QUIET + plan.chaos.mul_f64(random.random_range(0.0..0.4));
+    strikes.push(Strike { at, lasts: QUIET, fault: Fault::Disk(DiskFault::RollBack(server)) });
+    strikes
+}
 
 /// Draws a fault that damages data. It needs `World::may_damage`.
 pub(super) fn damage(plan: &Plan, random: &mut StdRng) -> Option<Fault> {
@@ -58,6 +81,11 @@ impl DiskFault {
                 false
             }
             Self::Restore(server) => world.restore(server),
+            Self::Snapshot(server) => {
+                world.take_snapshot(server);
+                false
+            }
+            Self::RollBack(server) => world.roll_back(server),
             Self::Flip(server) => world.flip(server, None),
             Self::SpoilRegister(server, spoil) => {
                 if let Some(name) = losses::spoil(&world.shared, server, spoil) {
@@ -87,8 +115,8 @@ impl DiskFault {
     pub(super) fn end(&self, world: &mut World) {
         let healthy = DiskConditions::healthy();
         match *self {
-            Self::Copy | Self::SpoilRegister(..) | Self::SpoilPage(..) => {}
-            Self::Restore(server) | Self::Flip(server) => world.start(server),
+            Self::Copy | Self::Snapshot(_) | Self::SpoilRegister(..) | Self::SpoilPage(..) => {}
+            Self::Restore(server) | Self::RollBack(server) | Self::Flip(server) => world.start(server),
             Self::Slow(server, _) => {
                 world.set_disk(server, |disk| {
                     (disk.write_max, disk.flush_max) = (healthy.write_max, healthy.flush_max);

@@ -3,7 +3,8 @@
 //! A register may go back in three cases, and in no other:
 //!
 //! - A majority of its owners lose their disks at once.
-//! - An owner's disk is put back, and the copy lacks only votes of which no other disk has heard.
+//! - An owner's disk is put back, and the copy lacks only votes of which no other disk has heard. A snapshot needs
+//!   only a majority's confirmation, so for that it is enough that one other disk has not heard of them.
 //! - The operator recovers registers, and one of its owners then votes with an old or damaged copy.
 //!
 //! It stands still, but never goes back, while a majority of its owners do not vote or have damaged copies.
@@ -15,7 +16,7 @@ use crate::faults::Spoil;
 use crate::history::Micros;
 use crate::history::registers::{Copies, Held, Name};
 use crate::host::Host;
-use crate::shared::Shared;
+use crate::shared::{ServerParts, Shared};
 use crate::trace::now;
 
 /// Damages a server's copy of some register, unless another server has a damaged one. Returns the register.
@@ -51,7 +52,9 @@ pub(crate) fn restore(shared: &Shared, server: Host, copy: &Copy, at: Micros) {
     for (behind, parts) in shared.servers.iter().enumerate() {
         let Some(votes) = *parts.votes_put_back() else { continue };
         let mut others = shared.servers.iter().enumerate().filter(|(other, _)| *other != behind);
-        if !others.any(|(_, other)| other.disk.has_heard_of(*parts.disk_id()) > votes) {
+        let has_heard = |(_, other): (_, &ServerParts)| other.disk.has_heard_of(*parts.disk_id()) > votes;
+        let is_exposed = if copy.is_evident() { others.any(has_heard) } else { others.all(has_heard) };
+        if !is_exposed {
             excuse(shared, at, |copies| count(copies, &[behind]) > 0);
         }
     }
