@@ -97,6 +97,14 @@ groups:
             Its disk is an older copy or has lost votes, so its registers survive one failure less.
             Start it on an empty data directory. If this hits a majority, use dkvs-client cluster recover --registers.
 
+      - alert: DkvsAtRisk
+        expr: dkvs_health{state="at_risk"} == 1
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.server }} would take data with it if its machine were lost"
+          description: >-
+            Its machine holds most copies of some keys. dkvs-client status names the commands that spread them.
+
       - alert: DkvsVoteWithheld
         expr: dkvs_health{state="vote_withheld"} == 1
         for: 1m

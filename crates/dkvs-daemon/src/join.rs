@@ -75,10 +75,6 @@ pub(crate) async fn join(
                 cluster::add(&goal, (*name).clone(), nodes, zone.cloned())?
             };
         }
-        // If N is the default for the cluster's size, it grows with the cluster.
-        if present.datacenters().len() < 2 && present.copies == Layout::new(present.servers.clone()).copies {
-            goal.copies = Layout::new(goal.servers.clone()).copies;
-        }
         tries -= 1;
         let Err(error) = client.change(view.epoch, Some(goal), &BTreeSet::new()).await else {
             return Ok((new.len(), client.cluster().await?.view));

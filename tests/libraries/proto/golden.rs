@@ -762,7 +762,7 @@ fn the_vectors_read_back() {
 #[test]
 fn health_states_keep_their_names_and_one_of_a_later_release_is_read() {
     let names: Vec<_> = HealthState::REPORTED.iter().map(|state| state.name()).collect();
-    let released = "ok key_nearly_full cert_expiring clock_off long_step filling db0_differs tcp_blocked \
+    let released = "ok at_risk key_nearly_full cert_expiring clock_off long_step filling db0_differs tcp_blocked \
                     vote_withheld no_vote cert_expired disk_full older_copy other_disk other_cluster \
                     empty_disk disk_hangs store_failed left";
     assert_eq!(names.join(" "), released);

@@ -71,6 +71,9 @@ pub(super) async fn run(
     if registers_may_go_back && out.format() != Format::Json {
         note(&format!("with half or more of their copies lost, {GO_BACK}"));
     }
+    if has_lost_all(&next) && out.format() != Format::Json {
+        note("some keys have no other copy: they will read as absent, until you restore a backup");
+    }
     if let ClusterCommand::Recover { yes: false, .. }
     | ClusterCommand::RemoveDatacenter { lost: true, yes: false, .. } = command
         && !is_dry_run
@@ -185,8 +188,16 @@ fn epoch_or_dry_run(epoch: Option<u64>) -> String {
 
 /// Whether the lost disks may have held half or more of a key's copies.
 fn has_lost_half(view: &View) -> bool {
+    2 * most_copies_lost(view) >= view.old.all_copies()
+}
+
+fn has_lost_all(view: &View) -> bool {
+    most_copies_lost(view) == view.old.all_copies()
+}
+
+fn most_copies_lost(view: &View) -> usize {
     let ring = Ring::of_layout(view.old.clone());
-    2 * ring.most_copies_on(|server| view.lost.contains(&ring.servers()[server].name)) >= ring.copies()
+    ring.most_copies_on(|server| view.lost.contains(&ring.servers()[server].name))
 }
 
 /// The refusal that asks the user for `--yes`.
@@ -266,7 +277,7 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
         ClusterCommand::Copies { copies } => datacenters::copies(latest, copies),
         ClusterCommand::Set { file } => {
             let servers = read_servers(file).map_err(Failure::Usage)?;
-            Ok(Layout { copies: latest.copies, servers })
+            Ok(latest.grown_to(servers))
         }
         ClusterCommand::Abort => {
             let next = view.aborted().map_err(refused)?;

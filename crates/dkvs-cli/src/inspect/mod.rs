@@ -36,6 +36,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use self::status::Waited;
 use crate::args::{Common, InspectOp};
 use crate::connect::{Cluster, require_admin};
 use crate::failure::Failure;
@@ -59,10 +60,10 @@ pub(crate) async fn run(
         let timeout = common.timeout.min(top::ANSWER_TIME);
         return top::run(&Cluster::open(&Common { timeout, ..common.clone() }).await?.client).await;
     }
-    let has_waited_in_vain = if let InspectOp::Status { wait: Some(time) } = op {
-        timeout(*time, status::await_health(common)).await.is_err()
+    let waited = if let InspectOp::Status { wait: Some(time) } = op {
+        timeout(*time, status::await_health(common)).await.map_or(Waited::InVain, |()| Waited::UntilHealthy)
     } else {
-        false
+        Waited::No
     };
     if let InspectOp::Explain { key, db: Some(0) } = op {
         return acceptors::run_in_db0(&Cluster::open_for_registers(common).await?, key, common, out).await;
@@ -78,7 +79,7 @@ pub(crate) async fn run(
         InspectOp::DumpRing => dump::run(&cluster.client, out).await,
         InspectOp::Ring { key: None } => ring::nodes(&cluster.client.ring(), out),
         InspectOp::Ring { key: Some(key) } => ring::preference_list(&cluster, key, out),
-        InspectOp::Status { .. } => status::run(&cluster.client, has_waited_in_vain, out).await,
+        InspectOp::Status { .. } => status::run(&cluster.client, waited, out).await,
         InspectOp::Largest { limit, db: None } => largest::run(&cluster.client, *limit, out).await,
         InspectOp::Largest { limit, db: Some(db) } => {
             largest::bundle::run(&cluster.client, *db, *limit, out).await

@@ -73,21 +73,32 @@ struct StatusJson {
     servers: Vec<ServerJson>,
 }
 
-/// Shows the status. If `--wait` has timed out (`has_waited_in_vain`), whatever [`unsettled`] still reports counts as a
-/// problem too.
+/// How `--wait` has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Waited {
+    No,
+    UntilHealthy,
+    InVain,
+}
+
+/// Shows the status. If `--wait` has timed out, whatever [`unsettled`] still reports counts as a problem too.
 pub(super) async fn run(
     client: &Client,
-    has_waited_in_vain: bool,
+    waited: Waited,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     let answers = ask_all(client).await;
-    let unsettled = if has_waited_in_vain { unsettled(&answers) } else { None };
+    let unsettled = if waited == Waited::InVain { unsettled(&answers) } else { None };
     let Answers { ring, reports, registers, change } = answers;
     let db0 = client.redis_db0();
     let bundles = bundles::ask_all(client, &ring, &registers).await;
     let mut problems = problems(&ring, &reports);
     if problems.is_empty() {
         problems.extend(unsettled);
+    }
+    // No wait cures a risk, and a rolling restart must be able to go on in spite of it.
+    if waited == Waited::No {
+        problems.extend(risks(&ring, &reports));
     }
     let warnings = shared_hosts::warnings(&ring);
     let failure = if reports.iter().all(|report| report.health.is_err()) {
@@ -224,7 +235,15 @@ fn write_servers(
     out.table(&table, &numbers)
 }
 
-/// Lists all reasons why the cluster is unhealthy, in a few words each. The remarks have the details.
+/// Lists the servers whose machines must not be lost.
+pub(super) fn risks(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
+    let state = HealthState::AtRisk;
+    let is_at_risk = |report: &ServerHealth| report.health.as_ref().is_ok_and(|health| health.state == state);
+    let at_risk = names(ring).zip(reports).filter(|(_, report)| is_at_risk(report));
+    at_risk.map(|(name, _)| format!("{name} {}", state.summary())).collect()
+}
+
+/// Lists what is broken in the cluster now, in a few words each. The remarks have the details.
 /// `reports` are in the ring's order.
 pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
     let mut problems = Vec::new();
@@ -234,7 +253,7 @@ pub(super) fn problems(ring: &Ring, reports: &[ServerHealth]) -> Vec<String> {
             problems.push(format!("{name} does not answer"));
             continue;
         };
-        if state.is_fault() {
+        if state.is_fault() && *state != HealthState::AtRisk {
             problems.push(format!("{name} {}", state.summary()));
         } else if report.status.is_err() {
             problems.push(format!("{name} sends no status"));

@@ -19,7 +19,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use super::status::{Answers, ask_all, equal_since, problems, state};
+use super::status::{Answers, ask_all, equal_since, problems, risks, state};
 use super::{AT_A_GLANCE, registers, remove_column, top_activity};
 use crate::failure::Failure;
 use crate::output::uptime;
@@ -147,7 +147,7 @@ impl View {
     }
 
     fn update(&mut self, Answers { ring, reports, registers, change }: Answers) {
-        self.problems = problems(&ring, &reports);
+        self.problems = [problems(&ring, &reports), risks(&ring, &reports)].concat();
         self.change = change;
         let before = std::mem::take(&mut self.rows);
         let row = |((entry, report), registers): ((&ServerEntry, ServerHealth), _)| {

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use dkvs_core::membership::features::DATACENTERS_PROTOCOL;
 use dkvs_core::membership::view::{ChangeError, Layout, View};
 use dkvs_core::ring::servers::{NameError, ServerName};
+use dkvs_net::join::join_all_local;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::admin::{AdminAnswer, Change};
 use dkvs_proto::message::replica::Ask;
@@ -93,8 +94,15 @@ impl Membership {
 
     async fn try_recover(&self, epoch: u64, lost: &[NameReport]) -> Result<u64, Refusal> {
         let view = self.seen(epoch)?;
-        let next = view.recovered(&names(lost).map_err(Refusal::Invalid)?, BTreeMap::new());
+        let lost = names(lost).map_err(Refusal::Invalid)?;
+        let next = view.recovered(&lost, BTreeMap::new());
         let next = next.map_err(|error| Refusal::Invalid(error.to_string()))?;
+        let if_serving = async |name| if self.serves(name).await { Some(name) } else { None };
+        if let Some(name) = join_all_local(lost.iter().map(if_serving)).await.into_iter().flatten().next() {
+            let reason =
+                format!("{name} still serves, and would go on as a second cluster: stop it, or keep it");
+            return Err(Refusal::Invalid(reason));
+        }
         let (next, standings) =
             self.with_disks(&view, next, &BTreeSet::new()).await.map_err(Refusal::Invalid)?;
         let newest = standings.values().map(|standing| standing.view.epoch).max().unwrap_or(epoch);

@@ -6,7 +6,7 @@
 //!                  ──> anti-entropy fills C, which counts only in the new layout ──> the change ends
 //! ```
 //! `cluster replace --lost C C` starts the same change by hand. That command is required if a second disk may be lost,
-//! because the old disk may then hold the only copy of an acknowledged write.
+//! or if keys have one copy, because the old disk may then hold the only copy of an acknowledged write.
 //!
 //! Invariants:
 //! - A disk enters a view either empty or with the cluster's first decided view (epoch 1). So a retired disk cannot
@@ -53,6 +53,9 @@ impl Membership {
         let peers = &self.owners.peers;
         let view = self.views.view();
         let name = peers.name(server);
+        if view.old.all_copies() == 1 {
+            return Err("its keys have no other copy, so only an operator may give them up".into());
+        }
         let is_ready = |other: ServerIndex, standing: Standing| {
             let is_known = view.disks.get(peers.name(other)) == Some(&standing.disk);
             // The empty server is excluded in this view, so it cannot receive data after this check, and stays empty.

@@ -315,6 +315,12 @@ impl Membership {
         // In epoch 0 each server takes N from its own settings, so they may disagree.
         let copies = standings.iter().map(|standing| standing.view.old.copies.into());
         next.old.copies = copies.fold(next.old.copies, usize::max).min(next.old.servers.len());
+        // A new cluster begins with a membership change if its servers share machines without saying so. The list
+        // itself cannot get the zones, because each server and client reads its own copy.
+        let zoned = next.old.zoned_by_machine();
+        if view.epoch == 0 && zoned != next.old {
+            next.new = Some(zoned);
+        }
         let upgraded = match self.with_disks(&view, next, &BTreeSet::new()).await {
             Ok((next, _)) => self.decide(next).await.map(drop).map_err(|undecided| format!("{undecided:?}")),
             Err(reason) => Err(reason),

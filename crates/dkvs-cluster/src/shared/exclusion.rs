@@ -37,9 +37,10 @@ impl Exclusion {
         let name = name.ring_text();
         match self {
             Self::EmptyDisk => tracing::warn!(
-                "this server serves nobody: {reason}. It does so by itself while all other servers are up and no other \
-                 disk is being replaced. Otherwise: dkvs-client cluster replace --lost {name} {name}. If most disks \
-                 are empty, 'dkvs-client cluster status' names the command"
+                "this server serves nobody: {reason}. It does so by itself if its keys have other copies, all other \
+                 servers are up and no other disk is being replaced. Otherwise: \
+                 dkvs-client cluster replace --lost {name} {name}. If most disks are empty, \
+                 'dkvs-client cluster status' names the command"
             ),
             Self::OtherDisk | Self::OlderCopy => tracing::error!(
                 "this server serves nobody: {reason}. Is the data directory the right one? If not, and the right one \

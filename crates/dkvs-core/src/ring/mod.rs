@@ -18,7 +18,8 @@
 //!
 //! # Zones
 //! Servers in one *zone* may fail together, so a key's copies go to different zones. The walk takes one server from
-//! each zone, then a second from each, and so on. A server without a zone is a zone of its own.
+//! each zone, then a second from each, and so on. A server without a zone is a zone of its own, so the servers
+//! of one machine get a zone when their cluster is founded or grows.
 //!
 //! ```text
 //!   the walk meets     A  B  C  D  E         A and B are in zone 1, C and D in zone 2, E in none
@@ -64,6 +65,8 @@
 pub mod datacenters;
 pub mod groups;
 mod id;
+#[doc(hidden)]
+pub mod machines;
 pub mod placement;
 pub mod position;
 pub mod servers;

@@ -81,7 +81,7 @@ pub enum HealthState {
     Unknown,
     /// The server's `redis_db0` differs from the cluster's mode, so its front end refuses that database.
     Db0Differs,
-    /// The disk has lost votes on registers, so the server serves only quorum keys.
+    /// The disk was rolled back, so the server does not vote on registers. It serves quorum keys once they are repaired.
     NoVote,
     /// The server's wall clock differs from those of most others. Registers use the others' time meanwhile.
     ClockOff,
@@ -93,12 +93,15 @@ pub enum HealthState {
     KeyNearlyFull,
     /// The Redis front end has been running a script or transaction for seconds, and other commands wait for it.
     LongStep,
+    /// The loss of the server's machine would lose acknowledged writes, because it holds most copies of some keys.
+    AtRisk,
 }
 
 impl HealthState {
     /// The states that a server of this release reports, from the best to the worst.
     pub const REPORTED: &[Self] = &[
         Self::Ok,
+        Self::AtRisk,
         Self::KeyNearlyFull,
         Self::CertExpiring,
         Self::ClockOff,
@@ -124,6 +127,7 @@ impl HealthState {
     pub fn name(self) -> &'static str {
         match self {
             Self::Ok => "ok",
+            Self::AtRisk => "at_risk",
             Self::Filling => "filling",
             Self::KeyNearlyFull => "key_nearly_full",
             Self::LongStep => "long_step",
@@ -152,6 +156,7 @@ impl HealthState {
     pub fn summary(self) -> &'static str {
         match self {
             Self::Ok => "is healthy",
+            Self::AtRisk => "would take data with it if its machine were lost",
             Self::Filling => "is being filled",
             Self::KeyNearlyFull => "holds a collection that is nearly full",
             Self::LongStep => "runs a long script or transaction",
@@ -180,6 +185,10 @@ impl HealthState {
     pub fn advice(self) -> Option<&'static str> {
         Some(match self {
             Self::Ok | Self::Filling => return None,
+            Self::AtRisk => {
+                "Keep three copies ('dkvs-client cluster copies 3') on at least three machines, and give the servers \
+                 of each machine one zone ('dkvs-client cluster zone IP PORT NAME')"
+            }
             Self::KeyNearlyFull => {
                 "Remove elements, or spread them over several keys or bundles. 'dkvs-client largest' lists such keys"
             }
@@ -205,8 +214,8 @@ impl HealthState {
                  servers, first list the present ones there"
             }
             Self::EmptyDisk => {
-                "It takes its place when all other servers are up and no other disk is being replaced. If it \
-                 stays so, 'dkvs-client cluster status' names the command"
+                "It takes its place by itself if its keys have other copies, all other servers are up and no other \
+                 disk is being replaced. Otherwise 'dkvs-client cluster status' names the command"
             }
             Self::DiskHangs | Self::StoreFailed => "Check the disk, then restart the server",
             Self::Left => "It can be stopped",
@@ -218,7 +227,7 @@ impl HealthState {
         })
     }
 
-    /// Whether something is broken now, as opposed to a mere warning.
+    /// Whether something is broken now, or the loss of one machine would lose data. Other states are warnings.
     #[must_use]
     pub fn is_fault(self) -> bool {
         !matches!(
@@ -238,6 +247,7 @@ impl HealthState {
         matches!(
             self,
             Self::Ok
+                | Self::AtRisk
                 | Self::Filling
                 | Self::KeyNearlyFull
                 | Self::LongStep

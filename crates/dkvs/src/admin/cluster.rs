@@ -358,6 +358,9 @@ fn members(snapshot: &Snapshot) -> Vec<ServerIndex> {
 
 /// Adds a server. `nodes` is its number of virtual nodes; the default is the median of the other servers.
 ///
+/// A cluster that keeps a copy on each of its servers gets one more, up to three. Servers that share a machine get a
+/// zone, if they have none.
+///
 /// # Errors
 /// [`Error::Usage`] if it is already a member, or there would be too many servers.
 pub fn add(
@@ -379,7 +382,7 @@ pub fn add(
         usual = alone.nodes;
     }
     entries.push(ServerEntry { name: server, nodes: nodes.unwrap_or(usual), zone });
-    with_entries(layout, entries)
+    Ok(layout.grown_to(with_entries(layout, entries)?.servers))
 }
 
 /// Removes a server.
@@ -404,7 +407,10 @@ pub fn replace(layout: &Layout, server: &ServerName, with: ServerName) -> Result
     if *server != with && layout.servers.position(&with).is_some() {
         return Err(Error::Usage(format!("{} is in the cluster already", with.ring_text())));
     }
-    edit(layout, server, |entry| entry.name = with)
+    // A new disk changes no placement.
+    let has_moved = *server != with;
+    let goal = edit(layout, server, |entry| entry.name = with)?;
+    Ok(if has_moved { goal.zoned_by_machine() } else { goal })
 }
 
 /// Changes a server's number of virtual nodes, and thus its share of the keys.

@@ -49,7 +49,7 @@ pub fn add(
         let zone = zone
             .clone()
             .filter(|zone| !zone.local_name().is_empty())
-            .unwrap_or_else(|| own_zone(server.host(), zone.as_ref()));
+            .unwrap_or_else(|| Zone::of_machine(server.host(), zone.as_ref()));
         let goal = cluster::add(&goal, server.clone(), nodes, Some(zone.clone()))?;
         let all = self::servers(&goal, server.host())?;
         all.iter().try_fold(goal, |goal, server| cluster::zone(&goal, server, Some(zone.clone())))
@@ -72,20 +72,14 @@ pub fn remove(layout: &Layout, host: &Host) -> Result<Layout, Error> {
 pub fn replace(layout: &Layout, host: &Host, with: &Host) -> Result<Layout, Error> {
     servers(layout, host)?.iter().try_fold(layout.clone(), |goal, server| {
         let zone = layout.servers.position(server).and_then(|server| layout.servers[server].zone.as_ref());
-        let has_own_zone = zone == Some(&own_zone(host, zone));
-        let goal =
-            if has_own_zone { cluster::zone(&goal, server, Some(own_zone(with, zone)))? } else { goal };
+        let has_own_zone = zone == Some(&Zone::of_machine(host, zone));
+        let goal = if has_own_zone {
+            cluster::zone(&goal, server, Some(Zone::of_machine(with, zone)))?
+        } else {
+            goal
+        };
         cluster::replace(&goal, server, name(with, server.port())?)
     })
-}
-
-/// The zone that contains only `host`, in the same datacenter as `beside`.
-fn own_zone(host: &Host, beside: Option<&Zone>) -> Zone {
-    let own = Zone::of_host(host);
-    beside
-        .and_then(Zone::datacenter)
-        .and_then(|datacenter| Zone::in_datacenter(datacenter, Some(&own)))
-        .unwrap_or(own)
 }
 
 fn name(host: &Host, port: u16) -> Result<ServerName, Error> {

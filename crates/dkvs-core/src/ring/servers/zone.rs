@@ -60,6 +60,15 @@ impl Zone {
         })
     }
 
+    /// The zone that contains only `host`, in the same datacenter as `beside`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_machine(host: &Host, beside: Option<&Self>) -> Self {
+        let own = Self::of_host(host);
+        let datacenter = beside.and_then(Self::datacenter);
+        datacenter.and_then(|datacenter| Self::in_datacenter(datacenter, Some(&own))).unwrap_or(own)
+    }
+
     /// The name.
     #[must_use]
     pub fn as_str(&self) -> &str {
