@@ -43,6 +43,7 @@ mod disks {
     mod faults_stories;
     pub(crate) mod no_space_stories;
     mod rollbacks_stories;
+    mod snapshots_stories;
 }
 
 mod durability {
@@ -80,6 +81,7 @@ mod long_values {
 
 mod membership {
     mod clusters_stories;
+    mod machines_stories;
     mod stories;
 }
 

@@ -70,7 +70,7 @@ fn check_directory(path: &Path) -> anyhow::Result<Summary> {
 
 fn print(summary: &Summary, began: Instant, out: &mut impl Write) -> io::Result<()> {
     let Summary { records, keys, keys_with_siblings, tombstones, bytes, partitions, .. } = summary;
-    let Summary { hints, identity, findings, .. } = summary;
+    let Summary { hints, findings, .. } = summary;
     if *findings > LISTED_MAX {
         writeln!(out, "  and {} more", findings - LISTED_MAX)?;
     }
@@ -87,15 +87,6 @@ fn print(summary: &Summary, began: Instant, out: &mut impl Write) -> io::Result<
         )?;
     }
     writeln!(out, "  hints      {hints} for other servers")?;
-    match identity {
-        Some((incarnation, epoch)) => {
-            writeln!(
-                out,
-                "  identity   incarnation {incarnation:016x}, epoch {epoch} at the last clean stop"
-            )?;
-        }
-        None => writeln!(out, "  identity   none yet")?,
-    }
     match findings {
         0 => writeln!(out, "  problems   none")?,
         findings => writeln!(

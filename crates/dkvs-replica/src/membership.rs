@@ -164,6 +164,12 @@ impl<T: Store> Views<T> {
 
     // ---------------------------------------------------------------------------------- rollback detection
 
+    /// Gives this disk a new ID, which no view names. So it never serves again, not even after a restart.
+    #[doc(hidden)]
+    pub fn retire_disk(&self) -> Result<(), ReplicaError> {
+        self.replica.note(DISK, &DiskId::from_bits(self.random())).map(drop)
+    }
+
     /// This disk's ID and GC count: how often it has taken part in tombstone GC.
     pub async fn own_count(&self) -> Result<(DiskId, u64), ReplicaError> {
         let disk = self.disk().await?;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::entry::Entry;
 use dkvs_core::merkle::EntryHash;
-use dkvs_storage::{Batch, Durability, Keyspace, LegacyLayout, LegacyStore, Start, Store, StoreError};
+use dkvs_storage::{Batch, Durability, Keyspace, LegacyLayout, LegacyStore, Store, StoreError};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::time::Instant;
@@ -23,7 +23,6 @@ use crate::disk::{expiry, key_at, legacy};
 use crate::kind::RecordKind;
 use crate::replica::corruption;
 use crate::replica::merkle::saved::checkpoint_name;
-use crate::replica::metadata::identity::Identity;
 use crate::replica::metadata::totals::Totals;
 
 const BATCH_LEN: usize = 1 << 20;
@@ -63,9 +62,8 @@ pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Re
         copy.commit_if_full().await?;
     }
     if old.first.is_some() {
-        // The stored Merkle leaves and identity do not cover the first layout's records.
+        // The stored Merkle leaves do not cover the first layout's records.
         copy.batch.delete(Keyspace::Meta, checkpoint_name(RecordKind::QuorumKey));
-        Identity::new(None, Start::Unclean, random).stage(&mut copy.batch);
     }
 
     let mut totals = Totals::default();

@@ -340,7 +340,7 @@ impl fmt::Display for Seconds {
 /// The prefix of the reason that a full disk is reported with.
 const DISK_FULL: &str = "disk full";
 
-const CORRUPT: &str = "its copy of the key is corrupt, and being repaired from the other owners";
+const CORRUPT: &str = "its copy of the key is corrupt or outdated, and being repaired from the other owners";
 
 /// The reason that a proposer gives while a long script or transaction has reserved the register.
 pub(crate) const HELD: &str = "a long script or transaction holds the key";

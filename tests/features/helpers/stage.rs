@@ -98,6 +98,7 @@ impl Stage {
             ServerConfig::new(ring.into(), me, addresses, Arc::new(wall_ms), self.number()).unwrap();
         (config.quorum, config.endpoint) = (quorum, endpoint());
         (config.timeout_max, config.reap_interval) = (Duration::from_secs(2), Duration::from_secs(2));
+        config.is_original = true;
         (self.settings)(&mut config);
         let (port, disk) = (self.network.port(address(server)), Arc::new(disk));
         let running = Server::start(port, disk.clone(), start, Vec::new(), config).await.unwrap();
@@ -272,8 +273,10 @@ fn record_of(key: &[u8]) -> Bytes {
     record::to_vec(&Record::initial(key, "v".into())).into()
 }
 
+/// A small letter is a second server on the machine of its capital.
 pub(crate) fn address(server: char) -> SocketAddr {
-    SocketAddr::from(([192, 0, 2, u8::try_from(server).unwrap()], 1))
+    let machine = u8::try_from(server.to_ascii_uppercase()).unwrap();
+    SocketAddr::from(([192, 0, 2, machine], 1 + u16::from(server.is_lowercase())))
 }
 
 pub(crate) fn name(server: char) -> ServerName {

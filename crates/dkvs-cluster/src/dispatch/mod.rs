@@ -119,6 +119,12 @@ impl Dispatcher {
         self.owners.peers.check_ring(ring)
     }
 
+    /// Checks a request whose answer counts in a read quorum of quorum keys.
+    fn check_read(&self, ring: RingId) -> Result<(), Refusal> {
+        self.check_ring(ring)?;
+        self.owners.replica.check_up_to_date()
+    }
+
     fn check(&self, ring: RingId, key: &[u8]) -> Result<(), Refusal> {
         self.check_ring(ring)?;
         check_key(key)
@@ -211,19 +217,20 @@ impl Dispatcher {
             }
             ClientRequest::Get(get) | ClientRequest::ScopedGet(get, _) => self.check(get.ring, &get.key),
             ClientRequest::Edit(edit) => self.check(edit.ring, &edit.key),
-            ClientRequest::Read(read) => self.check(read.ring, &read.key),
-            ClientRequest::ReadRange(range) => self.check_ring(range.ring).and_then(|()| check_range(range)),
-            ClientRequest::List(list) | ClientRequest::ListItems(list) => self.check_ring(list.ring),
+            ClientRequest::Read(read) => self.check_read(read.ring).and_then(|()| check_key(&read.key)),
+            ClientRequest::ReadRange(range) => self.check_read(range.ring).and_then(|()| check_range(range)),
+            ClientRequest::List(List { ring, .. })
+            | ClientRequest::ListItems(List { ring, .. })
+            | ClientRequest::ReadMany(ReadMany { ring, .. })
+            | ClientRequest::Barrier(Barrier { ring, .. }) => self.check_read(*ring),
             ClientRequest::ReadRun(read) => self.check_run(read),
             ClientRequest::ListRegisters { list, .. } => {
                 self.check_ring(list.ring).and_then(|()| self.owners.replica.check_voting())
             }
             ClientRequest::ReadRegisters(ReadRegisters { ring, .. })
-            | ClientRequest::Barrier(Barrier { ring, .. })
             | ClientRequest::Watch(Watch { ring, .. })
             | ClientRequest::WriteRun(WriteRun { ring, .. })
             | ClientRequest::Propose(Propose { ring, .. }) => self.check_ring(*ring),
-            ClientRequest::ReadMany(read) => self.check_ring(read.ring),
             ClientRequest::FrontEnd(_) | ClientRequest::CheckContext { .. } => Ok(()),
             ClientRequest::ReadPages(_)
             | ClientRequest::WritePages(_)

@@ -27,7 +27,7 @@ impl Dispatcher {
     pub(super) fn check_run(&self, read: &ReadRun) -> Result<(), Refusal> {
         self.check_ring(read.list.ring)?;
         match read.names {
-            RunNames::Keys | RunNames::Items => Ok(()),
+            RunNames::Keys | RunNames::Items => self.owners.replica.check_up_to_date(),
             RunNames::Registers(_) => self.owners.replica.check_voting(),
         }
     }

@@ -25,6 +25,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::membership::view::Db0;
 use dkvs_core::register::DATABASES;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
+use dkvs_core::ring::machines::Exposure;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::utc;
 use dkvs_proto::message::admin::LagReport;
@@ -124,12 +125,15 @@ struct Facts<'a> {
     is_behind: bool,
     largest: Largest,
     has_lost_votes: bool,
+    /// Whether the disk may still lack quorum keys that it has lost in a rollback.
+    is_unrepaired: bool,
     /// The *witnesses*, peers that must confirm that this server's disk has lost no votes, whose answers are overdue.
     /// The server does not vote on registers without them.
     overdue_witnesses: Vec<&'a ServerName>,
     /// The cluster's mode of Redis database 0, if this server is set to another.
     other_db0: Option<Db0>,
     long_step: Option<LongStepReport>,
+    exposure: Option<Exposure>,
 }
 
 /// Keeps the state current until dropped. `monitor` returns the monitor of the current ring.
@@ -185,6 +189,7 @@ impl Monitor {
             now: clock.now(),
             clock_error_ms: self.cluster_clock.time().error_ms,
             has_lost_votes: replica.voting() == Voting::No,
+            is_unrepaired: replica.check_up_to_date().is_err(),
             overdue_witnesses: overdue_witnesses.iter().collect(),
             other_db0: Some(features.db0()).filter(|db0| {
                 features.has_registers()
@@ -192,6 +197,7 @@ impl Monitor {
                     && self.config.redis_db0.is_some_and(|own| own != *db0)
             }),
             long_step: self.published.lock().long_step.clone(),
+            exposure: peers.exposure,
             is_behind: self.registers.is_behind(),
             largest: self.registers.largest_collection(),
             is_filling: is_joining || !peers.ring.layouts()[0].has(peers.me),
@@ -312,10 +318,9 @@ impl Facts<'_> {
         } else if certificate_left_ms == Some(0) {
             Health::new(HealthState::CertExpired, format!("it was valid until {}", expiry()))
         } else if self.has_lost_votes {
-            Health::new(
-                HealthState::NoVote,
-                "its disk has lost votes, as an older copy has. It still serves quorum keys",
-            )
+            let keys =
+                if self.is_unrepaired { "count in no read until they are repaired" } else { "are repaired" };
+            Health::new(HealthState::NoVote, format!("its disk is an older copy. Its quorum keys {keys}"))
         } else if !self.overdue_witnesses.is_empty() {
             let reason = format!("its disk is not confirmed by {}", listed(&self.overdue_witnesses));
             Health::new(HealthState::VoteWithheld, reason)
@@ -344,9 +349,18 @@ impl Facts<'_> {
             Health::new(HealthState::CertExpiring, format!("it is valid until {}", expiry()))
         } else if let Some(reason) = self.largest.warning() {
             Health::new(HealthState::KeyNearlyFull, reason)
+        } else if let Some(exposure) = self.exposure {
+            Health::new(HealthState::AtRisk, describe_exposure(exposure))
         } else {
             Health::default()
         }
+    }
+}
+
+fn describe_exposure(Exposure { held, copies }: Exposure) -> String {
+    match copies {
+        1 => "each key has only one copy".into(),
+        _ => format!("that machine holds {held} of the {copies} copies of some keys"),
     }
 }
 
@@ -407,6 +421,7 @@ mod tests {
             change(&mut facts, &other);
             states.push(facts.judge().state);
         };
+        then(&|facts, _| facts.exposure = Some(Exposure { held: 2, copies: 3 }));
         then(&|facts, _| facts.largest.nearly_full = Some("1/retry".into()));
         then(&|facts, _| facts.now += 1);
         then(&|facts, _| facts.clock_error_ms = -501);

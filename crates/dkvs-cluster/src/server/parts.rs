@@ -19,7 +19,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::background::anti_entropy::schedule::AntiEntropySchedule;
+use crate::background::anti_entropy::schedule::{AntiEntropySchedule, repair_older_copy};
 use crate::background::eviction::Evictor;
 use crate::background::eviction::metrics::EvictionMetrics;
 use crate::background::{corruption_repair, hinted_handoff, tombstone_gc};
@@ -269,6 +269,9 @@ impl ServerParts {
             let awaits_far_witness = peers.check().is_ok() && !peers.far.confirmed.is_set();
             tokio::select! {
                 biased;
+                () = peers.timeline.reverted.wait(), if peers.check().is_ok() => {
+                    exclude_older_copy(&dispatcher, &background);
+                }
                 () = self.views.news.notified() => self.enter(&current, &background, true),
                 is_latest = rollback_detection::far::verify_disk(&dispatcher.membership), if awaits_far_witness => {
                     if is_latest {
@@ -356,16 +359,20 @@ fn start_anti_entropy(dispatcher: &Dispatcher, tasks: &mut Tasks) {
     for kind in RecordKind::ALL.into_iter().filter(|kind| is_known_on(*kind, &owners.peers.ring)) {
         let near = Rc::new(Mutex::new(()));
         let far = Rc::new(Mutex::new(()));
-        for server in owners.peers.others() {
-            let rounds = AntiEntropySchedule {
-                kind,
-                server,
-                owners: owners.clone(),
-                anti_entropy: dispatcher.anti_entropy[kind].clone(),
-                registers: dispatcher.registers.clone(),
-                exchange_lock: if owners.peers.is_far(server) { far.clone() } else { near.clone() },
-            };
-            tasks.spawn(rounds.run());
+        let schedule = |server| AntiEntropySchedule {
+            kind,
+            server,
+            owners: owners.clone(),
+            anti_entropy: dispatcher.anti_entropy[kind].clone(),
+            registers: dispatcher.registers.clone(),
+            exchange_lock: if owners.peers.is_far(server) { far.clone() } else { near.clone() },
+        };
+        let schedules: Vec<_> = owners.peers.others().map(schedule).map(Rc::new).collect();
+        for schedule in &schedules {
+            tasks.spawn(schedule.clone().run());
+        }
+        if kind == RecordKind::QuorumKey {
+            tasks.spawn(repair_older_copy(owners.clone(), schedules));
         }
     }
 }

@@ -19,7 +19,7 @@ use super::parts::{CALL_MIN, ServerParts};
 use crate::config::ServerConfig;
 use crate::dispatch::Dispatcher;
 use crate::shared::exclusion::Exclusion;
-use crate::shared::peers::Peers;
+use crate::shared::peers::{Peers, Timeline};
 
 /// How many initial keys from the command line share a commit.
 const INITIAL_KEYS_AT_ONCE: usize = 128;
@@ -143,7 +143,8 @@ pub(super) fn first_dispatcher(
         Seat::OtherDisk | Seat::Outside => (config.ring.clone(), config.me),
     };
     let lease_max = config.timeout_max.max(CALL_MIN);
-    let peers = Peers::new(ring, me, endpoint, addresses, config.ping_interval, lease_max);
+    let timeline = Timeline::new(parts.replica.clone(), parts.views.clone());
+    let peers = Peers::new(ring, me, endpoint, addresses, config.ping_interval, lease_max, timeline);
     if start == Start::New {
         // Rollback detection compares a disk's count of tombstone GC rounds with what peers have stored. No peer has
         // one for a new disk, so there is nothing to confirm.

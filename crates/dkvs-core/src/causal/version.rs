@@ -13,17 +13,16 @@
 //! # An actor is not a server
 //! A server can lose its counter: through a lost disk, a restored backup, tombstone GC or a torn WAL. If it then reused
 //! a number, two values would share a dot and one would silently vanish (Riak's bug kv679). So a server becomes a new
-//! actor whenever it cannot prove that it knows its last dot. Each start after an unclean stop draws a random
-//! [`Actor::incarnation`]. Within that, each key whose last dot may be lost gets a new [`Actor::epoch`], which is
-//! unrelated to the epochs of membership.
+//! actor whenever it cannot prove that it knows its last dot. Each start draws a random [`Actor::incarnation`],
+//! because even a cleanly stopped disk may be a snapshot. Within an incarnation, each key whose last dot may be lost
+//! gets a new [`Actor::epoch`], which is unrelated to the epochs of membership.
 //!
 //! # Initial values
 //! Pairs given on a server's command line must be older than any put, and equal on all servers. Their actor is a hash
 //! of the pair in epoch 0, which real events never use. A vector with any real entry implicitly covers all initial
 //! dots.
 //!
-//! Vectors are never pruned. They grow with the unclean restarts of servers that wrote the key, not with clients or
-//! puts.
+//! Vectors are never pruned. They grow with the restarts of servers that wrote the key, not with clients or puts.
 
 use std::fmt;
 
@@ -34,9 +33,9 @@ use smallvec::SmallVec;
 /// The author of events: a server's incarnation, and an epoch within it. 12 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Actor {
-    /// Drawn at random when a data directory is created, and after any start that does not follow a clean stop.
+    /// Drawn at random at each start of a server.
     pub incarnation: u64,
-    /// Taken from a persistent counter whenever the server cannot prove that it knows its last dot on a key. Real
+    /// Taken from a counter whenever the server cannot prove that it knows its last dot on a key. Real
     /// events have epochs from 1; epoch 0 marks an initial value.
     pub epoch: u32,
 }
@@ -203,8 +202,6 @@ impl fmt::Debug for VersionVector {
 }
 
 /// Numbers this server's events so that no dot is ever used twice.
-///
-/// The caller must persist the incarnation and [`Dots::next_epoch`] before a dot leaves the server.
 #[derive(Clone, Debug)]
 pub struct Dots {
     incarnation: u64,
@@ -212,7 +209,7 @@ pub struct Dots {
 }
 
 impl Dots {
-    /// Resumes numbering at `next_epoch`. Epoch 0 is never issued.
+    /// Begins numbering at `next_epoch`. Epoch 0 is never issued.
     #[must_use]
     pub fn new(incarnation: u64, next_epoch: u32) -> Self {
         Self { incarnation, next_epoch: next_epoch.max(1) }

@@ -113,6 +113,15 @@ impl<S: Socket> Endpoint<S> {
         lock(&self.shared.datagrams).peers.distance_of(to)
     }
 
+    /// A lower bound on a server's monotonic clock now, in microseconds. `None` without a channel to that server. Each
+    /// process starts that clock at a random value.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clock_of(&self, server: SocketAddr) -> Option<u64> {
+        let now = Instant::now();
+        Some(lock(&self.shared.datagrams).channels.info(server, now)?.clock.lower_bound_at(now))
+    }
+
     /// The greatest [distance](Self::distance) of any server that was called.
     #[must_use]
     pub fn farthest(&self) -> Duration {

@@ -9,7 +9,7 @@ mod scan;
 
 use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
-use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
+use dkvs_storage::{Contents, Keyspace, StoreError};
 
 use self::report::Report;
 pub use self::report::{Finding, Summary};
@@ -20,7 +20,6 @@ use crate::disk::scan::or_corrupt;
 use crate::disk::{key_at, partition_at, storage_key_of};
 use crate::kind::RecordKind;
 use crate::replica::corruption;
-use crate::replica::metadata::identity;
 
 /// Reads all data, and reports each problem.
 ///
@@ -28,10 +27,6 @@ use crate::replica::metadata::identity;
 /// When a read fails for a reason other than corruption.
 pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<Summary, StoreError> {
     let mut report = Report::new(&mut tell);
-    report.summary.identity = identity::stored(contents)?;
-    if report.summary.identity.is_none() && has_meta(contents)? {
-        report.found(Finding::NoIdentity);
-    }
     if or_corrupt(VoteNote::read(contents))?.is_err() {
         report.found(Finding::NoPromises);
     }
@@ -52,12 +47,6 @@ pub fn check(contents: &dyn Contents, mut tell: impl FnMut(Finding)) -> Result<S
         })?;
     }
     Ok(report.summary)
-}
-
-/// Whether the store has any metadata, corrupt or not.
-fn has_meta(contents: &dyn Contents) -> Result<bool, StoreError> {
-    let one = ScanLimit { entries_max: 1, bytes_max: 1 };
-    Ok(or_corrupt(contents.scan(Keyspace::Meta, None, one))?.map_or(true, |page| !page.is_empty()))
 }
 
 /// Reports a record that is listed for repair and has no entry, which the scan of the records could not see.

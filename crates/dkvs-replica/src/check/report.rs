@@ -50,9 +50,6 @@ pub struct Summary {
     pub register_tombstones: u64,
     /// Hints for other servers.
     pub hints: u64,
-    /// The source of the server's dots: its incarnation, and the first unused epoch at the last clean shutdown; `None`
-    /// if missing or corrupt.
-    pub identity: Option<(u64, u32)>,
     /// The number of problems.
     pub findings: u64,
 }
@@ -83,8 +80,6 @@ pub enum Finding {
         /// The partition that holds the entry.
         partition: u16,
     },
-    /// The server's identity cannot be read. It will draw a new one.
-    NoIdentity,
     /// A hint is corrupt. The server drops it, and runs anti-entropy with its target instead.
     DamagedHint {
         /// The key.
@@ -179,7 +174,6 @@ impl fmt::Display for Finding {
             Self::HintsUnreadable { reason } => {
                 write!(f, "some hints for other servers cannot be read: {reason}")
             }
-            Self::NoIdentity => write!(f, "the server's identity cannot be read; it will draw a new one"),
             Self::MetaUnreadable { reason } => {
                 write!(f, "some of the server's notes about itself cannot be read: {reason}")
             }

@@ -4,14 +4,11 @@ use dkvs_core::causal::entry::Entry;
 use dkvs_core::causal::record::Record;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::servers::ServerName;
-use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, MemoryStore, Start, Store};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
+use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, MemoryStore, Store};
 
 use super::*;
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint, Target};
-use crate::replica::metadata::identity::Identity;
 
 async fn put(store: &MemoryStore, keyspace: Keyspace, storage_key: Bytes, bytes: Vec<u8>) {
     let mut batch = Batch::new();
@@ -40,9 +37,6 @@ fn findings(store: &MemoryStore) -> (Vec<Finding>, Summary) {
 async fn everything_that_is_wrong_is_found_and_nothing_else() {
     let store = MemoryStore::new();
     assert_eq!(findings(&store), (vec![], Summary::default()));
-    let mut batch = Batch::new();
-    Identity::new(None, Start::New, StdRng::seed_from_u64(1)).stage(&mut batch);
-    store.commit(batch, Durability::Memory).await.unwrap();
     put(&store, Keyspace::Records, storage_key_of(b"whole"), entry(b"whole", false)).await;
     let (none, summary) = findings(&store);
     assert_eq!((none, summary.records, summary.keys, summary.partitions), (vec![], 1, 1, 1));
@@ -80,15 +74,12 @@ async fn hints_are_counted_and_those_that_cannot_be_read_are_found() {
 }
 
 #[tokio::test]
-async fn an_unreadable_identity_and_a_lost_entry_are_found() {
+async fn a_lost_entry_is_found() {
     let store = MemoryStore::new();
-    put(&store, Keyspace::Meta, Bytes::from_static(b"identity"), vec![2; 17]).await;
     let storage_key = [b"damaged/", &storage_key_of(b"lost")[..]].concat();
     put(&store, Keyspace::Meta, storage_key.into(), Vec::new()).await;
     let (found, _) = findings(&store);
-    assert_eq!(found.len(), 2, "{found:?}");
-    assert_eq!(found[0], Finding::NoIdentity);
-    assert!(matches!(&found[1], Finding::Damaged { key, .. } if key == "lost"));
+    assert!(matches!(&found[..], [Finding::Damaged { key, .. }] if key == "lost"), "{found:?}");
 }
 
 /// Creates a store with these entries, and corrupts the first block of its first table. With `loses_keys` also the
@@ -187,7 +178,6 @@ fn unreadable(finding: &Finding) -> Option<Keyspace> {
         | Finding::NoPromises
         | Finding::Incomplete { .. }
         | Finding::Misplaced { .. }
-        | Finding::NoIdentity
         | Finding::DamagedHint { .. }
         | Finding::NoHint { .. } => None,
     }

@@ -239,7 +239,6 @@ pub struct Replica<T = DynStore> {
 
 /// The metadata that was stored before this start.
 struct SavedMetadata {
-    identity: Option<(u64, u32)>,
     quorum_keys: SavedQuorumKeys,
     registers: SavedRegisters,
     corrupt: u64,
@@ -251,7 +250,6 @@ impl SavedMetadata {
         let meta =
             |key: &[u8]| or_corrupt(contents.get(Keyspace::Meta, key)).map(|found| found.ok().flatten());
         let one = ScanLimit { entries_max: 1, bytes_max: 1 };
-        let identity = identity::stored(contents)?;
         let totals = meta(totals::KEY)?.as_deref().and_then(Totals::decode).unwrap_or_default();
         let leaves = SavedLeaves::read(contents, RecordKind::QuorumKey)?;
         let registers = SavedRegisters::read(contents)?;
@@ -261,7 +259,7 @@ impl SavedMetadata {
         // An unreadable record still means that the store is not empty.
         let has_records = first.map_or(true, |page| !page.is_empty());
         let quorum_keys = SavedQuorumKeys { totals, leaves, has_records };
-        Ok(Self { identity, quorum_keys, registers, corrupt, hints })
+        Ok(Self { quorum_keys, registers, corrupt, hints })
     }
 }
 
@@ -283,8 +281,8 @@ impl<T: Store> Replica<T> {
         let mut batch = Batch::new();
         let registers = Registers::open(saved.registers, start, &config, salt, &mut batch);
         let quorum_keys = QuorumKeys::open(saved.quorum_keys, start, &config, salt, &mut batch);
-        let identity = Identity::new(saved.identity, start, random);
-        identity.stage(&mut batch);
+        let identity = Identity::new(random);
+        batch.delete(Keyspace::Meta, Bytes::from_static(identity::STORED_KEY));
         store.commit(batch, Durability::Fsync).await?;
 
         let Totals { keys, tombstones, bytes } = quorum_keys.common.totals;

@@ -3,10 +3,9 @@
 //!
 //! Operators copy, restore and mix up data directories. [`DataDir::open`] refuses a wrong one before changing it.
 //!
-//! A restored backup cannot be refused, but the server would reuse dots (*Dotted Version Vectors*, Almeida et al.), and
-//! peers would discard its new writes as duplicates. So `open` reports how the last process ended. After any [`Start`]
-//! but [`Start::Clean`], the server draws a new *incarnation*: a number in its dots that sets them apart from all its
-//! earlier ones.
+//! A restored backup cannot be refused, but it may lack votes and writes that the server has acknowledged. So `open`
+//! reports how the last process ended, and whether the directory is a copy. Only after [`Start::Clean`] does a server
+//! trust the summaries that it saves at its stop, such as Merkle leaves.
 //!
 //! ```text
 //!   FILE     HOLDS
@@ -24,7 +23,7 @@
 //!
 //! **The census.** An empty marker file would be copied with the rest, but no tool can copy a file's ctime. So `CLEAN`
 //! lists the device, inode and ctime of `LOCK` and of every file in `store/`. Any difference, as after `cp -a`, rsync
-//! or tar of even one file, makes the start [`Start::Unclean`]. A false alarm costs only a new incarnation.
+//! or tar of even one file, makes the start [`Start::Unclean`]. A false alarm costs what a crash does.
 //!
 //! **After a crash** there is no census. `RUN` then shows whether the directory [is a copy](DataDir::is_original). Here
 //! a false alarm stops the server's votes on registers while any other server is down. So `RUN` leaves out what can

@@ -137,6 +137,8 @@ struct AntiEntropyRound<'a> {
     /// Whether a record was skipped, because one side could not send or accept it or because its partition is
     /// [resting](large), which means that rounds skip it for a while.
     has_left_out: Cell<bool>,
+    /// Whether runs were pushed. They skip the records that only the peer has.
+    has_pushed_runs: Cell<bool>,
     /// Whether this server had the newer record for most keys of its last pull from a distant peer. Hashes do not show
     /// which of two records is newer, and a wrong guess about the direction transfers a value twice.
     is_ahead: Cell<Option<bool>>,

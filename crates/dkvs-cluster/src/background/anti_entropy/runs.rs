@@ -63,6 +63,7 @@ impl AntiEntropyRound<'_> {
         if self.is_distant() || lacked == 0 || 4 * lacked < 3 * page.held.len() {
             return Ok(Pushed::Nothing);
         }
+        self.has_pushed_runs.set(true);
         let at_peer = digests_at_peer(page, last);
         loop {
             let len = self.owners.peers.window(self.server).message_len().min(self.owners.run_len_max);

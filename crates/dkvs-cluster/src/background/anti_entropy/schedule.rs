@@ -41,6 +41,20 @@ pub(crate) struct AntiEntropySchedule {
     pub(crate) exchange_lock: Rc<Mutex<()>>,
 }
 
+/// Repairs a disk that may be an older copy, until dropped. It is up to date after a complete round with every peer:
+/// a lost write may be on any one of them. `schedules` are those of the quorum keys.
+pub(crate) async fn repair_older_copy(owners: Rc<Owners>, schedules: Vec<Rc<AntiEntropySchedule>>) {
+    loop {
+        if owners.replica.check_up_to_date().is_err() {
+            for schedule in &schedules {
+                schedule.complete_round().await;
+            }
+            owners.replica.note_repaired();
+        }
+        sleep(RETRY).await;
+    }
+}
+
 /// The state that carries over from one round to the next.
 #[derive(Default)]
 struct RoundMemory {
@@ -48,12 +62,14 @@ struct RoundMemory {
     rests: Rests,
     stagger: Stagger,
     has_failed: bool,
+    /// Whether the last round that ended has covered every record of both servers.
+    was_complete: Cell<bool>,
 }
 
 impl AntiEntropySchedule {
     /// Runs until dropped.
-    pub(crate) async fn run(self) {
-        let Self { kind, server, ref owners, ref anti_entropy, .. } = self;
+    pub(crate) async fn run(self: Rc<Self>) {
+        let Self { kind, server, ref owners, ref anti_entropy, .. } = *self;
         let peers = &owners.peers;
         let pair = anti_entropy.with(server);
         // A partner is a peer with which the current membership change needs a complete round.
@@ -109,6 +125,21 @@ impl AntiEntropySchedule {
         }
     }
 
+    /// Repeats rounds until one has covered every record.
+    async fn complete_round(&self) {
+        let mut memory = RoundMemory::default();
+        while !self.anti_entropy.with(self.server).shared.is_empty() {
+            if self.owners.peers.is_up(self.server) {
+                memory.has_failed = Box::pin(self.round(&memory)).await.is_err();
+            }
+            if memory.was_complete.get() {
+                return;
+            }
+            memory.rests.end_all();
+            sleep(RETRY).await;
+        }
+    }
+
     /// Runs one round. A complete round is reported to the tracker of how far other datacenters lag behind, and it
     /// counts towards a membership change.
     async fn round(&self, memory: &RoundMemory) -> Result<RoundEnd, Halt> {
@@ -127,6 +158,7 @@ impl AntiEntropySchedule {
             unwanted: &memory.unwanted,
             rests: &memory.rests,
             has_left_out: Cell::new(false),
+            has_pushed_runs: Cell::new(false),
             is_ahead: Cell::new(None),
         };
         let began = Instant::now();
@@ -134,6 +166,7 @@ impl AntiEntropySchedule {
         if matches!(ended, RoundEnd::Later) {
             return Ok(ended);
         }
+        memory.was_complete.set(!round.has_left_out.get() && !round.has_pushed_runs.get());
         if let Some(datacenter) = self.far_datacenter() {
             memory.stagger.has_led.set(false);
             round.note_compared(datacenter, began);

@@ -262,10 +262,10 @@ impl AntiEntropyRound<'_> {
     async fn fetch(&self, key: &Bytes, known: (EntryHash, &Record)) -> Result<Record, OwnerAnswer> {
         let fetch = async |deadline| self.owners.fetch(self.server, key.clone(), known, deadline).await;
         // The peer's record is probably about as long as the local one.
-        match self.transfer(known.1.value_len(), fetch).await? {
-            FetchedRecord::Whole(record) => Ok(record),
-            FetchedRecord::Incomplete(_) => Err(OwnerAnswer::Refused(Refusal::Damaged)),
-        }
+        let fetched = self.transfer(known.1.value_len(), fetch).await?;
+        // An incomplete record is merged too, or two older copies could never repair each other.
+        let (FetchedRecord::Whole(record) | FetchedRecord::Incomplete(record)) = fetched;
+        Ok(record)
     }
 
     async fn merge(&self, key: &Bytes, record: &Bytes) -> Result<(), OwnerAnswer> {

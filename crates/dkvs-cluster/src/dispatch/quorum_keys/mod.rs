@@ -46,13 +46,13 @@ impl Dispatcher {
         }
         let replica = &self.owners.replica;
         if replica.is_at_hand(&key) {
-            return answer(reply, Ok(copy_for(&replica.committed(&key), known)));
+            return answer(reply, Ok(self.copy_for(&replica.committed(&key), known)));
         }
         let dispatcher = self.clone();
         self.spawn(async move {
             let stored = dispatcher.owners.replica.fetch(&key).await;
             let stored = stored.and_then(|stored| dispatcher.check_still_on_ring().map(|()| stored));
-            let copy = stored.map(|stored| copy_for(&stored, known));
+            let copy = stored.map(|stored| dispatcher.copy_for(&stored, known));
             answer(reply, copy.map_err(ReplicaError::refusal));
         });
     }
@@ -117,14 +117,16 @@ impl Dispatcher {
     fn check_still_on_ring(&self) -> Result<(), ReplicaError> {
         self.owners.peers.check().map_err(ReplicaError::Refused)
     }
-}
 
-/// Answers a conditional fetch: `Same` if the record's digest is `known`. An *incomplete* record was corrupt, and has
-/// only the writes since then.
-fn copy_for(stored: &Stored, known: EntryHash) -> ReplicaAnswer {
-    match stored.is_incomplete() {
-        true => ReplicaAnswer::Incomplete(stored.record_bytes()),
-        false if stored.fingerprint() == known => ReplicaAnswer::Same,
-        false => ReplicaAnswer::Record(stored.record_bytes()),
+    /// Answers a conditional fetch: `Same` if the record's digest is `known`. An *incomplete* record may lack
+    /// acknowledged writes, because it was corrupt or the disk is an older copy.
+    fn copy_for(&self, stored: &Stored, known: EntryHash) -> ReplicaAnswer {
+        if stored.is_incomplete() || self.owners.replica.check_up_to_date().is_err() {
+            ReplicaAnswer::Incomplete(stored.record_bytes())
+        } else if stored.fingerprint() == known {
+            ReplicaAnswer::Same
+        } else {
+            ReplicaAnswer::Record(stored.record_bytes())
+        }
     }
 }

@@ -13,8 +13,10 @@
 //! frozen until a reply comes: if it rose meanwhile, a peer would report the new value, and the disk would look rolled
 //! back.
 //!
-//! [`far`] extends the check to another datacenter. Registers have a separate check, which sends the same request to a
-//! [`witness`], a peer that stores a disk's counter.
+//! [`far`] extends the check to another datacenter. A rollback without GC in between shows in the disk's *vote counter*,
+//! which a [`witness`], a peer that stores a disk's counters, reports in the same way. Such a disk can resurrect
+//! nothing, so it only loses its vote, and counts in no read until it is repaired. A machine that is reverted with its
+//! memory has no startup, and [`crate::shared::peers`] detects it.
 
 pub(crate) mod witness;
 
@@ -116,6 +118,14 @@ async fn count_seen_by_peers(membership: &Membership, start: Start, disk: DiskId
             if peers.is_neighbor(server) || !has_met.get() {
                 membership.meet(server).await?;
                 has_met.set(true);
+            }
+            // The registers ask this too, but only after reads have been let in.
+            let replica = &membership.owners.replica;
+            if start != Start::New
+                && peers.ring.features().has_registers()
+                && highest_seen(peers, server, Counter::Votes, disk).await.ok()? > replica.vote_counter_due()
+            {
+                replica.lose_vote();
             }
             highest_seen(peers, server, Counter::GcRounds, disk).await.ok()
         };

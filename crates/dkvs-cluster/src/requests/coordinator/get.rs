@@ -146,6 +146,9 @@ impl Coordinator {
 impl ActiveGet<'_> {
     async fn read_own_copy(&mut self) {
         let me = self.owners.peers.me;
+        if let Err(refusal) = self.owners.replica.check_up_to_date() {
+            return self.read.failed(me, OwnerAnswer::Refused(refusal));
+        }
         match timeout_at(self.times.impatient, self.owners.replica.fetch(self.key)).await {
             Ok(Ok(stored)) if stored.is_incomplete() => {
                 self.read.failed(me, OwnerAnswer::Refused(Refusal::Damaged));

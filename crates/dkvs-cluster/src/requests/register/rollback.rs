@@ -1,8 +1,8 @@
 //! Keeps a disk that has lost votes from casting more.
 //!
 //! A majority that includes such a disk may have forgotten a decision. The view's disk ids expose an empty disk, but an
-//! older copy has the right id. So each disk counts its commits with votes, and the other servers, its *witnesses*,
-//! store that *vote counter*:
+//! older copy has the right id. So each disk counts its commits with votes, and its seconds with writes of quorum
+//! keys. The other servers, its *witnesses*, store that *vote counter*:
 //!
 //! ```text
 //!   all the time:   votes carry the counter, and a server sends each rise: to its neighbors within a second,
@@ -109,7 +109,7 @@ impl Registers {
         if self.has_confirmed(server) { count } else { VoteCount { count: 0, ..count } }
     }
 
-    /// Sends the vote counter to each other server whenever it has risen, until dropped.
+    /// Raises the vote counter for writes of quorum keys, and sends each rise to the other servers, until dropped.
     pub(super) async fn tell_counter(&self) {
         let peers = &self.owners.peers;
         let close = self.close_witnesses();
@@ -137,7 +137,14 @@ impl Registers {
                 .await;
             }
         };
-        join_all_local(peers.others().map(tell)).await;
+        let tick = async {
+            // A lone server has nobody to tell.
+            while !close.is_empty() {
+                sleep(self.config.ping_interval).await;
+                self.owners.replica.tick_counter();
+            }
+        };
+        tokio::join!(biased; tick, join_all_local(peers.others().map(tell)));
     }
 
     /// The disk check of a lone server. If it is really a member, its neighbors ping it within one interval and then

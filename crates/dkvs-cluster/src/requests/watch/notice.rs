@@ -129,6 +129,7 @@ impl Copies {
     }
 
     async fn read_key(&self, key: &Bytes) -> Option<ObservedCopy> {
+        self.owners.replica.check_up_to_date().ok()?;
         let stored = self.owners.replica.fetch(key).await.ok().filter(|stored| !stored.is_incomplete())?;
         let record = stored.entry().record;
         let now = self.now(TimerClock::Wall);

@@ -8,6 +8,7 @@ pub(crate) mod far;
 mod latch;
 mod neighbors;
 mod pings;
+mod timeline;
 mod transfer;
 mod window;
 
@@ -18,6 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::membership::failure_detector::{CallEnd, FailureDetector};
+use dkvs_core::ring::machines::Exposure;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::ring::{Ring, RingId, placement};
 use dkvs_net::pacer::Pacer;
@@ -36,6 +38,8 @@ use self::failure_detector::outcome;
 use self::far::Far;
 pub(crate) use self::neighbors::ROUND_ROBIN_PINGS;
 use self::pings::PingState;
+use self::timeline::LastContact;
+pub(crate) use self::timeline::Timeline;
 pub(crate) use self::transfer::Transfer;
 use self::window::Window;
 use crate::shared::deadline::CallDeadline;
@@ -56,6 +60,7 @@ pub(crate) struct Work {
     /// Starts anti-entropy: the peer is up again, or is known to have missed a write.
     pub(crate) anti_entropy: PerKind<ExtraRound>,
     pings: PingState,
+    last_contact: LastContact,
     /// Whether a call has failed to open a TCP connection to the peer since the health monitor last probed it.
     pub(crate) has_failed_to_connect: Cell<bool>,
     /// When the peer last failed to pass records on to the other owners in its datacenter.
@@ -86,6 +91,8 @@ pub(crate) struct Peers {
     /// See [`Ring::first_id`].
     pub(crate) first_id: Option<RingId>,
     pub(crate) me: ServerIndex,
+    /// See [`Ring::exposure`]. During a membership change the copies are on the move, and it is `None`.
+    pub(crate) exposure: Option<Exposure>,
     pub(crate) endpoint: Endpoint,
     pub(crate) addresses: Addresses,
     detector: RefCell<FailureDetector>,
@@ -98,6 +105,7 @@ pub(crate) struct Peers {
     visits: Semaphore,
     pacer: Rc<Pacer>,
     pub(crate) far: Far,
+    pub(crate) timeline: Timeline,
     /// When the last sorted run from a peer arrived, for each kind of record.
     pub(crate) run_arrived_at: PerKind<Cell<Option<Instant>>>,
     /// Peers found to be on another ring.
@@ -127,15 +135,18 @@ impl Peers {
         addresses: Addresses,
         ping_interval: Duration,
         lease_max: Duration,
+        timeline: Timeline,
     ) -> Self {
         let servers = ring.servers().len();
         Self {
             first_id: ring.first_id(),
+            exposure: if ring.is_changing() { None } else { ring.exposure(me) },
             neighbors: neighbors::of(&ring, me),
             partners: placement::partners_in_change(&ring, me),
             visits: Semaphore::new(neighbors::VISITS_MAX),
             pacer: Rc::default(),
             far: Far::new(latch::Latch::default()),
+            timeline,
             run_arrived_at: PerKind::default(),
             ring,
             me,
@@ -161,13 +172,16 @@ impl Peers {
         let before = self.ring.servers();
         let former_indices = ring.servers().iter().map(|entry| before.position(&entry.name));
         let detector = RefCell::new(self.detector.borrow().moved(former_indices, self.now()));
-        let next = Self::new(ring, me, self.endpoint.clone(), addresses, self.ping_interval, self.lease_max);
-        // A large cluster does not repeat its first round of anti-entropy with each peer on every ring.
-        if next.is_large() {
-            for server in next.others() {
-                let Some(earlier) = before.position(next.name(server)) else { continue };
-                let work = next.work(server);
-                let earlier = self.work(earlier);
+        let endpoint = self.endpoint.clone();
+        let timeline = self.timeline.clone();
+        let next = Self::new(ring, me, endpoint, addresses, self.ping_interval, self.lease_max, timeline);
+        for server in next.others() {
+            let Some(earlier) = before.position(next.name(server)) else { continue };
+            let work = next.work(server);
+            let earlier = self.work(earlier);
+            work.last_contact.set(earlier.last_contact.get());
+            // A large cluster does not repeat its first round of anti-entropy with each peer on every ring.
+            if next.is_large() {
                 for kind in RecordKind::ALL {
                     work.anti_entropy[kind].is_done.set(earlier.anti_entropy[kind].is_done.get());
                 }
@@ -324,7 +338,12 @@ impl Peers {
         self.note(to, began, end);
         match answer {
             Ok(Answer::Replica(ReplicaAnswer::Refused(refusal))) => Err(OwnerAnswer::Refused(refusal)),
-            Ok(Answer::Replica(answer)) => Ok(answer),
+            Ok(Answer::Replica(answer)) => {
+                if let Some(address) = address.filter(|_| !is_for_any_ring) {
+                    self.check_timeline(to, address, CallDeadline { at: deadline, extension }).await?;
+                }
+                Ok(answer)
+            }
             Ok(Answer::Client(_) | Answer::Admin(_)) => Err(another_question()),
             Err(CallError::Full | CallError::Overloaded { .. }) => {
                 Err(OwnerAnswer::Refused(Refusal::Overloaded))

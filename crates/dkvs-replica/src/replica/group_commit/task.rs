@@ -137,6 +137,7 @@ impl<T: Store> Replica<T> {
     fn finish_commit(&self, state: &mut ReplicaState) {
         self.announce(RecordKind::QuorumKey, state.quorum_keys.changes_under_way(), &mut state.change_log);
         self.announce(RecordKind::Register, state.registers.changes_under_way(), &mut state.change_log);
+        state.registers.has_uncounted_writes |= !state.quorum_keys.changes_under_way().is_empty();
         for time in state.quorum_keys.finish_commit() {
             self.note_expiry(time);
         }
@@ -147,7 +148,7 @@ impl<T: Store> Replica<T> {
         self.table_bytes.set(entry_bytes + state.registers.pages.cache.used_len());
     }
 
-    /// Commits all writes, saves the Merkle leaves and the identity, and closes the store. No writes may follow.
+    /// Commits all writes, saves the Merkle leaves, and closes the store. No writes may follow.
     ///
     /// # Errors
     /// When the store cannot promise that everything is synced.
@@ -161,7 +162,6 @@ impl<T: Store> Replica<T> {
             if !state.has_staged() && state.commits.begin().is_some() {
                 state.quorum_keys.close(&mut batch);
                 state.registers.close(&mut batch);
-                state.identity.stage(&mut batch);
                 for (name, note) in std::mem::take(&mut state.closing_notes) {
                     batch.put(Keyspace::Meta, name, note);
                 }

@@ -85,6 +85,11 @@ pub(super) struct Registers {
     counter_min: u64,
     /// The vote counter that was on disk at startup. `None` on a new disk, which cannot lack votes.
     counter_found: Option<u64>,
+    /// Whether quorum keys have changed since they last raised the counter, and how many ticks ago that was.
+    pub(super) has_uncounted_writes: bool,
+    uncounted_ticks: u64,
+    /// Whether anti-entropy has brought all quorum keys of the other owners since `trust` last changed.
+    is_repaired: bool,
     /// The disks whose servers have confirmed `counter_found`.
     witnesses: BTreeSet<DiskId>,
     /// The highest vote counter received from each other disk.
@@ -163,6 +168,9 @@ impl Registers {
             counter: note.counter,
             counter_min: note.counter,
             counter_found: if start == Start::New { None } else { Some(note.counter) },
+            has_uncounted_writes: false,
+            uncounted_ticks: 0,
+            is_repaired: false,
             witnesses: BTreeSet::new(),
             heard: note.heard.into_iter().collect(),
             cached_rows: None,

@@ -1,21 +1,26 @@
-//! Tracks whether this disk may vote on registers.
+//! Tracks whether this disk may vote on registers, and count in reads of quorum keys.
 //!
-//! A disk that was restored from a copy has its old id, but has lost votes. So each commit with votes raises the disk's
-//! *vote counter*, and the other servers store the highest value that they have received. A server requests that value
-//! from these *witnesses* at startup. A value above its own counter proves that it has lost votes, so it stops voting.
+//! A disk that was restored from a copy has its old id, but has lost votes and writes. So each commit with votes raises
+//! the disk's *vote counter*, and writes of quorum keys raise it once a tick. The other servers store the highest value
+//! that they have received. A server requests that value from these *witnesses* at startup. A value above its own
+//! counter proves a rollback. The server then stops voting, and counts in no read until anti-entropy has repaired it.
 //!
 //! In a *recovery*, an operator lets all servers vote again with what they hold. It raises every counter above all
 //! values that were sent before it, so all disks pass that check again.
 
 use dkvs_core::membership::view::{DiskId, View};
+use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{VoteCount, Voting};
-use dkvs_storage::Store;
+use dkvs_storage::{Durability, Store};
 
 use crate::disk::register::Trust;
 use crate::replica::{Replica, ReplicaError};
 
 /// The number of recoveries is stored in the counter above this many bits.
 const COUNTER_BITS: u32 = 48;
+
+const UNREPAIRED: &str =
+    "its disk may be an older copy, and counts in no read until all other servers have answered";
 
 impl<T: Store> Replica<T> {
     /// Enters a view: resets the change log, groups the registers anew, and follows a recovery.
@@ -49,6 +54,42 @@ impl<T: Store> Replica<T> {
     /// Whether all other servers have to confirm the counter. Otherwise a majority suffices.
     pub fn may_be_copy(&self) -> bool {
         self.state.borrow().registers.trust != Trust::Proven
+    }
+
+    /// Fails while this disk may lack writes of quorum keys that it has acknowledged. A read quorum that counted it
+    /// could miss them.
+    #[doc(hidden)]
+    pub fn check_up_to_date(&self) -> Result<(), Refusal> {
+        let registers = &self.state.borrow().registers;
+        if registers.trust == Trust::Proven || registers.is_repaired {
+            Ok(())
+        } else {
+            Err(Refusal::Storage(UNREPAIRED.into()))
+        }
+    }
+
+    /// Notes that this disk has received all quorum keys that the other owners have.
+    #[doc(hidden)]
+    pub fn note_repaired(&self) {
+        self.state.borrow_mut().registers.is_repaired = true;
+    }
+
+    /// Counts one tick, and raises the counter if quorum keys have changed. It rises by all ticks since its last such
+    /// rise, so that a machine that is reverted cannot catch up with its lost counter in a moment.
+    ///
+    /// The rise needs a sync, which a server with a weaker durability is meant to avoid.
+    #[doc(hidden)]
+    pub fn tick_counter(&self) {
+        let may_sync = self.config.durability == Durability::Fsync && self.admit_reclaim().is_ok();
+        let state = &mut *self.state.borrow_mut();
+        let registers = &mut state.registers;
+        registers.uncounted_ticks += 1;
+        if may_sync && registers.voting == Voting::Yes && std::mem::take(&mut registers.has_uncounted_writes)
+        {
+            let ticks = std::mem::take(&mut registers.uncounted_ticks);
+            registers.counter_min = registers.counter.max(registers.counter_min) + ticks;
+            self.stage_vote_note(state);
+        }
     }
 
     /// Stops voting until the disk is confirmed again. `is_copy` says that the disk is known to be a copy.
@@ -109,6 +150,7 @@ impl<T: Store> Replica<T> {
             state.change_log.reset();
         }
         if std::mem::replace(&mut state.registers.trust, trust) != trust {
+            state.registers.is_repaired = false;
             self.stage_vote_note(state);
         }
     }
@@ -118,7 +160,7 @@ impl<T: Store> Replica<T> {
         self.state.borrow().registers.counter
     }
 
-    /// The vote counter, including a recovery that is not synced yet.
+    /// The vote counter, including a rise that is not synced yet.
     pub fn vote_counter_due(&self) -> u64 {
         let registers = &self.state.borrow().registers;
         registers.counter.max(registers.counter_min)

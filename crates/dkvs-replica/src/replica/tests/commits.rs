@@ -81,7 +81,7 @@ fn nothing_is_acknowledged_by_a_store_that_has_failed_since() {
 }
 
 #[test]
-fn a_stop_commits_all_changes_and_only_then_the_next_run_counts_on() {
+fn a_stop_commits_all_changes_and_no_later_run_continues_its_dots() {
     play(async {
         for is_clean in [true, false] {
             let disk = Disk::new(1);
@@ -100,8 +100,7 @@ fn a_stop_commits_all_changes_and_only_then_the_next_run_counts_on() {
             assert_eq!((life.record().await, life.totals()), (read_record(&second.record), totals));
             assert_eq!(life.tree_unknown_len(), 0);
             let third = life.has_put(3, value("third")).await.event.dot;
-            assert_eq!(third == Dot { counter: 3, ..second.event.dot }, is_clean);
-            assert_eq!(third.actor.incarnation == second.event.dot.actor.incarnation, is_clean);
+            assert_ne!(third.actor.incarnation, second.event.dot.actor.incarnation);
             // No record shows that the first epoch is used, as after tombstone GC.
             let other = Bytes::from_static(b"other");
             life.load(&other).await.unwrap();

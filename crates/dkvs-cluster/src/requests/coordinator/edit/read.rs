@@ -97,7 +97,8 @@ impl Coordinator {
         let is_asked =
             |owner| owner != peers.me && peers.is_up(owner) && (needs_distant || !peers.is_distant(owner));
         let not_asked = slots.owners().filter(|&owner| !is_asked(owner));
-        let is_same = not_asked.map(|owner| (owner, owner == peers.me)).collect();
+        let counts_here = self.owners.replica.check_up_to_date().is_ok();
+        let is_same = not_asked.map(|owner| (owner, counts_here && owner == peers.me)).collect();
         let in_use = self.owners.replica.in_use().begin(key);
         let is_long = self.owners.replica.load_now([key]) && self.written_len(&round) > SHORT_LEN;
         let planned = PlannedRound { round, quorums, slots, in_use };
@@ -199,7 +200,7 @@ impl Coordinator {
     /// The digest of this server's newest record. `None` if that is corrupt, or would have to come from the disk.
     pub(crate) fn own_digest(&self, key: &Bytes) -> Option<EntryHash> {
         let replica = &self.owners.replica;
-        if !replica.load_now([key]) {
+        if replica.check_up_to_date().is_err() || !replica.load_now([key]) {
             return None;
         }
         replica.newest_digest(key)
