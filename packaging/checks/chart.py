@@ -17,7 +17,8 @@ from .support import PACKAGING, Failed, eventually, expect, http_get, redis, run
 
 CHART = PACKAGING / "helm/dkvs"
 NAMESPACE = "shop"
-VALUES = {"image": {"repository": "dkvs"}, "settings": {"table_bytes_max": 16777216, "revoked": ["blog"]}}
+IMAGE = {"image": {"repository": "dkvs"}}
+VALUES = {**IMAGE, "settings": {"tls": "off", "table_bytes_max": 16777216, "revoked": ["blog"]}}
 
 
 def check(host: Host) -> None:
@@ -62,8 +63,13 @@ def render(host: Host, values: dict[str, Any]) -> dict[str, list[Any]]:
 
 
 def validate(host: Host) -> None:
-    run("helm", "lint", "--strict", CHART, "--set", "image.repository=dkvs")
-    for values, reason in (({}, "set image.repository"), ({**VALUES, "replicas": 2}, "replicas is below founders")):
+    run("helm", "lint", "--strict", CHART, "--set", "image.repository=dkvs,settings.tls=off")
+    for values, reason in (
+        ({"tlsSecret": "certificate"}, "set image.repository"),
+        (IMAGE, "set tlsSecret"),
+        ({**VALUES, "tlsSecret": "certificate"}, "remove one of the two"),
+        ({**VALUES, "replicas": 2}, "replicas is below founders"),
+    ):
         try:
             render(host, values)
         except Failed as error:
@@ -73,16 +79,16 @@ def validate(host: Host) -> None:
 
     # Helm reads YAML 1.1, where n and off are booleans.
     file = host.work / "values.yaml"
-    file.write_text("image: {repository: dkvs}\nsettings: {n: 2, log: off, redis: off, sloppy: false}\n")
+    file.write_text("image: {repository: dkvs}\nsettings: {n: 2, log: off, redis: off, tls: off, sloppy: false}\n")
     rendered = run("helm", "template", CHART, "--values", file, "--show-only", "templates/configmap.yaml")
     settings = tomllib.loads(yaml.safe_load(rendered)["data"]["dkvs.toml"])
-    expected = {"n": 2, "log": "off", "redis": "off", "sloppy": False, "table_bytes_max": 256 << 20}
+    expected = {"n": 2, "log": "off", "redis": "off", "tls": "off", "sloppy": False, "table_bytes_max": 256 << 20}
     expect(expected.items() <= settings.items() and "false" not in settings, f"{expected}, not {settings}")
 
-    limited = render(host, {**VALUES, "settings": {}, "resources": {"limits": {"memory": "8Gi"}}})
+    limited = render(host, {**IMAGE, "settings": {"tls": "off"}, "resources": {"limits": {"memory": "8Gi"}}})
     expect("table_bytes_max" not in limited["ConfigMap"][0]["data"]["dkvs.toml"], "a limit sizes the cache")
 
-    other = render(host, {**VALUES, "tlsSecret": "certificate", "antiAffinity": "preferred"})
+    other = render(host, {**IMAGE, "tlsSecret": "certificate", "antiAffinity": "preferred"})
     settings = tomllib.loads(other["ConfigMap"][0]["data"]["dkvs.toml"])
     expect("tls_cert" in settings and "tls" not in settings, "a secret turns TLS on")
     [stateful_set] = other["StatefulSet"]

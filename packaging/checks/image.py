@@ -12,9 +12,14 @@ def check(host: Host) -> None:
     expect((owner.st_uid, owner.st_gid) == image.user and owner.st_uid != 0, "/data belongs to a user other than root")
 
     data = Mount(host.directory("volume", image.user), "/data", False)
-    container = Container(host, "image", image, {"DKVS_REDIS": "0.0.0.0:6379", "DKVS_INSECURE": "true"}, [data])
+    key = host.directory("key-volume", image.user)
+    keygen = Container(host, "keygen", image, {}, [Mount(key, "/data", False)])
+    keygen.exec(*image.entrypoint, "keygen", "cluster.key")
+    credential = keygen.exec(*image.entrypoint, "keygen", "--client", "shop", "--role", "write").strip()
+    env = {"DKVS_REDIS": "0.0.0.0:6379", "DKVS_CLUSTER_KEY": "/key/cluster.key", "DKVS_TLS": "off"}
+    container = Container(host, "image", image, env, [data, Mount(key, "/key", True)])
     for command, reply in (("SET color green", "OK"), ("GET color", "green")):
         container.start()
         eventually(lambda: container.exec(*image.health), "the image's check passes")
-        expect(redis(container.address, 6379, None, command) == reply, f"{reply} for {command}")
+        expect(redis(container.address, 6379, credential, command) == reply, f"{reply} for {command}")
         expect(container.stop() == 0, "a clean stop")

@@ -16,7 +16,8 @@ founders: 3
 # A secret with the entry cluster.key, from `dkvs-server keygen`.
 keySecret: dkvs-key
 
-# A secret of the type kubernetes.io/tls for the Redis and HTTP front ends. Without one they are not encrypted.
+# A secret of the type kubernetes.io/tls for the Redis and HTTP front ends. Required, unless a service mesh or a
+# private network protects them, and settings has `tls: off`.
 tlsSecret: ""
 
 # Further settings from `dkvs-server settings`, such as `redis_db0: bundle` or `revoked: [shop]`.
