@@ -38,10 +38,10 @@ services:
     command: [keygen, --if-missing, /data/cluster.key]
     volumes: ["key:/data"]
 
-  # Gives Prometheus a credential, so that it never sees the key.
+  # Gives Prometheus a credential that reads no data, so that it never sees the key.
   credential:
     <<: *image
-    command: [keygen, /key/cluster.key, --client, prometheus, --role, read, --output, /data/prometheus]
+    command: [keygen, /key/cluster.key, --client, metrics, --role, monitor, --output, /data/prometheus]
     volumes: ["key:/key:ro", "credential:/data"]
     depends_on:
       key: { condition: service_completed_successfully }
@@ -80,7 +80,10 @@ services:
     image: grafana/grafana:12.1.0
     restart: unless-stopped
     environment:
+      # Visitors may only look. Nobody logs in, because Grafana's first password is well known.
       GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_AUTH_BASIC_ENABLED: "false"
+      GF_AUTH_DISABLE_LOGIN_FORM: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/dkvs.json
     ports: ["127.0.0.1:3000:3000"]
     volumes:

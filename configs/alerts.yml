@@ -166,13 +166,13 @@ groups:
             '{{ $labels.script }}', and SCRIPT KILL at any server ends it without an effect.
 
       - alert: DkvsKeyNearlyFull
-        expr: max by (key) (dkvs_collection_largest_bytes{key!="", key!~"(1[6-9]|2[0-9]|3[01])/.*"})
+        expr: max by (db) (dkvs_collection_largest_bytes{db!="", db!~"1[6-9]|2[0-9]|3[01]"})
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: "The collection {{ $labels.key }} has three quarters of its 1 GiB"
+          summary: "A collection in database {{ $labels.db }} has three quarters of its 1 GiB"
           description: >-
-            Its owners have the health key_nearly_full. At the limit it takes no more elements, and a job queue may lose
+            dkvs-client status names it. At the limit it takes no more elements, and a job queue may lose
             jobs. Remove elements, or spread them over several keys.
 
       - alert: DkvsBundleNearlyFull

@@ -77,7 +77,7 @@ class Cluster(Processes):
         self.hosts = [f"{network}.{number}" for number in (1, 2, 3)]
         self.urls = [f"{'https' if is_secure else 'http'}://{host}:8080" for host in self.hosts]
         (self.directory / "servers.txt").write_text("".join(f"{host} 1234 16\n" for host in self.hosts))
-        security = self.make_secrets() if is_secure else ""
+        security = self.make_secrets() if is_secure else 'insecure = true\nhttp_hosts = ["kv.example.org"]\n'
         for server, host in enumerate(self.hosts):
             settings = (
                 f'listen = "{host}:1234"\nhttp = "{host}:8080"\nring_file = "servers.txt"\ndata_dir = "{server}"\n'

@@ -55,6 +55,7 @@ def check_prometheus(host: Host, files: dict[str, Path], servers: dict[str, Cont
     inside = Path(job["authorization"]["credentials_file"])
     credential = files[str(inside.parent)] / inside.name
     expect(credential.stat().st_uid == 65534, "Prometheus's user can read its credential")
+    expect(credential.read_text().startswith("dkvs1.monitor."), "Prometheus's credential reads no data")
 
     directory = host.directory("prometheus")
     (directory / "prometheus.yml").write_text(text.replace(str(inside), str(credential)))

@@ -121,6 +121,10 @@ mod registers {
     mod votes_stories;
 }
 
+mod security {
+    mod revocations_stories;
+}
+
 mod tombstone_gc {
     mod pace_stories;
     mod stories;

@@ -2,9 +2,13 @@
 //!
 //! [`Keys::replace`] swaps a server's secrets for all clones, including those of its front ends. [`Keys::changes`]
 //! notifies endpoints and front ends, which then disconnect the callers that are no longer accepted.
+//!
+//! The revoked names only grow. So servers can merge their sets in any order, and settings that lack a name do not
+//! readmit its client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -12,7 +16,11 @@ use dkvs_proto::context::ContextKeys;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::{Credential, Role, Secrets};
+use super::{Credential, Role, Secrets, is_client_name};
+
+/// The most names that a cluster can revoke. All of them travel in one message.
+#[doc(hidden)]
+pub const REVOKED_NAMES_MAX: usize = 10_000;
 
 /// The name under which servers call each other.
 const SERVER_NAME: &str = "server";
@@ -40,7 +48,31 @@ struct Shared {
     accepted: watch::Sender<Accepted>,
     /// When a caller last presented a credential from each secret, by its number.
     shown: Mutex<BTreeMap<u16, Instant>>,
+    /// The number of [`ClientHold`]s.
+    holds: AtomicUsize,
 }
+
+/// Keeps clients out until it is dropped. See [`Keys::hold_clients`].
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct ClientHold(Keys);
+
+impl Drop for ClientHold {
+    fn drop(&mut self) {
+        if let KeyHolder::Server(shared) = &self.0.0 {
+            shared.holds.fetch_sub(1, Ordering::SeqCst);
+        }
+    }
+}
+
+/// More names would exceed [`REVOKED_NAMES_MAX`], so none of them was revoked.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "a cluster can revoke at most {REVOKED_NAMES_MAX} names: take the new ones out of the setting revoked, and end \
+     their credentials by rotating the secret (dkvs-server keygen --add)"
+)]
+pub struct TooManyRevoked;
 
 /// Every credential derived from these secrets is accepted, unless its name is revoked.
 struct Accepted {
@@ -102,7 +134,11 @@ impl Keys {
     #[must_use]
     pub fn server(secrets: Secrets, revoked: BTreeSet<String>) -> Self {
         let accepted = watch::Sender::new(Accepted::new(secrets, revoked));
-        Self(KeyHolder::Server(Arc::new(Shared { accepted, shown: Mutex::default() })))
+        Self(KeyHolder::Server(Arc::new(Shared {
+            accepted,
+            shown: Mutex::default(),
+            holds: AtomicUsize::new(0),
+        })))
     }
 
     /// Keys for a client inside this server's process, such as a front end. Its credential is derived from the server's
@@ -115,14 +151,55 @@ impl Keys {
         }
     }
 
-    /// Replaces a server's secrets and revoked names, in all clones. Has no effect on other kinds of keys.
-    pub fn replace(&self, secrets: Secrets, revoked: BTreeSet<String>) {
+    /// Replaces a server's secrets and adds to its revoked names, in all clones. Has no effect on other kinds of keys.
+    pub fn replace(&self, secrets: Secrets, mut revoked: BTreeSet<String>) {
         if let KeyHolder::Server(shared) = &self.0 {
-            shared.accepted.send_replace(Accepted::new(secrets, revoked));
+            shared.accepted.send_modify(|accepted| {
+                revoked.append(&mut accepted.revoked);
+                *accepted = Accepted::new(secrets, revoked);
+            });
         }
     }
 
-    /// Subscribes to future calls of [`Keys::replace`].
+    /// Adds to a server's revoked names, in all clones. Skips names that no client can have, such as a front end's.
+    #[doc(hidden)]
+    pub fn revoke(&self, names: &[String]) -> Result<(), TooManyRevoked> {
+        let KeyHolder::Server(shared) = &self.0 else { return Ok(()) };
+        let names = names.iter().filter(|name| is_client_name(name));
+        let mut added: BTreeSet<String> = names.map(|name| name.to_ascii_lowercase()).collect();
+        let mut fits = true;
+        shared.accepted.send_if_modified(|accepted| {
+            added.retain(|name| !accepted.revoked.contains(name));
+            if added.is_empty() {
+                return false;
+            }
+            fits = accepted.revoked.len() + added.len() <= REVOKED_NAMES_MAX;
+            if fits {
+                accepted.revoked.append(&mut added);
+            }
+            fits
+        });
+        if fits { Ok(()) } else { Err(TooManyRevoked) }
+    }
+
+    /// A server's revoked names, sorted and in lower case.
+    #[doc(hidden)]
+    pub fn revoked(&self) -> Vec<String> {
+        let KeyHolder::Server(shared) = &self.0 else { return Vec::new() };
+        shared.accepted.borrow().revoked.iter().cloned().collect()
+    }
+
+    /// Accepts no new caller whose name could be revoked, until the result is dropped. A server that starts needs that
+    /// time to learn what was revoked in its absence.
+    #[doc(hidden)]
+    pub fn hold_clients(&self) -> ClientHold {
+        if let KeyHolder::Server(shared) = &self.0 {
+            shared.holds.fetch_add(1, Ordering::SeqCst);
+        }
+        ClientHold(self.clone())
+    }
+
+    /// Subscribes to future changes of the secrets or the revoked names.
     #[must_use]
     pub fn changes(&self) -> Changes {
         match &self.0 {
@@ -174,7 +251,11 @@ impl Keys {
                 claimed == (open.role, open.name.as_str(), open.secret)
             }),
             KeyHolder::Client(_) | KeyHolder::Beside(..) => None,
-            KeyHolder::Server(shared) => shared.accepted.borrow().credential(role, name, secret),
+            KeyHolder::Server(shared) => {
+                let is_held =
+                    shared.holds.load(Ordering::SeqCst) > 0 && role != Role::Server && is_client_name(name);
+                if is_held { None } else { shared.accepted.borrow().credential(role, name, secret) }
+            }
         }
     }
 

@@ -39,7 +39,7 @@ use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 pub use self::file::{KeyFileError, LineProblem, Secrets};
-pub use self::keys::{Changes, Keys};
+pub use self::keys::{Changes, ClientHold, Keys, REVOKED_NAMES_MAX, TooManyRevoked};
 
 /// Length of a key, in bytes.
 pub const KEY_LEN: usize = 32;
@@ -62,6 +62,8 @@ pub type Key = Zeroizing<[u8; KEY_LEN]>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Role {
+    /// Fetch the metrics, which hold neither a key's value nor its name.
+    Monitor = 0,
     /// Read keys.
     Read = 1,
     /// Write and delete keys.
@@ -73,7 +75,7 @@ pub enum Role {
 }
 
 impl Role {
-    const ALL: [Self; 4] = [Self::Read, Self::Write, Self::Admin, Self::Server];
+    const ALL: [Self; 5] = [Self::Monitor, Self::Read, Self::Write, Self::Admin, Self::Server];
 
     #[doc(hidden)]
     pub fn from_byte(byte: u8) -> Option<Self> {
@@ -82,6 +84,7 @@ impl Role {
 
     fn name(self) -> &'static str {
         match self {
+            Self::Monitor => "monitor",
             Self::Read => "read",
             Self::Write => "write",
             Self::Admin => "admin",
@@ -101,7 +104,7 @@ impl FromStr for Role {
 
     /// Parses a client's role, so `server` is refused.
     fn from_str(text: &str) -> Result<Self, CredentialError> {
-        let of_clients = [Self::Read, Self::Write, Self::Admin];
+        let of_clients = [Self::Monitor, Self::Read, Self::Write, Self::Admin];
         of_clients.into_iter().find(|role| role.name() == text).ok_or(CredentialError::Role)
     }
 }
@@ -116,7 +119,7 @@ pub enum CredentialError {
     )]
     Shape,
     /// The role is unknown.
-    #[error("the role of a client must be read, write or admin")]
+    #[error("the role of a client must be monitor, read, write or admin")]
     Role,
     /// The name is empty, too long, or has invalid characters.
     #[error(
@@ -267,9 +270,12 @@ fn derive(secret: &Key, info: &[&[u8]]) -> Key {
 /// # Errors
 /// [`CredentialError::Name`] if it is too long, empty, or has characters that a credential cannot have.
 pub fn client_name(name: &str) -> Result<String, CredentialError> {
+    if is_client_name(name) { Ok(name.to_owned()) } else { Err(CredentialError::Name) }
+}
+
+fn is_client_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    let is_name = (1..=CLIENT_NAME_LEN_MAX).contains(&name.len()) && name.bytes().all(is_allowed);
-    if is_name { Ok(name.to_owned()) } else { Err(CredentialError::Name) }
+    (1..=CLIENT_NAME_LEN_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
 /// Appends an encoded key. A checksum covers key and label, so that the client can report a typo in either: a server

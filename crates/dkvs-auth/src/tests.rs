@@ -206,7 +206,7 @@ fn a_server_accepts_the_credentials_of_its_secrets_but_for_revoked_names() {
 }
 
 fn role() -> impl Strategy<Value = Role> {
-    prop::sample::select(&[Role::Read, Role::Write, Role::Admin][..])
+    prop::sample::select(&[Role::Monitor, Role::Read, Role::Write, Role::Admin][..])
 }
 
 proptest! {
@@ -251,6 +251,17 @@ fn a_name_is_revoked_in_any_case() {
     let keys = Keys::server(secrets.clone(), ["Shop".to_owned()].into());
     let accepts = |name| keys.accepts(&secrets.credential(Role::Write, name));
     assert_eq!(["shop", "Shop", "SHOP", "shop2"].map(accepts), [false, false, false, true]);
+}
+
+#[test]
+fn revoked_names_only_grow_up_to_their_limit() {
+    let keys = Keys::server(secrets(), ["shop".to_owned()].into());
+    keys.replace(secrets(), ["blog".to_owned()].into());
+    assert_eq!(keys.revoke(&["Eve".into(), "(door)".into()]), Ok(()));
+    assert_eq!(keys.revoked(), ["blog", "eve", "shop"]);
+    let many = Vec::from_iter((2..REVOKED_NAMES_MAX).map(|number| format!("client-{number}")));
+    assert_eq!((keys.revoke(&many), keys.revoked().len()), (Err(TooManyRevoked), 3));
+    assert_eq!((keys.revoke(&many[1..]), keys.revoked().len()), (Ok(()), REVOKED_NAMES_MAX));
 }
 
 #[test]

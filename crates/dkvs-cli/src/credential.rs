@@ -39,7 +39,8 @@ pub(crate) fn doubt(common: &Common) -> String {
     match find(common) {
         Ok(Some(credential)) => format!(
             "if the servers run, they do not accept this credential, which is of secret {}. After a rotation of the \
-             key, make a new one with 'dkvs-server keygen --client NAME --role ROLE'",
+             key, make a new one with 'dkvs-server keygen --client NAME --role ROLE'. A revoked client \
+             needs a new NAME",
             credential.secret()
         ),
         Ok(None) | Err(_) => format!("if the servers run and have a key, set {VARIABLE} or {FILE_VARIABLE}"),

@@ -204,7 +204,7 @@ fn no_ring(named_by: Option<&str>, report: &QuorumReport) -> String {
 
 /// A server with a cluster key does not answer unauthenticated callers, not even with a refusal.
 const IS_SILENT: &str = "A cluster with a key answers only if DKVS_CREDENTIAL has a valid credential, of a \
-    secret that is not dropped";
+    secret that is not dropped. A revoked client needs a new name";
 
 /// Whether the reads of this process wait for several datacenters.
 pub(crate) static READS_CROSS: AtomicBool = AtomicBool::new(false);

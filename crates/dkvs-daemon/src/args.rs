@@ -175,7 +175,7 @@ pub(crate) struct Keygen {
     #[arg(long, value_name = "NAME", requires = "role", value_parser = client_name)]
     pub(crate) client: Option<String>,
 
-    /// The rights of the client: read, write or admin. Each includes the one before
+    /// The rights of the client: monitor, read, write or admin. Each includes the one before
     #[arg(long, value_name = "ROLE", requires = "client")]
     pub(crate) role: Option<Role>,
 
@@ -320,8 +320,8 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "IP:PORT", help_heading = "Front ends")]
     pub(crate) http: Option<String>,
 
-    /// Also serve HTTP under this name, for example that of a proxy; can be repeated [default: only IP addresses,
-    /// localhost and the names of the ring's servers]
+    /// Also serve HTTP under this name, for example that of a proxy; needs --cluster-key, and can be repeated
+    /// [default: only IP addresses, localhost and the names of the ring's servers]
     #[arg(long = "http-host", value_name = "NAME", help_heading = "Front ends")]
     pub(crate) http_hosts: Vec<String>,
 

@@ -66,6 +66,25 @@ pub(crate) fn check_front_end(address: SocketAddr, config: &Config) -> anyhow::R
     Ok(())
 }
 
+/// Refuses further names for the HTTP front end without a cluster key, unless `insecure` is set. Such a name belongs to
+/// a proxy, through which other machines reach even loopback.
+pub(crate) fn check_hosts(config: &Config) -> anyhow::Result<()> {
+    let Some(name) = config.http_hosts.first().filter(|_| config.cluster_key.is_none()) else {
+        return Ok(());
+    };
+    ensure!(
+        config.insecure,
+        "http_hosts has {name:?}, and without a key anybody who reaches that name could read and write all data: \
+         dkvs-server keygen > cluster.key, copy the file to every server, and start each with --cluster-key \
+         cluster.key (or with --insecure, for a laboratory)"
+    );
+    tracing::warn!(
+        name,
+        "anybody who reaches this name can read and write all data: there is no cluster key"
+    );
+    Ok(())
+}
+
 /// Returns the address of a `listen` setting: one interface, all of them (`0.0.0.0`, `[::]`), or a host name.
 pub(crate) async fn address(listen: &str) -> anyhow::Result<SocketAddr> {
     let address = match listen.parse::<SocketAddr>() {

@@ -2,6 +2,7 @@
 //!
 //! All other settings need a restart. If a file is invalid, the old keys stay in force and the log says why.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use dkvs_core::utc;
@@ -67,12 +68,13 @@ impl Reload {
         };
         let keys = self.settings.keys();
         let numbers = secrets.numbers().collect::<Vec<_>>();
-        keys.replace(secrets, revoked.clone());
+        keys.revoke(&Vec::from_iter(revoked))?;
+        keys.replace(secrets, BTreeSet::new());
         tracing::warn!(
             path = %path.display(),
             secrets = ?numbers,
             in_use = keys.own().secret(),
-            revoked = ?Vec::from_iter(revoked),
+            revoked = ?keys.revoked(),
             "the keys were read again"
         );
         Ok(true)

@@ -12,7 +12,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, anyhow, bail, ensure};
-use dkvs_auth::{Keys, Role, Secrets, client_name};
+use dkvs_auth::{Keys, REVOKED_NAMES_MAX, Role, Secrets, TooManyRevoked, client_name};
 use dkvs_cluster::{ServerConfig, SiblingLimits, WallClock};
 use dkvs_core::eviction::Eviction;
 use dkvs_core::limits::{RECORD_LEN_MAX, SIBLINGS_LEN_MAX};
@@ -28,6 +28,7 @@ use dkvs_tls::Tls;
 
 use crate::config::{Config, check_path, millis};
 use crate::descriptors::ConnectionLimits;
+use crate::listen;
 use crate::memory::MemoryShares;
 
 /// Upper bound on counts. A larger value is surely a typo.
@@ -105,6 +106,7 @@ impl Settings {
         within("reap_interval_ms", config.reap_interval_ms, 0..=MS_MAX)?;
         within("scrub_pause_ms", config.scrub_pause_ms, 1..=MS_MAX)?;
         config.http_hosts.iter().try_for_each(|name| check_host(name))?;
+        listen::check_hosts(&config)?;
         let endpoint = EndpointConfig {
             keys: accepted(&config)?
                 .map_or_else(Keys::open, |(secrets, revoked)| Keys::server(secrets, revoked)),
@@ -276,7 +278,8 @@ pub(crate) fn accepted(config: &Config) -> anyhow::Result<Option<(Secrets, BTree
     };
     let revoked =
         config.revoked.iter().map(|name| client_name(name).with_context(|| format!("revoked has {name:?}")));
-    let revoked = revoked.collect::<anyhow::Result<_>>()?;
+    let revoked: BTreeSet<String> = revoked.collect::<anyhow::Result<_>>()?;
+    ensure!(revoked.len() <= REVOKED_NAMES_MAX, TooManyRevoked);
     Ok(Some((Secrets::read(path)?, revoked)))
 }
 
@@ -409,6 +412,10 @@ mod tests {
             (
                 set(|c| c.http_hosts = vec!["kv.example.org".into(), "https://kv.example.org".into()]),
                 "http_hosts has \"https://kv.example.org\"; write a name such as",
+            ),
+            (
+                set(|c| c.http_hosts = vec!["kv.example.org".into()]),
+                "http_hosts has \"kv.example.org\", and without a key anybody",
             ),
             (set(|c| c.r = Some(0)), "the default quorum is impossible: r is 0; it must be at least 1"),
         ];

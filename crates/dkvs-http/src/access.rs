@@ -10,8 +10,7 @@ use dkvs_auth::{Credential, Keys, Role};
 
 use crate::answer::failed;
 use crate::api::Api;
-use crate::connections::Caller;
-use crate::syntax;
+use crate::{caller, syntax};
 
 const SCHEME: &str = "Bearer";
 
@@ -22,7 +21,8 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
         // The live page and the OpenAPI document are static, and probes must work without a credential.
         "/" | "/openapi.json" | "/health" | "/ready" => None,
         "/metrics" if is_on_this_machine => None,
-        "/metrics" | "/v2/browse" => Some(Role::Read),
+        "/metrics" => Some(Role::Monitor),
+        "/v2/browse" => Some(Role::Read),
         path if Api::rest_of(path, "/ring") == Some("") => Some(Role::Read),
         path if ["/keys/", "/items/", "/counters/", "/sets/", "/hashes/", "/registers/", "/browse/"]
             .iter()
@@ -37,11 +37,18 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
 
 /// Checks that a request has a credential with the necessary role, or returns the refusal to send. `keys` are *open* if
 /// the cluster has no key, or is still moving to one. A caller without a credential may then do everything.
-pub(crate) fn check(keys: &Keys, request: &Request) -> Result<(), Box<Response>> {
-    let is_on_this_machine = request.extensions().get().is_some_and(Caller::is_on_this_machine);
+/// So without a key, a proxy is served only if the operator has named one, which `expects_proxy` says.
+pub(crate) fn check(keys: &Keys, expects_proxy: bool, request: &Request) -> Result<(), Box<Response>> {
+    let is_on_this_machine = caller::is_on_this_machine(request);
     let Some(needed) = needed(request.method(), request.uri().path(), is_on_this_machine) else {
         return Ok(());
     };
+    if !keys.has_secrets() && !expects_proxy && caller::is_proxied(request) {
+        let reason = "this request comes through a proxy, and without a key anybody who reaches that proxy could read \
+                      and write all data: start every server with --cluster-key (or with --insecure and --http-host \
+                      NAME, for a laboratory)";
+        return Err(Box::new(failed(StatusCode::FORBIDDEN, "forbidden", reason)));
+    }
     match accepted(keys, request.headers()) {
         None if keys.is_open() => {
             keys.shown(&Credential::open());
@@ -86,7 +93,7 @@ mod tests {
             (&get, "/health", None),
             (&get, "/ready", None),
             (&get, "/openapi.json", None),
-            (&get, "/metrics", Some(Role::Read)),
+            (&get, "/metrics", Some(Role::Monitor)),
             (&get, "/v1/ring", Some(Role::Read)),
             (&get, "/v1/keys/k", Some(Role::Read)),
             (&Method::HEAD, "/v1/keys/k", Some(Role::Read)),

@@ -4,7 +4,7 @@
 //! middle of a body or does not read the response. It does so sooner while [memory](crate::memory) is scarce.
 
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::caller::Caller;
 use crate::detached;
 use crate::exchange::{Exchanges, LentStream};
 use crate::linger::{self, Refusal};
@@ -73,16 +74,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5));
 
-/// The address that a request comes from.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Caller(IpAddr);
-
-impl Caller {
-    pub(crate) fn is_on_this_machine(&self) -> bool {
-        self.0.to_canonical().is_loopback()
-    }
-}
-
 /// What all connections share.
 pub(crate) struct Limits {
     pub(crate) connections: Budget,
@@ -122,17 +113,13 @@ pub(crate) async fn serve(
     let start = |(stream, from): (TcpStream, SocketAddr), admission: Admission| {
         // This fails only if the connection has ended, which its first read shows.
         let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
+        let caller =
+            Caller { address: from.ip(), called_port: stream.local_addr().ok().map(|own| own.port()) };
         let thread = routers.pick();
         let Ok(stream) = thread.adopt(stream) else { return };
         let stream = Watched { stream, progress: ConnectionActivity::new(memory.clone()) };
-        let serving = connection(
-            stream,
-            Caller(from.ip()),
-            tls.clone(),
-            thread.state.clone(),
-            admission,
-            closing.clone(),
-        );
+        let serving =
+            connection(stream, caller, tls.clone(), thread.state.clone(), admission, closing.clone());
         let runtime = thread.runtime.clone();
         drop(tasks.spawn_on(serving.map(|()| drop(thread)), &runtime));
     };

@@ -69,8 +69,8 @@ impl Hosts<'_> {
         if !self.allow(host) {
             let host = format!("{host:.NAME_LEN_MAX$}");
             return Err(format!(
-                "the Host {host:?} is not a name of this server: add it to http_hosts, or call it by its IP \
-                 address, as localhost, or by a server's name in servers.txt"
+                "the Host {host:?} is not a name of this server: add it to http_hosts, which needs a cluster \
+                 key, or call it by its IP address, as localhost, or by a server's name in servers.txt"
             ));
         }
         if let Some(origin) = text(header::ORIGIN) {
@@ -97,7 +97,7 @@ pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Reque
     let ring = front_end.client.ring();
     let hosts = Hosts { servers: ring.servers(), others: &front_end.hosts };
     let mut answer = match hosts.check(request.method(), request.headers()) {
-        Ok(()) => match access::check(&front_end.credentials, &request) {
+        Ok(()) => match access::check(&front_end.credentials, !front_end.hosts.is_empty(), &request) {
             Ok(()) => run(&front_end, request, next).await.unwrap_or_else(|(_, failure)| failure),
             Err(refusal) => *refusal,
         },

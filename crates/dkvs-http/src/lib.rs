@@ -13,7 +13,7 @@
 //!                          └─> page       the live page
 //! ```
 //! - `guard` refuses cross-site requests and DNS rebinding.
-//! - `access` checks credentials in a cluster with a key.
+//! - `access` checks credentials in a cluster with a key. Without one, it refuses the proxies that `caller` detects.
 //! - `exchange` and `linger` ensure that a refusal reaches its client, with the field `kind` that names its cause.
 //! - `api` has the differences between `/v1` and `/v2`.
 //! - `keys` and `registers` map outcomes to status codes, and `watch` lets their reads wait.
@@ -39,6 +39,8 @@ mod stop;
 mod guard;
 
 mod access;
+
+mod caller;
 
 mod api;
 

@@ -170,7 +170,7 @@ impl Request {
             Self::Replica(request) => match request.ask {
                 Ask::Ping | Ask::Suspects(_) | Ask::Quiet => false,
                 Ask::Merge { .. } | Ask::Fetch { .. } => true,
-                Ask::View { .. } | Ask::Join(_) | Ask::Vote { .. } => true,
+                Ask::View { .. } | Ask::Join(_) | Ask::Vote { .. } | Ask::Revoked(_) => true,
                 Ask::CountOf(_) => false,
                 Ask::Count | Ask::Counts(_) => true,
                 Ask::MergeHint { .. }

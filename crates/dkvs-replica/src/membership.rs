@@ -7,6 +7,7 @@
 //!   meta/"disk"    the disk ID                           drawn at the first start
 //!   meta/"counts"  each disk's tombstone GC count        for rollback detection
 //!   meta/"reached" for each other datacenter, a time     it has this server's earlier writes
+//!   meta/"revoked" the names of revoked clients          absent while there are none
 //! ```
 //! Each of these entries is a *note*. A disk's *GC count* says how often it has taken part in tombstone GC. Other
 //! servers store it too, so a disk that was restored from a backup shows by its lower count.
@@ -37,6 +38,7 @@ const VOTES: &[u8] = b"votes";
 const DISK: &[u8] = b"disk";
 const COUNTS: &[u8] = b"counts";
 const REACHED: &[u8] = b"reached";
+const REVOKED: &[u8] = b"revoked";
 
 /// The stored votes: epoch, promised ballot, accepted proposal.
 type VotesKept = (u64, Ballot, Option<(Ballot, ViewReport)>);
@@ -48,6 +50,9 @@ pub struct Notes {
     pub view: Option<View>,
     /// For each other datacenter, a time before which it has all writes of this server.
     pub reached: Vec<(String, WallMs)>,
+    /// The names of revoked clients.
+    #[doc(hidden)]
+    pub revoked: Vec<String>,
     votes: Option<(u64, Votes)>,
     disk: Option<DiskId>,
     counts: Vec<(DiskId, u64)>,
@@ -71,6 +76,7 @@ impl Notes {
             view: read_note(contents, VIEW, |report| view_of(&report))?,
             // This note only feeds a metric, so its corruption is ignored.
             reached: read_note(contents, REACHED, Some).ok().flatten().unwrap_or_default(),
+            revoked: read_note(contents, REVOKED, Some)?.unwrap_or_default(),
             votes: read_note(contents, VOTES, votes_of)?,
             disk: read_note(contents, DISK, Some)?,
             counts: read_note(contents, COUNTS, Some)?.unwrap_or_default(),
@@ -208,6 +214,13 @@ impl<T: Store> Views<T> {
     /// Persists, for each other datacenter, a time before which it has all writes of this server.
     pub async fn note_reached(&self, reached: &[(String, WallMs)]) -> Result<(), ReplicaError> {
         let commit = self.replica.note(REACHED, &reached)?;
+        Ok(self.replica.done(commit).await?)
+    }
+
+    /// Persists the names of revoked clients.
+    #[doc(hidden)]
+    pub async fn note_revoked(&self, names: &[String]) -> Result<(), ReplicaError> {
+        let commit = self.replica.note(REVOKED, &names)?;
         Ok(self.replica.done(commit).await?)
     }
 

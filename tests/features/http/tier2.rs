@@ -72,7 +72,8 @@ fn a_condition_or_a_range_is_honoured_or_refused() {
 #[test]
 fn a_front_end_behind_a_proxy_accepts_the_names_that_it_is_told() {
     let directory = tempfile::tempdir().unwrap();
-    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "http_hosts = [\"kv.example.org\"]");
+    let settings = "http_hosts = [\"kv.example.org\"]\ninsecure = true";
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), settings);
     for (host, origin, status) in [
         ("kv.example.org", "https://kv.example.org", 204),
         ("kv.example.org", "https://evil.example", 403),

@@ -363,6 +363,10 @@ async fn data_is_shown_only_while_a_credential_may_read_it() {
     page.wait_for_text("#sub", "not accepted");
     assert_eq!(page.value(has_data), false);
 
+    page.submit("credential", &credential(Role::Monitor));
+    page.wait_for_text("#sub", "only fetches the metrics");
+    assert_eq!(page.value(has_data), false);
+
     page.submit("credential", &credential(Role::Read));
     page.wait_for_text("#value", "princely");
     page.wait_for_text("#keys", "salary");

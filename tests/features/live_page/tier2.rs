@@ -1,17 +1,23 @@
 //! The live page in a real browser, headless.
 
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use dkvs::ClientConfig;
+use dkvs::{Client, ClientConfig, Keys, Role};
+use dkvs_tests::fleet::Fleet;
 use dkvs_tests::http::{fleet_with_front_ends, http};
+use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::Process;
 use dkvs_tests::tls::write_certificate;
 use dkvs_tests::tools::has_tool;
 use dkvs_tests::{eventually, free_ports};
 
 use super::browser::{Page, has_browser};
+
+const WATCHES: &str = include_str!("../../../docs/guides/watches.md");
 
 /// A killed server must be red within this time.
 const RED_MAX: Duration = Duration::from_secs(3);
@@ -91,23 +97,21 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
     page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
 }
 
-/// With the lines for nginx in docs/guides/http.md, and the script in docs/guides/watches.md.
-#[tokio::test]
-async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() {
-    if !has_browser() || !has_tool("nginx", &["-v"]) {
-        return;
-    }
-    let directory = tempfile::tempdir().unwrap();
-    let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+/// Starts three servers with a key, and nginx with the lines in docs/guides/http.md and docs/guides/watches.md. Returns
+/// nginx's address too.
+async fn behind_nginx(directory: &Path) -> (Fleet, Process, SocketAddr) {
+    write_key(directory, &secrets());
+    let (fleet, front_ends) = fleet_with_front_ends(directory, "cluster_key = \"cluster.key\"");
     let ports = free_ports(2);
-    let proxy = format!("127.0.0.1:{}", ports[0]);
+    let proxy = SocketAddr::from(([127, 0, 0, 1], ports[0]));
     let paths =
         ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path t;"));
     // The browser trusts no certificate of a test, so it gets a port without TLS.
     let guide = include_str!("../../../docs/guides/http.md");
     let below_a_path = block(guide.split_once("```nginx").unwrap().1, "nginx");
+    let for_visitors = block(WATCHES, "nginx").replace("CREDENTIAL", &credential(Role::Read));
     let mut config = block(guide, "nginx")
-        .replace("location / {", &format!("{below_a_path} location / {{"))
+        .replace("location / {", &format!("{below_a_path} {for_visitors} location / {{"))
         .replace("listen 443 ssl;", &format!("listen 127.0.0.1:{} ssl; listen {proxy};", ports[1]))
         .replace(
             "http {",
@@ -116,26 +120,67 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
     for host in ["kv1", "kv2", "kv3"] {
         config = config.replace(&format!("{host}:8080"), &front_ends[0].to_string());
     }
-    write_certificate(directory.path());
-    std::fs::write(directory.path().join("nginx.conf"), config).unwrap();
+    write_certificate(directory);
+    std::fs::write(directory.join("nginx.conf"), config).unwrap();
     let mut nginx = Command::new("nginx");
-    let _nginx = Process::spawn(
-        nginx.arg("-p").arg(directory.path()).args(["-c", "nginx.conf", "-e", "stderr"]),
-        Stdio::null(),
-    );
-    eventually("nginx to listen", async || TcpStream::connect(&proxy).ok()).await;
+    nginx.arg("-p").arg(directory).args(["-c", "nginx.conf", "-e", "stderr"]);
+    let nginx = Process::spawn(&mut nginx, Stdio::null());
+    eventually("nginx to listen", async || TcpStream::connect(proxy).ok()).await;
+    (fleet, nginx, proxy)
+}
+
+async fn writer(fleet: &Fleet) -> Client {
+    let mut config = ClientConfig { timeout: dkvs_tests::PATIENCE, ..ClientConfig::default() };
+    config.endpoint.keys = Keys::client(secrets().credential(Role::Write, "shop"));
+    fleet.client(config).await
+}
+
+#[tokio::test]
+async fn a_visitor_behind_nginx_follows_one_key_and_can_do_nothing_else() {
+    if !has_tool("nginx", &["-v"]) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (fleet, _nginx, proxy) = behind_nginx(directory.path()).await;
+    writer(&fleet).await.put("color", "green").await.unwrap();
+    let mut stream = TcpStream::connect(proxy).unwrap();
+    stream.set_read_timeout(Some(dkvs_tests::PATIENCE)).unwrap();
+    // DKVS would refuse this option, if it arrived.
+    write!(stream, "GET /live/color?r=9 HTTP/1.0\r\n\r\n").unwrap();
+    let event = BufReader::new(stream).lines().map(Result::unwrap).find(|line| line.starts_with("data:"));
+    assert!(event.as_ref().is_some_and(|event| event.contains("green")), "{event:?}");
+    for (request, status) in [
+        ("DELETE /live/color?overwrite", 403),
+        ("GET /live/color/../../v2/keys/color", 401),
+        ("GET /v2/keys/color", 401),
+        ("GET /metrics", 401),
+        ("GET /dkvs/metrics", 401),
+    ] {
+        assert_eq!(http(proxy, request, &[("host", "localhost")], b"").status, status, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() {
+    if !has_browser() || !has_tool("nginx", &["-v"]) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (mut fleet, _nginx, proxy) = behind_nginx(directory.path()).await;
 
     let mut page = Page::open(&format!("http://{proxy}/"));
-    let script = block(include_str!("../../../docs/guides/watches.md"), "js").replace('\n', " ");
+    let script = block(WATCHES, "js").replace('\n', " ");
     page.value(&format!("{{ window.show = state => window.shown = state.values[0]?.value; {script} 0 }}"));
-    let put =
-        "fetch('/v2/keys/color?overwrite', { method: 'PUT', body: 'red' }).then(answer => answer.status)";
-    assert_eq!(page.value(put), 204);
+    let admin = credential(Role::Admin);
+    let put = format!(
+        "fetch('/v2/keys/color?overwrite', {{ method: 'PUT', body: 'red', \
+         headers: {{ authorization: 'Bearer {admin}' }} }}).then(answer => answer.status)"
+    );
+    assert_eq!(page.value(&put), 204);
     page.wait_for("window.shown === 'red'");
 
     fleet.kill(&[0]);
-    let client =
-        fleet.client(ClientConfig { timeout: dkvs_tests::PATIENCE, ..ClientConfig::default() }).await;
+    let client = writer(&fleet).await;
     client.put("color", "green").await.unwrap();
     // The proxy's error makes a browser give up, unless the script opens the stream again.
     page.value(
@@ -148,6 +193,7 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
     client.put("color", "blue").await.unwrap();
     page.wait_for("window.shown === 'blue'");
 
+    page.value(&format!("sessionStorage.setItem('credential', '{admin}') ?? 0"));
     page.value(&format!("!open http://{proxy}/dkvs/#color"));
     page.wait_for_text("#value", "blue");
     page.wait_for_text("#owners", "Owner 3");

@@ -172,19 +172,19 @@ tests:
   - name: a collection that is nearly full
     interval: 1m
     input_series:
-      - { series: 'dkvs_collection_largest_bytes{server="a", key="1/retry"}', values: '900000000x20' }
-      - { series: 'dkvs_collection_largest_bytes{server="b", key="1/retry"}', values: '900000000x20' }
+      - { series: 'dkvs_collection_largest_bytes{server="a", db="1"}', values: '900000000x20' }
+      - { series: 'dkvs_collection_largest_bytes{server="b", db="1"}', values: '900000000x20' }
       - { series: 'dkvs_collection_largest_bytes{server="c"}', values: '5000x20' }
     promql_expr_test:
-      - expr: count by (key) (ALERTS{alertname="DkvsKeyNearlyFull", alertstate="firing"})
+      - expr: count by (db) (ALERTS{alertname="DkvsKeyNearlyFull", alertstate="firing"})
         eval_time: 10m
         exp_samples:
-          - { labels: '{key="1/retry"}', value: 1 }
+          - { labels: '{db="1"}', value: 1 }
 
   - name: a bundle that is nearly full fires only its own alert
     interval: 1m
     input_series:
-      - { series: 'dkvs_collection_largest_bytes{server="a", key="16/16"}', values: '25769803776x20' }
+      - { series: 'dkvs_collection_largest_bytes{server="a", db="16"}', values: '25769803776x20' }
       - { series: 'dkvs_bundle_bytes{server="a", db="16"}', values: '25769803776x20' }
       - { series: 'dkvs_bundle_bytes{server="b", db="16"}', values: '25769803776x20' }
       - { series: 'dkvs_bundle_bytes{server="a", db="17"}', values: '25769803775x20' }

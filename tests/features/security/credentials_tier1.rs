@@ -35,6 +35,13 @@ async fn a_redis_client_shows_its_credential_in_any_of_the_usual_ways() {
     let reply = front_end.connect().await.ask(&format!("AUTH read {line}")).await;
     assert!(reply.starts_with("WRONGPASS"), "another client's name: {reply}");
 
+    for command in ["AUTH", "HELLO 3 AUTH default"] {
+        let mut monitor = front_end.connect().await;
+        let reply = monitor.ask(&format!("{command} {}", credential(Role::Monitor))).await;
+        assert!(reply.starts_with("NOPERM the role monitor only fetches /metrics"), "{reply}");
+        assert_eq!(monitor.ask("GET a").await, "NOAUTH Authentication required.");
+    }
+
     let mut admin = front_end.connect().await;
     assert_eq!(admin.ask(&format!("AUTH {}", credential(Role::Admin))).await, "OK");
     let mut writer = front_end.connect().await;
@@ -63,10 +70,12 @@ fn each_role_may_use_its_part_of_the_http_front_end() {
         ("GET /v1/keys/k", Role::Read, 200),
         ("DELETE /v1/keys/k", Role::Write, 204),
         ("GET /v1/ring", Role::Read, 200),
+        ("GET /v2/browse", Role::Read, 200),
+        ("GET /v2/activity", Role::Admin, 200),
         ("GET /v1/status", Role::Admin, 200),
         ("GET /v1/explain/k", Role::Admin, 200),
     ] {
-        for role in [Role::Read, Role::Write, Role::Admin] {
+        for role in [Role::Monitor, Role::Read, Role::Write, Role::Admin] {
             let answer = http(front_end, request, &[("authorization", &bearer(&credential(role)))], b"v");
             let expected = if role < needed { 403 } else { done };
             assert_eq!(answer.status, expected, "{request} as {role}: {answer:?}");
@@ -82,6 +91,33 @@ fn each_role_may_use_its_part_of_the_http_front_end() {
     }
     for open in ["/health", "/ready", "/metrics", "/openapi.json", "/"] {
         assert_eq!(http(front_end, &format!("GET {open}"), &[], b"").status, 200, "{open}");
+    }
+    // A proxy calls from this machine, but for anybody.
+    let proxy = ("x-forwarded-for", "192.0.2.1");
+    assert_eq!(http(front_end, "GET /metrics", &[proxy], b"").status, 401);
+    let monitor = bearer(&credential(Role::Monitor));
+    let metrics = http(front_end, "GET /metrics", &[proxy, ("authorization", &monitor)], b"");
+    assert_eq!(metrics.status, 200);
+    assert!(!metrics.text().contains("key=\""), "no label is for the name of a key");
+}
+
+#[test]
+fn without_a_key_the_http_front_end_serves_no_proxy() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let front_end = front_ends[0];
+    for header in ["x-forwarded-for", "forwarded", "via"] {
+        let answer = http(front_end, "DELETE /v2/keys/k?overwrite", &[(header, "192.0.2.1")], b"");
+        assert!(answer.status == 403 && answer.text().contains("--cluster-key"), "{header}: {answer:?}");
+        assert_eq!(http(front_end, "GET /health", &[(header, "192.0.2.1")], b"").status, 200);
+    }
+    // The first is what nginx sends with only `proxy_pass`, and the second what `curl --http1.0` sends.
+    for (connection, status) in [("Connection: close\r\n", "403"), ("", "200")] {
+        let mut stream = TcpStream::connect(front_end).unwrap();
+        write!(stream, "GET /v2/browse HTTP/1.0\r\nHost: {front_end}\r\n{connection}\r\n").unwrap();
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).unwrap();
+        assert_eq!(answer.split(' ').nth(1), Some(status), "{answer}");
     }
 }
 

@@ -29,7 +29,7 @@ use dkvs_proto::message::pages::{ReadPages, WritePages};
 use dkvs_proto::message::reap::ForgetStep;
 use dkvs_proto::message::register::{Action, Effect, Order, Propose, ReadRegisters, RegisterAsk};
 use dkvs_proto::message::repair::Compare;
-use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::replica::{Ask, Cause, ReplicaAnswer, ReplicaRequest, Revoked};
 use dkvs_proto::message::run::{ReadRun, RunNames, RunPart, WriteRun};
 use dkvs_proto::message::view::{LayoutReport, ViewReport};
 use dkvs_proto::message::watch::Watch;
@@ -358,6 +358,7 @@ fn requests() -> Vec<(Role, Request)> {
         Ask::View { epoch: 0, name: "127.0.0.1:1".into() },
         Ask::Join(Box::new(view())),
         Ask::Vote { ballot: Ballot::default(), view: None },
+        Ask::Revoked(Revoked { disk, names: Vec::new() }),
         Ask::Count,
         Ask::Counts(Vec::new()),
         Ask::CountOf(disk),
@@ -503,6 +504,7 @@ fn place(request: &Request) -> usize {
             Ask::MergeRun(_) => 78,
             Ask::DigestRun { .. } => 80,
             Ask::ReplicateRun { .. } => 81,
+            Ask::Revoked(_) => 83,
         },
     }
 }
@@ -545,7 +547,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=82), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=83), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());
@@ -553,10 +555,10 @@ async fn each_role_may_send_its_requests_and_no_others() {
     fleet.start(&[0]);
     let client = |role| Keys::client(secrets().credential(role, "shop"));
     let server = Keys::server(secrets(), [].into());
-    let callers = [Role::Read, Role::Write, Role::Admin].map(|role| (role, client(role)));
+    let callers = [Role::Monitor, Role::Read, Role::Write, Role::Admin].map(|role| (role, client(role)));
     for (role, keys) in callers.into_iter().chain([(Role::Server, server)]) {
         let socket = socket_to(fleet.address(0)).await;
-        let mut caller = Caller::connect(&socket, keys, role as u64).await;
+        let mut caller = Caller::connect(&socket, keys, role as u64 + 1).await;
         for (id, (needed, request)) in (1..).zip(&requests) {
             caller.asks(id, request).await;
             let answer = loop {

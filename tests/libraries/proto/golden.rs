@@ -38,7 +38,9 @@ use dkvs_proto::message::client::{
 use dkvs_proto::message::health::{Health, HealthState};
 use dkvs_proto::message::reap::{ForgetStep, ReapKey};
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
-use dkvs_proto::message::replica::{Ask, Cause, DigestedEntry, Entry, ReplicaAnswer, ReplicaRequest};
+use dkvs_proto::message::replica::{
+    Ask, Cause, DigestedEntry, Entry, ReplicaAnswer, ReplicaRequest, Revoked, RevokedName,
+};
 use dkvs_proto::message::view::{
     DiskReport, LayoutReport, NameReport, RingServer, Standing, ViewReport, VoteAnswer,
 };
@@ -76,6 +78,10 @@ fn text(text: &'static str) -> Bytes {
 
 fn token() -> Token {
     Token(Bytes::from_static(&[0xaa, 0xbb, 0xcc]))
+}
+
+fn revoked() -> Revoked {
+    Revoked { disk: DiskId::from_bits(251), names: vec![RevokedName("eve".into())] }
 }
 
 fn ring() -> RingId {
@@ -426,6 +432,8 @@ fn messages() -> Vec<Golden> {
             "replica_request/vote_accept",
             Ask::Vote { ballot: BALLOT, view: Some(Box::new(view())) },
         ),
+        replica_request("replica_request/revoked", Ask::Revoked(revoked())),
+        answer("replica_answer/revoked", Answer::Replica(ReplicaAnswer::Revoked(revoked()))),
         replica_request("replica_request/count", Ask::Count),
         replica_request("replica_request/suspects", Ask::Suspects(vec![ServerIndex::new(2)])),
         replica_request("replica_request/counts", Ask::Counts(vec![(DiskId::from_bits(251), 5)])),

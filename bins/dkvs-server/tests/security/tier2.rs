@@ -29,7 +29,7 @@ fn a_key_file_is_private_and_its_secrets_can_be_replaced() {
     let error = keygen(path, &["--client", "the shop", "--role", "read"]).unwrap_err();
     assert!(error.contains("the name of a client must have 1 to 32 letters"), "{error}");
     let error = keygen(path, &["--client", "shop", "--role", "server"]).unwrap_err();
-    assert!(error.contains("the role of a client must be read, write or admin"), "{error}");
+    assert!(error.contains("the role of a client must be monitor, read, write or admin"), "{error}");
 
     fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
     let (status, error) = refused(path, &["127.0.0.1", "1234", "--cluster-key", "cluster.key"]);

@@ -1,5 +1,6 @@
-//! Handles the requests of peers about views and GC counts. A disk's *GC count* is the number of tombstone GC rounds
-//! that it took part in. Peers store it, so a disk with a lower count than they know was rolled back.
+//! Handles the requests of peers about views, revoked clients and GC counts. A disk's *GC count* is the number of
+//! tombstone GC rounds that it took part in. Peers store it, so a disk with a lower count than they know was rolled
+//! back.
 
 use std::rc::Rc;
 
@@ -7,7 +8,7 @@ use dkvs_core::membership::paxos::Ballot;
 use dkvs_core::membership::view::DiskId;
 use dkvs_net::Responder;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::replica::ReplicaAnswer;
+use dkvs_proto::message::replica::{ReplicaAnswer, Revoked};
 use dkvs_proto::message::view::ViewReport;
 use dkvs_replica::ReplicaError;
 
@@ -34,6 +35,12 @@ impl Dispatcher {
     ) {
         self.later(reply, async move |dispatcher| {
             dispatcher.membership.vote(ballot, view.as_deref()).await.map_err(ReplicaError::refusal)
+        });
+    }
+
+    pub(super) fn exchange_revoked(self: &Rc<Self>, revoked: Revoked, reply: Responder) {
+        self.later(reply, async move |dispatcher| {
+            dispatcher.membership.answer_revoked(revoked).await.map_err(ReplicaError::refusal)
         });
     }
 

@@ -349,6 +349,7 @@ impl Dispatcher {
             Ask::View { epoch, name } => self.tell_view(epoch, name, reply),
             Ask::Join(view) => self.join(view, reply),
             Ask::Vote { ballot, view } => self.vote_on_view(ballot, view, reply),
+            Ask::Revoked(revoked) => self.exchange_revoked(revoked, reply),
             Ask::Count => self.count_gc_round(reply),
             Ask::Counts(counts) => self.note_gc_counts(counts, reply),
             Ask::CountOf(disk) => self.tell_gc_count(disk, reply),

@@ -14,14 +14,15 @@
 //! - A disk serves in one cluster only. So the disks are the cluster's identity.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use dkvs_core::membership::view::{DiskId, View, Wish};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::CallOptions;
 use dkvs_net::join::join_all_local;
-use dkvs_proto::message::replica::{ReplicaAnswer, ReplicaRequest};
+use dkvs_net::{Addresses, CallOptions};
+use dkvs_proto::message::replica::{Ask, ReplicaAnswer, ReplicaRequest};
 use dkvs_proto::message::view::Standing;
 use dkvs_proto::message::{Answer, Request};
 use tokio::time::{Instant, sleep};
@@ -94,15 +95,10 @@ impl Membership {
             let name = ring.servers()[server].name.clone();
             let addresses = &addresses;
             async move {
-                let mut tries = LOOKUP_TRIES;
-                while addresses.current(server).is_err() && tries > 0 {
-                    tries -= 1;
-                    sleep(LOOKUP_PAUSE).await;
-                }
-                let standing = match addresses.current(server) {
+                let standing = match looked_up(addresses, server).await {
                     _ if name == self.views.name => self.standing().await.ok(),
-                    Ok(address) => self.standing_at(address).await,
-                    Err(_) => None,
+                    Some(address) => self.standing_at(address).await,
+                    None => None,
                 };
                 (name, standing)
             }
@@ -123,16 +119,39 @@ impl Membership {
     }
 
     /// Fetches the report of the server at `address`, which need not be on the ring.
-    async fn standing_at(&self, address: std::net::SocketAddr) -> Option<Standing> {
+    async fn standing_at(&self, address: SocketAddr) -> Option<Standing> {
+        let ReplicaAnswer::View(standing) = self.ask_at(address, self.question(), ANSWER_MAX).await? else {
+            return None;
+        };
+        Some(*standing)
+    }
+
+    /// Sends a request that servers answer on any ring.
+    pub(super) async fn ask_at(
+        &self,
+        address: SocketAddr,
+        ask: Ask,
+        time: Duration,
+    ) -> Option<ReplicaAnswer> {
         let peers = &self.owners.peers;
         let ring = peers.ring.id();
         let me = peers.me;
-        let request = Request::Replica(ReplicaRequest { ring, from: me, to: me, ask: self.question() });
-        match peers.endpoint.call(address, &request, CallOptions::until(Instant::now() + ANSWER_MAX)).await {
-            Ok(Answer::Replica(ReplicaAnswer::View(standing))) => Some(*standing),
+        let request = Request::Replica(ReplicaRequest { ring, from: me, to: me, ask });
+        match peers.endpoint.call(address, &request, CallOptions::until(Instant::now() + time)).await {
+            Ok(Answer::Replica(answer)) => Some(answer),
             Ok(_) | Err(_) => None,
         }
     }
+}
+
+/// A server's address. Waits a while if its host name is new, and has yet to resolve.
+pub(super) async fn looked_up(addresses: &Addresses, server: ServerIndex) -> Option<SocketAddr> {
+    let mut tries = LOOKUP_TRIES;
+    while addresses.current(server).is_err() && tries > 0 {
+        tries -= 1;
+        sleep(LOOKUP_PAUSE).await;
+    }
+    addresses.current(server).ok()
 }
 
 /// A server's disk in the next view, or why it cannot be a member. `is_lost` says whether the command retires its

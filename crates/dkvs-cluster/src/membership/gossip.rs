@@ -121,6 +121,9 @@ impl Membership {
         // and has another list, is not of this cluster.
         let is_other_list = theirs.is_first_layout() && theirs.old.servers != ours.old.servers;
         let met = if theirs.epoch > ours.epoch && !is_other_disk && !is_other_list {
+            if ours.epoch == 0 {
+                self.adopt_revoked(server, standing.disk, &theirs).await?;
+            }
             self.views.learn(theirs).await.map_err(|error| error.to_string())
         } else if theirs.epoch < ours.epoch && (is_new || is_other_disk || theirs.is_alone()) {
             let began = peers.begin();
@@ -198,8 +201,9 @@ impl Membership {
         let name = &self.views.name;
         let peers = &self.owners.peers;
         // The *last founder* is a server whose `servers.txt` has no other server that is still in the cluster. This
-        // check may await. So it runs before the local state is read, which could otherwise go stale.
+        // check and the next await. So they run before the local state is read, which could otherwise go stale.
         let is_last_founder = self.is_last_founder_of(&view, disk).await;
+        let revoked = self.revoked_in(&view).await;
         let ours = self.views.view();
         let is_empty = self.entries() == 0;
         if view.epoch <= ours.epoch {
@@ -240,6 +244,8 @@ impl Membership {
                 return Err(invalid("the view names another disk"));
             }
         }
+        let revoked = revoked.ok_or_else(|| invalid("no member has told which clients are revoked"))?;
+        self.keys.revoke(&revoked).map_err(|error| invalid(&error.to_string()))?;
         self.views.learn(view).await?;
         Ok(ReplicaAnswer::Alive)
     }

@@ -19,7 +19,7 @@
 //! [`command`] validates commands, [`gossip`] spreads views, [`disks`] tracks each server's disk, and [`hand_over`]
 //! transfers what anti-entropy does not cover. [`voters`] deals with servers that do not vote on registers.
 //! [`rollback_detection`] excludes a server that starts on an older copy of its disk. [`last_founder`] lets a server
-//! find its cluster even though its list of servers is outdated.
+//! find its cluster even though its list of servers is outdated. [`revocations`] spreads the names of revoked clients.
 
 mod command;
 
@@ -37,6 +37,8 @@ mod voters;
 
 pub(crate) mod rollback_detection;
 
+pub(crate) mod revocations;
+
 pub(crate) mod metrics;
 
 use std::cell::Cell;
@@ -46,6 +48,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use dkvs_auth::Keys;
 use dkvs_core::membership::neighbors::NEIGHBORS_MAX;
 use dkvs_core::membership::paxos::{Ballot, chosen};
 use dkvs_core::membership::view::{View, Wish};
@@ -118,6 +121,8 @@ pub(crate) struct Membership {
     pub(crate) metrics: Arc<MembershipMetrics>,
     /// The newest protocol that this server speaks, and the mode of Redis database 0 that its settings request.
     pub(crate) wish: Wish,
+    /// The server's secrets and revoked names, which its front ends share.
+    pub(crate) keys: Keys,
     /// The number of initial keys, which the server's command line gives. A disk with nothing else counts as empty.
     pub(crate) initial_keys: u64,
     /// Notified when a peer asks for the view. It may be the last server that the first view waits for.

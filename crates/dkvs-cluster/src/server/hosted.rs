@@ -90,8 +90,8 @@ impl<S: Socket, T: Store> Hosted<S, T> {
     }
 
     /// Waits until a *lone* server, a cluster of one, accepts commands on registers. On a new or copied store it first
-    /// waits for a cluster that may claim it as a member, which takes longer than a client's default timeout. Call this
-    /// before admitting clients.
+    /// waits for a cluster that may claim it as a member, which takes longer than a client's default timeout. Any other
+    /// server waits until it has asked its peers for the revoked clients. Call this before admitting clients.
     pub async fn settle_alone(&self) {
         self.with(|server| async move { server.settle_alone().await }).await;
     }

@@ -21,6 +21,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::task::{AbortHandle, spawn_local};
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::parts::{Background, ServerParts};
 use super::startup::{
@@ -29,6 +30,7 @@ use super::startup::{
 };
 use crate::config::ServerConfig;
 use crate::dispatch::current::CurrentDispatcher;
+use crate::membership::revocations;
 use crate::observation::metrics::Metrics;
 use crate::shared::datacenters::lag::Lags;
 
@@ -44,6 +46,8 @@ pub(super) struct ServerCore {
     parts: Rc<ServerParts>,
     tasks: LifelongTasks,
     background: Rc<Background>,
+    /// Cancelled once the server has asked its peers for the revoked clients.
+    knows_revoked: CancellationToken,
 }
 
 /// The tasks that outlive a ring.
@@ -52,6 +56,7 @@ struct LifelongTasks {
     event_loop: AbortHandle,
     view_follower: AbortHandle,
     health_monitor: AbortHandle,
+    revocations: AbortHandle,
 }
 
 impl ServerCore {
@@ -80,6 +85,7 @@ impl ServerCore {
         let view = kept.view.clone().unwrap_or_else(|| first_view(&config));
         view.goal().check_datacenters().map_err(invalid)?;
         check_protocol(&config, &view)?;
+        config.endpoint.keys.revoke(&kept.revoked).map_err(invalid)?;
 
         let replica_config = replica_config(&config, &view, &initial)?;
         let initial_keys = replica_config.given.len() as u64;
@@ -128,9 +134,15 @@ impl ServerCore {
         let background = Rc::new(Background::default());
         let current = net.service().clone();
         let ticks = net.clone();
+        let hold = parts.config.endpoint.keys.hold_clients();
         let event_loop = spawn_local(async move { ticks.run().await });
         let view_follower =
             spawn_local(parts.clone().follow_views(current.clone(), background.clone(), start).boxed_local());
+        let knows_revoked = CancellationToken::new();
+        let service = current.clone();
+        let membership = move || service.dispatcher().membership.clone();
+        let revocations =
+            spawn_local(revocations::run(membership, hold, knows_revoked.clone().drop_guard()).boxed_local());
         let health_monitor = spawn_local(
             crate::observation::health::watch(move || current.dispatcher().status.monitor()).boxed_local(),
         );
@@ -139,11 +151,13 @@ impl ServerCore {
             event_loop: event_loop.abort_handle(),
             view_follower: view_follower.abort_handle(),
             health_monitor: health_monitor.abort_handle(),
+            revocations: revocations.abort_handle(),
         };
-        Self { net, parts, tasks, background }
+        Self { net, parts, tasks, background, knows_revoked }
     }
 
     pub(super) async fn settle_alone(&self) {
+        self.knows_revoked.cancelled().await;
         let waits = || {
             let dispatcher = self.net.service().dispatcher();
             let is_checking = self.parts.replica.voting() == Voting::Checking;
@@ -207,6 +221,7 @@ impl ServerCore {
             // Group commit and the event loop keep running, because the last puts still store their hints.
             self.tasks.view_follower.abort();
             self.tasks.health_monitor.abort();
+            self.tasks.revocations.abort();
             drop(self.background.take());
             let coordinator = &self.net.service().dispatcher().coordinator;
             coordinator.stopping.cancel();
@@ -238,6 +253,7 @@ impl ServerCore {
         self.tasks.event_loop.abort();
         self.tasks.view_follower.abort();
         self.tasks.health_monitor.abort();
+        self.tasks.revocations.abort();
         self.net.close_now();
         self.net.service().dispatcher().watches.close();
     }

@@ -64,7 +64,7 @@ impl<S: Socket, T: Store> Server<S, T> {
     }
 
     /// Waits until a *lone* server, a cluster of one, accepts commands on registers. It first waits for a cluster that
-    /// may claim it as a member.
+    /// may claim it as a member. Any other server waits until it has asked its peers for the revoked clients.
     pub(crate) async fn settle_alone(&self) {
         self.core.settle_alone().await;
     }

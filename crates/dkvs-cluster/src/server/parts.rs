@@ -121,6 +121,7 @@ impl ServerParts {
             views: views.clone(),
             metrics: metrics.membership.clone(),
             wish: config.wish(),
+            keys: config.endpoint.keys.clone(),
             initial_keys: self.initial_keys,
             has_handed_over: Cell::new(false),
             is_dispensable: Cell::new(false),

@@ -297,6 +297,7 @@ impl Owners {
             | ReplicaAnswer::Pages(_)
             | ReplicaAnswer::Digests(_)
             | ReplicaAnswer::Lacks(_)
+            | ReplicaAnswer::Revoked(_)
             | ReplicaAnswer::Count { .. } => Err(another_question()),
         }
     }

@@ -25,7 +25,7 @@ pub(super) fn all(
         ("servers.txt".into(), ring.clone()),
         ("admin.credential".into(), credential(Role::Admin, "admin")),
         ("app.credential".into(), credential(Role::Write, "app")),
-        ("monitoring/monitor.credential".into(), credential(Role::Read, "monitor")),
+        ("monitoring/monitor.credential".into(), credential(Role::Monitor, "metrics")),
         ("monitoring/prometheus.yml".into(), prometheus(servers)),
     ];
     let addresses = firsts(servers).filter_map(ServerName::ip);

@@ -11,6 +11,8 @@ let access = 'none';
 /** @returns {Record<string, string>} */
 const authorization = () => credential ? { authorization: `Bearer ${credential}` } : {};
 
+const isMonitor = () => credential?.includes('dkvs1.monitor.') ?? false;
+
 /**
  * A change of access removes all names and values from the page, and asks anew for what is allowed.
  * @param {Access} granted
@@ -35,6 +37,9 @@ function setAccess(granted) {
   if (access === 'read') {
     setHeadline('You may browse the data', '',
       'The health of the servers, the owners of a key and the slowest commands need a credential with the role admin.');
+  } else if (access === 'none' && isMonitor()) {
+    setHeadline('This cluster has a key', 'warn',
+      'The role monitor only fetches the metrics. Enter a credential with the role read or admin.');
   } else if (access === 'none') {
     setHeadline('This cluster has a key', 'warn', credential
       ? 'The credential is not accepted. It may be mistyped, revoked, or of another cluster.'

@@ -57,8 +57,8 @@ async function pollStatus() {
     } catch (error) {
       if (signal.aborted) return;
       if (!(error instanceof Failure)) console.error(error);
-      // The credential is valid, and every role may read.
-      if (error.status === 403) setAccess('read');
+      // The credential is valid, and every role but monitor may read.
+      if (error.status === 403) setAccess(isMonitor() ? 'none' : 'read');
       showConnection(error.status === 401 || error.status === 403);
     }
     updateMoments();

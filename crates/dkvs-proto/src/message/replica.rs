@@ -198,6 +198,10 @@ pub enum Ask {
         /// Why the records are sent, which decides whether a nearly full disk refuses them.
         cause: Cause,
     },
+    /// Offers the sender's revoked names, and asks for the receiver's. Servers on another ring answer it too. Needs
+    /// protocol 19.
+    #[doc(hidden)]
+    Revoked(Revoked),
 }
 
 impl Ask {
@@ -206,10 +210,30 @@ impl Ask {
     pub fn is_for_any_ring(&self) -> bool {
         matches!(
             self,
-            Self::View { .. } | Self::Join(_) | Self::CountOf(_) | Self::Register(RegisterAsk::CountOf(_))
+            Self::View { .. }
+                | Self::Join(_)
+                | Self::Revoked(_)
+                | Self::CountOf(_)
+                | Self::Register(RegisterAsk::CountOf(_))
         )
     }
 }
+
+/// The names of the clients that a server knows to be revoked.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Revoked {
+    /// The server's disk, which shows whether it is a member of the receiver's cluster.
+    pub disk: DiskId,
+    /// The names.
+    #[serde(with = "wire::list")]
+    pub names: Vec<RevokedName>,
+}
+
+/// The name of a revoked client.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokedName(#[serde(with = "wire::text")] pub String);
 
 /// A key and its record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -336,4 +360,7 @@ pub enum ReplicaAnswer {
     /// The answer to [`RegisterAsk::Holds`]: the indices of the digests that the server has not found.
     #[doc(hidden)]
     Lacks(#[serde(with = "wire::list")] Vec<u32>),
+    /// The answer to [`Ask::Revoked`].
+    #[doc(hidden)]
+    Revoked(Revoked),
 }

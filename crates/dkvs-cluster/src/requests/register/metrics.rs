@@ -158,10 +158,10 @@ impl RegisterMetrics {
             ),
             gauge(
                 "collection_largest_bytes",
-                "The largest collection on this server, to within an eighth. It is named if it is nearly full.",
+                "The largest collection on this server, to within an eighth. If it is nearly full, db says where.",
                 largest.len,
             )
-            .label("key", largest.nearly_full.unwrap_or_default()),
+            .label("db", largest.nearly_full_db()),
         ]);
         for BundleSize { db, keys, bytes } in self.bundles() {
             let sizes = [

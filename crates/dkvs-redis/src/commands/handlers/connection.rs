@@ -95,6 +95,12 @@ fn authenticate(session: &mut Session, user: &[u8], password: &[u8]) -> Result<(
     let is_any = is_default || user.is_empty();
     let credential = credential.filter(|it| is_any || user == it.name().as_bytes());
     let credential = credential.filter(|it| credentials.accepts(it)).ok_or(Failure::WRONG_CREDENTIAL)?;
+    // Even `INFO`, `CLIENT LIST` and the channels of pub/sub may show names, so this role gets no session at all.
+    if credential.role() < Role::Read {
+        return Err(Failure::fixed(
+            "NOPERM the role monitor only fetches /metrics over HTTP: use a credential with the role read",
+        ));
+    }
     session.caller.role = Some(credential.role());
     session.client.about().credential = Some(credential);
     Ok(())

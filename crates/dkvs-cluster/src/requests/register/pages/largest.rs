@@ -42,6 +42,13 @@ impl Largest {
         Self { len: *len, len_max, nearly_full, bundle }
     }
 
+    /// The database of the collection if that is nearly full, and otherwise empty. Metrics tell no more, because the
+    /// role `monitor` must not learn a key's name.
+    pub(crate) fn nearly_full_db(&self) -> String {
+        let name = self.nearly_full.as_ref().and_then(|name| name.split_once('/'));
+        name.map(|(db, _)| db.to_owned()).unwrap_or_default()
+    }
+
     /// The reason to show in the server's health, if the collection is nearly full.
     pub(crate) fn warning(&self) -> Option<String> {
         let name = self.nearly_full.as_ref()?;
@@ -56,7 +63,7 @@ impl Largest {
     }
 }
 
-/// Encodes the start of a key so that it is safe in labels, logs and terminals.
+/// Encodes the start of a key so that it is safe in logs and terminals.
 fn percent_encoded(key: &[u8]) -> String {
     let encode = |&byte: &u8| {
         let is_plain = byte.is_ascii_alphanumeric() || b":_-./".contains(&byte);
