@@ -1,4 +1,7 @@
-//! The server's hybrid logical clock, with a guard against peers whose clocks are far ahead.
+//! The time of quorum keys: when their values expire, and the hybrid logical clock that orders their siblings.
+//!
+//! A server may know the time only as a range, as when two clocks disagree and no third decides. A TTL then starts at
+//! the range's end, and expiries are checked against its beginning. So doubt makes a value expire late, never early.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -15,9 +18,13 @@ pub type WallClock = Arc<dyn Fn() -> WallMs + Send + Sync>;
 /// The most peers that are logged for clock skew.
 const REPORTED_MAX: usize = 1_024;
 
+/// Right clocks may put the hybrid clock this far beyond the allowed skew: by small corrections, or by its counter.
+const LEAD_SLACK_MS: u64 = 1_000;
+
 /// Makes timestamps for this server's events.
 pub struct Clock {
-    wall: WallClock,
+    earliest: WallClock,
+    latest: WallClock,
     skew_ms_max: u64,
     hybrid: RefCell<HybridClock>,
     skew_ms_seen: Cell<u64>,
@@ -31,8 +38,15 @@ pub struct Clock {
 impl Clock {
     /// A clock that ignores others that are further ahead than `skew_ms_max`.
     pub fn new(wall: WallClock, skew_ms_max: u64) -> Self {
+        Self::between(wall.clone(), wall, skew_ms_max)
+    }
+
+    /// Like [`Clock::new`], for a time that lies between two readings.
+    #[doc(hidden)]
+    pub fn between(earliest: WallClock, latest: WallClock, skew_ms_max: u64) -> Self {
         Self {
-            wall,
+            earliest,
+            latest,
             skew_ms_max,
             hybrid: RefCell::new(HybridClock::new(skew_ms_max)),
             skew_ms_seen: Cell::new(0),
@@ -43,12 +57,26 @@ impl Clock {
     }
 
     pub(crate) fn tick(&self) -> Hlc {
-        self.hybrid.borrow_mut().tick((self.wall)())
+        let now = self.latest();
+        let mut hybrid = self.hybrid.borrow_mut();
+        let timestamp = hybrid.tick(now);
+        if timestamp.wall_ms().saturating_sub(now) <= self.skew_ms_max.saturating_add(LEAD_SLACK_MS) {
+            return timestamp;
+        }
+        // The time was wrong before. Peers follow no such timestamp, so these writes would hide their later ones.
+        *hybrid = HybridClock::new(self.skew_ms_max);
+        hybrid.tick(now)
     }
 
-    /// The wall clock, which decides whether readers see a value as expired.
+    /// The time that decides whether readers see a value as expired.
     pub fn now(&self) -> WallMs {
-        (self.wall)()
+        (self.earliest)()
+    }
+
+    /// The time at which a new TTL starts. It is not before [`Clock::now`].
+    #[doc(hidden)]
+    pub fn latest(&self) -> WallMs {
+        (self.latest)()
     }
 
     /// How far clocks may differ, in milliseconds.
@@ -73,7 +101,7 @@ impl Clock {
     /// Advances the clock past a peer's timestamps, so that later local events sort after them.
     pub fn observe(&self, from: SocketAddr, record: &Record) {
         let Some(latest) = record.last_written() else { return };
-        let Err(ahead) = self.hybrid.borrow_mut().observe(latest, (self.wall)()) else { return };
+        let Err(ahead) = self.hybrid.borrow_mut().observe(latest, self.latest()) else { return };
         self.skew_ms_seen.set(self.skew_ms_seen.get().max(ahead.skew_ms));
         let mut reported = self.reported.borrow_mut();
         if reported.len() >= REPORTED_MAX {

@@ -243,23 +243,18 @@ async fn of_siblings_of_which_one_expires_the_others_are_shown_and_counted() {
     assert_eq!((gone.value(), gone.siblings()), (Ok(None), &[None][..]), "a deletion and nothing else");
 }
 
-/// Servers with different clocks show different values, but hold the same record.
 #[tokio::test(flavor = "local", start_paused = true)]
-async fn each_server_hides_by_its_own_clock_and_none_exchanges_anything_for_it() {
+async fn servers_hide_a_value_without_a_write() {
     let cluster = simulate(Plan::of(3)).await;
     let client = cluster.client().await;
-    let [first, second, third] = cluster.owners("k", 3)[..] else { panic!("three owners") };
     client.put("k", "v").ttl(TTL).w(3).await.unwrap();
     let before: Vec<_> = cluster.servers().iter().map(|&s| cluster.entries(s, Keyspace::Records)).collect();
-    cluster.skew_clock(second, TTL_MS);
-    cluster.skew_clock(third, TTL_MS + 2 * SKEW_MS);
-    for _ in 0..3 {
-        assert_eq!(shown_by(&cluster, first, "k").await, [PutBody::Value("v".into())]);
-        assert_eq!(shown_by(&cluster, second, "k").await, []);
-        assert_eq!(shown_by(&cluster, third, "k").await, []);
+    cluster.advance_clocks(TTL_MS);
+    for server in cluster.servers() {
+        assert_eq!(shown_by(&cluster, server, "k").await, []);
     }
     let after: Vec<_> = cluster.servers().iter().map(|&s| cluster.entries(s, Keyspace::Records)).collect();
-    assert_eq!(before, after, "nothing was written");
+    assert_eq!(before, after);
 }
 
 #[tokio::test(flavor = "local", start_paused = true)]

@@ -100,8 +100,8 @@ fn an_expiry_shows_in_the_times_and_is_listed_when_the_bytes_go() {
         sleep(LONG).await;
         let changes = follower.next().await;
         assert_eq!(changes.changed, Some(Vec::new()));
-        assert!(changes.quorum_time.abs_diff(wall_ms() + 10_000) < 100, "quorum keys go by its own clock");
-        assert!(changes.register_time.unwrap().abs_diff(wall_ms()) < 1_000, "the others outvote that");
+        assert!(changes.quorum_time.abs_diff(wall_ms()) < 1_000, "the others outvote its clock");
+        assert!(changes.register_time.unwrap().abs_diff(wall_ms()) < 1_000);
         stage.kill('C');
         sleep(2 * LONG).await;
         assert_eq!(follower.changed().await, [KeyHash::of_quorum_key(b"k")]);

@@ -168,7 +168,7 @@ pub(crate) async fn watch(monitor: impl Fn() -> Monitor) {
 impl Monitor {
     /// Computes the state, publishes it, and logs a change.
     pub(crate) fn check(&self) -> Health {
-        let Owners { peers, replica, clock, .. } = &*self.owners;
+        let Owners { peers, replica, .. } = &*self.owners;
         let blocked = self.published.lock().tcp_blocked.clone();
         let up = peers.others().filter(|&server| peers.is_up(server)).map(|server| peers.name(server));
         // A joining server briefly knows no cluster after it starts. That is not a fault.
@@ -186,7 +186,7 @@ impl Monitor {
             disk_free_min: replica.free_space_needed(),
             tcp_blocked: up.filter(|name| blocked.contains(name)).collect(),
             certificate_expires: (self.config.certificate_expires)(),
-            now: clock.now(),
+            now: (self.config.wall_clock)(),
             clock_error_ms: self.cluster_clock.time().error_ms,
             has_lost_votes: replica.voting() == Voting::No,
             is_unrepaired: replica.check_up_to_date().is_err(),

@@ -250,7 +250,7 @@ impl Status {
 
     /// This server's record of a key, and its hints for the key. The server need not own the key.
     async fn explain(&self, key: &Bytes) -> Result<KeyReport, ReplicaError> {
-        let Owners { peers, replica, clock, .. } = &*self.owners;
+        let Owners { peers, replica, .. } = &*self.owners;
         let stored = replica.fetch(key).await?;
         let is_damaged = stored.is_incomplete();
         let stored = if is_damaged { Stored::NOTHING } else { stored };
@@ -265,7 +265,8 @@ impl Status {
         }
         let record = stored.entry().record;
         Ok(KeyReport {
-            clock_ms: clock.now(),
+            // Peers compute the cluster's time from this, so it must be the server's own clock.
+            clock_ms: (self.config.wall_clock)(),
             is_damaged,
             hash: stored.fingerprint(),
             bytes: stored.record_bytes().len() as u64,

@@ -13,7 +13,7 @@ use dkvs_metrics::Level;
 use dkvs_net::DynSocket;
 use dkvs_proto::message::register::Voting;
 use dkvs_replica::membership::{Notes, Views};
-use dkvs_replica::{Clock, Replica, ReplicaError};
+use dkvs_replica::{Replica, ReplicaError};
 use dkvs_storage::{DynStore, Start, Store, StoreError};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
@@ -32,6 +32,7 @@ use crate::config::ServerConfig;
 use crate::dispatch::current::CurrentDispatcher;
 use crate::membership::revocations;
 use crate::observation::metrics::Metrics;
+use crate::shared::cluster_clock::ClusterClock;
 use crate::shared::datacenters::lag::Lags;
 
 /// The longest time for which a *lone* server, a cluster of one, waits at startup for a cluster to claim it, whatever
@@ -78,7 +79,8 @@ impl ServerCore {
         config: ServerConfig,
     ) -> Result<Self, ReplicaError> {
         let mut random = StdRng::seed_from_u64(config.seed);
-        let clock = Rc::new(Clock::new(config.wall_clock.clone(), config.clock_skew_ms_max));
+        let cluster_clock = ClusterClock::new(&config);
+        let clock = Rc::new(cluster_clock.for_replica(config.clock_skew_ms_max));
         let store = Arc::new(store);
         let kept = store.read(Notes::read).await?;
         let name = config.ring.servers()[config.me].name.clone();
@@ -98,7 +100,7 @@ impl ServerCore {
 
         let net_seed = random.next_u64();
         let ring = ring_of(&config, &view);
-        let lags = Rc::new(Lags::new((start != Start::New).then_some(&kept.reached), clock.now()));
+        let lags = Rc::new(Lags::new((start != Start::New).then_some(&kept.reached), (config.wall_clock)()));
         // A separate generator, so that views do not shift the random sequence of everything else.
         let views_random = StdRng::seed_from_u64(!config.seed);
         let views = Rc::new(Views::new(replica.clone(), name, view, kept, views_random));
@@ -109,6 +111,7 @@ impl ServerCore {
         let parts = Rc::new(ServerParts {
             replica,
             clock,
+            cluster_clock,
             views,
             lags,
             metrics: OnceCell::new(),

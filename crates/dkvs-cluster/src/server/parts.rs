@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dkvs_core::tombstone_gc::message_life;
 use dkvs_replica::anti_entropy::AntiEntropy;
 use dkvs_replica::membership::{Seat, Views};
-use dkvs_replica::{Clock, PerKind, RecordKind, Replica, cleanup, expiry, merkle_rebuild, scrub};
+use dkvs_replica::{Clock, PerKind, RecordKind, Replica, WallClock, cleanup, expiry, merkle_rebuild, scrub};
 use dkvs_storage::Start;
 use futures::FutureExt;
 use rand::Rng;
@@ -69,6 +69,7 @@ pub(super) struct ServerParts {
     pub(super) config: Rc<ServerConfig>,
     pub(super) replica: Rc<Replica>,
     pub(super) clock: Rc<Clock>,
+    pub(super) cluster_clock: Arc<ClusterClock>,
     pub(super) views: Rc<Views>,
     pub(super) lags: Rc<Lags>,
     pub(super) metrics: OnceCell<Arc<Metrics>>,
@@ -91,7 +92,7 @@ impl ServerParts {
         });
         replica.enter_view(&views.view());
         let metrics = self.metrics.get_or_init(|| {
-            let cluster_clock = ClusterClock::new(config);
+            let cluster_clock = self.cluster_clock.clone();
             let eviction = EvictionMetrics::new(config.eviction.bytes_max);
             Arc::new(Metrics::new(replica, peers.endpoint.counters().clone(), cluster_clock, eviction))
         });
@@ -181,7 +182,7 @@ impl ServerParts {
         tasks
     }
 
-    /// Starts the tasks that keep this server's disk intact and free of garbage, and the clock by which registers
+    /// Starts the tasks that keep this server's disk intact and free of garbage, and the clock by which values
     /// expire.
     fn start_disk_tasks(&self, dispatcher: &Dispatcher, gc_seed: u64, tasks: &mut Tasks) {
         let Self { config, replica, clock, views, scrubs, .. } = self;
@@ -245,7 +246,7 @@ impl ServerParts {
         }
         tasks.spawn(peers.clone().watch_successor());
         if ring.datacenters().len() > 1 {
-            tasks.spawn(note_lags(owners.clone(), self.views.clone()));
+            tasks.spawn(note_lags(owners.clone(), self.views.clone(), self.config.wall_clock.clone()));
         }
     }
 
@@ -298,9 +299,18 @@ impl ServerParts {
                 rollback_detection::far::await_far_views(&dispatcher.membership).await;
                 rollback_detection::verify_disk(&dispatcher.membership, start, || current.open()).await
             };
+            // The first requests need the cluster's time, and the task that keeps it starts only after this check.
+            let learn_time = async {
+                self.cluster_clock
+                    .clone()
+                    .follow(dispatcher.owners.peers.clone(), self.config.ping_interval)
+                    .await;
+                std::future::pending::<()>().await;
+            };
             tokio::select! {
                 biased;
                 () = self.views.news.notified() => self.enter(current, background, is_new),
+                () = learn_time, if !is_new => {}
                 is_latest = checked => break is_latest,
             }
         };
@@ -384,10 +394,10 @@ fn exclude_older_copy(dispatcher: &Dispatcher, background: &Background) {
 }
 
 /// Stores the lags of other datacenters periodically, until dropped.
-async fn note_lags(owners: Rc<Owners>, views: Rc<Views>) {
+async fn note_lags(owners: Rc<Owners>, views: Rc<Views>, wall_clock: WallClock) {
     loop {
         if let Err(error) =
-            views.note_reached(&Lags::reached(&owners.lag(), owners.clock.now(), owners.call_max)).await
+            views.note_reached(&Lags::reached(&owners.lag(), wall_clock(), owners.call_max)).await
         {
             tracing::debug!(%error, "cannot store the lag of other datacenters now");
         }

@@ -29,11 +29,29 @@ pub fn earliest(history: &History, from: Micros, to: Micros) -> WallMs {
     shown(history, from, to).map(|(earliest, _)| earliest).min().unwrap_or(0)
 }
 
-/// Returns the earliest and the latest time from which the TTL of an edit between two moments can count.
+/// Returns the earliest and the latest time by which a read between two moments can have hidden expired values.
+///
+/// That is the server's own clock, the lower end of a median, or the earlier of two clocks, and their samples may be
+/// old. So it can be as far behind as one clock has been by then, and as far ahead as two.
+pub(crate) fn of_read(history: &History, from: Micros, to: Micros) -> (WallMs, WallMs) {
+    let errors = || history.clocks.values().map(|states| errors_until(states, to));
+    let mut behind_ms = errors().map(|(behind_ms, _)| behind_ms).max().unwrap_or(0);
+    if errors().any(|errors| errors != (0, 0)) {
+        behind_ms += SAMPLE_ERROR_MS;
+    }
+    (
+        earliest(history, from, to)
+            .min(RIGHT.wall_ms(from.saturating_sub(STEP_MAX)).saturating_sub(behind_ms)),
+        latest(history, from, to).max(latest_of_two(history, to)),
+    )
+}
+
+/// Returns the earliest and the latest time from which a write between two moments can have taken its timestamp, or
+/// counted its TTL.
 ///
 /// That is a median of clocks, or the later of two, and their samples may be old. So it can be as far behind as two
 /// clocks have been by then, and as far ahead as one.
-pub(crate) fn of_edit(history: &History, from: Micros, to: Micros) -> (WallMs, WallMs) {
+pub(crate) fn of_write(history: &History, from: Micros, to: Micros) -> (WallMs, WallMs) {
     let errors = || history.clocks.values().map(|states| errors_until(states, to));
     let behind_ms = second_largest(errors().map(|(behind_ms, _)| behind_ms));
     let mut ahead_ms = errors().map(|(_, ahead_ms)| ahead_ms).max().unwrap_or(0);
@@ -41,13 +59,14 @@ pub(crate) fn of_edit(history: &History, from: Micros, to: Micros) -> (WallMs, W
         ahead_ms += SAMPLE_ERROR_MS;
     }
     (
-        earliest(history, from, to).min(RIGHT.wall_ms(from.saturating_sub(STEP_MAX)) - behind_ms),
+        earliest(history, from, to)
+            .min(RIGHT.wall_ms(from.saturating_sub(STEP_MAX)).saturating_sub(behind_ms)),
         latest(history, from, to).max(RIGHT.wall_ms(to.saturating_add(STEP_MAX)) + ahead_ms),
     )
 }
 
 /// Returns the latest time that two clocks can have shown until a moment. It takes two to destroy what has expired.
-pub(crate) fn latest_of_two(history: &History, to: Micros) -> WallMs {
+fn latest_of_two(history: &History, to: Micros) -> WallMs {
     let ahead_ms = second_largest(history.clocks.values().map(|states| errors_until(states, to).1));
     RIGHT.wall_ms(to.saturating_add(STEP_MAX)) + ahead_ms
 }

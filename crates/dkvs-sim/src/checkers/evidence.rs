@@ -282,7 +282,7 @@ impl<'a> Key<'a> {
         let expiring: Vec<&Write<'_>> = self.writes.iter().filter(|write| write.ttl_ms.is_some()).collect();
         for read in &mut self.reads {
             let ended = read.op.returned.unwrap_or(Micros::MAX);
-            let by_then = clocks::latest(history, read.op.called, ended);
+            let (_, by_then) = clocks::of_read(history, read.op.called, ended);
             let dropped_before = clocks::latest(history, 0, ended).saturating_sub(history.bytes_kept_ms);
             let may_be_hidden = |dot: &Dot| {
                 let mut seen = expiries.get(dot).into_iter().flatten().flatten();

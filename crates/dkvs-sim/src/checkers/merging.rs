@@ -54,9 +54,7 @@ impl<'a> MergingKey<'a> {
             edits.iter().filter_map(|edit| Extension::of(history, key, edit, &edits)).collect();
         let read = |op: &'a Operation| {
             let sums = history.merging.sums.get(&op.id)?;
-            // One clock hides a key while it is wrong. It takes two to end it.
-            let by_then =
-                clocks::latest(history, op.called, end(op)).max(clocks::latest_of_two(history, end(op)));
+            let (_, by_then) = clocks::of_read(history, op.called, end(op));
             let known = extensions.iter().filter(|it| end(op) < it.whole_until && key.keeps(it.edit.op, op));
             let may_have_ended = |edit: &EditEvidence<'_>| {
                 let Some((earliest, _)) = edit.expires else { return false };
@@ -96,7 +94,7 @@ impl<'a> EditEvidence<'a> {
         let edit = history.merging.edits.get(&op.id)?;
         let ends = |ttl_ms| {
             let last = if write.is_acknowledged() { end(op) } else { op.deadline };
-            let (earliest, latest) = clocks::of_edit(history, op.called, last);
+            let (earliest, latest) = clocks::of_write(history, op.called, last);
             (earliest + ttl_ms, latest + ttl_ms)
         };
         Some(Self {
@@ -132,7 +130,7 @@ impl<'a> Extension<'a> {
         let both = concurrent.zip(all.iter().find(is_removal));
         Some(Self {
             edit,
-            ended: clocks::latest(history, 0, end(edit.op)),
+            ended: clocks::of_write(history, 0, end(edit.op)).1,
             whole_until: both.map_or(Micros::MAX, |(other, removal)| other.op.called.max(removal.op.called)),
         })
     }

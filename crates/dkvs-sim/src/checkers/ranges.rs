@@ -42,7 +42,7 @@ impl<'a> Absence<'a> {
     /// Whether some server's clock may have hidden the value from the page.
     #[must_use]
     pub fn may_have_expired(self, history: &History, put: &Write<'_>) -> bool {
-        let latest = clocks::latest(history, 0, self.op.returned.unwrap_or(Micros::MAX));
+        let (_, latest) = clocks::of_read(history, 0, self.op.returned.unwrap_or(Micros::MAX));
         let expiries = put.dots.iter().filter_map(|dot| history.expiries.get(self.key.name)?.get(dot));
         expiries.flatten().flatten().any(|&at| at <= latest)
     }

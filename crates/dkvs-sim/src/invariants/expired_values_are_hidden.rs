@@ -1,13 +1,12 @@
 //! Expired values are hidden, and every server knows the same expiry (G12 for expiry: on time, as far as
 //! clocks agree).
 //!
-//! 1. *Hidden.* A get shows a value only if one of its events had not expired by the earliest time that any
-//!    server's clock showed during the get. Its coordinator has looked at its own clock. The run knows
-//!    exactly how wrong the clocks were.
+//! 1. *Hidden.* A get shows a value only if one of its events had not expired by the earliest time that a server
+//!    can have taken for the cluster's time during the get. The run knows exactly how wrong the clocks were.
 //! 2. *One expiry.* No two records that were ever on a disk show one event with different expiries, or with
 //!    and without one. The expiry is chosen once. Repairs, hints and the second round of a put keep it.
 //! 3. *The requested time.* An event expires only if its put has a time to live. The expiry is this time
-//!    after a moment that some server's wall clock showed between the call and the deadline of the put. It
+//!    after a moment that a server can have taken for the time between the put's call and its deadline. It
 //!    may be later if the put got no answer in time.
 //!
 //! Damage is no excuse.
@@ -51,7 +50,7 @@ fn expiries(history: &History, key: &Key<'_>, dot: Dot) -> BTreeSet<Option<WallM
 fn hidden(history: &History, key: &Key<'_>, read: &Read<'_>, value: ValueId, findings: &mut Findings) {
     let bearers = key.bearers(Some(value), read.context);
     let Some(&(write, _)) = bearers.first().filter(|(write, _)| write.ttl_ms.is_some()) else { return };
-    let now = clocks::earliest(history, read.op.called, read.op.returned.unwrap_or(read.op.deadline));
+    let (now, _) = clocks::of_read(history, read.op.called, read.op.returned.unwrap_or(read.op.deadline));
     let has_expired = |dot| {
         let seen = expiries(history, key, dot);
         !seen.is_empty() && seen.iter().all(|at| at.is_some_and(|at| at <= now))
@@ -67,8 +66,8 @@ fn as_asked(history: &History, key: &Key<'_>, write: &Write<'_>, dot: Dot, findi
     let called = write.op.called;
     let deadline = if write.is_acknowledged() { write.op.deadline } else { Micros::MAX };
     let within = |ttl_ms: u64| {
-        clocks::earliest(history, called, deadline) + ttl_ms
-            ..=clocks::latest(history, called, deadline) + ttl_ms
+        let (earliest, latest) = clocks::of_write(history, called, deadline);
+        earliest + ttl_ms..=latest + ttl_ms
     };
     for expires in expiries(history, key, dot) {
         let is_as_asked = match (write.ttl_ms, expires) {

@@ -9,7 +9,7 @@ use crate::history::merging::Change;
 pub(super) fn check(evidence: &Evidence<'_>, findings: &mut Findings) {
     for key in MergingKey::all(evidence) {
         for read in &key.reads {
-            let now = clocks::earliest(evidence.history, read.op.called, end(read.op));
+            let (now, _) = clocks::of_read(evidence.history, read.op.called, end(read.op));
             let may_last = |edit: &EditEvidence<'_>| match edit.expires {
                 Some((_, latest)) => latest >= now,
                 None => edit.change.term().is_some() || edit.change == Change::Persist,

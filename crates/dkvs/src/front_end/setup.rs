@@ -17,6 +17,13 @@ impl<S: Socket> Client<S> {
         self.core.registers().wall_clock.get_or_init(|| clock);
     }
 
+    /// Reads the clock that [`set_wall_clock`](Self::set_wall_clock) has set, or else the system's.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wall_ms(&self) -> WallMs {
+        self.core.wall_ms()
+    }
+
     /// Gives the client a page cache, and limits for readers of many pages. Only the first call has an effect.
     #[doc(hidden)]
     pub fn set_page_memory(&self, memory: PageMemory) {

@@ -18,14 +18,14 @@ use crate::routing::snapshot::Snapshot;
 pub struct Version {
     /// The value; `None` if it has expired, or is a deletion.
     pub value: Option<Bytes>,
-    /// When it was written, by the clock of the server that coordinated the put.
+    /// When it was written, by the cluster's time.
     pub written: Hlc,
     /// When it expires or expired, in milliseconds since the Unix epoch.
     pub expires: Option<WallMs>,
 }
 
 impl Version {
-    /// Whether it is a value that has expired, by the clock of the server that answered.
+    /// Whether it is a value that has expired, by the cluster's time.
     #[must_use]
     pub fn has_expired(&self) -> bool {
         self.value.is_none() && self.expires.is_some()

@@ -135,8 +135,8 @@ impl<S: Socket> Put<S> {
         self
     }
 
-    /// Sets a time to live: whole milliseconds from 1 ms to [`TTL_MAX`]. After it, gets no longer find the value,
-    /// subject to clock skew between servers. A delete cannot expire.
+    /// Sets a time to live: whole milliseconds from 1 ms to [`TTL_MAX`]. After it, gets no longer find the value.
+    /// A delete cannot expire.
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.core.ttl = Some(ttl);
         self.core.expires_at = None;

@@ -1,8 +1,9 @@
 //! Keeps one server's wrong clock from expiring a value for its watchers.
 //!
-//! A read hides expired values by the clock of one server. So a *feed*, the task that follows a watched key, accepts an
-//! expiry only if a quorum of the owners has reported it, or if this client's own clock does not contradict it. If a
-//! false expiry gets through anyway, as at the start of a watch, it is reverted later: the value reappears.
+//! A read hides expired values by the time of one server, which may be wrong while that server cannot compare its
+//! clock with others. So a *feed*, the task that follows a watched key, accepts an expiry only if a quorum of
+//! the owners has reported it, or if this client's own clock does not contradict it. If a false expiry gets through
+//! anyway, as at the start of a watch, it is reverted later: the value reappears.
 
 use dkvs_core::causal::hlc::WallMs;
 

@@ -82,7 +82,8 @@ impl Dispatcher {
             return ClientAnswer::Failed(Failure::Refused(Refusal::Damaged));
         }
         let contexts = self.owners.peers.endpoint.keys().contexts();
-        ClientAnswer::Copy(own_copy(key, stored, *with_values, self.owners.clock.now(), &contexts))
+        let now = if stored.has_expiry() { self.owners.clock.now() } else { 0 };
+        ClientAnswer::Copy(own_copy(key, stored, *with_values, now, &contexts))
     }
 
     /// Reads a batch from memory. A key that is not cached yields `None`. Over a network, the reply ends where a

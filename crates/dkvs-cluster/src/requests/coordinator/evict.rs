@@ -103,7 +103,7 @@ impl Coordinator {
             durability: Durability::default(),
             // A tombstone with an expiry reads as an expired value, which readers ignore. A plain deletion would
             // instead show up as a sibling of a concurrent put.
-            expires: Some(Expiry::At(self.edit_time())),
+            expires: Some(Expiry::At(self.owners.clock.now())),
             sloppy: false,
             written: Some(record.removal_time()),
         }

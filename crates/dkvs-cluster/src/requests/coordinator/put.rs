@@ -124,9 +124,9 @@ impl Coordinator {
     }
 
     /// Plans a put that may join a batch. Only a strict (not sloppy) put of a key that this server owns qualifies, and
-    /// only if it waits for no other datacenter.
+    /// only if it waits neither for another datacenter nor for the time.
     fn plan_for_batch(&self, request: &PutRequest) -> Option<PutPlan> {
-        if request.put.sloppy {
+        if request.put.sloppy || (has_ttl(&request.put) && self.expects_witnesses()) {
             return None;
         }
         let plan = self.plan(request).ok()?;
@@ -184,6 +184,9 @@ impl Coordinator {
             if end == End::MaybeDone {
                 unknown = Some(failure);
             }
+        }
+        if has_ttl(put) {
+            self.await_witnesses(times.impatient).await;
         }
         let in_use = self.owners.replica.in_use().begin(&put.key);
         let Some(loaded) = times.deadline.run(lease, self.load(&put.key, plan.hint_for)).await else {
@@ -278,6 +281,11 @@ fn into_batches(
         }
     }
     batches
+}
+
+/// Whether the coordinator computes the put's expiry from the time.
+fn has_ttl(put: &Put) -> bool {
+    matches!(put.expires, Some(Expiry::After(_)))
 }
 
 fn check_expiry(put: &Put) -> Result<(), Refusal> {

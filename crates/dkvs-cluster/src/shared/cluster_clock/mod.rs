@@ -1,5 +1,5 @@
-//! The time that registers use: this server's wall clock, unless most of its *witnesses*, the peers whose clocks it
-//! polls, contradict it.
+//! The time that all kinds of keys use: this server's wall clock, unless most of its *witnesses*, the peers whose
+//! clocks it polls, contradict it.
 //!
 //! [`dkvs_core::register::clocks`] has the rules. A server asks at most four others, so the cost does not grow with
 //! the cluster. Its front ends read the same time, from their own threads.
@@ -7,6 +7,7 @@
 pub(crate) mod witness;
 
 use std::rc::Rc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::clocks::{Clocks, TOLERANCE_MS, Time, WITNESSES_MAX};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::join::join_all_local;
-use dkvs_replica::WallClock;
+use dkvs_replica::{Clock, WallClock};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
@@ -32,10 +33,19 @@ const ROUND_PINGS: u32 = 10;
 /// The pause between two rounds until a witness has answered.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
+/// Two readings of an origin differ by this much, because both clocks are rounded to milliseconds.
+const ROUNDING_MS: u64 = 2;
+
+/// No pair of clocks has this origin.
+const NO_ORIGIN: WallMs = 1 << 63;
+
 pub(crate) struct ClusterClock {
     wall: WallClock,
     steady: SteadyClock,
     heard: Mutex<Heard>,
+    /// An [origin](Heard::origin) at which the present samples accept the local clock. While that origin lasts,
+    /// requests read the time without the lock. It is written only under the lock.
+    accepted_origin: AtomicU64,
     /// Notified when the local clock has jumped, which starts the next round at once.
     jumped: Notify,
 }
@@ -63,6 +73,7 @@ impl ClusterClock {
             wall: config.wall_clock.clone(),
             steady: config.steady_clock.clone(),
             heard: Mutex::default(),
+            accepted_origin: AtomicU64::new(NO_ORIGIN),
             jumped: Notify::new(),
         })
     }
@@ -79,7 +90,7 @@ impl ClusterClock {
     pub(crate) fn confirmed_time(&self, peers: &Peers) -> Option<Time> {
         let time = self.time();
         let heard = self.heard();
-        if !time.is_own() && self.origin().abs_diff(heard.origin) > TOLERANCE_MS {
+        if !time.is_own() && distance(self.origin(), heard.origin) > TOLERANCE_MS {
             self.jumped.notify_one();
             return None;
         }
@@ -91,7 +102,31 @@ impl ClusterClock {
 
     pub(crate) fn as_wall_clock(self: &Arc<Self>) -> WallClock {
         let clock = self.clone();
-        Arc::new(move || clock.time().now)
+        Arc::new(move || clock.read(|time| time.now))
+    }
+
+    /// The clock of quorum keys.
+    pub(crate) fn for_replica(self: &Arc<Self>, skew_ms_max: u64) -> Clock {
+        let clock = self.clone();
+        Clock::between(Arc::new(move || clock.read(|time| time.earliest)), self.as_wall_clock(), skew_ms_max)
+    }
+
+    /// One end of [`Self::time`], cheap enough for each request.
+    fn read(&self, end: impl FnOnce(Time) -> WallMs) -> WallMs {
+        let wall_ms = (self.wall)();
+        let steady = (self.steady)();
+        let origin = wall_ms.wrapping_sub(ms(steady));
+        if distance(origin, self.accepted_origin.load(Ordering::Relaxed)) <= ROUNDING_MS {
+            return wall_ms;
+        }
+        let heard = self.heard();
+        let time = heard.clocks.time(wall_ms, steady);
+        if time.is_own() {
+            self.accepted_origin.store(origin, Ordering::Relaxed);
+        } else if distance(origin, heard.origin) > TOLERANCE_MS {
+            self.jumped.notify_one();
+        }
+        end(time)
     }
 
     /// Keeps the witnesses' clocks current, until dropped.
@@ -117,7 +152,7 @@ impl ClusterClock {
     }
 
     fn forget_former_members(&self, peers: &Peers) {
-        let heard = &mut *self.heard();
+        let heard = &mut *self.change_samples();
         heard.clocks.retain(|name| peers.others().any(|other| peers.name(other) == name));
         heard.is_enough &= !heard.clocks.is_empty();
     }
@@ -128,9 +163,9 @@ impl ClusterClock {
             if !peers.shares_host(witness) {
                 // Keep one clock per machine: another server on the witness's machine may have been polled before.
                 let name = peers.name(witness);
-                self.heard().clocks.retain(|other| other == name || other.host() != name.host());
+                self.change_samples().clocks.retain(|other| other == name || other.host() != name.host());
             }
-            self.heard().clocks.hear(peers.name(witness).clone(), wall_ms, sent, (self.steady)());
+            self.change_samples().clocks.hear(peers.name(witness).clone(), wall_ms, sent, (self.steady)());
             let agrees = self.time().is_own();
             self.heard().is_enough |= agrees;
         }
@@ -143,4 +178,15 @@ impl ClusterClock {
     fn heard(&self) -> MutexGuard<'_, Heard> {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    fn change_samples(&self) -> MutexGuard<'_, Heard> {
+        let heard = self.heard();
+        self.accepted_origin.store(NO_ORIGIN, Ordering::Relaxed);
+        heard
+    }
+}
+
+/// The distance between two origins, which wrap around.
+fn distance(one: WallMs, other: WallMs) -> u64 {
+    one.wrapping_sub(other).cast_signed().unsigned_abs()
 }

@@ -144,7 +144,7 @@ impl<T: Store> Replica<T> {
         ClientWrite { op, body, context, expires, written }: ClientWrite,
     ) -> Result<Event, ReplicaError> {
         let expires = expires.map(|expiry| match expiry {
-            Expiry::After(ttl_ms) => self.clock.now().saturating_add(ttl_ms),
+            Expiry::After(ttl_ms) => self.clock.latest().saturating_add(ttl_ms),
             Expiry::At(time) => time,
         });
         let identity = &mut state.identity;

@@ -21,10 +21,10 @@ fn what_is_shown_after_its_time_by_every_clock_is_caught() {
         .get("2 1", "A1 B1")
         .at(200, 205)
         .breaks_only(CLAIM);
-    put_for_100_ms("clocks that are only ahead")
+    put_for_100_ms("clocks that are only ahead, and later than the doubt about the others")
         .clock('B', 0, HOUR)
         .get("1", "A1")
-        .at(200, 205)
+        .at(700, 705)
         .breaks(CLAIM);
     put_for_100_ms("two executions, both over")
         .again("B1")

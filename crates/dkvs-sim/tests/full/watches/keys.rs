@@ -211,7 +211,7 @@ fn a_wrong_context_or_quorum_ends_a_watch() -> Result<()> {
 }
 
 #[test]
-fn one_wrong_clock_ends_no_value_for_good() -> Result<()> {
+fn one_wrong_clock_ends_no_watched_value() -> Result<()> {
     const HOUR: Duration = Duration::from_secs(3_600);
     for wrong in 0..3 {
         run(3, async |fleet| {
@@ -222,15 +222,9 @@ fn one_wrong_clock_ends_no_value_for_good() -> Result<()> {
             fleet.set_clock_ahead(wrong, 2 * HOUR);
             stays_quiet(early, 20 * SECOND).await?;
 
-            // A watch that begins meanwhile may find no value, as a get does.
             let late = &mut fleet.client(wrong).get("k").r(3).watch();
-            let first = next(late, SECOND).await?;
+            assert_eq!(text(&next(late, SECOND).await?), "up");
             fleet.set_clock_ahead(wrong, Duration::ZERO);
-            if first.latest().is_none() {
-                assert_eq!(text(&next(late, 20 * SECOND).await?), "up");
-                let resumed = &mut client.get("k").watch_after(first.cursor());
-                assert_eq!(text(&next(resumed, SECOND).await?), "up");
-            }
             stays_quiet(early, 20 * SECOND).await
         })?;
     }

@@ -134,7 +134,7 @@ impl Coordinator {
             *editor.record().vv() != known_before
         };
         let options = WriteOptions { copies: quorums.extra(), ..WriteOptions::BACKGROUND };
-        let edited = replica.edit_at(self.edit_time(), key, &read, options, do_chores).ok()?;
+        let edited = replica.edit_at(self.owners.clock.now(), key, &read, options, do_chores).ok()?;
         let Edited { result: true, record, commit } = edited else { return None };
         tracing::debug!(?key, ?chores, "tidied a key that merges");
 

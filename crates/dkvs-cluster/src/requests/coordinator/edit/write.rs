@@ -59,12 +59,14 @@ impl Coordinator {
         let run_all = |editor: Editor<'_>| {
             let ended_before = if self.finds_all_extensions(&quorums) { extended_before } else { 0 };
             let editor = editor.with_ended_before(ended_before).with_shares_max(self.shares_max());
-            let mut run = MergingRun::new(editor).with_ttls_from(self.ttl_start());
+            let mut run = MergingRun::new(editor).with_ttls_from(self.owners.clock.latest());
             let replies: Vec<_> = round.edits.iter().map(|edit| run_edit(&mut run, edit)).collect();
             (replies, Chores::of(run.editor(), extended_before))
         };
         let edited = peers.check().and_then(|()| {
-            replica.edit_at(self.edit_time(), &key, read, options, run_all).map_err(ReplicaError::refusal)
+            replica
+                .edit_at(self.owners.clock.now(), &key, read, options, run_all)
+                .map_err(ReplicaError::refusal)
         });
         let Edited { result: (replies, chores), record, commit } = match edited {
             Ok(edited) => edited,
