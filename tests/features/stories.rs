@@ -51,7 +51,9 @@ mod durability {
 }
 
 mod expiry {
+    mod clocks_stories;
     mod eviction_stories;
+    mod siblings_stories;
     mod stories;
 }
 

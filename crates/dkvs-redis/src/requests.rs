@@ -57,7 +57,9 @@ impl QuorumChoice {
         put = match change.expires {
             None => put,
             Some(Expiry::After(ttl)) if ttl <= TTL_MAX => put.ttl(ttl),
-            Some(Expiry::After(ttl)) => put.expires_at(time::in_future(ttl)),
+            Some(long @ Expiry::After(_)) => {
+                put.expires_at(time::wall(long.time(time::of_cluster(&cluster))))
+            }
             Some(Expiry::At(time)) => put.expires_at(time),
         };
         if let Some(context) = &change.context {
@@ -98,10 +100,12 @@ pub(crate) enum Expiry {
 }
 
 impl Expiry {
-    /// The expiry of a value that is written now, in milliseconds since 1970.
-    pub(crate) fn time(self) -> i64 {
+    /// The expiry of a value that is written at `now`, in milliseconds since 1970.
+    pub(crate) fn time(self, now: i64) -> i64 {
         let time = match self {
-            Self::After(ttl) => time::in_future(ttl),
+            Self::After(ttl) => {
+                time::wall(now.saturating_add(ttl.as_millis().try_into().unwrap_or(i64::MAX)))
+            }
             Self::At(time) => time,
         };
         i64::try_from(time).unwrap_or(i64::MAX)

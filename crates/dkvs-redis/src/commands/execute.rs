@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dkvs::Client;
 use dkvs_commands::{Class, Command, Reply as OperationReply, Slot};
 use futures::future::Either;
 use futures::{FutureExt, StreamExt, stream};
@@ -18,7 +19,6 @@ use crate::front_end::FrontEnd;
 use crate::keyspace::atomic::Charged;
 use crate::keyspace::quorum::Fetched;
 use crate::keyspace::{Keyspace, RegisterName};
-use crate::machine::time;
 use crate::reply_budget::ReplyValues;
 use crate::session::{Caller, Session};
 
@@ -173,7 +173,8 @@ pub(crate) fn run_operation(
         }
         Keyspace::Quorum => {
             let got = caller.get(&key);
-            Either::Left(async move { Ok((command.run(&mut slot(&*got.await?)), None)) })
+            let front_end = caller.front_end.clone();
+            Either::Left(async move { Ok((command.run(&mut slot(&*got.await?, &front_end.cluster)), None)) })
         }
         Keyspace::Registers(db) | Keyspace::Bundle(db) => {
             let registers = caller.front_end.registers.clone();
@@ -184,6 +185,9 @@ pub(crate) fn run_operation(
 }
 
 /// A quorum key as commands see it.
-fn slot(got: &Fetched) -> Slot {
-    Slot::new(got.last_write(), time::now().unsigned_abs())
+fn slot(got: &Fetched, cluster: &Client) -> Slot {
+    let value = got.last_write();
+    // A read needs the time only to tell how long a value has left.
+    let has_expiry = value.as_ref().is_some_and(|value| value.expires.is_some());
+    Slot::new(value, if has_expiry { cluster.wall_ms() } else { 0 })
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dkvs::{EXPIRES_MAX, WallMs};
+use dkvs::{Client, EXPIRES_MAX, WallMs};
 
 use crate::machine;
 
@@ -14,14 +14,14 @@ pub(crate) fn since_1970() -> Duration {
     }
 }
 
-/// The current time in Unix milliseconds.
+/// This machine's time in Unix milliseconds. Expiries go by [`of_cluster`] instead.
 pub(crate) fn now() -> i64 {
     i64::try_from(since_1970().as_millis()).unwrap_or(i64::MAX)
 }
 
-/// The time `duration` from now, capped at the latest possible expiry.
-pub(crate) fn in_future(duration: Duration) -> WallMs {
-    u64::try_from((since_1970() + duration).as_millis()).unwrap_or(EXPIRES_MAX).min(EXPIRES_MAX)
+/// The cluster's time in Unix milliseconds, as this process's server knows it.
+pub(crate) fn of_cluster(cluster: &Client) -> i64 {
+    i64::try_from(cluster.wall_ms()).unwrap_or(i64::MAX)
 }
 
 /// Clamps a time in Unix milliseconds to the range of an expiry.

@@ -14,6 +14,7 @@ use crate::front_end::FrontEnd;
 use crate::keyspace::RegisterName;
 use crate::keyspace::quorum::{Fetched, UpdateAction, Updated};
 use crate::lock;
+use crate::machine::time;
 use crate::requests::{Change, QuorumChoice};
 use crate::tracking::TrackedRead;
 
@@ -55,6 +56,11 @@ impl Caller {
     /// end needs no credentials.
     pub(crate) fn may_write(&self) -> bool {
         self.role.is_none_or(|role| role >= Role::Write)
+    }
+
+    /// The cluster's time, in Unix milliseconds.
+    pub(crate) fn now(&self) -> i64 {
+        time::of_cluster(&self.front_end.cluster)
     }
 
     /// Starts a read, whether or not the future is polled.

@@ -30,7 +30,7 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
 /// `DKVS.PUT key context value [EX seconds | PX milliseconds | EXAT time | PXAT time]`: replaces the values that
 /// the context covers, and returns a new context.
 pub(crate) fn put(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let change = quorum_values::change(b"set", &arguments[1], &arguments[3..]).map_err(|error| {
+    let change = quorum_values::change(caller, b"set", &arguments[1], &arguments[3..]).map_err(|error| {
         if matches!(error, ParseError::Argument(CommandError::ExpireTime(_))) {
             Failure::fixed("ERR invalid expire time in 'dkvs.put' command")
         } else {

@@ -1,7 +1,7 @@
 //! Commands that change the expiry of a quorum key.
 //!
-//! A change reads the value and rewrites it with the read's context and its original timestamp. So a session that is
-//! refreshed while its user logs out stays deleted, and the old value never replaces a concurrent write.
+//! A change reads the values and rewrites them with the read's context and their original timestamps. So a session that
+//! is refreshed while its user logs out stays deleted, and an old value never replaces a concurrent write.
 
 use std::time::Duration;
 
@@ -23,8 +23,9 @@ pub(crate) fn expire(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
     else {
         unreachable!("the table has this handler only for EXPIRE and its kin");
     };
-    let action = action(time)?;
-    let time = time.at(time::now())?.min(i64::try_from(EXPIRES_MAX).unwrap_or(i64::MAX));
+    let now = caller.now();
+    let action = action(time, now)?;
+    let time = time.at(now)?.min(i64::try_from(EXPIRES_MAX).unwrap_or(i64::MAX));
     count_update(
         caller,
         &arguments[1],
@@ -45,7 +46,7 @@ pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fai
     let action = lifetime.and_then(|lifetime| match lifetime {
         Lifetime::Keep => Ok(UpdateAction::Keep),
         Lifetime::Forever => Ok(UpdateAction::Expire(None)),
-        Lifetime::Until(time) => action(time),
+        Lifetime::Until(time) => action(time, caller.now()),
     });
     let updated = caller.update(arguments[1].clone(), move |end| match action {
         Ok(UpdateAction::Expire(None)) => remove_end(end),
@@ -62,10 +63,9 @@ pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fai
     }))
 }
 
-/// The expiry that a command asks for. `None` if it has passed. A duration stays relative, so that the server measures
-/// it on its own clock.
-pub(crate) fn expiry(asked: Time) -> Result<Option<Expiry>, CommandError> {
-    let now = time::now();
+/// The expiry that a command asks for. `None` if it has passed. A duration stays relative, so that it counts from
+/// the write.
+pub(crate) fn expiry(asked: Time, now: i64) -> Result<Option<Expiry>, CommandError> {
     let time = asked.at(now)?;
     if time <= now {
         return Ok(None);
@@ -88,8 +88,8 @@ fn count_update(
     Ok(Box::pin(async move { Ok(Reply::Integer(updated.await?.acked.is_some().into())) }))
 }
 
-fn action(time: Time) -> Result<UpdateAction, CommandError> {
-    Ok(expiry(time)?.map_or(UpdateAction::ExpireNow, |expiry| UpdateAction::Expire(Some(expiry))))
+fn action(time: Time, now: i64) -> Result<UpdateAction, CommandError> {
+    Ok(expiry(time, now)?.map_or(UpdateAction::ExpireNow, |expiry| UpdateAction::Expire(Some(expiry))))
 }
 
 /// Removes the value's expiry, `end`. A value without one needs no write.

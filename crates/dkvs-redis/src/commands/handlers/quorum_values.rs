@@ -74,7 +74,7 @@ pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
     let change = match arguments {
         // The most frequent write has nothing to parse.
         [_, key, value] => Change::set(key.clone(), value.clone()),
-        _ => change(&arguments[0], &arguments[1], &arguments[2..])?
+        _ => change(caller, &arguments[0], &arguments[1], &arguments[2..])?
             .map_err(|form| caller.front_end.refuse(form))?,
     };
     let written = caller.put(change);
@@ -83,6 +83,7 @@ pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
 
 /// Parses `SET` or one of its variants. The inner error is one of [`READING_SETS`].
 pub(crate) fn change(
+    caller: &Caller,
     name: &[u8],
     key: &Bytes,
     arguments: &[Bytes],
@@ -95,7 +96,7 @@ pub(crate) fn change(
     let set = Change::set(key.clone(), value);
     let change = match lifetime {
         Lifetime::Keep | Lifetime::Forever => set,
-        Lifetime::Until(time) => match expiry(time)? {
+        Lifetime::Until(time) => match expiry(time, caller.now())? {
             // The value would be expired on arrival.
             None => Change::delete(set.key),
             expires => Change { expires, ..set },

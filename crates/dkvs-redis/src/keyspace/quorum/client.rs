@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use crate::failure::Failure;
 use crate::keyspace::backpressure::{BYTES_MAX, Backpressure, SHORT_LEN};
 use crate::lock;
+use crate::machine::time;
 use crate::requests::{Call, Change, QuorumChoice};
 
 /// Each batch is charged at least this many bytes.
@@ -133,6 +134,11 @@ impl QuorumClient {
         let permit = self.backpressure.admit_write(commands.iter().map(Command::carried_len).sum()).await;
         let timeout = permit.as_ref().map_or_else(|| self.cluster.timeout(), |permit| permit.timeout);
         choice.merging(&self.cluster, key.clone()).timeout(timeout).run(commands).await
+    }
+
+    /// The cluster's time, in Unix milliseconds.
+    pub(super) fn now(&self) -> i64 {
+        time::of_cluster(&self.cluster)
     }
 
     /// Whether clients in other datacenters may have made writes that reads here do not see yet.

@@ -6,12 +6,17 @@
 //! Each update applies to the result of the one before, and only the final result is written. If they were sent as
 //! concurrent writes instead, each would leave a sibling, and several `DEL`s would each report that they had deleted
 //! the key.
+//!
+//! A change of the expiry rewrites the latest value with the read's context, which covers all siblings. So each other
+//! value is first copied with the new expiry, under an empty context. A failure in between leaves a duplicate, and
+//! loses nothing.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs::Got;
+use dkvs::{Context, Got};
+use futures::future::join_all;
 use tokio::sync::oneshot;
 
 use super::client::QuorumClient;
@@ -68,7 +73,7 @@ struct AppliedUpdate {
     action: UpdateAction,
 }
 
-/// Answers a non-empty prefix of `updates` with one read and at most one write.
+/// Answers a non-empty prefix of `updates` with one read and at most one change.
 pub(super) async fn run_some(
     client: &Arc<QuorumClient>,
     reads: &Arc<Reads>,
@@ -85,7 +90,7 @@ pub(super) async fn run_some(
         None => KeyState::Missing,
     };
 
-    let (applied, last_action) = apply_prefix(stored, updates);
+    let (applied, last_action) = apply_prefix(stored, updates, client.now());
     let written = write(client, name, &got, last_action).await;
 
     for (update, AppliedUpdate { seen, action }) in updates.drain(..applied.len()).zip(applied) {
@@ -109,7 +114,11 @@ pub(super) async fn run_some(
 
 /// Applies as many updates as can share a write. Also returns the last action other than `Keep`, if there is one. Only
 /// that action is written, because it overrides all before it.
-fn apply_prefix(mut state: KeyState, updates: &VecDeque<Update>) -> (Vec<AppliedUpdate>, UpdateAction) {
+fn apply_prefix(
+    mut state: KeyState,
+    updates: &VecDeque<Update>,
+    now: i64,
+) -> (Vec<AppliedUpdate>, UpdateAction) {
     let mut applied = Vec::with_capacity(updates.len());
     let mut last_action = UpdateAction::Keep;
     for update in updates {
@@ -120,7 +129,7 @@ fn apply_prefix(mut state: KeyState, updates: &VecDeque<Update>) -> (Vec<Applied
             break;
         }
         applied.push(AppliedUpdate { seen: state, action });
-        state = state.after(action);
+        state = state.after(action, now);
         if action != UpdateAction::Keep {
             last_action = action;
         }
@@ -139,6 +148,12 @@ async fn write(
     if got.is_merged() && action != UpdateAction::Delete {
         // Only an edit can change the expiry of a counter or a collection. A put would replace it.
         return Err(NOT_MATCHING);
+    }
+    if let UpdateAction::Expire(expires) = action {
+        let copies = copies_of_siblings(&name.key, got, expires);
+        for copied in join_all(copies.into_iter().map(|copy| client.put(copy, name.choice))).await {
+            copied?;
+        }
     }
     let written = client.put(change, name.choice).await?;
     Ok(Some(written.acked().len()))
@@ -159,6 +174,23 @@ fn change_for(key: &Bytes, got: &Got, action: UpdateAction) -> Option<Change> {
     }
 }
 
+/// Writes that add each value but the latest once more, with another expiry.
+fn copies_of_siblings(key: &Bytes, got: &Got, expires: Option<Expiry>) -> Vec<Change> {
+    let [latest, others @ ..] = got.versions() else { return Vec::new() };
+    let mut copies: Vec<Change> = Vec::new();
+    for other in others {
+        let Some(value) = &other.value else { continue };
+        if other.value == latest.value || copies.iter().any(|copy| copy.value == other.value) {
+            continue;
+        }
+        // Among equal timestamps the later expiry wins, so a copy might otherwise become the value that Redis shows.
+        let written = Some(other.written.min(latest.written.previous()));
+        let context = Some(Context::default());
+        copies.push(Change { expires, context, written, ..Change::set(key.clone(), value.clone()) });
+    }
+    copies
+}
+
 impl Update {
     fn action_on(&self, state: KeyState) -> UpdateAction {
         match state {
@@ -171,10 +203,10 @@ impl Update {
 }
 
 impl KeyState {
-    fn after(self, action: UpdateAction) -> Self {
+    fn after(self, action: UpdateAction, now: i64) -> Self {
         match action {
             UpdateAction::Keep => self,
-            UpdateAction::Expire(expiry) => Self::Present { expires: expiry.map(Expiry::time) },
+            UpdateAction::Expire(expiry) => Self::Present { expires: expiry.map(|expiry| expiry.time(now)) },
             UpdateAction::ExpireNow | UpdateAction::Delete => Self::Missing,
         }
     }
