@@ -83,6 +83,8 @@ describe('arguments', () => {
         () => items.putMany(['hello', 'world']),
         () => items.putMany([[key, 'v', { ttlMs: 1 }]]),
         () => items.range(key).next(),
+        () => items.deleteRange(),
+        () => items.deleteRange({ w: 1 }),
         () => items.deleteRange(undefined),
         () => items.deleteRange({}),
         () => items.deleteRange(new Date()),
@@ -310,14 +312,6 @@ describe('with a server', () => {
     }
     await assert.rejects(counter.count(), { name: 'SumRangeError' });
     assert.equal(await counter.count({ bigint: true }), large + 2n);
-  });
-
-  story('deleteRange without arguments deletes the partition, and warns', async t => {
-    const items = connect(t, url).items('orders');
-    const emitWarning = t.mock.method(process, 'emitWarning', nothing);
-    await items.putMany(new Map([['a', '1'], ['b', '2']]));
-    assert.equal(await items.deleteRange(), 2);
-    assert.match(emitWarning.mock.calls[0].arguments[0], /all: true/);
   });
 
   story('a waiter leaves the queue when its client is closed', async t => {

@@ -44,6 +44,10 @@ const calls = {
   operation: newOperation,
   value: async (_: object, key: string) => (await client.get(key)).value,
   append: (_: object, key: string, item: string) => client.update(key, old => (old ? `${old},${item}` : item), union),
+  touch: (options: object, kind: string, name: string) =>
+    kind === 'register'
+      ? client.register(name).update(() => 'seen', options)
+      : (kind === 'key' ? client : client.items(name)).update(name, () => 'seen', union, options),
   clear: (_: object, key: string) => client.update(key, () => null, union, { r: 3, w: 3, ttlMs: 60_000 }),
   async count(_: object, call: string, name: string, times: number, workers: number) {
     const register = client.register(name);

@@ -60,6 +60,12 @@ class Puppet:
         """Not idempotent: an item that is added twice shows."""
         return self.client.update(key, lambda old: (old + b"," if old else b"") + item.encode(), union)
 
+    def touch(self, kind, name, **options):
+        if kind == "register":
+            return self.client.register(name).update(lambda _: "seen", **options)
+        keys = self.client if kind == "key" else self.client.items(name)
+        return keys.update(name, lambda _: "seen", union, **options)
+
     def clear(self, key):
         return self.client.update(key, lambda _: None, union, r=3, w=3, ttl=60)
 

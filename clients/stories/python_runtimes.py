@@ -232,6 +232,8 @@ class Connections(unittest.TestCase):
             lambda: client.merging("k").add(1.5),
             lambda: client.lock("k", ttl=None).__enter__(),
             lambda: client.lock("k", wait=True).__enter__(),
+            lambda: items.delete_range(),
+            lambda: items.delete_range(w=1),
             lambda: items.delete_range(before=None),
             lambda: items.delete_range(below="b", limit=None),
             lambda: items.delete_range(below="b", all=True),
@@ -298,8 +300,7 @@ class RealServers(unittest.TestCase):
         items = self.client.items("whole")
         items.put_many({"a": "1", "b": "2"})
         self.assertEqual(len(list(items.range(limit=None))), 2)
-        with self.assertWarnsRegex(FutureWarning, "all=True"):
-            self.assertEqual(items.delete_range(), 2)
+        self.assertEqual(items.delete_range(all=True), 2)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ import signal
 import subprocess
 import time
 import unittest
+import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
 from servers import Cluster, Datacenters, Echo, LossyProxy, Nginx, PathProxy, context_after_crashes
@@ -109,6 +110,26 @@ class Healthy(Story):
         for _ in range(3):
             with self.fails("InvalidRequestError.*bytes"):
                 client.key("put", "long", "x" * 9_000_000)
+
+    def test_an_update_keeps_the_expiry_unless_it_names_another(self):
+        def expiry(path):
+            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"{self.urls[0]}/v2/{path}") as got:
+                return int(got.headers["DKVS-Expires-Ms"] or 0)
+
+        client = self.client(self.urls)
+        client.key("put", "session", "short", context="none", ttl=300)
+        client.key("put", "session", "long", context="none", ttl=600)
+        client.item("put", "session", "session", "new", ttl=600)
+        client.register("set", "session", "new", ttl=600)
+        paths = {"key": "keys/session", "item": "items/session/session", "register": "registers/1/session"}
+        for kind, path in paths.items():
+            with self.subTest(kind):
+                before = expiry(f"{path}?latest" if kind == "key" else path)
+                self.assertAlmostEqual(before / 1_000, time.time() + 600, delta=PATIENCE)
+                client.touch(kind, "session")
+                self.assertEqual(expiry(path), before)
+                client.touch(kind, "session", ttl=6_000)
+                self.assertGreater(expiry(path), before)
 
     def test_a_context_replaces_only_the_siblings_that_were_read(self):
         client = self.client(self.urls)

@@ -12,6 +12,9 @@ export function header(answer: Answer, name: string): string {
 
 export const entityTag = (answer: Answer): string => header(answer, 'etag').replace(/^(W\/)?"|"$/g, '');
 
+/** When the value that a get has found expires. It is a time of the cluster, so this machine's clock has no say. */
+export const expiryIn = (answer: Answer): string | undefined => answer.headers['dkvs-expires-ms']?.toString();
+
 export function refusal(answer: Answer): DkvsError {
   if (refusesTildes(answer)) {
     return new InvalidRequestError(`${answer.url} cannot take this key safely below a path: upgrade the server`);

@@ -1,7 +1,5 @@
 // The operations on many items of a partition key. A single item has those of a quorum key.
 
-import { deprecate } from 'node:util';
-
 import { checkedOptions, checkedPairs, refuseSurplus } from './arguments.js';
 import { type Data, type Query, seconds } from './encoding.js';
 import { DkvsError, InvalidRequestError, UnknownOutcomeError } from './errors.js';
@@ -136,14 +134,9 @@ export class Items extends QuorumKeys {
   }
 
   /** Deletes the items of a range, and returns their number. It is not atomic, and a concurrent put stays. */
-  deleteRange(options: DeleteRangeOptions): Promise<number>;
-  /** @deprecated Pass `{ all: true }` to delete the whole partition. */
-  deleteRange(options?: DeleteRangeOptions): Promise<number>;
-  async deleteRange(options: DeleteRangeOptions = {}, ...surplus: []): Promise<number> {
+  async deleteRange(options: DeleteRangeOptions, ...surplus: []): Promise<number> {
     refuseSurplus(surplus);
-    // Only the number of arguments tells a call without options from one with an unset variable.
-    if (arguments.length === 0) warnOfNoBound();
-    const range = arguments.length === 0 ? {} : rangeToDelete(options);
+    const range = rangeToDelete(options);
     let all = 0;
     for (let rest: DeleteRangeOptions | null = range; rest; ) {
       const query: Query = { ...queryOf(rest), overwrite: true };
@@ -163,7 +156,7 @@ export class Items extends QuorumKeys {
 }
 
 /** Refuses every slip that would delete more than was meant. */
-function rangeToDelete(options: DeleteRangeOptions): DeleteRangeOptions {
+function rangeToDelete(options: DeleteRangeOptions = {}): DeleteRangeOptions {
   const { all, ...range } = checkedOptions(options, [...RANGE_OPTIONS, 'w', 'durability', 'all']);
   const unset = [...BOUNDS, 'limit'].find(name => name in options && !(name in range));
   if (unset) throw new TypeError(`${unset} has no value: give one, or leave it out`);
@@ -171,20 +164,10 @@ function rangeToDelete(options: DeleteRangeOptions): DeleteRangeOptions {
   if (empty) throw new InvalidRequestError(`${empty} is empty: give a key, or leave it out`);
   const hasBound = BOUNDS.some(name => name in range);
   if (all && hasBound) throw new TypeError('all deletes the whole partition, so it takes no bound');
-  if (all || hasBound || 'limit' in range) return range;
-  if ('all' in options || Object.keys(range).length === 0) {
-    throw new TypeError('deleteRange needs a bound, a limit or { all: true }');
-  }
-  warnOfNoBound();
-  return range;
+  if (all) return { ...range, all };
+  if (hasBound || 'limit' in range) return range;
+  throw new TypeError('deleteRange needs a bound, a limit, or { all: true } to delete the whole partition');
 }
-
-/** It warns once in a process. */
-const warnOfNoBound = deprecate(
-  () => undefined,
-  'deleteRange without a bound deletes the whole partition: pass { all: true } to say so',
-  'DKVS_DELETE_RANGE',
-);
 
 const queryOf = ({ cursor, ...range }: DeleteRangeOptions): Query => ({ ...range, cursor: cursor ?? undefined });
 

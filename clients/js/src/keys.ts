@@ -47,6 +47,9 @@ export const WRITE_OPTIONS = ['n', 'w', 'scope', 'sloppy', 'ttlMs', 'durability'
 
 export const CONTEXT = 'dkvs-context';
 
+/** The statuses that tell the state of a key. Servers before 0.6.0 list siblings in a 300, and later ones in a 409. */
+export const STATES = [200, 300, 404, 409];
+
 /** The state of a quorum key. */
 export class Got {
   /** All concurrent values, latest first. `null` is a deletion. Equal values are listed once. */
@@ -88,7 +91,7 @@ export interface JsonSibling {
 
 export function gotIn(answer: Answer): Got {
   const { status, body } = answer;
-  const siblings = status === 300 ? siblingsIn(JSON.parse(body.toString()).values) : status === 200 ? [body] : [];
+  const siblings = status === 200 ? [body] : status === 404 ? [] : siblingsIn(JSON.parse(body.toString()).values);
   return new Got(siblings, header(answer, CONTEXT), entityTag(answer));
 }
 

@@ -1,4 +1,4 @@
-import { header } from './answers.js';
+import { expiryIn, header } from './answers.js';
 import { checkedOptions, checkFunction, refuseSurplus } from './arguments.js';
 import { type Data, escaped, seconds, toBuffer } from './encoding.js';
 import { InvalidRequestError, SiblingsError } from './errors.js';
@@ -11,6 +11,7 @@ import {
   type Merge,
   type ReadOptions,
   type Scope,
+  STATES,
   type UpdateOptions,
   WRITE_OPTIONS,
   type WriteOptions,
@@ -54,7 +55,8 @@ export class QuorumKeys {
   }
 
   /**
-   * Changes a quorum key without losing concurrent changes, and returns the new value.
+   * Changes a quorum key without losing concurrent changes, and returns the new value. The expiry stays, unless
+   * `ttlMs` replaces it.
    *
    * After a failure the same result is written again. So the change counts once if merging a value with an older one,
    * or with itself, adds nothing.
@@ -73,11 +75,13 @@ export class QuorumKeys {
     const { r, w, ttlMs, durability, ...both } = checkedOptions(options, ['r', ...WRITE_OPTIONS]);
     const deadline = performance.now() + this.#servers.timeoutMs;
     for (;;) {
-      const { values, context } = await this.get(key, { ...both, r });
+      const answer = await this.#servers.ask(this.#reading(key, { ...both, r }));
+      const { values, context } = gotIn(answer);
       const changed = await change(values.length > 1 ? toBuffer(await merge(values)) : (values[0] ?? null));
       const value = changed === null ? null : toBuffer(changed);
       try {
-        await this.#write(key, value, { ...both, w, durability, context, ttlMs: value ? ttlMs : undefined });
+        const writing = { ...both, w, durability, context, ttlMs: value ? ttlMs : undefined };
+        await this.#write(key, value, writing, value && ttlMs === undefined ? expiryIn(answer) : undefined);
         return value;
       } catch (error) {
         // Others have added too many siblings since the get. Nothing was written.
@@ -100,21 +104,22 @@ export class QuorumKeys {
       headers[CONTEXT] = query.after;
       query.after = 'header';
     }
-    return { method: 'GET', path: this.#path(key), answers: [200, 300, 404], query, headers, signal };
+    return { method: 'GET', path: this.#path(key), answers: STATES, query, headers, signal };
   }
 
   #path(key: Data): string {
     return `${this.#route}/${escaped(key)}`;
   }
 
-  async #write(key: Data, value: Buffer | null, options: WriteOptions): Promise<string> {
+  async #write(key: Data, value: Buffer | null, options: WriteOptions, expiresMs?: string): Promise<string> {
     const { context, ttlMs, ...rest } = checkedOptions(options, ['context', ...WRITE_OPTIONS]);
     if (value === null && ttlMs !== undefined) throw new InvalidRequestError('a delete takes no ttlMs');
+    const overwrite = context === undefined;
     const answer = await this.#servers.ask({
       method: value === null ? 'DELETE' : 'PUT',
       path: this.#path(key),
       answers: [204],
-      query: { scope: this.#scope, ttl: seconds(ttlMs), ...rest, overwrite: context === undefined },
+      query: { scope: this.#scope, ttl: seconds(ttlMs), expires_ms: expiresMs, ...rest, overwrite },
       headers: context === undefined ? {} : { [CONTEXT]: context },
       body: value ?? undefined,
       // A late copy of a write without a context would replace newer values. With one, it is only a sibling.

@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { entityTag, refusal } from './answers.js';
+import { entityTag, expiryIn, refusal } from './answers.js';
 import { checkedOptions, checkFunction, refuseSurplus } from './arguments.js';
 import { type Data, seconds, toBuffer } from './encoding.js';
 import { ConflictError, InvalidRequestError } from './errors.js';
@@ -89,19 +89,26 @@ export class Register {
     return answer.status === 204 || version(answer) !== 0;
   }
 
-  /** Sets what `change` makes of the value, and returns that. It runs again if another change came between. */
+  /**
+   * Sets what `change` makes of the value, and returns that. It runs again if another change came between. The expiry
+   * stays, unless `ttlMs` replaces it.
+   */
   async update(change: Change, options: { ttlMs?: number } = {}, ...surplus: []): Promise<Buffer | null> {
     refuseSurplus(surplus);
     checkFunction('change', change);
     const { ttlMs } = checkedOptions(options, ['ttlMs'], TypeError);
     const deadline = performance.now() + this.#servers.timeoutMs;
     for (let pauseMs = 5; ; pauseMs = Math.min(2 * pauseMs, CONFLICT_PAUSE_MAX_MS)) {
-      const found = await this.get();
+      const answer = await this.#servers.ask(this.#reading());
+      const found = versioned(answer);
+      const query = { expires_ms: ttlMs === undefined ? expiryIn(answer) : undefined };
       const changed = await change(found.value);
       try {
-        if (changed !== null) await this.set(changed, { ifVersion: found.version, ttlMs });
-        else if (found.value !== null) await this.delete({ ifVersion: found.version });
-        return changed === null ? null : toBuffer(changed);
+        const body = changed === null ? null : toBuffer(changed);
+        const ifVersion = found.version;
+        if (body) await this.#change({ method: 'PUT', answers: [204], query, body }, { ifVersion, ttlMs });
+        else if (found.value !== null) await this.delete({ ifVersion });
+        return body;
       } catch (error) {
         if (!(error instanceof ConflictError) || performance.now() >= deadline) throw error;
       }

@@ -38,7 +38,7 @@ pub(crate) async fn run(
             DataOp::Delete { key: item.name()?, context: context.clone() }
         }
         ItemCommand::Range { range, count } => return list(range, *count, common, out).await,
-        ItemCommand::DeleteRange { range, .. } => return delete(range, common, out).await,
+        ItemCommand::DeleteRange { range, all } => return delete(range, *all, common, out).await,
         ItemCommand::Watch { item, after, count, exec } => {
             let op = WatchOp {
                 key: item.name()?,
@@ -153,12 +153,24 @@ fn write_item(item: &Item, out: &mut Output<impl Write>) -> Result<(), Failure> 
     }
 }
 
-async fn delete(args: &RangeArgs, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+async fn delete(
+    args: &RangeArgs,
+    is_all: bool,
+    common: &Common,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
     // An unset variable of a script must not delete the whole partition.
-    if [&args.sort_prefix, &args.min, &args.above].into_iter().flatten().any(Bytes::is_empty) {
+    if [&args.sort_prefix, &args.min, &args.above, &args.max, &args.below]
+        .into_iter()
+        .flatten()
+        .any(Bytes::is_empty)
+    {
         return Err(Failure::Usage("a bound or the prefix is empty: to delete all items, say --all".into()));
     }
     let (mut range, _) = open(args, common).await?;
+    if is_all {
+        range = range.all();
+    }
     let mut progress = Progress::new(None);
     let mut all = 0;
     loop {

@@ -18,6 +18,9 @@ use crate::memory::{Reservation, ValueMemory};
 /// The header with the context of a key, in both directions.
 pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("dkvs-context");
 
+/// The header with the expiry of what a get has found. A put that keeps the expiry sends it back as `expires_ms`.
+const EXPIRES_MS: HeaderName = HeaderName::from_static("dkvs-expires-ms");
+
 /// Values are sent in chunks of this size, so that a response to a slow client keeps its memory reserved until the end.
 const PIECE_LEN: usize = 64 << 10;
 
@@ -95,6 +98,12 @@ pub(crate) fn add_context(answer: &mut Response, context: String) {
     // Letters and digits are always valid in a header.
     if let Ok(context) = HeaderValue::try_from(context) {
         answer.headers_mut().insert(CONTEXT, context);
+    }
+}
+
+pub(crate) fn add_expiry(answer: &mut Response, expires_ms: Option<u64>) {
+    if let Some(time) = expires_ms {
+        answer.headers_mut().insert(EXPIRES_MS, time.into());
     }
 }
 

@@ -7,7 +7,7 @@
 //!   no context             replaces all values                428, unless the query says `overwrite`
 //!   the empty context      no text, which curl leaves out     `none`
 //! ```
-//! Programs rely on `/v1`, so it never changes.
+//! Programs rely on `/v1`, so these differences stay.
 
 use axum::http::{StatusCode, Uri};
 use base64::Engine;

@@ -3,7 +3,7 @@
 //! The key is in the query. A browser would resolve `..` in a path, and a register's key may be empty.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
@@ -193,10 +193,9 @@ async fn await_permit(front_end: &FrontEnd) -> Result<Permit, Early> {
     timeout(WAIT_MAX, front_end.browsers.take(1)).await.map_err(busy)
 }
 
-/// Adds the server's time, so that a TTL does not depend on the reader's clock.
+/// Adds the cluster's time, so that a TTL does not depend on the reader's clock.
 fn done(front_end: &FrontEnd, mut body: Value) -> Result<Early, Early> {
-    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     body["ok"] = true.into();
-    body["now_ms"] = u64::try_from(now.as_millis()).unwrap_or(u64::MAX).into();
+    body["now_ms"] = front_end.client.wall_ms().into();
     with_body("application/json", body.to_string().into(), &front_end.memory)
 }

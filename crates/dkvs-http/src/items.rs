@@ -66,6 +66,8 @@ pub(crate) struct Ranging {
     w: Option<usize>,
     durability: Option<DurabilityLevel>,
     overwrite: Flag,
+    /// Delete the whole partition, in place of bounds.
+    all: Flag,
 }
 
 /// Narrows a range by a key.
@@ -89,6 +91,9 @@ impl Ranging {
         let uri = &head.uri;
         let all = front_end.client.items(partition_key_in(uri)).range();
         let mut range = self.bounds(uri).fold(all, |range, (_, key, bound)| bound(range, key));
+        if self.all.0 {
+            range = range.all();
+        }
         if self.reverse.0 {
             range = range.reverse();
         }
@@ -139,8 +144,8 @@ pub(crate) async fn range(
 ) -> Response {
     let answer = async {
         let settings = settings(query)?;
-        if settings.w.is_some() || settings.durability.is_some() || settings.overwrite.0 {
-            return Err(usage("w, durability and overwrite are for DELETE: leave them out"));
+        if settings.w.is_some() || settings.durability.is_some() || settings.overwrite.0 || settings.all.0 {
+            return Err(usage("w, durability, overwrite and all are for DELETE: leave them out"));
         }
         let page = settings.range(&front_end, &head)?.page().await;
         let page = page.map_err(|failure| error(&failure))?;
@@ -166,6 +171,15 @@ pub(crate) async fn delete_range(
         if !settings.overwrite.0 {
             let reason = "nothing was deleted: add ?overwrite to delete all values that the range has now";
             return Err(refused(StatusCode::PRECONDITION_REQUIRED, "usage", reason));
+        }
+        let has_bound = settings.bounds(&head.uri).next().is_some();
+        if settings.all.0 && has_bound {
+            return Err(usage("all deletes the whole partition, so it takes no bound; nothing was deleted"));
+        }
+        if !settings.all.0 && !has_bound && settings.limit.is_none() {
+            return Err(usage(
+                "nothing was deleted: give a bound or a limit, or add ?all to delete the whole partition",
+            ));
         }
         delete_pages(settings.range(&front_end, &head)?, settings.limit, timeout::of(&head)).await
     };

@@ -3,10 +3,13 @@
 //! A key is any bytes, percent-encoded in the path, and a value is the body. The status code tells the outcome:
 //!
 //! ```text
-//!   200 here is the value      300 here are several values      404 there is no value
+//!   200 here is the value      409 there are siblings: merge them      404 there is no value
 //!   204 written                504 nobody knows whether it was written
-//!   400, 409, 413, 428 change the request                       503 nothing was written, try again
+//!   400, 413, 428 change the request                                   503 nothing was written, try again
 //! ```
+//!
+//! A get lists siblings in a failure, because `curl -f` and most libraries take any status below 400 for success. They
+//! would take the list for the value.
 //!
 //! The entity tag is the key's [`Cursor`], which identifies the state that a get has seen. Only gets accept it as a
 //! precondition: a quorum cannot compare and set, so a conditional or partial write is refused.
@@ -24,7 +27,7 @@ use serde::Deserialize;
 use serde_json::{Value as Json_, json};
 
 use crate::answer::{
-    CONTEXT, Early, add_context, add_etag, error, no_value, refused, usage, with_body, with_value,
+    CONTEXT, Early, add_context, add_etag, add_expiry, error, no_value, refused, usage, with_body, with_value,
 };
 use crate::api::{Api, NO_CONTEXT};
 use crate::request::{self, check_whole, quorum_key_in, settings};
@@ -37,6 +40,9 @@ const STAND_INS: HeaderName = HeaderName::from_static("dkvs-stand-ins");
 /// The value of `after` if its context is in the header, because it is too long for a URL.
 const IN_HEADER: &str = "header";
 
+const HAS_SIBLINGS: &str = "the key has siblings, which were written concurrently: merge these values, and put the \
+                            result with this context. Or add ?latest to get the last one";
+
 /// Query parameters of a get. Unknown ones are errors, so that a typo cannot go unnoticed.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -45,7 +51,7 @@ pub(crate) struct KeyGetQuery {
     r: Option<usize>,
     scope: Option<String>,
     sloppy: Option<Flag>,
-    /// Return the latest sibling instead of a 300.
+    /// Return the latest sibling instead of a 409.
     latest: Flag,
     /// A context that the answer must be no older than, or [`IN_HEADER`].
     after: Option<String>,
@@ -63,6 +69,8 @@ pub(crate) struct KeyWriteQuery {
     sloppy: Option<Flag>,
     /// The value's time to live, in seconds.
     pub(crate) ttl: Option<f64>,
+    /// When the value expires, in milliseconds since 1970.
+    expires_ms: Option<u64>,
     durability: Option<DurabilityLevel>,
     /// Replace all values, whether or not the client has seen them.
     pub(crate) overwrite: Flag,
@@ -189,16 +197,27 @@ fn show(
         Ok(Some(value)) => with_value(value.clone(), &front_end.memory)?,
         Ok(None) => no_value(),
         Err(_) => {
+            let mut body = siblings(api, got);
+            body["ok"] = false.into();
+            body["kind"] = "siblings".into();
+            body["error"] = HAS_SIBLINGS.into();
             let (outcome, mut answer) =
-                with_body("application/json", siblings(api, got).to_string().into(), &front_end.memory)?;
-            *answer.status_mut() = StatusCode::MULTIPLE_CHOICES;
+                with_body("application/json", body.to_string().into(), &front_end.memory)?;
+            *answer.status_mut() = StatusCode::CONFLICT;
             (outcome, answer)
         }
     };
     add_etag(&mut answer, tag);
+    add_expiry(&mut answer, expiry(got));
     add_context(&mut answer, api.context(got.context()));
     add_stand_ins(&mut answer, got.stand_ins());
     Ok((outcome, answer))
+}
+
+/// When the last of the key's values expires, so that a merge with this expiry ends none of them early.
+fn expiry(got: &Got) -> Option<u64> {
+    let values = got.versions().iter().filter(|version| version.value.is_some());
+    values.map(|version| version.expires).max_by_key(|expires| expires.unwrap_or(u64::MAX))?
 }
 
 impl Event for Got {
@@ -265,8 +284,8 @@ pub(crate) async fn delete(
         let key = quorum_key_in(&head.uri)?;
         front_end.count_quorum_key(&key);
         let settings = settings(query)?;
-        if settings.ttl.is_some() {
-            return Err(usage("a deletion does not expire: leave out ttl"));
+        if settings.ttl.is_some() || settings.expires_ms.is_some() {
+            return Err(usage("a deletion does not expire: leave out ttl and expires_ms"));
         }
         check_unconditional(&head.headers)?;
         let context = context(&front_end, &head, &key, settings.overwrite)?;
@@ -277,8 +296,12 @@ pub(crate) async fn delete(
 
 impl KeyWriteQuery {
     pub(crate) fn apply(&self, mut put: Put, context: Option<Context>) -> Result<Put, Early> {
+        request::check_one_expiry(self.ttl, self.expires_ms)?;
         if let Some(ttl) = request::ttl(self.ttl)? {
             put = put.ttl(ttl);
+        }
+        if let Some(time) = self.expires_ms {
+            put = put.expires_at(time);
         }
         if let Some(n) = self.n {
             put = put.n(n);

@@ -30,7 +30,9 @@ use dkvs_net::Port;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::answer::{Early, add_etag, error, failure, no_value, refused, usage, with_body, with_value};
+use crate::answer::{
+    Early, add_etag, add_expiry, error, failure, no_value, refused, usage, with_body, with_value,
+};
 use crate::api::{self, Api};
 use crate::request::{self, check_whole, database, settings};
 use crate::syntax::{self, Preconditions, Tags};
@@ -62,6 +64,8 @@ pub(crate) struct RegisterGetQuery {
 pub(crate) struct RegisterSetQuery {
     /// The value's time to live, in seconds.
     ttl: Option<f64>,
+    /// When the value expires, in milliseconds since 1970.
+    expires_ms: Option<u64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -132,6 +136,7 @@ pub(crate) async fn get(
             with_body("application/json", elements(&found)?, &front_end.memory)?
         };
         add_etag(&mut answer, tag);
+        add_expiry(&mut answer, found.expires);
         Ok((outcome, answer))
     };
     front_end.count_get(waits, answer).await
@@ -219,10 +224,16 @@ pub(crate) async fn put(
     let answer = async {
         let (head, body) = request.into_parts();
         let writing = RegisterWrite::parse(&front_end, &head)?;
-        let ttl = request::ttl(settings(query)?.ttl)?;
+        let RegisterSetQuery { ttl, expires_ms } = settings(query)?;
+        request::check_one_expiry(ttl, expires_ms)?;
+        let ttl = request::ttl(ttl)?;
         let (len_max, limit) = (front_end.value_len_max, "value_len_max").min((STRING_LEN_MAX, "a register"));
         let (value, _permit) = request::value(body, &front_end.memory, len_max, limit).await?;
-        let changed = writing.send(writing.register.set(value), ttl).await?;
+        let mut set = writing.register.set(value);
+        if let Some(time) = expires_ms {
+            set = set.expires_at(time);
+        }
+        let changed = writing.send(set, ttl).await?;
         Ok(done(StatusCode::NO_CONTENT, changed.version))
     };
     front_end.count(Operation::Put, answer).await

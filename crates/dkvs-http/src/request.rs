@@ -73,6 +73,13 @@ pub(crate) fn ttl(seconds: Option<f64>) -> Result<Option<Duration>, Early> {
     ttl.map_err(|_| usage("ttl must be a number of seconds, such as 60 or 0.5"))
 }
 
+pub(crate) fn check_one_expiry(ttl: Option<f64>, expires_ms: Option<u64>) -> Result<(), Early> {
+    if ttl.is_some() && expires_ms.is_some() {
+        return Err(usage("send either ttl or expires_ms, not both; nothing was written"));
+    }
+    Ok(())
+}
+
 /// Refuses partial writes. Ignoring such a header would destroy a value that the client means to keep.
 pub(crate) fn check_whole(headers: &HeaderMap) -> Result<(), Early> {
     match ["Content-Range", "Range"].into_iter().find(|name| headers.contains_key(*name)) {

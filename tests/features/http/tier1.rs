@@ -70,7 +70,7 @@ fn values_written_side_by_side_are_siblings_until_a_context_replaces_them() {
         assert_eq!(http(front_end, "PUT /v1/keys/tags", &[("dkvs-context", "")], value).status, 204);
     }
     let got = get(front_end, path);
-    assert_eq!(got.status, 300, "{got:?}");
+    assert_eq!(got.status, 409, "{got:?}");
     let json = got.json();
     assert_eq!((&json["siblings"], &json["values"][1]["value"]), (&2.into(), &"red".into()), "{json}");
     assert_eq!(json["values"][0]["value_hex"], "ff00");
@@ -85,5 +85,5 @@ fn values_written_side_by_side_are_siblings_until_a_context_replaces_them() {
     assert_eq!(get(front_end, path).body, b"red,blue");
     // The same context again: it has not seen the merged value.
     assert_eq!(http(front_end, "PUT /v1/keys/tags", &context, b"old").status, 204);
-    assert_eq!(get(front_end, path).status, 300);
+    assert_eq!(get(front_end, path).status, 409);
 }

@@ -36,7 +36,7 @@ fn a_write_says_what_it_replaces() {
 
     let both = ask("GET k?r=3&latest=false", &[], b"");
     let json = both.json();
-    assert_eq!(both.status, 300);
+    assert_eq!((both.status, &json["ok"], &json["kind"]), (409, &json!(false), &json!("siblings")));
     assert_eq!(
         [&json["values"][0]["value"], &json["values"][1]["value"]],
         [&json!({"base64": "/wE="}), &json!("milk")]
@@ -45,6 +45,26 @@ fn a_write_says_what_it_replaces() {
     assert_eq!(ask("GET k", &[], b"").text(), "merged");
     assert_eq!(ask("DELETE k?overwrite", &[], b"").status, 204);
     assert_eq!(ask("GET k", &[], b"").status, 404);
+}
+
+#[test]
+fn a_put_can_keep_the_expiry_that_a_get_has_found() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
+    let ask = |request: &str| loop {
+        let answer = http(front_ends[0], request, &[("dkvs-context", "none")], b"");
+        if answer.status < 500 {
+            break answer;
+        }
+    };
+    for path in ["/v2/keys/k", "/v2/items/p/s", "/v2/registers/1/k"] {
+        assert_eq!(ask(&format!("PUT {path}?ttl=60&expires_ms=4000000000000")).status, 400);
+        assert_eq!(ask(&format!("PUT {path}?expires_ms=4000000000000")).status, 204);
+        assert_eq!(ask(&format!("GET {path}")).header("dkvs-expires-ms"), "4000000000000");
+    }
+    assert_eq!(ask("PUT /v2/keys/k?ttl=60").status, 204);
+    let both = ask("GET /v2/keys/k");
+    assert_eq!((both.status, both.header("dkvs-expires-ms")), (409, "4000000000000"), "the longer life");
 }
 
 #[tokio::test]

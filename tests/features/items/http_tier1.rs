@@ -48,6 +48,9 @@ fn a_range_goes_on_at_any_server_and_a_wrong_request_changes_nothing() {
         (format!("PUT registers/1/{marked}"), String::new(), 400, "mark an item"),
         ("DELETE items/p%2Fq".into(), String::new(), 428, "?overwrite"),
         ("DELETE items/p%2Fq?overwrite&prefix=".into(), String::new(), 400, "prefix is empty"),
+        ("DELETE items/p%2Fq?overwrite".into(), String::new(), 400, "add ?all"),
+        ("DELETE items/p%2Fq?overwrite&all=false&reverse".into(), String::new(), 400, "add ?all"),
+        ("DELETE items/p%2Fq?overwrite&all&below=b".into(), String::new(), 400, "takes no bound"),
         ("DELETE items/p%2Fq?overwrite&prefx=a".into(), String::new(), 400, "prefx"),
         ("DELETE items/p%2Fq/?overwrite".into(), String::new(), 404, "no such page"),
         ("POST items/p%2Fq".into(), many.to_string(), 428, "items[0].context"),
@@ -72,10 +75,11 @@ fn a_range_goes_on_at_any_server_and_a_wrong_request_changes_nothing() {
         ask("DELETE items/p%2Fq?overwrite&above=a/1").json(),
         json!({"ok": true, "deleted": 2, "next": null})
     );
+    assert_eq!(ask("DELETE items/p%2Fq?overwrite&all").json()["deleted"], 1);
 
     fleet.pause(1);
     fleet.pause(2);
-    assert_eq!([ask("GET items/p%2Fq").status, ask("DELETE items/p%2Fq?overwrite").status], [503, 503]);
+    assert_eq!([ask("GET items/p%2Fq").status, ask("DELETE items/p%2Fq?overwrite&all").status], [503, 503]);
     let unknown = ask_at(0, "POST items/p%2Fq?overwrite", &many.to_string());
     assert_eq!((unknown.status, &unknown.json()["items"][1]["ok"]), (504, &json!(false)));
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{Client, Items};
+use dkvs::{Client, Error, Items};
 use dkvs_cluster::ServerConfig;
 use dkvs_storage::Keyspace;
 use dkvs_testkit::network::{Link, Port};
@@ -95,6 +95,27 @@ fn a_range_goes_past_more_tombstones_than_an_answer_has() {
         assert_eq!(read(items.range()).await, left);
         left.reverse();
         assert_eq!(read(items.range().reverse()).await, left);
+    });
+}
+
+#[test]
+fn a_whole_partition_is_deleted_only_by_name() {
+    play(layout(3, "ABC"), async |stage| {
+        let items = stage.client().items("orders");
+        fill(&items, 0..3).await;
+        let range = || items.range();
+        for slip in [
+            range(),
+            range().reverse(),
+            range().prefix(""),
+            range().min("").below("9"),
+            range().all().min("0"),
+        ] {
+            assert!(matches!(slip.delete_page().await.unwrap_err().error, Error::Usage(_)));
+            assert!(matches!(slip.delete().await.unwrap_err().error, Error::Usage(_)));
+        }
+        assert_eq!(range().limit(1).delete().await.unwrap(), 1);
+        assert_eq!(range().all().delete().await.unwrap(), 2);
     });
 }
 

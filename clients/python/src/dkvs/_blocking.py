@@ -40,6 +40,8 @@ class QuorumKeys:
     def update(self, key: Data, change: Change, merge: Merge, **options: Unpack[UpdateOptions]) -> bytes | None:
         """Changes a quorum key without losing concurrent changes, and returns the new value.
 
+        The expiry stays, unless `ttl` replaces it.
+
         `merge` makes one value of several siblings. `change` gets the value, or `None`, and returns the new one, or
         `None` to delete it. After a failure the same result is written again, so the change counts once if merging a
         value with an older one, or with itself, adds nothing.
@@ -229,7 +231,10 @@ class Register:
         return self._client._run(self._steps.delete(conditions))
 
     def update(self, change: Change, *, ttl: float | None = None) -> bytes | None:
-        """Sets what `change` makes of the value, and returns that. It runs again if another change came between."""
+        """Sets what `change` makes of the value, and returns that. It runs again if another change came between.
+
+        The expiry stays, unless `ttl` replaces it.
+        """
         return self._client._run(self._steps.update(change, ttl))
 
     def watch(self, *, after: int | None = None) -> Iterator[Versioned]:

@@ -1,7 +1,6 @@
 """The operations on many items of a partition key. A single item has those of a quorum key."""
 
 import json
-import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -113,14 +112,11 @@ def range_to_delete(options: DeleteRangeOptions) -> RangeOptions:
     if "limit" in options:
         check("limit", options["limit"])
     has_bound = not given.keys().isdisjoint(BOUNDS)
-    if given.pop("all", False):
+    if given.get("all"):
         if has_bound:
             raise ArgumentError("all=True deletes the whole partition, so it takes no bound")
     elif not has_bound and "limit" not in given:
-        if "all" in options:
-            raise ArgumentError("delete_range needs a bound, a limit or all=True")
-        advice = "delete_range without a bound is deprecated: write all=True to delete the whole partition"
-        warnings.warn(advice, FutureWarning, stacklevel=3)
+        raise ArgumentError("delete_range needs a bound, a limit, or all=True to delete the whole partition")
     return cast(RangeOptions, given)
 
 

@@ -17,6 +17,9 @@ Merge: TypeAlias = Callable[[list[bytes]], Data]
 
 CONTEXT = "DKVS-Context"
 
+STATES = (200, 300, 404, 409)
+"""The statuses that tell the state of a key. Servers before 0.6.0 list siblings in a 300, and later ones in a 409."""
+
 AFTER_LEN_MAX = 16_384
 """A longer context may not fit a URL, so it goes into the header. Older servers refuse that."""
 
@@ -91,19 +94,25 @@ class Keys:
         checked({"scope": self.scope}, ["scope"])
 
     def get(self, key: Data, after: str | None, options: ReadOptions) -> Steps[Got]:
+        return _got((yield from self._read(key, after, options)))
+
+    def _read(self, key: Data, after: str | None, options: ReadOptions) -> Steps[Response]:
         query = {"scope": self.scope, **checked({"after": after, **options}, READ_OPTIONS)}
         headers = {}
         if after is not None and len(after) > AFTER_LEN_MAX:
             query["after"] = "header"
             headers[CONTEXT] = after
-        response = yield from self.servers.ask(Request("GET", self._path(key), (200, 300, 404), query, headers))
-        return _got(response)
+        return (yield from self.servers.ask(Request("GET", self._path(key), STATES, query, headers)))
 
-    def write(self, key: Data, value: Data | None, context: str | None, options: WriteOptions) -> Steps[str]:
+    def write(
+        self, key: Data, value: Data | None, context: str | None, options: WriteOptions, expires_ms: str | None = None
+    ) -> Steps[str]:
         """Puts a value, or deletes for `None`."""
         given = checked({"context": context, **options}, WRITE_OPTIONS)
         if value is None and "ttl" in given:
             raise ArgumentError("a delete takes no ttl")
+        if value is not None and "ttl" not in given:
+            given["expires_ms"] = expires_ms
         request = Request(
             "DELETE" if value is None else "PUT",
             self._path(key),
@@ -124,12 +133,13 @@ class Keys:
             raise ArgumentError("change and merge must be functions")
         deadline = time.monotonic() + self.servers.timeout
         while True:
-            got = yield from self.get(key, None, _without(options, "w", "ttl", "durability"))
+            response = yield from self._read(key, None, _without(options, "w", "ttl", "durability"))
+            got = _got(response)
             merged = to_bytes(merge(got.values)) if len(got.values) > 1 else next(iter(got.values), None)
             changed = change(merged)
             unwanted = ["r", "ttl"] if changed is None else ["r"]
             try:
-                yield from self.write(key, changed, got.context, _without(options, *unwanted))
+                yield from self.write(key, changed, got.context, _without(options, *unwanted), expiry_in(response))
             except SiblingsError:
                 # Others have added too many siblings since the get. Nothing was written.
                 if time.monotonic() >= deadline:
@@ -144,7 +154,7 @@ class Keys:
         headers = {} if cursor is None else {"If-None-Match": f'"{cursor}"'}
         while True:
             wait = POLL if headers else 0
-            request = Request("GET", self._path(key), (200, 300, 304, 404), query, headers, wait=wait)
+            request = Request("GET", self._path(key), (*STATES, 304), query, headers, wait=wait)
             response = yield from self.servers.ask(request)
             if response.status != 304:
                 return _got(response)
@@ -162,9 +172,14 @@ def _got(response: Response) -> Got:
     siblings: list[bytes | None] = []
     if response.status == 200:
         siblings = [response.body]
-    elif response.status == 300:
+    elif response.status != 404:
         siblings = siblings_in(response.json()["values"])
     return Got(siblings, context, response.header("ETag").removeprefix("W/").strip('"'))
+
+
+def expiry_in(response: Response) -> str | None:
+    """When the value that a get has found expires. It is a time of the cluster, so this machine's clock has no say."""
+    return response.headers.get("dkvs-expires-ms")
 
 
 def siblings_in(values: list[dict[str, Any]]) -> list[bytes | None]:

@@ -11,7 +11,7 @@ from ._arguments import Data, check, checked, escaped, to_bytes
 from ._errors import ConflictError, InvalidRequestError
 from ._failover import OPERATION, POLL, Request, Servers, refusal
 from ._http import Response, Steps
-from ._keys import Change
+from ._keys import Change, expiry_in
 
 CONFLICT_PAUSE_MAX = 0.2
 
@@ -55,10 +55,11 @@ class RegisterSteps:
         self._path = f"registers/{db}/{escaped(key)}"
 
     def get(self) -> Steps[Versioned]:
-        return _versioned((yield from self._servers.ask(Request("GET", self._path, (200, 404)))))
+        return _versioned((yield from self._read()))
 
-    def set(self, value: Data, options: SetOptions) -> Steps[int]:
+    def set(self, value: Data, options: SetOptions, expires_ms: str | None = None) -> Steps[int]:
         request = self._change("PUT", (204,), options)
+        request.query = {"expires_ms": expires_ms, **request.query}
         request.body = to_bytes(value)
         return _version((yield from self._send(request)))
 
@@ -78,11 +79,13 @@ class RegisterSteps:
         deadline = time.monotonic() + self._servers.timeout
         pause = 0.005
         while True:
-            found = yield from self.get()
+            response = yield from self._read()
+            found = _versioned(response)
+            kept_expiry = expiry_in(response) if ttl is None else None
             changed = change(found.value)
             try:
                 if changed is not None:
-                    yield from self.set(changed, {"if_version": found.version, "ttl": ttl})
+                    yield from self.set(changed, {"if_version": found.version, "ttl": ttl}, kept_expiry)
                 elif found.value is not None:
                     yield from self.delete({"if_version": found.version})
             except ConflictError:
@@ -105,6 +108,9 @@ class RegisterSteps:
             response = yield from self._servers.ask(request)
             if response.status != 304:
                 return _versioned(response)
+
+    def _read(self) -> Steps[Response]:
+        return (yield from self._servers.ask(Request("GET", self._path, (200, 404))))
 
     def _change(self, method: str, successes: Collection[int], options: SetOptions) -> Request:
         checked(options, SetOptions.__optional_keys__)

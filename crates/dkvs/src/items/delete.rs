@@ -50,7 +50,8 @@ impl<S: Socket> Range<S> {
     /// meanwhile stays, unless the delete has read it.
     ///
     /// # Errors
-    /// The error of a read or a delete.
+    /// [`Error::Usage`] if a bound is empty, or if the range has no bound, no limit and no [`all`](Range::all).
+    /// Otherwise the error of a read or a delete.
     pub async fn delete(mut self) -> Result<usize, DeleteError> {
         let mut all = 0;
         loop {
@@ -68,10 +69,11 @@ impl<S: Socket> Range<S> {
     /// # Errors
     /// The same as for [`Range::delete`].
     pub async fn delete_page(&self) -> Result<DeletedPage, DeleteError> {
+        self.settings.check_delete().map_err(|error| DeleteError { deleted: 0, error })?;
         self.delete_page_by(|_, delete| delete.into_future()).await
     }
 
-    /// Like [`Range::delete_page`], but `send` sends each delete, so that the simulator can record it.
+    /// Like [`Range::delete_page`], for any bounds. `send` sends each delete, so that the simulator can record it.
     #[doc(hidden)]
     pub async fn delete_page_by<F: Future<Output = Result<Written, Error>>>(
         &self,

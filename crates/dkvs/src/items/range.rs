@@ -35,6 +35,9 @@ pub(super) struct RangeSettings {
     upper: Option<Bytes>,
     /// The length of the longest bound or prefix.
     bound_len: usize,
+    has_empty_bound: bool,
+    /// Whether the caller has asked for the whole partition by name.
+    is_all: bool,
     keys: SortRange,
     direction: Direction,
     cursor: Option<RangeCursor>,
@@ -74,6 +77,12 @@ impl<S: Socket> Range<S> {
     /// Only lower sort keys than this one.
     pub fn below<K>(self, sort_key: impl IntoBytes<K>) -> Self {
         self.upper(sort_key.into_bytes(), SortRange::below)
+    }
+
+    /// The whole partition, in place of bounds. Without it, a [delete](Range::delete) needs a bound or a limit.
+    pub fn all(mut self) -> Self {
+        self.settings.is_all = true;
+        self
     }
 
     /// Begins with the highest sort key.
@@ -144,6 +153,7 @@ impl<S: Socket> Range<S> {
 
     fn narrow(mut self, key: Bytes, bound: fn(SortRange, Bytes) -> SortRange) -> Self {
         self.settings.bound_len = self.settings.bound_len.max(key.len());
+        self.settings.has_empty_bound |= key.is_empty();
         self.settings.keys = bound(self.settings.keys, key);
         self
     }
@@ -158,6 +168,21 @@ impl RangeSettings {
             return None;
         }
         Some(Self { cursor: next, limit, ..self })
+    }
+
+    /// Refuses a delete that a forgotten bound or an unset variable would widen.
+    pub(super) fn check_delete(&self) -> Result<(), Error> {
+        let has_bound = self.bound_len > 0;
+        let fault = if self.has_empty_bound {
+            "a bound or the prefix is empty: give a key, or leave it out"
+        } else if self.is_all && has_bound {
+            "all() deletes the whole partition, so it takes no bound"
+        } else if !self.is_all && !has_bound && self.limit.is_none() {
+            "the range has no bound and no limit: give one, or call all() to delete the whole partition"
+        } else {
+            return Ok(());
+        };
+        Err(Error::Usage(format!("{fault}; nothing was deleted")))
     }
 
     fn stream(self, client: ClientCore, partition_key: Bytes) -> BoxStream<'static, Result<Item, Error>> {
