@@ -2,6 +2,7 @@
 //! terminal.
 
 mod backup {
+    mod clocks_tier2;
     pub(crate) mod helpers;
     pub(crate) mod restore_helpers;
     mod restore_tier2;

@@ -65,14 +65,10 @@ pub struct Report<J> {
     pub refused: u64,
 }
 
-/// Milliseconds since the Unix epoch, by this machine's clock.
+/// Milliseconds since the Unix epoch, by this machine's clock. That may be wrong, so it must not judge an expiry.
 #[doc(hidden)]
-pub fn now_ms() -> u64 {
-    wall_ms(SystemTime::now())
-}
-
-fn wall_ms(time: SystemTime) -> u64 {
-    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+pub fn local_time_ms() -> u64 {
+    let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 

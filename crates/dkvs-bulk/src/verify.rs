@@ -6,10 +6,10 @@ use dkvs_core::utc;
 use serde_json::json;
 
 use crate::bundle::BundleLines;
+use crate::cluster::UNKNOWN_TIME;
 use crate::error::Error;
 use crate::format::{Contents, Header, Holds, Input, Section, check_names};
 use crate::large::Keep;
-use crate::now_ms;
 use crate::terminal::{Progress, ago, counted, grouped, note, one_line};
 
 pub(crate) const MAY_LACK_KEYS: &str =
@@ -39,7 +39,7 @@ pub async fn verify(input: Input) -> Result<Summary, Error> {
     let mut contents = Contents::new(input, Keep::Names);
     let mut summary = Summary::default();
     let mut last = None;
-    let mut bundles = BundleLines::new(Keep::Names);
+    let mut bundles = BundleLines::new(Keep::Names, UNKNOWN_TIME);
     while let Some((name, holds)) = contents.next().await? {
         if let Err(error) = check_names(&name.key, &holds).await {
             contents.reject(error)?;
@@ -74,12 +74,12 @@ pub(crate) fn out_of_order(number: u64) -> String {
 
 impl Summary {
     /// Describes the file, such as `a backup from 2025-12-18 16:52:59 UTC, 5 min ago`.
-    pub fn title(&self) -> String {
+    pub fn title(&self, now: u64) -> String {
         let what = if self.has_checksum { "a backup" } else { "an export" };
         let Some(started) = self.header.started else {
             return format!("{what} that does not record its time");
         };
-        let age = now_ms().checked_sub(started).map(|age| format!(", {}", ago(age)));
+        let age = now.checked_sub(started).map(|age| format!(", {}", ago(age)));
         let time = utc::format(started).replace('T', " ").replace('Z', " UTC");
         format!("{what} from {time}{}", age.unwrap_or_default())
     }

@@ -7,7 +7,9 @@ use std::time::Instant;
 use dkvs::register::BUNDLES;
 use dkvs::{Bytes, Client, Role, Scope, ServerName};
 use dkvs_bulk::terminal::{note, until_ctrl_c};
-use dkvs_bulk::{Backup, Export, Input, Pass, RedisServer, RedisUrl, Restore, Selection, TlsFiles, now_ms};
+use dkvs_bulk::{
+    Backup, Export, Input, Pass, RedisServer, RedisUrl, Restore, Selection, TlsFiles, local_time_ms,
+};
 use rustyline::error::ReadlineError;
 use rustyline::{Behavior, Config, DefaultEditor};
 use serde::Serialize;
@@ -31,7 +33,7 @@ struct CheckJson<J> {
 pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
     match op {
         BulkOp::Keys(op) => keys::run(op, common, out).await,
-        BulkOp::Export { file, from } => export(file, from.as_ref(), common, out).await,
+        BulkOp::Export { file, from, resume } => export(file, from.as_ref(), *resume, common, out).await,
         BulkOp::Import { source: Source::Redis(url), check: true, tls, .. } => {
             check(url, &tls.into(), out).await
         }
@@ -60,10 +62,14 @@ pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Writ
 async fn export(
     file: &Path,
     server: Option<&ServerName>,
+    may_resume: bool,
     common: &Common,
     out: &mut Output<impl Write>,
 ) -> Result<(), Failure> {
     if is_stdout(file) {
+        if may_resume {
+            return Err(Failure::Usage("an export to stdout cannot be resumed: name a file".into()));
+        }
         out.begin_list();
     }
     let export = if let Some(server) = server {
@@ -81,7 +87,7 @@ async fn export(
         let is_terminal = out.is_terminal();
         return Ok(export.to_stdout(out.stdout(), is_terminal).await?);
     }
-    out.report(export.to_file(file).await?)
+    out.report(export.to_file(file, may_resume).await?)
 }
 
 async fn backup(file: &Path, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
@@ -91,10 +97,9 @@ async fn backup(file: &Path, common: &Common, out: &mut Output<impl Write>) -> R
         }
         out.begin_list();
     }
-    let started = now_ms();
     let cluster = until_ctrl_c(open_strict(common)).await?;
     let accepts_minority = accepts_minority(&cluster.client, common);
-    let backup = until_ctrl_c(Backup::of(cluster, accepts_minority, started)).await?;
+    let backup = until_ctrl_c(Backup::of(cluster, accepts_minority)).await?;
     if is_stdout(file) {
         Ok(backup.to_stdout(out.stdout()).await?)
     } else {
@@ -107,7 +112,7 @@ async fn verify(file: &Path, out: &mut Output<impl Write>) -> Result<(), Failure
     if out.format() == Format::Json {
         return out.json(&summary.json());
     }
-    out.text(format_args!("OK {}\n", summary.title()))?;
+    out.text(format_args!("OK {}\n", summary.title(local_time_ms())))?;
     out.rows(&summary.rows())?;
     out.finish()?;
     summary.note_caveats();

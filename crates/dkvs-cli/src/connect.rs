@@ -126,7 +126,7 @@ pub(crate) fn copies(client: &Client) -> usize {
 
 impl From<Cluster> for dkvs_bulk::Cluster {
     fn from(Cluster { client, durability }: Cluster) -> Self {
-        Self { client, durability }
+        Self::new(client, durability)
     }
 }
 

@@ -13,7 +13,7 @@ use dkvs::browse::{Space, Summary};
 use dkvs::register::BUNDLES;
 use dkvs::{Bytes, Listing, Partition};
 use dkvs_bulk::terminal::{Progress, escaped, grouped, note, one_line};
-use dkvs_bulk::{Cluster, PARTITIONS, name_json, now_ms};
+use dkvs_bulk::{Cluster, PARTITIONS, name_json};
 use dkvs_commands::glob;
 use dkvs_json::SummaryJson;
 use futures::StreamExt;
@@ -100,6 +100,7 @@ impl<W: Write> Lister<'_, W> {
     }
 
     async fn list_summaries(&mut self) -> Result<(), Failure> {
+        self.cluster.try_learn_time().await;
         let mut progress = self.progress(None);
         let browser = self.cluster.client.browse(self.space);
         let mut cursor: Option<String> = None;
@@ -145,7 +146,7 @@ impl<W: Write> Lister<'_, W> {
         if let Some(error) = &summary.error {
             progress.note(&format!("cannot read \"{}\": {}", escaped(&summary.key), one_line(error)));
         }
-        self.out.bytes(columns_of(summary).as_bytes())?;
+        self.out.bytes(columns_of(summary, self.cluster.timestamp()).as_bytes())?;
         write_key(&summary.key, self.out)
     }
 
@@ -164,11 +165,11 @@ impl<W: Write> Lister<'_, W> {
 }
 
 /// The columns before the key. Each is one word, so that `sort` and `awk` can read them.
-fn columns_of(summary: &Summary) -> String {
+fn columns_of(summary: &Summary, now: u64) -> String {
     let more = if summary.has_more { "+" } else { "" };
     let number = |number: Option<u64>| number.map_or_else(|| "-".into(), |number| format!("{number}{more}"));
     let ttl = match summary.expires {
-        Some(at) => uptime(Duration::from_millis(at.saturating_sub(now_ms()))).replace(' ', ""),
+        Some(at) => uptime(Duration::from_millis(at.saturating_sub(now))).replace(' ', ""),
         None => "-".into(),
     };
     columns(summary.kind.name(), &number(summary.bytes), &number(summary.count), &ttl)

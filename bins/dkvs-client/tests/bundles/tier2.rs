@@ -64,7 +64,7 @@ fn an_export_has_one_version_also_if_it_stalls_or_resumes() {
     assert!(export.wait().unwrap().success());
 
     cluster.file("resumed.partial", head.join("\n").as_bytes());
-    cluster.run("export resumed").says(0, "going on with");
+    cluster.run("export --resume resumed").says(0, "going on with");
     assert_eq!(cluster.run("restore --json --dry-run resumed").json()["unchanged"], 201);
 }
 
@@ -199,6 +199,10 @@ fn an_import_that_was_killed_goes_on_without_reading_its_first_keys_again() {
     // This one refuses the bundle, so a run leaves its progress even if it ends before it is killed.
     let small =
         Cluster::start_configured(1, 1, Vec::new(), |config| config.page_limits.collection_len_max = 1_000);
+    // The progress has the cluster's time. Opening a front end moves that, so both clusters get one.
+    for each in [&cluster, &small] {
+        each.check_redis(&[("PING", "PONG")]);
+    }
     let interrupt = || {
         let mut run =
             client(small.directory.path()).args(import.split(' ')).spawn().expect("the client to start");

@@ -2,7 +2,7 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use dkvs::Bytes;
 
@@ -81,7 +81,7 @@ fn an_export_goes_on_with_its_unfinished_file() {
     for len in [0, 10, whole.len() / 2, whole.len()] {
         std::fs::remove_file(&path).expect("the export");
         cluster.file("all.jsonl.partial", &whole[..len]);
-        let ran = cluster.run("export all.jsonl");
+        let ran = cluster.run("export --resume all.jsonl");
         assert_eq!(
             (ran.code, ran.stderr.contains("going on with all.jsonl.partial")),
             (0, len > 10),
@@ -94,7 +94,24 @@ fn an_export_goes_on_with_its_unfinished_file() {
     cluster.file("notes.partial", b"my notes\n");
     cluster
         .run("export notes")
-        .is_usage_error("cannot go on with notes.partial: it is not from an export. Remove it");
+        .is_usage_error("cannot use notes.partial: it is not from an export. Remove it");
+    cluster.run("export --resume all.jsonl.gz").is_usage_error("a compressed export cannot be resumed");
+    cluster.run("export --resume -").is_usage_error("an export to stdout cannot be resumed");
+}
+
+#[test]
+fn an_export_takes_no_outdated_values_from_a_leftover_file_unless_it_is_asked_to() {
+    let cluster = Cluster::start();
+    let put_all = |value| {
+        for key in ["a", "b", "c"] {
+            cluster.run_all(&[&format!("put {key} {value}")]);
+        }
+    };
+    put_all("outdated");
+    cluster.file("all.partial", &cluster.run("export -").stdout);
+    put_all("present");
+    cluster.run_all(&["export all"]);
+    assert_eq!(String::from_utf8_lossy(&cluster.read("all")).matches("present").count(), 3);
 }
 
 /// The first line has the time of the export.
@@ -109,16 +126,11 @@ fn an_old_unfinished_export_begins_anew() {
     let first: serde_json::Value =
         serde_json::from_slice(&whole[..whole.len() - after_first_line(&whole).len()]).expect("JSON");
     let now = first["started"].as_u64().expect("its time");
-    let hour = Duration::from_secs(3_600);
-    for (started, pause) in
-        [(Some(now), 2 * hour), (Some(now - 86_400_000), Duration::ZERO), (None, Duration::ZERO)]
-    {
+    for started in [Some(now - 86_400_000), Some(now + 86_400_000), None] {
         let mut first = first.clone();
         first["started"] = started.into();
         cluster.file("night.partial", &[first.to_string().as_bytes(), after_first_line(&whole)].concat());
-        let file = std::fs::File::options().write(true).open(cluster.directory.path().join("night.partial"));
-        file.and_then(|file| file.set_modified(std::time::SystemTime::now() - pause)).expect("the file");
-        let ran = cluster.run("export night");
+        let ran = cluster.run("export --resume night");
         assert!(ran.text().starts_with("OK 100 keys") && ran.stderr.starts_with("beginning anew"), "{ran:?}");
     }
 }

@@ -176,7 +176,7 @@ fn exports_of_both_formats_are_imported_and_exported_again() {
         [(lines[..5].concat(), true), (lines[..6].concat(), true), (old.text().into(), false)]
     {
         cluster.file("all.partial", partial.as_bytes());
-        assert_eq!(cluster.run("export --json all").json()["has_resumed"], has_resumed);
+        assert_eq!(cluster.run("export --json --resume all").json()["has_resumed"], has_resumed);
         let whole = std::fs::read_to_string(cluster.directory.path().join("all")).expect("the export");
         assert!(whole.starts_with("{\"dkvs_export\":2,") && whole.ends_with(&lines[1..].concat()), "{whole}");
         assert_eq!(whole.lines().count(), lines.len(), "{whole}");

@@ -9,19 +9,19 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 
-use dkvs::Bytes;
 use dkvs::register::{BUNDLE_LEN_MAX, Kind, Register, RegisterError, STRING_LEN_MAX, Value};
+use dkvs::{Bytes, WallMs};
 use dkvs_commands::transaction::KeyRecord;
 use dkvs_commands::{EntryOrder, EventFlags};
 use dkvs_core::register::state::NO_TIMEKEEPER;
 use serde::{Deserialize, Serialize};
 
 use super::{OutgoingBundle, unreadable_spool};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, UNKNOWN_TIME};
 use crate::error::{Error, InputError};
+use crate::has_expired;
 use crate::large::{ImportedKey, Incoming, Keep, Pacer, Payload, Sorted, SortedReader, Sorter};
 use crate::terminal::key_text;
-use crate::{has_expired, now_ms};
 
 /// The tag of a value that follows in the entry itself.
 const INLINE_TAG: u8 = 1;
@@ -40,6 +40,8 @@ const KEY_OVERHEAD_MIN: usize = 15;
 pub(crate) struct BundleCollector {
     pub(crate) db: u8,
     keep: Keep,
+    /// Keys that have expired by this time are left out.
+    now: WallMs,
     keys: Sorter,
     /// The values file: large collections and long flat values, one after the other.
     values: Sorter,
@@ -101,9 +103,9 @@ impl Collected {
 }
 
 impl BundleCollector {
-    pub(crate) fn new(db: u8, keep: Keep) -> Self {
+    pub(crate) fn new(db: u8, keep: Keep, now: WallMs) -> Self {
         let keys = Sorter::new(Some(EntryOrder::Directory));
-        Self { db, keep, keys, values: Sorter::new(None), totals: Totals::default() }
+        Self { db, keep, now, keys, values: Sorter::new(None), totals: Totals::default() }
     }
 
     /// Resumes collecting in the given files, instead of temporary ones. `collected` describes their contents.
@@ -111,6 +113,7 @@ impl BundleCollector {
         Ok(Self {
             db,
             keep: Keep::Elements,
+            now: UNKNOWN_TIME,
             keys: Sorter::in_file(Some(EntryOrder::Directory), keys.try_clone()?, collected.keys)?,
             values: Sorter::in_file(None, values.try_clone()?, collected.values)?,
             totals: collected.totals,
@@ -128,7 +131,7 @@ impl BundleCollector {
         if kind == Kind::STRING && value.len() > STRING_LEN_MAX {
             return Err(format!("{} has more than a string's {STRING_LEN_MAX} bytes", key_text(&key)).into());
         }
-        if has_expired(expires, now_ms()) {
+        if has_expired(expires, self.now) {
             self.totals.expired += 1;
             return Ok(());
         }

@@ -1,6 +1,6 @@
 //! Collects the bundles of a file from its lines. They are known to be complete only at the end of the file.
 
-use dkvs::Bytes;
+use dkvs::{Bytes, WallMs};
 
 use super::{BundleCollector, IncomingBundle};
 use crate::error::InputError;
@@ -11,13 +11,15 @@ use crate::terminal::key_text;
 /// The bundles read so far. To bound memory, only one is being sorted at a time.
 pub(crate) struct BundleLines {
     keep: Keep,
+    now: WallMs,
     sorted: Vec<IncomingBundle>,
     current: Option<BundleCollector>,
 }
 
 impl BundleLines {
-    pub(crate) fn new(keep: Keep) -> Self {
-        Self { keep, sorted: Vec::new(), current: None }
+    /// Keys that have expired by `now` are left out.
+    pub(crate) fn new(keep: Keep, now: WallMs) -> Self {
+        Self { keep, now, sorted: Vec::new(), current: None }
     }
 
     pub(crate) async fn push(&mut self, key: Bytes, line: RegisterLine) -> Result<(), InputError> {
@@ -28,7 +30,7 @@ impl BundleLines {
         if self.sorted.iter().any(|earlier| earlier.db == db) {
             return Err(format!("database {db} is a bundle: keep its lines together").into());
         }
-        let current = self.current.get_or_insert_with(|| BundleCollector::new(db, self.keep));
+        let current = self.current.get_or_insert_with(|| BundleCollector::new(db, self.keep, self.now));
         current.push(ImportedKey { key, kind, value, expires }).await
     }
 

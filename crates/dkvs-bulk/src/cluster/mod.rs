@@ -1,11 +1,13 @@
 //! The requests of bulk operations. These may run for hours while servers restart, so a request is retried for some
 //! seconds before it fails.
 
+mod clock;
 mod listing;
 mod pipeline;
 mod window;
 mod write;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dkvs::register::{BUNDLES, Features};
@@ -13,6 +15,7 @@ use dkvs::{Bytes, Client, Durability, Got};
 use dkvs_core::membership::features::{BUNDLES_PROTOCOL, LONG_VALUES_PROTOCOL, STREAMS_PROTOCOL};
 use tokio::time::sleep;
 
+pub(crate) use self::clock::{Clock, UNKNOWN_TIME};
 pub(crate) use self::listing::ListedKeys;
 pub use self::listing::PARTITIONS;
 pub(crate) use self::pipeline::{KeyJob, Pipeline};
@@ -36,9 +39,19 @@ pub struct Cluster {
     /// The client, which must be configured to accept the encoded names of items as keys.
     pub client: Client,
     pub durability: Durability,
+    pub(crate) clock: Clock,
 }
 
 impl Cluster {
+    #[must_use]
+    pub fn new(client: Client, durability: Durability) -> Self {
+        let clock = Clock::default();
+        // Changes of registers carry the client's time, and servers refuse one that is ahead of theirs.
+        let shared = clock.clone();
+        client.set_wall_clock(Arc::new(move || shared.timestamp()));
+        Self { client, durability, clock }
+    }
+
     /// Retries a request while too few servers answer. The time counts from the first failure, because a full pipe may
     /// block this thread for any time while a request is in flight.
     pub async fn retry<T, E: Into<Error>, F>(&self, request: impl Fn() -> F) -> Result<T, Error>

@@ -18,6 +18,7 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use super::{Cluster, Window};
+use crate::has_expired;
 
 /// A run ends at this many keys, or bytes of values.
 const RUN_KEYS_MAX: usize = 1_024;
@@ -111,7 +112,10 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
         }
         let change = if self.to_skip == 0 { job.change() } else { None };
         self.to_skip = self.to_skip.saturating_sub(1);
-        let Some(change) = change else {
+        let is_live = |change: &RunChange| {
+            !has_expired(change.value.as_ref().and_then(|value| value.expires), self.cluster.now())
+        };
+        let Some(change) = change.filter(is_live) else {
             self.waiting.push_back((job, RunOutcome::Untouched));
             return self.begin_waiting();
         };

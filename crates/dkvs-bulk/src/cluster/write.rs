@@ -11,7 +11,6 @@ use super::Cluster;
 use crate::error::Error;
 use crate::format::{Content, Holds, RegisterLine, Sibling};
 use crate::large::Payload;
-use crate::{has_expired, now_ms};
 
 /// The longest value in a *run*: a batch of writes, each of which applies only if its key has no value. A longer value
 /// gains nothing from batching.
@@ -55,7 +54,6 @@ pub(crate) fn set_in_run(
 
 fn fits_run(value: &NewValue) -> bool {
     value.bytes.len() <= RUN_VALUE_LEN_MAX
-        && !(value.expires.is_some() && has_expired(value.expires, now_ms()))
 }
 
 /// Builds the idempotent put of a value.

@@ -3,7 +3,6 @@
 use std::io::Write;
 use std::path::Path;
 
-use dkvs::WallMs;
 use serde_json::{Value, json};
 
 use super::Export;
@@ -20,12 +19,12 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Prepares a backup. It will contain every write acknowledged before `started`, provided that the read quorum of
+    /// Prepares a backup. It will contain every write acknowledged before this call, provided that the read quorum of
     /// `cluster` overlaps every write's quorum.
-    pub async fn of(cluster: Cluster, accepts_minority: bool, started: WallMs) -> Result<Self, Error> {
+    pub async fn of(cluster: Cluster, accepts_minority: bool) -> Result<Self, Error> {
         let redis_db0 = Some(cluster.client.redis_db0().name().into());
         let export = Export::of(cluster, accepts_minority, "backup").await?;
-        let header = Header { redis_db0, ..export.header(started) };
+        let header = Header { redis_db0, ..export.header() };
         Ok(Self { export, header })
     }
 

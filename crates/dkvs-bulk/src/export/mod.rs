@@ -17,7 +17,7 @@ use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use dkvs::register::{Collection, CommandError, Kind, RegisterError, VALUE_LEN_MAX};
-use dkvs::{Bytes, Entry, Partition, ServerIndex};
+use dkvs::{Bytes, Entry, Partition, ServerIndex, WallMs};
 use dkvs_commands::Readable;
 use futures::stream::{self, FuturesOrdered};
 use futures::{Stream, StreamExt, TryStreamExt};
@@ -28,13 +28,13 @@ pub use self::backup::Backup;
 use self::key_lines::KeyLines;
 use self::lanes::{Lanes, Piece};
 use self::target::Target;
+use crate::Report;
 use crate::bundle::OutgoingBundle;
 use crate::cluster::{Cluster, PARTITIONS, Window};
 use crate::error::{Error, is_transient};
 use crate::format::{Cursor, FORMAT_PARTS, FORMAT_STREAMS, Header, Part, Section, line};
 use crate::large::{Fetched, Outgoing, StreamParts, fetch};
 use crate::terminal::{Progress, ago, ctrl_c, grouped, note};
-use crate::{Report, now_ms};
 
 /// A cluster, and what there is to export.
 pub struct Export {
@@ -47,6 +47,8 @@ pub struct Export {
     is_of_server: bool,
     /// Whether some collection is known to need several lines, called its *parts*.
     has_parts: bool,
+    /// A time before the first read.
+    started: WallMs,
 }
 
 /// The result of reading a key, from a page of the listing or with a first get.
@@ -77,16 +79,26 @@ struct Exported {
 impl Export {
     /// Prepares an export of the copies on the only server of `cluster`, which may belong to a larger ring.
     pub async fn of_server(cluster: Cluster) -> Result<Self, Error> {
+        let started = cluster.timestamp();
         let mut sections = vec![Section::Keys];
         if has_item_copies(&cluster).await? {
             sections.push(Section::Items);
         }
-        Ok(Self { cluster, sections, registers_left_out: true, is_of_server: true, has_parts: false })
+        Ok(Self {
+            cluster,
+            sections,
+            registers_left_out: true,
+            is_of_server: true,
+            has_parts: false,
+            started,
+        })
     }
 
     /// Prepares an export of the whole cluster. If `accepts_minority` is set and there is no majority, registers are
     /// left out. `op` names the operation in notes.
     pub async fn of(cluster: Cluster, accepts_minority: bool, op: &str) -> Result<Self, Error> {
+        cluster.try_learn_time().await;
+        let started = cluster.timestamp();
         let databases = match cluster.databases_in_use().await {
             Ok(databases) => Some(databases),
             Err(Error::Cluster(error)) if accepts_minority && is_transient(&error) => {
@@ -114,23 +126,23 @@ impl Export {
         sections.extend(databases.iter().flatten().copied().map(Section::Registers));
         let has_parts = sections.iter().any(|section| section.db().is_some()) && has_parts(&cluster).await?;
         let registers_left_out = databases.is_none();
-        Ok(Self { cluster, sections, registers_left_out, is_of_server: false, has_parts })
+        Ok(Self { cluster, sections, registers_left_out, is_of_server: false, has_parts, started })
     }
 
     /// Writes the export to stdout. On a terminal the progress bar is hidden, because the lines appear there.
     pub async fn to_stdout(&self, stdout: &mut dyn Write, is_terminal: bool) -> Result<(), Error> {
         let write = |line: &[u8]| stdout.write_all(line).map_err(Error::Stdout);
-        let exported = self.run(&self.header(now_ms()), Cursor::FIRST, is_terminal, write).await?;
+        let exported = self.run(&self.header(), Cursor::FIRST, is_terminal, write).await?;
         stdout.flush().map_err(Error::Stdout)?;
         note(&exported.in_words());
         Ok(())
     }
 
-    /// Writes the export to a file. Resumes a recent export that was interrupted.
-    pub async fn to_file(&self, path: &Path) -> Result<Report<impl Serialize>, Error> {
-        let now = now_ms();
-        let header = self.header(now);
-        let (mut target, resume) = Target::open(path, &header)?;
+    /// Writes the export to a file. If `may_resume` is set, it goes on with a recent export that was interrupted.
+    pub async fn to_file(&self, path: &Path, may_resume: bool) -> Result<Report<impl Serialize>, Error> {
+        let now = self.started;
+        let header = self.header();
+        let (mut target, resume) = Target::open(path, &header, may_resume)?;
         let has_resumed = resume.len > 0;
         let started = resume.started.unwrap_or(now);
         if has_resumed {
@@ -142,27 +154,29 @@ impl Export {
                 Section::Registers(db) => format!("the keys, and registers up to database {db}"),
             };
             note(&format!(
-                "going on with {}, which has {part}, from an export that began {}. It may lack changes \
-                 since then; remove it to begin anew",
+                "going on with {}, which has {part}, from an export that began {}. Those lack any \
+                 changes since then",
                 target.partial.display(),
                 ago(now.saturating_sub(started)),
             ));
         }
-        let can_resume = target.can_resume();
         let exported = tokio::select! {
             exported = self.run(&header, resume.from, false, |line| target.write(line)) => exported,
-            () = ctrl_c() => Err(Error::Interrupted { can_resume }),
+            () = ctrl_c() => Err(Error::Interrupted { can_resume: false }),
         };
-        // Keep the lines of a failed export too: the next run resumes after them.
+        // Keep the lines of a failed export too: a run with `--resume` goes on after them.
         target.flush()?;
+        if exported.is_err() && target.can_resume() {
+            note(&format!("to go on with {}, run the export again with --resume", target.partial.display()));
+        }
         let exported = exported?;
         target.finish()?;
         let exported = Exported { has_resumed, started, ..exported };
         Ok(Report { words: exported.in_words(), json: exported, refused: 0 })
     }
 
-    fn header(&self, started: u64) -> Header {
-        let header = Header::of(&self.cluster.client.ring(), started, &self.sections);
+    fn header(&self) -> Header {
+        let header = Header::of(&self.cluster.client.ring(), self.started, &self.sections);
         let quorum = self.cluster.client.quorum(None, None, None);
         Header {
             format: if self.has_parts { header.format.max(FORMAT_PARTS) } else { header.format },

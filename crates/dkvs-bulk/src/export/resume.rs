@@ -4,7 +4,8 @@
 //! partition in the file may be incomplete. It is truncated and written again. The file is the only state, so no
 //! checkpoint can be lost or mismatched.
 //!
-//! Keys already in the file are not read again. So only a recent export resumes: last night's would lack today's keys.
+//! Keys already in the file are not read again. So an export resumes only when asked, and only if it is recent: last
+//! night's would lack today's keys.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -19,11 +20,8 @@ const TAIL_LEN: u64 = 1 << 20;
 /// No export has a line this long. If the file ends with one, the export starts over.
 const TAIL_LEN_MAX: u64 = 1 << 29;
 
-/// The longest interruption after which an export resumes.
-const PAUSE_MS_MAX: u64 = 60 * 60 * 1_000;
-
 /// The maximum age of an export that resumes. Below a day, so that a nightly export never continues the previous one.
-const AGE_MS_MAX: u64 = 12 * PAUSE_MS_MAX;
+const AGE_MS_MAX: u64 = 12 * 60 * 60 * 1_000;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ResumePoint {
@@ -37,15 +35,20 @@ pub(super) struct ResumePoint {
 impl ResumePoint {
     pub(super) const BEGINNING: Self = Self { len: 0, from: Cursor::FIRST, started: None };
 
-    /// Whether the export is recent enough to resume, given its file's mtime. A start time in the future is not recent.
-    pub(super) fn is_recent(&self, modified: WallMs, now: WallMs) -> bool {
-        let age = self.started.and_then(|started| now.checked_sub(started));
-        age.is_some_and(|age| age <= AGE_MS_MAX) && now.abs_diff(modified) <= PAUSE_MS_MAX
+    /// Whether the export is recent enough for the one with this header to resume it. A later start is not recent.
+    pub(super) fn is_recent(&self, header: &Header) -> bool {
+        let age = header.started.zip(self.started).and_then(|(now, started)| now.checked_sub(started));
+        age.is_some_and(|age| age <= AGE_MS_MAX)
     }
 }
 
-/// Finds the resume point of a file. The inner `Err` says why it is not an export from this cluster.
-pub(super) fn resume_point(file: &mut File, header: &Header) -> io::Result<Result<ResumePoint, String>> {
+/// Finds the resume point of a file, which is its beginning unless `may_resume` is set. The inner `Err` says why it is
+/// not an export from this cluster.
+pub(super) fn resume_point(
+    file: &mut File,
+    header: &Header,
+    may_resume: bool,
+) -> io::Result<Result<ResumePoint, String>> {
     file.rewind()?;
     let mut first = Vec::new();
     BufReader::new(&mut *file).take(TAIL_LEN).read_until(b'\n', &mut first)?;
@@ -53,7 +56,9 @@ pub(super) fn resume_point(file: &mut File, header: &Header) -> io::Result<Resul
         return Ok(Ok(ResumePoint::BEGINNING));
     }
     let started = match Line::read(&first) {
-        Ok(Line::Start(theirs)) if theirs.is_same(header) && !describes_rest(&theirs, header) => {
+        Ok(Line::Start(theirs))
+            if theirs.is_same(header) && !(may_resume && describes_rest(&theirs, header)) =>
+        {
             return Ok(Ok(ResumePoint::BEGINNING));
         }
         Ok(Line::Start(theirs)) if theirs.is_same(header) => theirs.started,
@@ -148,7 +153,7 @@ mod tests {
     fn resume_point_in(content: &[u8]) -> Result<ResumePoint, String> {
         let mut file = tempfile::tempfile().unwrap();
         file.write_all(content).unwrap();
-        resume_point(&mut file, &ours()).unwrap()
+        resume_point(&mut file, &ours(), true).unwrap()
     }
 
     /// Keys of two partitions, three of each.

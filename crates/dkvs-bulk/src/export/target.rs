@@ -13,7 +13,6 @@ use super::resume::{ResumePoint, resume_point};
 use crate::error::Error;
 use crate::format::Header;
 use crate::terminal::{check_path, note, one_line};
-use crate::{now_ms, wall_ms};
 
 /// The suffix of an unfinished export.
 const PARTIAL: &str = ".partial";
@@ -38,11 +37,14 @@ enum Sink {
 }
 
 impl Target {
-    /// Opens the file that a recent export has left, or a new one.
-    pub(super) fn open(path: &Path, header: &Header) -> Result<(Self, ResumePoint), Error> {
+    /// Opens a new file, or with `may_resume` the one that a recent export has left.
+    pub(super) fn open(path: &Path, header: &Header, may_resume: bool) -> Result<(Self, ResumePoint), Error> {
         check_path(path).map_err(Error::Usage)?;
         let is_gzip = is_gzip(path)?;
-        Self::open_with(path, header, is_gzip, |file| {
+        if is_gzip && may_resume {
+            return Err(Error::Usage("a compressed export cannot be resumed: leave out --resume".into()));
+        }
+        Self::open_with(path, header, may_resume, |file| {
             if is_gzip {
                 Sink::Gzip(Box::new(GzEncoder::new(file, Compression::fast())))
             } else {
@@ -58,13 +60,13 @@ impl Target {
         if OTHER_FORMATS.contains(&extension.as_str()) {
             return Err(Error::Usage(format!("a backup is gzip, and no .{extension} file: name it .gz")));
         }
-        Ok(Self::open_with(path, header, true, |file| Sink::Plain(BufWriter::new(file)))?.0)
+        Ok(Self::open_with(path, header, false, |file| Sink::Plain(BufWriter::new(file)))?.0)
     }
 
     fn open_with(
         path: &Path,
         header: &Header,
-        is_gzip: bool,
+        may_resume: bool,
         sink: impl Fn(File) -> Sink,
     ) -> Result<(Self, ResumePoint), Error> {
         let failed = |error| Error::File { path: path.into(), error };
@@ -78,7 +80,7 @@ impl Target {
         let whole = resolve_links(path).map_err(failed)?;
         let mut partial = whole.clone();
         partial.as_mut_os_string().push(PARTIAL);
-        let (file, resume) = open_partial(&partial, header, is_gzip)?;
+        let (file, resume) = open_partial(&partial, header, may_resume)?;
         Ok((Self { partial, whole: Some(whole), sink: sink(file) }, resume))
     }
 
@@ -161,7 +163,7 @@ fn resolve_links(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Opens and locks the unfinished file, and truncates it at the resume point.
-fn open_partial(path: &Path, header: &Header, is_gzip: bool) -> Result<(File, ResumePoint), Error> {
+fn open_partial(path: &Path, header: &Header, may_resume: bool) -> Result<(File, ResumePoint), Error> {
     let shown = path.display();
     let failed = |error| Error::File { path: path.into(), error };
     let mut options = OpenOptions::new();
@@ -173,16 +175,15 @@ fn open_partial(path: &Path, header: &Header, is_gzip: bool) -> Result<(File, Re
     }
     let mut magic = [0; GZIP_MAGIC.len()];
     // A compressed file that an earlier run has left cannot be resumed, so it is overwritten.
-    let mut resume = if is_gzip && file.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC {
+    let mut resume = if file.read_exact(&mut magic).is_ok() && magic == GZIP_MAGIC {
         ResumePoint::BEGINNING
     } else {
-        resume_point(&mut file, header).map_err(failed)?.map_err(|reason| {
+        resume_point(&mut file, header, may_resume).map_err(failed)?.map_err(|reason| {
             let reason = one_line(&reason);
-            Error::Usage(format!("cannot go on with {shown}: {reason}. Remove it, or choose another name"))
+            Error::Usage(format!("cannot use {shown}: {reason}. Remove it, or choose another name"))
         })?
     };
-    let modified = file.metadata().and_then(|metadata| metadata.modified()).map_or(0, wall_ms);
-    if resume.len > 0 && (is_gzip || !resume.is_recent(modified, now_ms())) {
+    if resume.len > 0 && !resume.is_recent(header) {
         note(&format!("beginning anew: {shown} is from an earlier export, and would lack the changes since"));
         resume = ResumePoint::BEGINNING;
     }

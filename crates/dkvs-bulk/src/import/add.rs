@@ -17,8 +17,8 @@ use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
 use crate::cluster::{Cluster, KeyJob, change_for, create_collection, has_live, put, set};
 use crate::error::Error;
 use crate::format::{Content, Holds, RegisterLine, Sibling};
+use crate::has_expired;
 use crate::large::{Payload, fetch, find};
-use crate::{has_expired, now_ms};
 
 /// The outcome for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,7 +102,7 @@ impl AddJob {
 
 async fn add_siblings(cluster: &Cluster, key: &Bytes, mut values: Vec<Sibling>) -> Result<Added, Error> {
     for value in &mut values {
-        if has_expired(value.expires, now_ms()) {
+        if has_expired(value.expires, cluster.now()) {
             value.content = Content::Expired;
         }
     }
@@ -131,7 +131,7 @@ async fn add_siblings(cluster: &Cluster, key: &Bytes, mut values: Vec<Sibling>) 
 }
 
 async fn add_collection(cluster: &Cluster, key: &Bytes, value: register::Value) -> Result<Added, Error> {
-    if has_expired(value.expires, now_ms()) {
+    if has_expired(value.expires, cluster.now()) {
         return Ok(Added::Expired);
     }
     if !has_live(&cluster.get(key).await?) && create_collection(cluster, key, value.clone()).await? {
@@ -153,8 +153,8 @@ fn no_siblings() -> Error {
 
 async fn add_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Result<Added, Error> {
     let RegisterLine { db, kind, value, version, expires, .. } = line;
-    let now = now_ms();
-    if has_expired(expires, now) {
+    let now = cluster.timestamp();
+    if has_expired(expires, cluster.now()) {
         return Ok(Added::Expired);
     }
     if kind == Kind::STREAM {

@@ -55,6 +55,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     // Only the view says whether the servers support runs (batched writes). If no server answers, the write of the
     // first key reports that.
     let _ = cluster.client.refresh().await;
+    cluster.try_learn_time().await;
     let name = input.name.clone();
     let mut progress = Progress::new(input.size);
     let mut blocks = read_blocks(input.into_reader());
@@ -65,7 +66,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     let mut ends = 0_u64;
     let mut last_number = 0;
     let mut joiner = Joiner::new(Keep::Elements);
-    let mut bundles = BundleLines::new(Keep::Elements);
+    let mut bundles = BundleLines::new(Keep::Elements, cluster.now());
     let bad_line = 'file: loop {
         // Keep polling requests while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {

@@ -8,7 +8,7 @@ use crate::error::Error;
 use crate::format::{Content, Sibling};
 use crate::large::{ImportedKey, Payload, find};
 
-/// Expiries this close count as equal, to allow for clock skew between Redis, this machine and the servers.
+/// Expiries this close count as equal, because each run computes them anew from times to live.
 const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 
 /// The two kinds of keys, with their limits. Methods that return a *reason* complete the sentence "left out 3 keys, …".

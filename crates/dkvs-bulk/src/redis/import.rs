@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Instant;
 
-use dkvs::Bytes;
 use dkvs::register::{BUNDLES, Db0};
+use dkvs::{Bytes, WallMs};
 use serde::Serialize;
 
 use super::caveats;
@@ -20,7 +20,7 @@ use super::resume::{Resume, ScanPosition};
 use super::source::Source;
 use super::topology::Topology;
 use crate::bundle::{self, BundleCollector, Difference, IncomingBundle, OutgoingBundle};
-use crate::cluster::{Cluster, Pipeline};
+use crate::cluster::{Cluster, Pipeline, UNKNOWN_TIME};
 use crate::error::{Error, InputError, is_refusal, with_progress};
 use crate::large::{ImportedKey, Keep};
 use crate::terminal::{Progress, counted, ctrl_c, grouped, key_text, keys_were, note};
@@ -145,7 +145,8 @@ async fn import(
         into.cluster.require_bundles().await.map_err(Error::of_registers)?;
     }
     let topology = Topology::find(seed).await?;
-    let mut position = imported.begin_bundle(into.bundle(), resume_in, &topology, seed).await?;
+    into.cluster.try_learn_time().await;
+    let mut position = imported.begin_bundle(into, resume_in, &topology, seed).await?;
     if topology.is_cluster() {
         let masters = counted(topology.servers() as u64, "master");
         note(&format!("this is a Redis Cluster: copying from {masters}"));
@@ -229,7 +230,10 @@ async fn copy(
         let measured = source.retry(async |source| measure(source, &keys, keyspace).await).await?;
         for batch in imported.batches(measured, keyspace) {
             let outcomes = source.retry(async |source| read(source, &batch, keyspace).await).await?;
-            let entries = imported.entries(batch, outcomes);
+            let has_ttls = outcomes.iter().any(Outcome::has_ttl);
+            let now =
+                if has_ttls { source.keep_alive(into.cluster.exact_time()).await? } else { UNKNOWN_TIME };
+            let entries = imported.entries(batch, outcomes, now);
             source.keep_alive(imported.write(entries, into.db, &mut pipeline)).await?;
             progress.update(seen, || format!("{} keys", grouped(seen)));
         }
@@ -260,16 +264,18 @@ impl Imported {
     /// Prepares to collect the keys, if the destination is a bundle. Returns the position at which the scan begins.
     async fn begin_bundle(
         &mut self,
-        bundle: Option<u8>,
+        into: Destination<'_>,
         resume_in: Option<&Path>,
         topology: &Topology,
         seed: &RedisServer,
     ) -> Result<ScanPosition, Error> {
-        let Some((db, directory)) = bundle.zip(resume_in) else {
-            self.bundled = bundle.map(|db| BundleCollector::new(db, Keep::Elements));
+        let Some((db, directory)) = into.bundle().zip(resume_in) else {
+            // Redis returns no key that has expired.
+            self.bundled = into.bundle().map(|db| BundleCollector::new(db, Keep::Elements, UNKNOWN_TIME));
             return Ok(ScanPosition::default());
         };
-        let (resume, collector) = Resume::open(directory, topology, &seed.url, db).await?;
+        let (resume, collector) =
+            Resume::open(directory, topology, &seed.url, db, into.cluster.clock.clone()).await?;
         if resume.has_resumed {
             note(&format!(
                 "going on with {}, from an import that began {}. Remove it to begin anew",
@@ -313,11 +319,12 @@ impl Imported {
     }
 
     /// Counts the keys that could not be read, and returns those that were. Keys that were deleted are skipped.
-    fn entries(&mut self, batch: Vec<Wanted>, outcomes: Vec<Outcome>) -> Vec<ImportedKey> {
+    fn entries(&mut self, batch: Vec<Wanted>, outcomes: Vec<Outcome>, now: WallMs) -> Vec<ImportedKey> {
         let mut entries = Vec::with_capacity(batch.len());
         for (Wanted { found, kind }, outcome) in batch.into_iter().zip(outcomes) {
             match outcome {
-                Outcome::Value(value, expires) => {
+                Outcome::Value(value, ttl) => {
+                    let expires = ttl.map(|ttl| ttl.expiry(now));
                     entries.push(ImportedKey { key: found.key, kind, value, expires });
                 }
                 Outcome::Gone => {}

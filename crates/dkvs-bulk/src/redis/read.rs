@@ -10,6 +10,8 @@
 //! has one key, because a Redis Cluster allows no more. A read is *torn* if the key has changed meanwhile, and is then
 //! repeated.
 
+use std::time::Instant;
+
 use dkvs::Bytes;
 use dkvs::register::Kind;
 use dkvs_commands::Element;
@@ -26,7 +28,6 @@ use super::source::Source;
 use super::stream::{StreamReader, read_stream};
 use crate::error::Error;
 use crate::large::{Collector, Keep};
-use crate::now_ms;
 use crate::terminal::key_text;
 
 /// The most attempts to read a key that keeps changing.
@@ -176,7 +177,7 @@ async fn value_and_expiry(
 ) -> Result<Outcome, Error> {
     let key = &wanted.found.key;
     // The clock is read now, because the TTL arrives after the elements, which may take minutes.
-    let ran_at = now_ms();
+    let ran_at = Instant::now();
     let outcome = match wanted.kind {
         Kind::STRING => string(replies, key, into).await?,
         Kind::STREAM => Box::pin(read_stream(replies, key, into)).await?,
@@ -250,7 +251,7 @@ async fn read_in_pieces(source: &Source, wanted: &Wanted, into: Keyspace) -> Res
     let commands: [Vec<&[u8]>; 3] = [vec![b"PTTL", key], vec![b"MULTI"], vec![b"EXEC"]];
     let read_end = async |replies: &mut Replies<'_>| {
         let ttl_ms = read_ttl_ms(replies, key).await?;
-        if_unchanged(replies, key, outcome.expiring(now_ms(), ttl_ms)).await
+        if_unchanged(replies, key, outcome.expiring(Instant::now(), ttl_ms)).await
     };
     source.redis.exchange(&commands, read_end).await
 }

@@ -22,9 +22,9 @@ use super::peer::failed;
 use super::topology::Topology;
 use super::url::RedisUrl;
 use crate::bundle::{BundleCollector, Collected};
+use crate::cluster::Clock;
 use crate::error::Error;
 use crate::large::{adopt_salt, salt};
-use crate::now_ms;
 use crate::terminal::{ago, note};
 
 const KEYS: &str = "keys";
@@ -44,6 +44,7 @@ pub(super) struct Resume {
     directory: PathBuf,
     files: [File; 2],
     saved: Saved,
+    clock: Clock,
     /// Whether an earlier run has read some of the keys.
     pub(super) has_resumed: bool,
     opened: Instant,
@@ -99,6 +100,7 @@ impl Resume {
         topology: &Topology,
         url: &RedisUrl,
         db: u8,
+        clock: Clock,
     ) -> Result<(Self, BundleCollector), Error> {
         let identity = Identity::of(topology, url, db).await?;
         let mut source_keys = 0;
@@ -107,12 +109,13 @@ impl Resume {
         }
         let at_directory = |error| Error::File { path: directory.into(), error };
         let files = open_files(directory).map_err(at_directory)?;
-        let earlier = read_saved(directory, &identity, source_keys, &files).map_err(at_directory)?;
+        let now = clock.timestamp();
+        let earlier = read_saved(directory, &identity, source_keys, &files, now).map_err(at_directory)?;
         let has_resumed = earlier.is_some();
         let saved = earlier.unwrap_or_else(|| Saved {
             identity,
-            started: now_ms(),
-            saved_at: now_ms(),
+            started: now,
+            saved_at: now,
             source_keys,
             salt: salt(),
             position: ScanPosition::default(),
@@ -120,8 +123,15 @@ impl Resume {
             checksums: Default::default(),
         });
         let directory = directory.into();
-        let resume =
-            Self { directory, files, saved, has_resumed, opened: Instant::now(), next_save: Duration::ZERO };
+        let resume = Self {
+            directory,
+            files,
+            saved,
+            clock,
+            has_resumed,
+            opened: Instant::now(),
+            next_save: Duration::ZERO,
+        };
         // The progress is written before the files are truncated: discarded progress must not outlast the bytes that it
         // describes.
         resume.write_saved().map_err(at_directory)?;
@@ -135,7 +145,7 @@ impl Resume {
 
     /// When the first run began, in words.
     pub(super) fn began(&self) -> String {
-        ago(now_ms().saturating_sub(self.saved.started))
+        ago(self.clock.timestamp().saturating_sub(self.saved.started))
     }
 
     pub(super) fn is_save_due(&self) -> bool {
@@ -151,7 +161,7 @@ impl Resume {
         let mut save = || {
             self.saved.collected = collector.flush()?;
             self.saved.position = position;
-            self.saved.saved_at = now_ms();
+            self.saved.saved_at = self.clock.timestamp();
             for (file, checksum) in self.files.iter().zip(&mut self.saved.checksums) {
                 file.sync_data()?;
                 *checksum = checksum.extended(file, file.metadata()?.len())?;
@@ -257,6 +267,7 @@ fn read_saved(
     identity: &Identity,
     source_keys: u64,
     files: &[File; 2],
+    now: WallMs,
 ) -> io::Result<Option<Saved>> {
     let text = match fs::read(directory.join(PROGRESS)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -276,7 +287,7 @@ fn read_saved(
         Ok(saved) if saved.identity != *identity => {
             "it is of another Redis or release, or Redis has restarted or moved slots since"
         }
-        Ok(saved) if now_ms().saturating_sub(saved.saved_at) > IDLE_MS_MAX => "it is more than an hour old",
+        Ok(saved) if now.abs_diff(saved.saved_at) > IDLE_MS_MAX => "it is more than an hour old",
         Ok(saved) if source_keys < saved.source_keys / 2 => "Redis has lost most of its keys since",
         Ok(saved) if is_intact(&saved) && adopt_salt(saved.salt) => return Ok(Some(saved)),
         Ok(_) | Err(_) => "its files cannot be used",

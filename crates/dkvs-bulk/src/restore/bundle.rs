@@ -41,7 +41,7 @@ impl Restore {
         progress: &mut Progress,
     ) -> Result<(), Error> {
         let bad = |reason: String| self.archive.bad(&reason);
-        let mut lines = BundleLines::new(pass.keep());
+        let mut lines = BundleLines::new(pass.keep(), self.cluster.now());
         let mut keys = 0;
         while let Some((name, holds)) = merge.next_bundled().await? {
             if let Holds::Register(line) = holds
@@ -57,7 +57,7 @@ impl Restore {
         if self.summary.header.with_bundles && pass != Pass::Fill {
             for db in self.bundles_in_use().await? {
                 if self.covers_bundle(db) && bundles.iter().all(|saved| saved.db != db) {
-                    bundles.push(BundleCollector::new(db, pass.keep()).finish().await?);
+                    bundles.push(BundleCollector::new(db, pass.keep(), self.cluster.now()).finish().await?);
                 }
             }
         }

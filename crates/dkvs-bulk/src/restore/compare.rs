@@ -1,7 +1,7 @@
 //! Decides what a restore does to one key. Here `saved` is what the backup has, and `found` is what the cluster has. A
 //! key is *wanted* if the backup has a value for it that has not expired.
 //!
-//! A key that equals the backup is left alone, whatever this machine's clock says about its expiry.
+//! A key that equals the backup is left alone, even if its expiry has passed.
 
 use dkvs::{Got, Version, WallMs, register};
 

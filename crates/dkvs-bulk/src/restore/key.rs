@@ -20,7 +20,6 @@ use crate::cluster::{Cluster, KeyJob, change_for, create_collection, put, set, s
 use crate::error::Error;
 use crate::format::{Content, Holds, Name, RegisterLine, Sibling};
 use crate::large::{Keep, find};
-use crate::now_ms;
 
 /// What a pass over the keys may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,17 +110,17 @@ impl Visit<'_> {
         let Self { cluster, pass, key, .. } = *self;
         saved.sort_by_key(|value| Reverse(value.written));
         if pass == Pass::Plan && !self.may_exist {
-            return Ok(compare::of_key(&saved, &[], now_ms()));
+            return Ok(compare::of_key(&saved, &[], cluster.now()));
         }
         // The key is read even if it is not listed. It may have tombstones, which would hide the older value from the
         // backup unless the put replaces them.
         let (effect, mut context) = match cluster.get(key).await {
             Ok(got) => {
                 self.len += got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
-                (compare::of_key(&saved, got.versions(), now_ms()), Some(got.context().clone()))
+                (compare::of_key(&saved, got.versions(), cluster.now()), Some(got.context().clone()))
             }
             Err(Error::Cluster(error)) if error.is_corruption() => {
-                (compare::of_corrupt_key(&saved, now_ms()), None)
+                (compare::of_corrupt_key(&saved, cluster.now()), None)
             }
             Err(error) => return Err(error),
         };
@@ -147,7 +146,7 @@ impl Visit<'_> {
     async fn collection(&mut self, saved: register::Value) -> Result<Effect, Error> {
         let Self { cluster, pass, key, .. } = *self;
         let effect = match cluster.get(key).await {
-            Ok(got) => compare::of_collection(&saved, &got, now_ms()),
+            Ok(got) => compare::of_collection(&saved, &got, cluster.now()),
             // An edit has to read the key, so a blind delete clears it first.
             Err(Error::Cluster(error)) if error.is_corruption() => {
                 self.quorum_key(Vec::new()).await.map(|_| Effect::Replace)?
@@ -180,7 +179,7 @@ impl Visit<'_> {
         let wanted = saved.as_ref().map(|saved| (saved.kind, &saved.value));
         let found = if self.may_exist { cluster.retry(|| find(&register, wanted)).await? } else { None };
         self.len += found.as_ref().map_or(0, |found| found.stored.value.len());
-        let effect = compare::of_register(saved.as_ref(), found.as_ref(), now_ms());
+        let effect = compare::of_register(saved.as_ref(), found.as_ref(), cluster.now());
         match (self.pass, effect, saved) {
             (Pass::Plan, ..) | (_, Effect::Same | Effect::Gone | Effect::Kept, _) => Ok(effect),
             (_, Effect::Add | Effect::Replace, Some(saved)) => {
@@ -208,7 +207,7 @@ impl Visit<'_> {
                 Err(error) => Err(Error::from(error)),
             }
         };
-        match (self.cluster.retry(write).await, version.checked_sub(time_at(now_ms()))) {
+        match (self.cluster.retry(write).await, version.checked_sub(time_at(self.cluster.timestamp()))) {
             // The server's own message would blame the client's clock.
             (Err(Error::Cluster(dkvs::Error::Refused { .. })), Some(ahead)) => Err(Error::refusal(format!(
                 "its version {version} is a time {} s from now, and versions never go back: check the clocks, or \

@@ -63,6 +63,7 @@ impl Restore {
         restore.check_registers().await?;
         restore.check_items().await?;
         restore.check_bundles().await?;
+        restore.cluster.try_learn_time().await;
         restore.remark();
         Ok(restore)
     }
@@ -94,7 +95,8 @@ impl Restore {
     }
 
     pub fn in_words(&self, plan: &Tally) -> String {
-        format!("{} is {}. Restoring it will\n{}", self.archive.name, self.summary.title(), plan.table())
+        let title = self.summary.title(self.cluster.timestamp());
+        format!("{} is {title}. Restoring it will\n{}", self.archive.name, plan.table())
     }
 
     /// Fails before the first write if the file has registers, and the cluster cannot store them.

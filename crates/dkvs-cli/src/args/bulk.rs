@@ -40,9 +40,9 @@ registers. They need a majority of their servers; if there is none, an export
 with -r 1 leaves them out, and says so.
 
 The export grows in FILE.partial, which becomes FILE at the end. After an
-interruption, run the same command again: within an hour it goes on with
-FILE.partial, and later it begins anew. A FILE that ends in .gz is compressed,
-and always begins anew.
+interruption it begins anew, unless you add --resume. Then it goes on with a
+FILE.partial that was begun in the last 12 hours, whose keys lack any later
+changes. A FILE that ends in .gz is compressed, and cannot be resumed.
 
 An export does not show a single moment. A key that changes meanwhile is in the
 file with its old or its new value. But each bundle, which is a database from
@@ -114,6 +114,9 @@ pub(crate) enum BulkOp {
         /// without times
         #[arg(long, value_name = "HOST:PORT")]
         from: Option<dkvs::ServerName>,
+        /// Go on with FILE.partial, which an interrupted export has left
+        #[arg(long)]
+        resume: bool,
     },
     /// Read keys and values from a file, or from a running Redis
     #[command(after_help = IMPORT_HELP)]

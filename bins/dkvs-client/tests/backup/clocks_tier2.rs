@@ -1,0 +1,90 @@
+//! A client whose clock is wrong. The tests set the clocks of all servers instead, which comes to the same.
+
+use std::time::UNIX_EPOCH;
+
+use serde_json::Value;
+
+use crate::helpers::cluster::{Cluster, client, ran};
+use crate::redis_import::tier2::Redis;
+
+const TTL_MS: i64 = 600_000;
+
+/// How far the client's clock is behind.
+const ERRORS_MS: [i64; 2] = [-3_600_000, 3_600_000];
+
+fn local_time() -> i64 {
+    i64::try_from(UNIX_EPOCH.elapsed().expect("a time").as_millis()).expect("a time")
+}
+
+/// A cluster whose clocks show this time.
+fn cluster_at(now: i64) -> Cluster {
+    let cluster = Cluster::start();
+    cluster.advance_clocks(now - local_time());
+    cluster
+}
+
+/// A cluster that has imported a session as a quorum key, as a register and in a bundle.
+fn cluster_with_sessions(now: i64, user: &str) -> Cluster {
+    let cluster = cluster_at(now);
+    let fields = format!(r#""key":"session","value":"{user}","expires":{}"#, now + TTL_MS);
+    let lines = ["", r#""db":1,"#, r#""db":16,"#].map(|db| format!("{{{db}{fields}}}\n"));
+    cluster.file("sessions", lines.concat().as_bytes());
+    cluster.run_all(&["import sessions"]);
+    cluster
+}
+
+/// Checks that the three sessions are Ada's, and have about ten minutes to live.
+#[track_caller]
+fn assert_sessions_live(cluster: &Cluster, now: i64) {
+    let export = cluster.run("export -");
+    let lines = export.text().lines().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
+    let is_right = |line: &Value| {
+        let ttl_ms = line["expires"].as_i64().map(|expires| expires - now);
+        line["value"] == "ada" && ttl_ms.is_some_and(|ttl_ms| ttl_ms.abs_diff(TTL_MS) < 60_000)
+    };
+    assert_eq!(lines.filter(is_right).count(), 3, "at {now}: {}", export.text());
+}
+
+#[test]
+fn an_import_of_a_file_a_backup_and_a_restore_go_by_the_time_of_the_cluster() {
+    for error_ms in ERRORS_MS {
+        let now = local_time() + error_ms;
+        let saved = cluster_with_sessions(now, "ada");
+        assert_sessions_live(&saved, now);
+        let started = saved.run("backup --json all.gz").json()["started"].as_i64().expect("a time");
+        assert!(started.abs_diff(now) < 60_000, "{started} at {now}");
+
+        let changed = cluster_with_sessions(now, "bob");
+        changed.file("all.gz", &saved.read("all.gz"));
+        assert_eq!(changed.run("restore --json --yes all.gz").json()["deleted"]["keys"], 0);
+        assert_sessions_live(&changed, now);
+    }
+}
+
+#[test]
+fn an_import_from_redis_goes_by_the_time_of_the_cluster() {
+    let Some(redis) = Redis::start(&[]) else {
+        return;
+    };
+    for error_ms in ERRORS_MS {
+        let now = local_time() + error_ms;
+        let cluster = cluster_at(now);
+        redis.ask(&format!("SET session ada PX {TTL_MS}"));
+        for destination in ["", "--db 1", "--db 16"] {
+            cluster.run_all(&[&format!("import {} {destination}", redis.url(0))]);
+        }
+        assert_sessions_live(&cluster, now);
+    }
+}
+
+#[test]
+fn an_import_from_redis_guesses_no_expiry_without_the_time_of_the_cluster() {
+    let Some(redis) = Redis::start(&[]) else {
+        return;
+    };
+    let cluster = Cluster::start_with(3, 1, Vec::new());
+    redis.ask("SET session ada EX 600");
+    let mut client = client(cluster.directory.path());
+    client.args(["--timeout", "200ms", "import", "-r", "1", "-w", "1", &redis.url(0)]);
+    ran(&mut client).says(4, "need the cluster's clock");
+}

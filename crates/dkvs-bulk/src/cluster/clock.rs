@@ -1,0 +1,90 @@
+//! The cluster's time, by which values expire. The wall clock of this machine may be wrong, so it decides nothing.
+//!
+//! The read of a register returns the median of the servers' clocks, and the monotonic clock extrapolates that. The
+//! result is never ahead of the cluster, so no live value is taken for expired. Registers need a majority. Without one
+//! the time stays unknown, values are written with their expiries as they are, and the servers judge them.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use dkvs::{Bytes, WallMs};
+
+use super::Cluster;
+use crate::error::{Error, is_transient};
+use crate::local_time_ms;
+
+/// The time to assume while the cluster's is unknown. No value has expired by it.
+pub(crate) const UNKNOWN_TIME: WallMs = 0;
+
+/// How long an operation that can do without the time waits for it.
+const OPTIONAL_READ_MAX: Duration = Duration::from_secs(2);
+
+/// The last reading of the cluster's time. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Clock(Arc<Mutex<Option<Reading>>>);
+
+#[derive(Clone, Copy)]
+struct Reading {
+    time: WallMs,
+    arrived: Instant,
+}
+
+impl Clock {
+    /// The cluster's time, or else this machine's. It may label a file or a request, but must not judge an expiry.
+    pub(crate) fn timestamp(&self) -> WallMs {
+        self.now().unwrap_or_else(local_time_ms)
+    }
+
+    fn now(&self) -> Option<WallMs> {
+        let Reading { time, arrived } = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        Some(time.saturating_add(arrived.elapsed().as_millis().try_into().unwrap_or(u64::MAX)))
+    }
+
+    fn set(&self, time: WallMs) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some(Reading { time, arrived: Instant::now() });
+    }
+}
+
+impl Cluster {
+    /// The time against which expiries are checked.
+    pub(crate) fn now(&self) -> WallMs {
+        self.clock.now().unwrap_or(UNKNOWN_TIME)
+    }
+
+    /// See [`Clock::timestamp`].
+    #[must_use]
+    pub fn timestamp(&self) -> WallMs {
+        self.clock.timestamp()
+    }
+
+    /// Learns the cluster's time, if a majority answers soon.
+    pub async fn try_learn_time(&self) {
+        let _may_stay_unknown = self.read_time(self.client.timeout().min(OPTIONAL_READ_MAX)).await;
+    }
+
+    /// Reads the time anew, for the computation of expiries. An earlier reading would be behind if this machine has
+    /// slept since.
+    pub(crate) async fn exact_time(&self) -> Result<WallMs, Error> {
+        let reason = match self.retry(|| self.read_time(self.client.timeout())).await {
+            Ok(Some(time)) => return Ok(time),
+            Ok(None) => "Upgrade all servers".into(),
+            Err(Error::Cluster(error)) if is_transient(&error) => {
+                format!("That needs a majority of the servers: {error}")
+            }
+            Err(error) => return Err(error),
+        };
+        Err(Error::NotChanged(format!(
+            "keys with a time to live need the cluster's clock, which cannot be read. {reason}"
+        )))
+    }
+
+    /// `None` if the servers are too old to tell it.
+    async fn read_time(&self, timeout: Duration) -> Result<Option<WallMs>, dkvs::Error> {
+        // Any register will do, and one without a value is the cheapest.
+        let register = self.client.register(1, Bytes::from_static(b"dkvs:time")).timeout(timeout);
+        let time = register.open().await?.snapshot().clock.now;
+        let time = (time != UNKNOWN_TIME).then_some(time);
+        Ok(time.inspect(|time| self.clock.set(*time)))
+    }
+}
