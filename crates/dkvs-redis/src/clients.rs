@@ -51,7 +51,7 @@ pub(crate) struct Client {
     pub(crate) local: SocketAddr,
     /// The front end's address, as `SENTINEL` reports it to this client.
     pub(crate) announced: Address,
-    since: Instant,
+    pub(crate) since: Instant,
     /// Cancelled to close the connection at once.
     pub(crate) closed: CancellationToken,
     /// Cancelled when a new client takes over this connection's slot.

@@ -242,7 +242,7 @@ impl FrontEnd {
     /// cannot be reported to clients.
     pub(crate) fn tick(&self) {
         self.clients.check(self.config.idle_max, &self.config.credentials);
-        self.peers.abandoned.tick();
+        self.peers.held_up.tick();
         self.config.metrics.set_long_steps(self.registers.long_steps.reports());
         let commands = self.command_stats.total();
         let before = self.commands_at_tick.swap(commands, Ordering::Relaxed);

@@ -146,7 +146,7 @@ async fn run(
     background.spawn(front_end.registers.clone().evict_in_background());
     background.spawn(front_end.registers.clone().follow_tracked_keys());
     background.spawn(front_end.tracking.clone().run());
-    background.spawn(front_end.peers.clone().announce_abandoned());
+    background.spawn(front_end.peers.clone().announce_held_up());
     let threads = Threads::new(front_end.clone(), others);
     let mut probes = interval(PROBE_INTERVAL);
     probes.set_missed_tick_behavior(MissedTickBehavior::Skip);

@@ -9,8 +9,8 @@ use dkvs_commands::tree::{PageLimits, StepLimits};
 use dkvs_core::eviction::Eviction;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::{name_of, partition_of};
-use dkvs_redis::Config;
 use dkvs_redis::testing::{ByteStream, Machine, serve};
+use dkvs_redis::{Config, Inbox};
 use futures::{StreamExt, stream};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, DuplexStream, duplex};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
@@ -75,13 +75,23 @@ impl Redis {
 
     /// The front end in the process of a server. Its client has the letter in lower case.
     pub(crate) async fn at(stage: &Stage, server: char, eviction: Eviction, limits: PageLimits) -> Self {
+        let page_memory = Some(PageMemory::new(PAGE_CACHE_LEN, limits));
+        let machine = StoryMachine { page_memory, ..StoryMachine::default() };
+        Self::in_process(stage, server, machine, Config { eviction, ..Config::default() }).await
+    }
+
+    /// Like [`Self::with_work_time`], in the process of a server that passes other front ends' requests to `inbox`.
+    pub(crate) async fn with_inbox(stage: &Stage, server: char, inbox: Inbox, work_time: Duration) -> Self {
+        let machine = StoryMachine { work_time, ..StoryMachine::default() };
+        Self::in_process(stage, server, machine, Config { inbox, ..Config::default() }).await
+    }
+
+    async fn in_process(stage: &Stage, server: char, machine: StoryMachine, config: Config) -> Self {
         let client = stage.client_at(server.to_ascii_lowercase(), ClientConfig::default());
         client.set_wall_clock(Arc::new(wall_ms));
         client.link_locally(vec![(name(server), stage.server(server).local())]).await;
-        let config = Config { eviction, ..Config::default() };
         config.inbox.watch(vec![stage.server(server).metrics()]);
-        let page_memory = Some(PageMemory::new(PAGE_CACHE_LEN, limits));
-        Self::with_config(&client, StoryMachine { page_memory, ..StoryMachine::default() }, config).await
+        Self::with_config(&client, machine, config).await
     }
 
     async fn on(client: &Client<Port>, machine: StoryMachine) -> Self {

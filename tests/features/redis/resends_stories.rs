@@ -1,13 +1,18 @@
 //! Redis clients that leave while their commands wait: some send them again, and some never wanted a reply.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs_cluster::ServerConfig;
+use dkvs_commands::tree::StepLimits;
+use dkvs_core::membership::features::Db0;
+use dkvs_redis::Inbox;
 use dkvs_testkit::network::Link;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::helpers::redis_stage::{Redis, bundle_owners};
 use crate::helpers::register_stage::play;
-use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, layout};
+use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, layout, name, play_with};
 
 /// The timeout of the failover guide.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -35,19 +40,58 @@ async fn start_script(redis: &Redis, db: u8) -> Redis {
 
 /// Sends commands on new connections, at most so often, until they succeed in time. Returns the number of attempts.
 async fn insist(redis: &Redis, db: u8, commands: &str, attempts_max: usize) -> usize {
-    for attempt in 1..attempts_max {
+    insist_after(&[redis], Some(&format!("SELECT {db}")), commands, attempts_max).await
+}
+
+/// Like [`insist`], with any handshake or none, and with each front end in turn.
+async fn insist_after(
+    front_ends: &[&Redis],
+    handshake: Option<&str>,
+    commands: &str,
+    attempts_max: usize,
+) -> usize {
+    for (attempt, redis) in (1..attempts_max).zip(front_ends.iter().cycle()) {
         let mut client = redis.another();
-        let mut replies = timeout(TIMEOUT, client.ask(&format!("SELECT {db}"))).await;
-        if replies.is_ok() {
-            replies = timeout(TIMEOUT, client.ask(commands)).await;
-        }
-        if replies.is_ok_and(|replies| !replies.is_empty() && !replies.contains('-')) {
+        let is_ready = match handshake {
+            Some(handshake) => timeout(TIMEOUT, client.ask(handshake)).await.is_ok(),
+            None => true,
+        };
+        if is_ready
+            && let Ok(replies) = timeout(TIMEOUT, client.ask(&format!("{commands}\r\nPING"))).await
+            && replies.ends_with("+PONG")
+            && !replies.contains('-')
+        {
             return attempt;
         }
         drop(client);
         sleep(A_MOMENT / 2).await;
     }
     attempts_max
+}
+
+thread_local! {
+    static INBOXES: [(char, Inbox); 2] = ['A', 'B'].map(|server| (server, Inbox::default()));
+}
+
+/// Plays a story with two front ends that reach each other. Database 0 is a bundle, and scripts take `work_time`.
+fn play_with_two_front_ends(work_time: Duration, story: impl AsyncFnOnce(Redis, Redis)) {
+    let settings = |config: &mut ServerConfig| {
+        config.redis_db0 = Some(Db0::Bundle);
+        let me = &config.ring.servers()[config.me].name;
+        if let Some((_, inbox)) =
+            INBOXES.with(Clone::clone).into_iter().find(|(server, _)| name(*server) == *me)
+        {
+            config.front_end = Some(Arc::new(move |ask| inbox.ask(ask)));
+        }
+    };
+    play_with(layout(3, "ABC"), settings, async |stage| {
+        sleep(LONG).await;
+        let [(a, inbox_a), (b, inbox_b)] = INBOXES.with(Clone::clone);
+        let first = Redis::with_inbox(stage, a, inbox_a, work_time).await;
+        let second = Redis::with_inbox(stage, b, inbox_b, work_time).await;
+        sleep(LONG).await;
+        story(first, second).await;
+    });
 }
 
 async fn count(redis: &Redis, db: u8, key: &str) -> u64 {
@@ -61,7 +105,7 @@ fn a_write_that_is_sent_again_behind_a_slow_script_counts_twice() {
     let mixed = "INCR before\r\nMULTI\r\nINCRBY n 2\r\nDECR n\r\nEXEC\r\nINCR after";
     let behind_read = format!("EXISTS n\r\n{multi}");
     play(layout(3, "ABC"), async |_, client| {
-        // The script outlasts the time for which `SELECT` is held back.
+        // The script outlasts the time for which handshakes are delayed.
         let redis = Redis::with_work_time(&client, 2 * SCRIPT_TIME).await;
         // In database 1 the other keys do not wait for the script.
         for (db, pipeline) in [(16, plain), (17, multi), (18, &behind_read), (1, mixed)] {
@@ -76,7 +120,91 @@ fn a_write_that_is_sent_again_behind_a_slow_script_counts_twice() {
 }
 
 #[test]
-fn a_script_that_outlasts_the_timeout_of_its_client_counts_once_in_a_while() {
+fn a_write_that_is_sent_again_through_another_server_counts_twice_after_any_handshake() {
+    play_with_two_front_ends(SCRIPT_TIME, async |first, second| {
+        for handshake in
+            ["SELECT 0", "HELLO 2", "CLIENT SETINFO LIB-NAME app", "INFO server", "AUTH app secret"]
+        {
+            let before = count(&first, 0, "n").await;
+            let _slow = start_script(&first, 0).await;
+            insist_after(&[&first, &second], Some(handshake), "INCR n", 100).await;
+            sleep(LONG).await;
+            assert_eq!(count(&first, 0, "n").await - before, 2, "after {handshake}");
+        }
+    });
+}
+
+#[test]
+fn a_client_without_a_handshake_gets_no_copy_in_after_five_seconds() {
+    play_with_two_front_ends(LONG, async |first, _| {
+        let _slow = start_script(&first, 0).await;
+        assert!(insist_after(&[&first], None, "INCR n", 1_000).await > 50);
+        sleep(LONG).await;
+        // The first copy, those of the next five seconds, and the last one.
+        assert_eq!(count(&first, 0, "n").await, 1 + 9 + 1);
+    });
+}
+
+#[test]
+fn a_database_that_is_held_up_delays_no_health_check_no_operator_and_no_other_database() {
+    play_with_two_front_ends(SCRIPT_TIME, async |first, second| {
+        let _slow = start_script(&first, 0).await;
+        assert_eq!(insist(&first, 0, "INCR n", 2).await, 2);
+        for redis in [&first, &second] {
+            assert!(timeout(A_MOMENT, redis.another().ask("HELLO 2")).await.is_err());
+            for requests in
+                ["PING", "SENTINEL MASTERS", "SCRIPT KILL", "SELECT 17", "HELLO 2\r\nSELECT 1\r\nINFO"]
+            {
+                assert!(timeout(A_MOMENT, redis.another().ask(requests)).await.is_ok(), "{requests}");
+            }
+        }
+    });
+}
+
+#[test]
+fn behind_a_long_step_newcomers_wait_for_five_seconds_and_then_learn_of_script_kill() {
+    play(layout(3, "ABC"), async |_, client| {
+        let limits = StepLimits { short_commands_max: 2, ..StepLimits::default() };
+        let redis = Redis::with_step_limits(&client, LONG, limits).await;
+        let mut slow = select(&redis, 16).await;
+        let mut earlier = select(&redis, 16).await;
+        slow.send("EVAL \"for i = 1, 9 do redis.call('INCR', 'n') end\" 0").await;
+        sleep(2 * LONG + TIMEOUT).await;
+        drop(slow);
+        sleep(A_MOMENT).await;
+
+        let began = Instant::now();
+        let mut newcomer = select(&redis, 16).await;
+        assert_eq!(began.elapsed().as_secs(), 4);
+        let refusal = newcomer.ask("INCR n").await;
+        assert!(refusal.starts_with("-BUSY ") && refusal.contains("SCRIPT KILL"), "{refusal}");
+        earlier.send("INCR n").await;
+        assert_eq!(newcomer.ask("SCRIPT KILL").await, "+OK");
+        assert_eq!(earlier.last_replies().await, ":1");
+        assert_eq!(newcomer.ask("INCR n").await, ":2");
+    });
+}
+
+#[test]
+fn clients_that_time_out_on_pipelines_that_begin_alike_get_all_their_writes_in() {
+    play(layout(3, "ABC"), async |_, client| {
+        let redis = Redis::with_work_time(&client, 3 * SCRIPT_TIME).await;
+        let mut workers = Vec::new();
+        for _ in 0..15 {
+            workers.push(select(&redis, 16).await);
+        }
+        let _slow = start_script(&redis, 16).await;
+        for (number, mut worker) in workers.into_iter().enumerate() {
+            let order = if number == 0 { "" } else { "\r\nINCR orders" };
+            assert!(timeout(TIMEOUT, worker.ask(&format!("INCR n{order}"))).await.is_err());
+        }
+        sleep(LONG).await;
+        assert_eq!([count(&redis, 16, "n").await, count(&redis, 16, "orders").await], [15, 14]);
+    });
+}
+
+#[test]
+fn a_script_that_outlasts_the_timeout_of_its_client_runs_once_at_a_time() {
     play(layout(3, "ABC"), async |stage, client| {
         // The distance keeps the workers of one run from ending the next.
         stage.link(CLIENT, "ABC", Link::Far(Duration::from_millis(20)));
@@ -85,11 +213,11 @@ fn a_script_that_outlasts_the_timeout_of_its_client_counts_once_in_a_while() {
         for db in [1, 16] {
             assert_eq!(select(&redis, db).await.ask(script).await, ":1");
             // A client that gives up after some seconds, one that goes on for a minute, and separate calls.
-            for (calls, attempts, runs) in [(1, 20, 1..=1), (1, 110, 3..=5), (6, 2, 6..=6)] {
+            for (calls, attempts, runs) in [(1, 7, 1..=1), (1, 110, 13..=16), (6, 2, 6..=6)] {
                 let before = count(&redis, db, "n").await;
                 for _ in 0..calls {
                     assert_eq!(insist(&redis, db, script, attempts).await, attempts);
-                    sleep(SCRIPT_TIME).await;
+                    sleep(2 * SCRIPT_TIME).await;
                 }
                 sleep(LONG).await;
                 let added = count(&redis, db, "n").await - before;
@@ -100,7 +228,7 @@ fn a_script_that_outlasts_the_timeout_of_its_client_counts_once_in_a_while() {
 }
 
 #[test]
-fn a_write_that_is_sent_again_in_an_outage_counts_at_most_twice() {
+fn a_write_that_is_sent_again_in_an_outage_counts_twice_and_for_each_unknown_outcome() {
     play(layout(3, "ABC"), async |stage, client| {
         let redis = Redis::start(&client).await;
         let owners = bundle_owners(&client, 16);
@@ -118,13 +246,12 @@ fn a_write_that_is_sent_again_in_an_outage_counts_at_most_twice() {
                 sleep(A_MOMENT * tenths).await;
                 link_all(Link::Whole);
             };
-            let ((), attempts) = tokio::join!(biased; outage, insist(&redis, db, "INCR n", 1_000));
+            tokio::join!(biased; outage, insist(&redis, db, "INCR n", 1_000));
             sleep(LONG).await;
             let added = count(&redis, db, "n").await - before;
-            // A timeout after the outage may fall into the commit of a resend, which is never taken back.
-            let last_begun = (TIMEOUT + A_MOMENT / 2) * u32::try_from(attempts - 1).unwrap();
-            let may_cut_commit = last_begun > A_MOMENT * tenths + A_MOMENT / 2;
-            let counts = 1..=2 + u64::from(may_cut_commit);
+            // A copy that ends with an unknown outcome may count, and the next one then takes its place.
+            let tenths_until_unknown = if db == 16 { 50 } else { 20 };
+            let counts = 1..=2 + u64::from(tenths / tenths_until_unknown);
             assert!(counts.contains(&added), "{added} in database {db}, after {tenths} tenths of a second");
         }
     });
@@ -135,13 +262,13 @@ fn clients_that_never_read_get_all_their_writes_in() {
     // What each client sends before its write, whether it reads the reply to that, and how long it stays.
     let habits = [
         ("SELECT 16", true, Duration::ZERO),
-        ("SELECT 16", false, 2 * A_MOMENT),
+        ("SELECT 16", false, A_MOMENT / 2),
         ("SELECT 16\r\nCLIENT REPLY OFF", true, 2 * A_MOMENT),
     ];
     play(layout(3, "ABC"), async |_, client| {
         let redis = Redis::with_work_time(&client, 3 * SCRIPT_TIME).await;
         let _slow = start_script(&redis, 16).await;
-        // One that has timed out on the same write must not make them look like its resends.
+        // They come while the database is held up, at first after a wait, and then when others are refused.
         assert_eq!(insist(&redis, 16, "INCR n", 2).await, 2);
         for (greeting, reads, stays) in habits.into_iter().cycle().take(30) {
             let mut writer = redis.another();
@@ -196,17 +323,6 @@ fn clients_that_pause_before_they_close_get_equal_writes_into_a_bundle() {
             sleep(2 * A_MOMENT).await;
         }
         assert_eq!(count(&redis, 16, "n").await, 5);
-    });
-}
-
-#[test]
-fn only_the_whole_of_an_abandoned_pipeline_is_held_back() {
-    play(layout(3, "ABC"), async |_, client| {
-        let redis = Redis::with_work_time(&client, SCRIPT_TIME).await;
-        select(&redis, 1).await.ask(SLOW_SCRIPT).await;
-        sleep(A_MOMENT).await;
-        assert_eq!(insist(&redis, 1, &format!("INCR hits\r\n{SLOW_SCRIPT}"), 2).await, 2);
-        assert_eq!(insist(&redis, 1, "INCR hits", 2).await, 1);
     });
 }
 

@@ -24,7 +24,7 @@ use dkvs_proto::message::admin::{AboutView, AdminAnswer, AdminRequest, Change};
 use dkvs_proto::message::barrier::{Barrier, CachedGets};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, List, Read, ReadMany, Token};
 use dkvs_proto::message::edit::Edit;
-use dkvs_proto::message::front_end::FrontEndAsk;
+use dkvs_proto::message::front_end::{FrontEndAsk, HeldUpNotice};
 use dkvs_proto::message::pages::{ReadPages, WritePages};
 use dkvs_proto::message::reap::ForgetStep;
 use dkvs_proto::message::register::{Action, Effect, Order, Propose, ReadRegisters, RegisterAsk};
@@ -386,8 +386,9 @@ fn requests() -> Vec<(Role, Request)> {
     let barrier = Barrier { ring, owner, since: None, stands_for: CachedGets::default() };
     requests.push((Role::Admin, Request::Client(ClientRequest::Barrier(barrier))));
     requests.push((Role::Admin, Request::Client(ClientRequest::FrontEnd(FrontEndAsk::Activity))));
+    let held_up = FrontEndAsk::HeldUp(HeldUpNotice { sender: 1, number: 1, databases: Vec::new() });
     let between_front_ends =
-        [FrontEndAsk::LongSteps, FrontEndAsk::KillScript(1), FrontEndAsk::Abandoned(Vec::new())];
+        [FrontEndAsk::LongSteps, FrontEndAsk::KillScript(1), FrontEndAsk::Abandoned(Vec::new()), held_up];
     requests
         .extend(between_front_ends.map(|ask| (Role::Admin, Request::Client(ClientRequest::FrontEnd(ask)))));
     let edit = Edit {
@@ -428,6 +429,7 @@ fn place(request: &Request) -> usize {
             ClientRequest::FrontEnd(FrontEndAsk::LongSteps) => 73,
             ClientRequest::FrontEnd(FrontEndAsk::KillScript(_)) => 74,
             ClientRequest::FrontEnd(FrontEndAsk::Abandoned(_)) => 75,
+            ClientRequest::FrontEnd(FrontEndAsk::HeldUp(_)) => 83,
             ClientRequest::FrontEnd(_) => 40,
             ClientRequest::ScopedPut(..) => 45,
             ClientRequest::ScopedGet(..) => 46,

@@ -84,9 +84,9 @@ pub const PAGED_STRINGS_PROTOCOL: u16 = 17;
 #[doc(hidden)]
 pub const SCRIPT_KILL_PROTOCOL: u16 = 18;
 
-/// The protocol in which front ends notify each other of the writes that their clients have abandoned.
+/// The protocol in which front ends tell each other where the writes of departed clients wait.
 #[doc(hidden)]
-pub const RESENDS_PROTOCOL: u16 = 18;
+pub const HELD_UP_PROTOCOL: u16 = 19;
 
 /// The protocol in which servers report the limit and the use of their memory.
 #[doc(hidden)]

@@ -1,5 +1,5 @@
 //! What the Redis front ends of different servers ask each other: pub/sub, their addresses for Sentinel clients,
-//! their long steps, and the writes that clients have abandoned.
+//! their long steps, and the databases in which departed clients have left writes behind.
 //!
 //! A server only passes these requests to the front end of its process. They need protocol 2, and do not depend on the
 //! ring.
@@ -35,8 +35,10 @@ pub enum FrontEndAsk {
     LongSteps,
     /// Ends the script with this [id](LongStepReport::id), unless its commit has begun. Needs protocol 18.
     KillScript(u64),
-    /// Reports writes whose clients have timed out, so that the receiver recognizes their resends. Needs protocol 18.
+    /// Only servers of protocol 18 send this. It is answered and ignored.
     Abandoned(#[serde(with = "wire::list")] Vec<AbandonedWrite>),
+    /// Tells where writes wait whose clients have timed out at the caller. Needs protocol 19.
+    HeldUp(HeldUpNotice),
 }
 
 impl FrontEndAsk {
@@ -107,8 +109,31 @@ impl LongStepReport {
     }
 }
 
-/// News of a write whose client has timed out and closed its connection. The client may *resend* the write, and the one
-/// that it sent first is then the *original*.
+/// The databases in which writes wait at one front end, although their clients have timed out and left. It replaces the
+/// sender's earlier notices, and holds for three seconds.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldUpNotice {
+    /// A random number that the front end draws when it starts.
+    pub sender: u64,
+    /// Counts the sender's notices.
+    pub number: u64,
+    /// Empty once all such writes have ended.
+    #[serde(with = "wire::list")]
+    pub databases: Vec<HeldUpDatabase>,
+}
+
+/// A database in a [`HeldUpNotice`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HeldUpDatabase {
+    /// The number that the clients had selected.
+    pub db: u8,
+    /// The time since the first of them has left, in milliseconds.
+    pub age_ms: u64,
+}
+
+/// An entry of [`FrontEndAsk::Abandoned`]: news of a write whose client has timed out, called the *original*.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbandonedWrite {

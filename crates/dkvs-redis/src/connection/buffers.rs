@@ -130,11 +130,6 @@ impl Backlog {
         self.0.len() * CHUNK_LEN
     }
 
-    /// The bytes, oldest first.
-    pub(crate) fn chunks(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.iter().map(|(chunk, _)| &chunk[..])
-    }
-
     /// Removes and returns the oldest chunk.
     pub(crate) fn pop(&mut self) -> Option<BytesMut> {
         let (chunk, _charge) = self.0.pop_front()?;

@@ -65,7 +65,7 @@ impl Connection {
 
     /// Waits for the barriers of all hits in the pipeline. Afterwards each hit is either confirmed or held.
     pub(super) async fn confirm_hits(&mut self) {
-        if self.resends.has_unanswered_write() {
+        if self.presence.has_unanswered_write() {
             // `attend` notices a client that times out during this wait. That matters only if the client has an
             // unanswered write, which it may resend. The other branch saves the cost of the timer.
             let front_end = self.session.caller.front_end.clone();

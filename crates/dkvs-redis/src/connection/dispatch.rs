@@ -67,7 +67,14 @@ impl Connection {
             self.advance_reply_mode();
             return Ok(());
         }
-        self.hold_if_resent(spec, &arguments).await;
+        self.newcomer.note_command(spec);
+        let may_write = spec.may_write(&arguments);
+        if let Some(failure) = self.refusal_of_newcomer(spec, may_write).await {
+            return self.reject(Some(spec), failure).await;
+        }
+        if may_write {
+            self.presence.note_write();
+        }
         match &self.queue {
             Some(_) if matches!(spec.run, Execution::Watch) => {
                 self.answer(Err(Failure::fixed("ERR WATCH inside MULTI is not allowed"))).await
@@ -202,6 +209,9 @@ impl Connection {
                 self.answer_to(spec.name, answer).await
             }
             Execution::Exec => {
+                if self.queue.as_ref().is_some_and(Queue::may_write) {
+                    self.presence.note_write();
+                }
                 let begun = Instant::now();
                 Box::pin(self.exec()).await?;
                 // The slow log records only the queued commands, not `EXEC` itself.
@@ -282,9 +292,7 @@ impl Connection {
             let invites = |earlier: &UnderWay| {
                 earlier.invites(&footprint) || should_transact && earlier.footprint.has_keys_of(&footprint)
             };
-            // A write that the client has resent after a timeout must run as a transaction, because only a transaction
-            // can be withdrawn from its queue if the client times out again.
-            if self.resends.is_resend() && !spec.is_read() || self.under_way.iter().any(invites) {
+            if self.under_way.iter().any(invites) {
                 footprint.join();
             }
         }

@@ -25,7 +25,7 @@ use crate::session::Session;
 /// Bytes to read at once.
 const READ_LEN: usize = 16 * 1024;
 /// Bytes to read at once during a long request.
-pub(super) const READ_LEN_LONG: usize = 1024 * 1024;
+const READ_LEN_LONG: usize = 1024 * 1024;
 /// Requests up to this length are not charged to the request budget.
 const SHORT_LEN: usize = 64 * 1024;
 
@@ -65,7 +65,6 @@ impl Connection {
         let is_pipeline_over = !has_begun && self.backlog.len() == 0;
         self.has_written &= !is_pipeline_over;
         self.presence.note_answered();
-        self.resends.note_answered(is_pipeline_over);
         let len = self.take_capacity().await?;
         if let Some(chunk) = self.backlog.pop() {
             self.input.extend_from_slice(&chunk);
@@ -74,7 +73,7 @@ impl Connection {
             tokio::task::yield_now().await;
             return Ok(());
         }
-        let Self { stream, input, session, stop, presence, .. } = self;
+        let Self { stream, input, session, stop, .. } = self;
         let has_message = async {
             match &session.subscriber {
                 Some(subscriber) => subscriber.has_message().await,
@@ -86,9 +85,6 @@ impl Connection {
             let read = pin!(stream.read_buf(input)).poll(cx);
             if read.is_pending() && input.is_empty() {
                 *input = BytesMut::new();
-                if is_pipeline_over {
-                    presence.note_pause();
-                }
             }
             read
         });
@@ -181,10 +177,10 @@ impl Connection {
 
     /// Sends the replies. If the client has reset the connection they are dropped, and its last requests still run.
     pub(super) async fn write(&mut self) -> std::io::Result<()> {
+        self.presence.note_progress();
         if self.output.len() == 0 {
             return Ok(());
         }
-        self.presence.note_reply();
         self.has_sent_much |= self.output.len() > SENT_AT_ONCE_LEN;
         let sent = match poll_fn(|cx| Poll::Ready(self.output.poll_send(&mut self.stream, cx))).await {
             Poll::Ready(sent) => sent,

@@ -5,8 +5,8 @@
 //! ```
 //! [`io`] moves the bytes, [`dispatch`] decides what a command does, and [`pipeline`] keeps the replies in order.
 //! [`watch`] runs `WATCH`, [`transaction`] `EXEC`, and [`subscribe`] the commands of subscribers. The commands that
-//! wait for data are in [`blocking`]. [`presence`] and [`resends`] deal with clients that leave while a command waits.
-//! [`tracked`] writes the invalidations for clients that cache.
+//! wait for data are in [`blocking`]. [`presence`] deals with clients that leave while a command waits, and
+//! [`newcomers`] with those that come back. [`tracked`] writes the invalidations for clients that cache.
 
 mod dispatch;
 
@@ -42,9 +42,7 @@ mod outage;
 
 mod presence;
 
-mod resends;
-
-mod fingerprint;
+mod newcomers;
 
 mod long_replies;
 
@@ -68,8 +66,8 @@ use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
 
 use self::activity::Stopwatch;
+use self::newcomers::Newcomer;
 use self::presence::Presence;
-use self::resends::Resends;
 use self::tracked::NO_COMMAND;
 use self::under_way::UnderWay;
 use crate::clients::Activity;
@@ -112,7 +110,7 @@ pub(crate) struct Connection {
     /// remaining commands once it is set.
     has_met_outage: bool,
     presence: Presence,
-    resends: Resends,
+    newcomer: Newcomer,
     stop: CancellationToken,
 }
 
@@ -157,7 +155,7 @@ impl Connection {
             has_written: false,
             has_met_outage: false,
             presence: Presence::default(),
-            resends: Resends::default(),
+            newcomer: Newcomer::default(),
         }
     }
 
@@ -242,6 +240,7 @@ impl Connection {
         if self.has_invalidations() {
             Box::pin(self.deliver_invalidations(NO_COMMAND)).await?;
         }
+        self.delay_handshake().await;
         self.write().await?;
         Ok(())
     }

@@ -27,6 +27,10 @@ impl Queue {
         Self { commands: Vec::new(), len: 0, db, is_broken: false }
     }
 
+    pub(crate) fn may_write(&self) -> bool {
+        self.commands.iter().any(|queued| queued.spec.may_write(&queued.arguments))
+    }
+
     pub(crate) fn push(&mut self, spec: &'static Spec, arguments: Vec<Bytes>) {
         self.len += arguments.iter().map(|argument| argument.len() + size_of::<Bytes>()).sum::<usize>();
         if spec.name == "select" {

@@ -17,10 +17,7 @@ impl Connection {
     pub(super) async fn end_if_down(&mut self, answer: &Answer) -> Result<(), End> {
         let Err(failure) = answer else { return Ok(()) };
         let is_outage = matches!(failure.kind(), FailureKind::Unavailable | FailureKind::Unknown);
-        if is_outage {
-            self.has_met_outage = true;
-            self.resends.note_outage();
-        }
+        self.has_met_outage |= is_outage;
         // Libraries resend the whole pipeline after a closed connection, so closing is safe only if none of its writes
         // has succeeded.
         if is_outage

@@ -1,9 +1,9 @@
 //! Notices a client that leaves while its commands wait, as they do behind a large script or in an outage.
 //!
 //! The end of its input does not prove that a client is gone: it may have closed only its sending side. So its commands
-//! continue and get their replies, unless they are a [resend](super::resends) of writes that have timed out before. But
-//! the connection keeps its slot in the connection limit only until a new client needs it. Then it is *displaced*: it
-//! loses its socket, and its writes continue without one.
+//! continue and get their replies. If it has timed out on writes, it may come back with them, so
+//! [newcomers](super::newcomers) wait meanwhile. The connection keeps its slot in the connection limit only until a new
+//! client needs it. Then it is *displaced*: it loses its socket, and its writes continue without one.
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -16,10 +16,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Connection;
 use super::transport::Transport;
+use crate::peers::held_up::LeftBehind;
+use crate::session::Replies;
 
 /// The socket is watched once the requests have waited this long. A client that closes it earlier is not considered
 /// timed out, because few clients have a timeout below 100 ms.
-const WATCHED_AFTER: Duration = Duration::from_millis(80);
+pub(super) const WATCHED_AFTER: Duration = Duration::from_millis(80);
 
 /// The approximate memory of a connection, without its requests.
 const CONNECTION_LEN: usize = 8 << 10;
@@ -28,11 +30,9 @@ const CONNECTION_LEN: usize = 8 << 10;
 #[derive(Default)]
 pub(super) struct Presence {
     state: ClientState,
-    /// Whether a reply has been sent.
-    has_had_reply: bool,
-    /// Whether the client has paused after a reply, as each library does in its handshake. That shows that it waits for
-    /// replies, and so can time out.
-    has_awaited_reply: bool,
+    has_unanswered_write: bool,
+    /// Set while the client has timed out on writes, and the connection makes no progress with them.
+    left_behind: Option<Box<LeftBehind>>,
     /// When to start watching the socket for the requests that have no reply yet.
     watched_from: Option<Instant>,
     /// Whether the socket was still open when watching began, so that a later close may be a timeout.
@@ -54,10 +54,6 @@ enum ClientState {
 }
 
 impl Presence {
-    pub(super) fn awaits_replies(&self) -> bool {
-        self.state == ClientState::Present && self.has_awaited_reply
-    }
-
     pub(super) fn has_left(&self) -> bool {
         self.state != ClientState::Present
     }
@@ -67,23 +63,28 @@ impl Presence {
         matches!(self.state, ClientState::Reset | ClientState::Displaced)
     }
 
-    pub(super) fn note_reply(&mut self) {
-        self.has_had_reply = true;
+    pub(super) fn has_unanswered_write(&self) -> bool {
+        self.has_unanswered_write
+    }
+
+    pub(super) fn note_write(&mut self) {
+        self.has_unanswered_write = true;
+    }
+
+    /// Notes that commands have ended. A bulk load whose client has closed its sending side then holds up nobody.
+    pub(super) fn note_progress(&mut self) {
+        self.left_behind = None;
     }
 
     /// Notes that all requests so far have their replies.
     pub(super) fn note_answered(&mut self) {
         self.watched_from = None;
         self.has_waited = false;
+        self.has_unanswered_write = false;
     }
 
     pub(super) fn note_requests(&mut self, len: usize) {
         self.requests_len = len;
-    }
-
-    /// Notes that the client is silent between two requests.
-    pub(super) fn note_pause(&mut self) {
-        self.has_awaited_reply |= self.has_had_reply;
     }
 }
 
@@ -114,25 +115,34 @@ impl Connection {
         }
     }
 
+    /// Notes that the client has closed its sending side.
+    pub(super) fn note_left(&mut self) {
+        if self.presence.state == ClientState::Present {
+            self.presence.state = ClientState::Left;
+            self.session.front_end().clients.note_left(&self.session.client);
+        }
+    }
+
     /// Handles the client's disconnect. Never returns, and can be dropped and called again at any point.
     async fn watch_client<A>(&mut self) -> A {
         if self.presence.state == ClientState::Present {
-            if !self.presence.has_waited && poll!(pin!(self.until_closed())).is_pending() {
-                self.presence.has_waited = true;
-                self.recheck_resend();
-            }
+            let is_open = poll!(pin!(self.until_closed())).is_pending();
+            self.presence.has_waited |= is_open;
             self.until_closed().await;
-            if self.presence.has_waited && self.may_time_out() && !self.outlives_timeout() {
-                return self.withdraw().await;
+            self.note_left();
+            let has_timed_out = self.presence.has_waited && self.session.replies == Replies::On;
+            if has_timed_out && self.may_have_writes() {
+                let held_up = &self.session.front_end().peers.held_up;
+                let left_behind = held_up.add(self.session.caller.db, self.session.client.id);
+                self.presence.left_behind = Some(Box::new(left_behind));
             }
-            self.presence.state = ClientState::Left;
-            self.session.front_end().clients.note_left(&self.session.client);
         }
         if self.presence.state != ClientState::Displaced {
             self.session.client.displaced.cancelled().await;
             self.give_up_socket().await;
             if !self.keeps_writes() {
-                return self.withdraw().await;
+                // The connection ends. Its transactions leave their queues, since nobody waits for them.
+                self.session.client.closed.cancel();
             }
         }
         pending().await
@@ -147,12 +157,6 @@ impl Connection {
         self.presence.state = ClientState::Displaced;
     }
 
-    /// Whether the commands of a client that has timed out keep running.
-    fn outlives_timeout(&mut self) -> bool {
-        let is_resend = self.note_timeout();
-        !is_resend && (self.must_go_on() || self.try_keep_requests())
-    }
-
     /// Whether a connection without a socket has writes left, and can reserve the memory to finish them.
     fn keeps_writes(&mut self) -> bool {
         // An `EXEC` that runs its commands one by one must not stop halfway.
@@ -160,7 +164,7 @@ impl Connection {
     }
 
     fn may_have_writes(&self) -> bool {
-        self.resends.has_unanswered_write() || !self.input.is_empty() || self.backlog.len() > 0
+        self.presence.has_unanswered_write || !self.input.is_empty() || self.backlog.len() > 0
     }
 
     /// Reserves memory for the requests of a disconnected client, unless they already have some. Returns whether they
@@ -170,15 +174,9 @@ impl Connection {
         let len = CONNECTION_LEN + self.presence.requests_len + self.backlog.len();
         let is_kept =
             self.request_bytes.is_some() || front_end.request_bytes.try_keep(&mut self.request_bytes, len);
-        if !is_kept && self.may_have_writes() {
+        if !is_kept {
             front_end.note_dropped_writes();
         }
         is_kept
-    }
-
-    /// Ends the connection. Its transactions leave their queues, since nobody waits for them.
-    async fn withdraw<A>(&mut self) -> A {
-        self.session.client.closed.cancel();
-        pending().await
     }
 }

@@ -117,8 +117,9 @@ impl Inbox {
             FrontEndAsk::Activity => FrontEndAnswer::Activity(Box::new(activity())),
             FrontEndAsk::LongSteps => FrontEndAnswer::LongSteps(long_steps.reports()),
             FrontEndAsk::KillScript(id) => FrontEndAnswer::Killed(long_steps.kill(id)),
-            FrontEndAsk::Abandoned(news) => {
-                peers.abandoned.learn(&news);
+            FrontEndAsk::Abandoned(_) => FrontEndAnswer::Counts(Vec::new()),
+            FrontEndAsk::HeldUp(notice) => {
+                peers.held_up.learn(&notice);
                 FrontEndAnswer::Counts(Vec::new())
             }
             // An unfit front end hides its address, so that the others send no clients to it.

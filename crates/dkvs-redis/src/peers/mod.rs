@@ -15,7 +15,7 @@ pub(crate) mod inbox;
 
 pub(crate) mod drain;
 
-pub(crate) mod abandoned;
+pub(crate) mod held_up;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use dkvs::{Client, Ring, ServerName};
-use dkvs_core::membership::features::{NEIGHBORS_PROTOCOL, RESENDS_PROTOCOL};
+use dkvs_core::membership::features::{HELD_UP_PROTOCOL, NEIGHBORS_PROTOCOL};
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
@@ -32,15 +32,15 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::abandoned::AbandonedWrites;
+use self::held_up::HeldUp;
 use self::inbox::Inbox;
 pub(crate) use self::outbox::Peer;
 use self::outbox::{Outbox, Way};
 use crate::address::Address;
 use crate::failure::{Failure, FailureKind};
-use crate::lock;
 use crate::peers::drain::{Reason, is_unfit};
 use crate::pubsub::Subscriptions;
+use crate::{lock, machine};
 
 /// A subscription is confirmed after this time, even if a server that seems up has not acknowledged it.
 const ANNOUNCE_MAX: Duration = Duration::from_secs(2);
@@ -48,11 +48,11 @@ const ANNOUNCE_MAX: Duration = Duration::from_secs(2);
 /// How often a waiting publisher checks the outboxes.
 const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 
-/// Reports of abandoned writes that arise within this time share one message.
-const NEWS_PAUSE: Duration = Duration::from_millis(20);
+/// The changes of [held-up](held_up) databases within this time share one notice.
+const NOTICE_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Peers {
-    pub(crate) abandoned: Arc<AbandonedWrites>,
+    pub(crate) held_up: Arc<HeldUp>,
     cluster: Client,
     /// The local subscriptions, through which Sentinel clients are notified when a front end goes down.
     subscriptions: Arc<Subscriptions>,
@@ -107,7 +107,7 @@ enum Nameless {
 impl Peers {
     pub(crate) fn new(cluster: Client, subscriptions: Arc<Subscriptions>, inbox: Inbox) -> Arc<Self> {
         Arc::new(Self {
-            abandoned: Arc::default(),
+            held_up: HeldUp::new(machine::random()),
             cluster,
             subscriptions,
             inbox,
@@ -327,17 +327,16 @@ impl Peers {
         .await
     }
 
-    /// Reports *abandoned* writes, whose clients have timed out here, to the other front ends, so that those recognize
-    /// a resend. Never returns.
-    pub(crate) async fn announce_abandoned(self: Arc<Self>) {
+    /// Tells the other front ends which databases are [held up](held_up) here. Never returns.
+    pub(crate) async fn announce_held_up(self: Arc<Self>) {
         loop {
-            let news = FrontEndAsk::Abandoned(self.abandoned.next_news().await);
-            if self.cluster.ring().features().speaks(RESENDS_PROTOCOL) {
-                // A frozen server must not delay the next news to the others.
+            let notice = FrontEndAsk::HeldUp(self.held_up.next_notice().await);
+            if self.cluster.ring().features().speaks(HELD_UP_PROTOCOL) {
+                // A frozen server must not delay the next notice to the others.
                 let peers = self.clone();
-                tokio::spawn(async move { peers.ask_each(&news).await });
+                tokio::spawn(async move { peers.ask_each(&notice).await });
             }
-            sleep(NEWS_PAUSE).await;
+            sleep(NOTICE_PAUSE).await;
         }
     }
 

@@ -71,7 +71,7 @@ pub struct Resent {
     pub attempts: u64,
     /// How often each of its writes has counted.
     pub counts: [u64; 2],
-    /// The equal writes of other clients meanwhile, which closed their connections at once.
+    /// The equal writes of other clients meanwhile, which sent them once and never read a reply.
     pub silent_writes: u64,
     /// How many of those have counted.
     pub silent_count: u64,

@@ -1,5 +1,5 @@
-//! A write that its client sends again after each timeout counts once or twice, whichever front ends it reaches. A
-//! client that writes and closes at once gets its write in.
+//! A write that its client sends again after each timeout counts once or twice, whichever front ends it reaches. The
+//! equal writes of other clients all count, whether those close at once or time out.
 //!
 //! This is checked once the faults have ended. Excused are runs in which calls may fail even then.
 

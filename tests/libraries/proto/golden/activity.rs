@@ -5,7 +5,7 @@ use dkvs_proto::message::activity::{ActivityReport, FrontEndActivity, KeySpace, 
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, MemoryReport, MemorySource};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{
-    AbandonedEvent, AbandonedWrite, FrontEndAnswer, FrontEndAsk, LongStepReport,
+    AbandonedEvent, AbandonedWrite, FrontEndAnswer, FrontEndAsk, HeldUpDatabase, HeldUpNotice, LongStepReport,
 };
 use dkvs_proto::message::{Answer, Request};
 
@@ -35,6 +35,8 @@ pub(super) fn messages() -> Vec<Golden> {
     };
     let step = LongStepReport { id: 1, db: 16, age_ms: 2, script: "s".into(), may_write: true };
     let abandoned = AbandonedWrite { fingerprint: 3, event: AbandonedEvent::Waits };
+    let held_up =
+        HeldUpNotice { sender: 1, number: 2, databases: vec![HeldUpDatabase { db: 16, age_ms: 3 }] };
     let ask = |name, ask| request(name, Request::Client(ClientRequest::FrontEnd(ask)));
     let tell = |name, told| answer(name, Answer::Client(ClientAnswer::FrontEnd(told)));
     let memory = MemoryReport::new(2, MemorySource::Cgroup, Some(3));
@@ -43,6 +45,7 @@ pub(super) fn messages() -> Vec<Golden> {
         ask("front_end_ask/long_steps", FrontEndAsk::LongSteps),
         ask("front_end_ask/kill_script", FrontEndAsk::KillScript(1)),
         ask("front_end_ask/abandoned", FrontEndAsk::Abandoned(vec![abandoned])),
+        ask("front_end_ask/held_up", FrontEndAsk::HeldUp(held_up)),
         tell("front_end_answer/long_steps", FrontEndAnswer::LongSteps(vec![step])),
         tell("front_end_answer/killed", FrontEndAnswer::Killed(true)),
         request("admin_request/activity", Request::Admin(AdminRequest::Activity)),

@@ -31,6 +31,19 @@ pub(crate) fn kill(caller: &Caller, _: &[Bytes]) -> Result<Running, Failure> {
     start(async move { find_and_kill(&caller).await })
 }
 
+/// Whether any front end runs a long step in the selected database.
+pub(crate) async fn has_long_step(caller: &Caller) -> bool {
+    let db = stored_db(caller);
+    // The own steps come first, because another front end may be slow to answer.
+    caller.front_end.registers.long_steps.reports().iter().any(|step| step.db == db)
+        || find(&caller.front_end).await.0.iter().any(|(_, step)| step.db == db)
+}
+
+/// The number under which steps report the selected database.
+fn stored_db(caller: &Caller) -> u8 {
+    caller.front_end.databases.keyspace(caller.db).map_or(caller.db, Keyspace::db)
+}
+
 async fn find_and_kill(caller: &Caller) -> Answer {
     let front_end = &caller.front_end;
     let (mut steps, unasked) = find(front_end).await;
@@ -38,8 +51,7 @@ async fn find_and_kill(caller: &Caller) -> Answer {
         return Err(not_busy(steps.first().map(|(_, step)| step), unasked));
     }
     steps.retain(|(_, step)| step.is_script() && (caller.may_write() || !step.may_write));
-    let db = front_end.databases.keyspace(caller.db).map_or(caller.db, Keyspace::db);
-    keep_likeliest(&mut steps, db);
+    keep_likeliest(&mut steps, stored_db(caller));
     let answers = join_all(steps.iter().map(|found| kill_one(front_end, found))).await;
     answers.into_iter().reduce(Result::or).unwrap_or(Err(NOT_ALLOWED))
 }

@@ -5,8 +5,7 @@
 //!
 //! A transaction is *withdrawn* once its connection has ended, and then does not run. That drops no write needlessly,
 //! because a connection outlives its client while its writes must continue. It ends earlier only if it was killed, had
-//! only reads left, found no memory for its writes, or was resending writes that had timed out. A commit that has begun
-//! is never cancelled.
+//! only reads left, or found no memory for its writes. A commit that has begun is never cancelled.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;

@@ -29,6 +29,9 @@ const STALL_TIMEOUTS: u32 = 8;
 /// The clients that write during the stall, and leave at once.
 const SILENT_WRITERS: u64 = 3;
 
+/// The clients that were connected before the stall, and time out on equal writes, one after the other.
+const IMPATIENT_WRITERS: u64 = 3;
+
 const SCRIPT: &str = "return redis.call('INCR', KEYS[1])";
 
 impl Worker {
@@ -73,23 +76,35 @@ impl Worker {
             let load = vec!["SCRIPT".into(), "LOAD".into(), SCRIPT.into()];
             sha = text(&self.ask(&[load], short).await?[0])?.to_owned();
         }
+        let mut connected = Vec::new();
+        for _ in 0..IMPATIENT_WRITERS {
+            connected.push(self.send(&[], short).await?);
+        }
+        sleep(short).await;
+
         let stall_end = now() + micros(short * STALL_TIMEOUTS);
         shared.scripts_stalled_until.store(stall_end, Ordering::Relaxed);
+        let once = [words(&format!("EVALSHA {sha} 1 resent:silent"))];
         for _ in 0..SILENT_WRITERS {
-            self.send(&[words(&format!("EVALSHA {sha} 1 resent:silent"))], short).await?;
+            self.send(&once, short).await?;
         }
 
         let pipeline = [words("INCR resent:plain"), words(&format!("EVALSHA {sha} 1 resent:script"))];
         let mut attempts = 1;
-        // The last attempt is patient. One that timed out during its commit would count, as it does in Redis.
         while now() + micros(2 * short) < stall_end {
             if self.ask(&pipeline, short).await.is_some() {
                 return None;
             }
             attempts += 1;
+            if let Some(mut writer) = connected.pop() {
+                writer.send(&once, |len| len).await.ok()?;
+                sleep(short / 4).await;
+            }
             sleep(short / 4).await;
             self.fail_over();
         }
+        // The last attempt is patient, and comes too late to be refused.
+        sleep(Duration::from_micros(stall_end.saturating_sub(now())) + 2 * short).await;
         let patience = shared.plan.redis.patience(short) * TIMEOUTS * STALL_TIMEOUTS;
         self.ask(&pipeline, patience).await?;
         sleep(short * STALL_TIMEOUTS).await;
@@ -103,7 +118,7 @@ impl Worker {
         Some(Resent {
             attempts,
             counts: [plain.unsigned_abs(), script.unsigned_abs()],
-            silent_writes: SILENT_WRITERS,
+            silent_writes: SILENT_WRITERS + IMPATIENT_WRITERS - connected.len() as u64,
             silent_count: silent.unsigned_abs(),
         })
     }
