@@ -127,7 +127,8 @@ fn a_write_that_is_sent_again_through_another_server_counts_twice_after_any_hand
         {
             let before = count(&first, 0, "n").await;
             let _slow = start_script(&first, 0).await;
-            insist_after(&[&first, &second], Some(handshake), "INCR n", 100).await;
+            let attempts = insist_after(&[&first, &second], Some(handshake), "INCR n", 100).await;
+            assert!(attempts > 5, "the other server has not waited after {handshake}");
             sleep(LONG).await;
             assert_eq!(count(&first, 0, "n").await - before, 2, "after {handshake}");
         }
