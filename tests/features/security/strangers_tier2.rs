@@ -506,7 +506,7 @@ fn place(request: &Request) -> usize {
             Ask::MergeRun(_) => 78,
             Ask::DigestRun { .. } => 80,
             Ask::ReplicateRun { .. } => 81,
-            Ask::Revoked(_) => 83,
+            Ask::Revoked(_) => 84,
         },
     }
 }
@@ -549,7 +549,7 @@ async fn each_role_may_send_its_requests_and_no_others() {
     let requests = requests();
     let mut places: Vec<usize> = requests.iter().map(|(_, request)| place(request)).collect();
     places.sort_unstable();
-    assert_eq!(places, Vec::from_iter(0..=83), "a request is missing");
+    assert_eq!(places, Vec::from_iter(0..=84), "a request is missing");
 
     let directory = RunDirectory::new("roles", rand::random());
     write_key(directory.path(), &secrets());
