@@ -172,7 +172,8 @@ groups:
         annotations:
           summary: "A collection in database {{ $labels.db }} has three quarters of its 1 GiB"
           description: >-
-            dkvs-client status names it. At the limit it takes no more elements, and a job queue may lose
+            Its owners have the health key_nearly_full, and dkvs-client status names it.
+            At the limit it takes no more elements, and a job queue may lose
             jobs. Remove elements, or spread them over several keys.
 
       - alert: DkvsBundleNearlyFull

@@ -6,7 +6,7 @@ use std::path::Path;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// Files, each with a text that the version follows wherever it stands.
-const MENTIONS: [(&str, &str); 13] = [
+const MENTIONS: [(&str, &str); 14] = [
     ("Cargo.toml", "\ndkvs = { version = \""),
     ("fuzz/Cargo.lock", "name = \"dkvs-core\"\nversion = \""),
     ("clients/js/package.json", "\"version\": \""),
@@ -15,7 +15,8 @@ const MENTIONS: [(&str, &str); 13] = [
     ("packaging/helm/dkvs/Chart.yaml", "\nappVersion: "),
     ("compose.yaml", "image: dkvs:"),
     ("docs/guides/clients.md", "PATH/dkvs-"),
-    ("docs/reference/packages.md", "=true dkvs:"),
+    ("docs/reference/packages.md", "=off dkvs:"),
+    ("docs/reference/packages.md", "/data dkvs:"),
     ("docs/reference/support.md", "describes DKVS "),
     ("docs/start/install.md", "| `dkvs_"),
     ("docs/start/install.md", "| `dkvs-"),

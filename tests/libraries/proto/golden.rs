@@ -793,9 +793,9 @@ fn every_message_has_a_vector() {
     for (prefix, kind, head, count) in [
         ("client_request", Kind::ClientRequest, "", 24),
         ("client_answer", Kind::ClientAnswer, "", 20),
-        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 25),
+        ("replica_request", Kind::ReplicaRequest, "fd8877665544332211 02 01", 26),
         ("replica_request/register", Kind::ReplicaRequest, "fd8877665544332211 02 01 10", 11),
-        ("replica_answer", Kind::ReplicaAnswer, "", 18),
+        ("replica_answer", Kind::ReplicaAnswer, "", 19),
         ("admin_request", Kind::AdminRequest, "", 17),
         ("admin_answer", Kind::AdminAnswer, "", 18),
     ] {
