@@ -14,6 +14,9 @@ use tokio::time::sleep;
 use crate::helpers::register_stage::ARE_COPIES;
 use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, Stage, key_of, layout, name, play_with};
 
+/// A vote counter that no story reaches.
+const FAR_AHEAD: u64 = 1 << 40;
+
 /// Plays a story on three servers, in which no tombstone GC can expose a rollback.
 fn play(story: impl AsyncFnOnce(&Stage, Client<Port>)) {
     let settings = |config: &mut ServerConfig| {
@@ -105,12 +108,39 @@ fn a_copied_directory_counts_in_no_read_until_all_servers_have_answered() {
 
 /// Tells A and B a counter that C has not reached. They then know what they would know if C had run for longer, and
 /// had been reverted to the present moment.
-async fn tell_of_a_lost_future(stage: &Stage) {
+async fn tell_of_a_lost_future(stage: &Stage, count: u64) {
     let disk = stage.view('A').await.disks[&name('C')];
     for witness in ['A', 'B'] {
-        let count = Ask::Register(RegisterAsk::Count(VoteCount { disk, count: 1_000 }));
+        let count = Ask::Register(RegisterAsk::Count(VoteCount { disk, count }));
         assert_eq!(stage.ask(witness, &stage.ring(witness).await, count).await, Some(ReplicaAnswer::Alive));
     }
+}
+
+/// Writes at C for some time, and returns the counter that A then knows for it.
+async fn counter_after_writes(stage: &Stage, moments: u32) -> u64 {
+    for _ in 0..moments {
+        stage.put('C', &key_of("CAB"), 3, 1).await.unwrap();
+        sleep(A_MOMENT).await;
+    }
+    let ask = Ask::Register(RegisterAsk::CountOf(stage.view('A').await.disks[&name('C')]));
+    match stage.ask('A', &stage.ring('A').await, ask).await {
+        Some(ReplicaAnswer::Count { count, .. }) => count,
+        answer => panic!("{answer:?}"),
+    }
+}
+
+#[test]
+fn a_reverted_machine_does_not_catch_up_with_its_lost_counter_while_it_is_cut_off() {
+    play(async |stage, _| {
+        let first = counter_after_writes(stage, 30).await;
+        let second = counter_after_writes(stage, 100).await;
+        stage.link('C', "AB", Link::Cut);
+        tell_of_a_lost_future(stage, second + (second - first)).await;
+        counter_after_writes(stage, 300).await;
+        stage.link('C', "AB", Link::Whole);
+        sleep(LONG).await;
+        assert_eq!(stage.health('C'), "older_copy");
+    });
 }
 
 #[test]
@@ -118,7 +148,7 @@ fn a_reverted_machine_whose_peers_have_other_clocks_gets_no_put_acknowledged_and
     play(async |stage, client| {
         let key = key_of("CAB");
         client.put(key.clone(), "before").w(3).await.unwrap();
-        tell_of_a_lost_future(stage).await;
+        tell_of_a_lost_future(stage, FAR_AHEAD).await;
         for peer in ['A', 'B'] {
             stage.start(peer, Some(stage.disk(peer).copy().await)).await;
         }
@@ -141,7 +171,7 @@ fn a_silence_excludes_a_server_only_if_its_peers_know_a_future_that_it_has_lost(
             client.put(key_of("CAB"), "before").w(3).await.unwrap();
             stage.link('C', "AB", Link::Cut);
             if is_reverted {
-                tell_of_a_lost_future(stage).await;
+                tell_of_a_lost_future(stage, FAR_AHEAD).await;
             }
             sleep(LONG).await;
             stage.link('C', "AB", Link::Whole);

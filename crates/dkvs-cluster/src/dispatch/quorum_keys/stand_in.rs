@@ -46,8 +46,13 @@ impl Dispatcher {
         replica.load_hints(Some(target), key).await?;
         self.check_still_on_ring()?;
         let merged = replica.stand_in(target, key, &record, options, lease)?;
-        let peers = peers.clone();
-        replica.after(merged.commit, move |_| peers.work(owner).hinted_handoff.notify_one());
+        // Weak, because the replica keeps the closure.
+        let peers = Rc::downgrade(peers);
+        replica.after(merged.commit, move |_| {
+            if let Some(peers) = peers.upgrade() {
+                peers.work(owner).hinted_handoff.notify_one();
+            }
+        });
         Ok(merged)
     }
 

@@ -1,8 +1,8 @@
 //! Keeps a disk that has lost votes from casting more.
 //!
 //! A majority that includes such a disk may have forgotten a decision. The view's disk ids expose an empty disk, but an
-//! older copy has the right id. So each disk counts its commits with votes, and its seconds with writes of quorum
-//! keys. The other servers, its *witnesses*, store that *vote counter*:
+//! older copy has the right id. So each disk counts its commits with votes, and the time up to its last
+//! write. The other servers, its *witnesses*, store that *vote counter*:
 //!
 //! ```text
 //!   all the time:   votes carry the counter, and a server sends each rise: to its neighbors within a second,
@@ -109,7 +109,7 @@ impl Registers {
         if self.has_confirmed(server) { count } else { VoteCount { count: 0, ..count } }
     }
 
-    /// Raises the vote counter for writes of quorum keys, and sends each rise to the other servers, until dropped.
+    /// Raises the vote counter for writes, and sends each rise to the other servers, until dropped.
     pub(super) async fn tell_counter(&self) {
         let peers = &self.owners.peers;
         let close = self.close_witnesses();
@@ -141,7 +141,7 @@ impl Registers {
             // A lone server has nobody to tell.
             while !close.is_empty() {
                 sleep(self.config.ping_interval).await;
-                self.owners.replica.tick_counter();
+                self.owners.replica.tick_counter(self.config.ping_interval, peers.has_fresh_contact());
             }
         };
         tokio::join!(biased; tick, join_all_local(peers.others().map(tell)));

@@ -42,6 +42,9 @@ const CLOCK_ERROR_MAX: Duration = Duration::from_millis(500);
 /// neighbors shows. This is its length in ping intervals.
 const SILENT_PINGS_MAX: u32 = 5;
 
+/// A contact is fresh for this many ping intervals.
+const FRESH_PINGS_MAX: u32 = 2;
+
 /// What the check needs of the server. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Timeline {
@@ -88,6 +91,12 @@ impl Peers {
         }
         last.set(contact);
         Ok(())
+    }
+
+    /// Whether an answer of some peer has counted just now.
+    pub(crate) fn has_fresh_contact(&self) -> bool {
+        let mut contacts = self.others().filter_map(|peer| self.work(peer).last_contact.get());
+        contacts.any(|contact| contact.at.elapsed() <= self.ping_interval * FRESH_PINGS_MAX)
     }
 
     /// Whether time may have passed between two contacts that this process has not lived through.

@@ -137,7 +137,8 @@ impl<T: Store> Replica<T> {
     fn finish_commit(&self, state: &mut ReplicaState) {
         self.announce(RecordKind::QuorumKey, state.quorum_keys.changes_under_way(), &mut state.change_log);
         self.announce(RecordKind::Register, state.registers.changes_under_way(), &mut state.change_log);
-        state.registers.has_uncounted_writes |= !state.quorum_keys.changes_under_way().is_empty();
+        state.registers.has_uncounted_writes |= !state.quorum_keys.changes_under_way().is_empty()
+            || !state.registers.changes_under_way().is_empty();
         for time in state.quorum_keys.finish_commit() {
             self.note_expiry(time);
         }

@@ -85,9 +85,9 @@ pub(super) struct Registers {
     counter_min: u64,
     /// The vote counter that was on disk at startup. `None` on a new disk, which cannot lack votes.
     counter_found: Option<u64>,
-    /// Whether quorum keys have changed since they last raised the counter, and how many ticks ago that was.
+    /// Whether keys have changed since a tick last raised the counter, and how long ago that tick was.
     pub(super) has_uncounted_writes: bool,
-    uncounted_ticks: u64,
+    uncounted_time: std::time::Duration,
     /// Whether anti-entropy has brought all quorum keys of the other owners since `trust` last changed.
     is_repaired: bool,
     /// The disks whose servers have confirmed `counter_found`.
@@ -169,7 +169,7 @@ impl Registers {
             counter_min: note.counter,
             counter_found: if start == Start::New { None } else { Some(note.counter) },
             has_uncounted_writes: false,
-            uncounted_ticks: 0,
+            uncounted_time: std::time::Duration::ZERO,
             is_repaired: false,
             witnesses: BTreeSet::new(),
             heard: note.heard.into_iter().collect(),

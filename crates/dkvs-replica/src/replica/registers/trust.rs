@@ -1,12 +1,14 @@
 //! Tracks whether this disk may vote on registers, and count in reads of quorum keys.
 //!
 //! A disk that was restored from a copy has its old id, but has lost votes and writes. So each commit with votes raises
-//! the disk's *vote counter*, and writes of quorum keys raise it once a tick. The other servers store the highest value
+//! the disk's *vote counter*, and changes of any key raise it once a tick. The other servers store the highest value
 //! that they have received. A server requests that value from these *witnesses* at startup. A value above its own
 //! counter proves a rollback. The server then stops voting, and counts in no read until anti-entropy has repaired it.
 //!
 //! In a *recovery*, an operator lets all servers vote again with what they hold. It raises every counter above all
 //! values that were sent before it, so all disks pass that check again.
+
+use std::time::Duration;
 
 use dkvs_core::membership::view::{DiskId, View};
 use dkvs_proto::message::Refusal;
@@ -18,6 +20,10 @@ use crate::replica::{Replica, ReplicaError};
 
 /// The number of recoveries is stored in the counter above this many bits.
 const COUNTER_BITS: u32 = 48;
+
+/// How much time raises the counter by one. Commits are slower, so votes cannot make up for lost time. The bits of the
+/// counter last for 140 years.
+const COUNTER_STEP: Duration = Duration::from_micros(16);
 
 const UNREPAIRED: &str =
     "its disk may be an older copy, and counts in no read until all other servers have answered";
@@ -74,20 +80,22 @@ impl<T: Store> Replica<T> {
         self.state.borrow_mut().registers.is_repaired = true;
     }
 
-    /// Counts one tick, and raises the counter if quorum keys have changed. It rises by all ticks since its last such
-    /// rise, so that a machine that is reverted cannot catch up with its lost counter in a moment.
+    /// Counts a tick of this length, and raises the counter if keys have changed. It rises by all time since its last
+    /// such rise, so that a machine that is reverted cannot catch up with its lost counter in a moment. It waits while
+    /// the server has no witness, because a reverted machine could catch up while it is cut off.
     ///
-    /// The rise needs a sync, which a server with a weaker durability is meant to avoid.
+    /// The rise needs a sync, which the durability `memory` is meant to avoid.
     #[doc(hidden)]
-    pub fn tick_counter(&self) {
-        let may_sync = self.config.durability == Durability::Fsync && self.admit_reclaim().is_ok();
+    pub fn tick_counter(&self, tick: Duration, has_witness: bool) {
+        let may_sync = self.config.durability != Durability::Memory && self.admit_reclaim().is_ok();
         let state = &mut *self.state.borrow_mut();
         let registers = &mut state.registers;
-        registers.uncounted_ticks += 1;
-        if may_sync && registers.voting == Voting::Yes && std::mem::take(&mut registers.has_uncounted_writes)
-        {
-            let ticks = std::mem::take(&mut registers.uncounted_ticks);
-            registers.counter_min = registers.counter.max(registers.counter_min) + ticks;
+        registers.uncounted_time += tick;
+        let may_rise = may_sync && has_witness && registers.voting == Voting::Yes;
+        if may_rise && std::mem::take(&mut registers.has_uncounted_writes) {
+            let steps = std::mem::take(&mut registers.uncounted_time).as_micros() / COUNTER_STEP.as_micros();
+            let steps = u64::try_from(steps).unwrap_or(u64::MAX);
+            registers.counter_min = registers.counter.max(registers.counter_min).saturating_add(steps);
             self.stage_vote_note(state);
         }
     }
