@@ -34,6 +34,8 @@ enum Operation {
     ChangeTo(Layout),
     Abort,
     Recover,
+    /// The cluster has these copies already, for example because `add` has raised them.
+    KeepCopies,
 }
 
 /// A command, computed for the current view.
@@ -82,6 +84,7 @@ pub(super) async fn run(
     }
     let moving = cluster::moving(&next)?;
     let bytes = if moving.copies > 0.0 { bytes_moving(client, &view, moving).await } else { None };
+    let has_copies = matches!(operation, Operation::KeepCopies);
     let epoch = if is_dry_run {
         None
     } else {
@@ -89,12 +92,17 @@ pub(super) async fn run(
             Operation::ChangeTo(goal) => client.change(view.epoch, Some(goal), &lost).await,
             Operation::Abort => client.change(view.epoch, None, &lost).await,
             Operation::Recover => client.recover(view.epoch, &lost).await,
+            Operation::KeepCopies => Ok(view.epoch),
         };
         Some(begun(changed)?)
     };
     // An unchanged epoch means that the servers had already replaced the lost disk by themselves.
     let is_done = epoch == Some(view.epoch);
     match out.format() {
+        Format::Text | Format::Raw if has_copies => {
+            out.text(format_args!("OK epoch {}: the cluster keeps these copies already\n", view.epoch))?;
+            out.finish()
+        }
         Format::Text | Format::Raw if is_done => {
             out.text(format_args!("OK epoch {}: the server has its new disk already\n", view.epoch))?;
             out.finish()
@@ -291,6 +299,9 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
         ClusterCommand::Status { .. } => unreachable!("it changes nothing"),
     };
     let goal = goal.map_err(|error| Failure::NotChanged(error.to_string()))?;
+    if matches!(command, ClusterCommand::Copies { .. }) && goal == *latest {
+        return Ok(Plan { operation: Operation::KeepCopies, lost, next: view.clone() });
+    }
     // A *clash* is two zone names that differ only by case. Only new clashes are refused: a cluster that already
     // has one must be able to change, not least to fix it.
     let known = latest.servers.zone_clashes();
