@@ -9,7 +9,8 @@
 //! | up to five seconds | gets no reply, so a library sends nothing | join the queue |
 //! | longer | is answered, so that an operator can send `SCRIPT KILL` | are refused, unless the client has left |
 //!
-//! A connection counts for the database that it has selected. `PING`, `SENTINEL` and `SCRIPT KILL` never wait.
+//! A connection counts for the database that it has selected. `PING`, `SENTINEL` and `SCRIPT KILL` wait only behind a
+//! handshake.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -77,7 +78,8 @@ impl Connection {
     pub(super) async fn refusal_of_newcomer(&mut self, spec: &Spec, may_write: bool) -> Option<Failure> {
         // A read may wait until its client has left, and it would then be too late to refuse the writes behind it.
         let uses_keys = spec.uses_database() || matches!(spec.run, Execution::Watch);
-        let may_lead_to_write = may_write || uses_keys && !self.input.is_empty();
+        let is_lone_message = matches!(spec.name, "publish" | "spublish") && self.newcomer.refusal.is_none();
+        let may_lead_to_write = may_write && !is_lone_message || uses_keys && !self.input.is_empty();
         if !may_lead_to_write {
             return None;
         }

@@ -74,12 +74,15 @@ impl HeldUp {
         own.chain(heard).min().copied()
     }
 
-    /// Waits until the database is free, or has been held up for `age_max`.
+    /// Waits until the database is free, or has been held up for `age_max`. It never waits longer than that, although
+    /// further clients may leave their writes behind.
     pub(crate) async fn until_free(&self, db: u8, age_max: Duration) {
+        let start = Instant::now();
         loop {
             let changed = self.has_changed.notified();
             let Some(since) = self.since(db) else { return };
-            if since.elapsed() >= age_max || timeout_at(since + age_max, changed).await.is_err() {
+            let deadline = since.min(start) + age_max;
+            if Instant::now() >= deadline || timeout_at(deadline, changed).await.is_err() {
                 return;
             }
         }
@@ -173,6 +176,26 @@ mod tests {
         there.learn(&here.next_notice().await);
         there.learn(&late);
         assert_eq!([here.since(16), there.since(16)], [None, None]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_that_leave_one_after_another_do_not_prolong_a_wait() {
+        let held_up = HeldUp::new(1);
+        let start = Instant::now();
+        let leave = async {
+            let mut writes = vec![held_up.add(16, 0)];
+            for client in 1..60 {
+                sleep(Duration::from_secs(1)).await;
+                writes.push(held_up.add(16, client));
+                writes.remove(0);
+            }
+        };
+        tokio::select! {
+            biased;
+            () = leave => {}
+            () = held_up.until_free(16, Duration::from_secs(5)) => {}
+        }
+        assert_eq!(start.elapsed(), Duration::from_secs(5));
     }
 
     #[tokio::test(start_paused = true)]
