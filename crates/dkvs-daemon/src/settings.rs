@@ -276,8 +276,10 @@ pub(crate) fn accepted(config: &Config) -> anyhow::Result<Option<(Secrets, BTree
         ensure!(config.revoked.is_empty(), "revoked names clients, but there is no cluster_key to call with");
         return Ok(None);
     };
-    let revoked =
-        config.revoked.iter().map(|name| client_name(name).with_context(|| format!("revoked has {name:?}")));
+    // The error does not quote the entry, because that may be a whole credential.
+    let revoked = (1..).zip(&config.revoked).map(|(place, name): (usize, _)| {
+        client_name(name).with_context(|| format!("entry {place} of revoked is wrong"))
+    });
     let revoked: BTreeSet<String> = revoked.collect::<anyhow::Result<_>>()?;
     ensure!(revoked.len() <= REVOKED_NAMES_MAX, TooManyRevoked);
     Ok(Some((Secrets::read(path)?, revoked)))

@@ -59,6 +59,7 @@ fn a_put_can_keep_the_expiry_that_a_get_has_found() {
     };
     for path in ["/v2/keys/k", "/v2/items/p/s", "/v2/registers/1/k"] {
         assert_eq!(ask(&format!("PUT {path}?ttl=60&expires_ms=4000000000000")).status, 400);
+        assert_eq!(ask(&format!("PUT {path}?expires_ms=4000000000")).status, 400);
         assert_eq!(ask(&format!("PUT {path}?expires_ms=4000000000000")).status, 204);
         assert_eq!(ask(&format!("GET {path}")).header("dkvs-expires-ms"), "4000000000000");
     }

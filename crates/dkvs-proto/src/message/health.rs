@@ -186,8 +186,8 @@ impl HealthState {
         Some(match self {
             Self::Ok | Self::Filling => return None,
             Self::AtRisk => {
-                "Keep three copies ('dkvs-client cluster copies 3') on at least three machines, and give the servers \
-                 of each machine one zone ('dkvs-client cluster zone IP PORT NAME')"
+                "With fewer than three machines, add one. With fewer than three copies, run 'dkvs-client cluster \
+                 copies 3'. Give servers that share a machine one zone ('dkvs-client cluster zone IP PORT NAME')"
             }
             Self::KeyNearlyFull => {
                 "Remove elements, or spread them over several keys or bundles. 'dkvs-client largest' lists such keys"

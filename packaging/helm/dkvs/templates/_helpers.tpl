@@ -48,7 +48,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- $isOff := and (has $key (list "log" "redis" "http" "tls")) (eq (toJson $value) "false") -}}
 {{- $_ = set $settings (ternary "n" $key (eq $key "false")) (ternary "off" $value $isOff) -}}
 {{- end -}}
-{{- if and .Values.tlsSecret (hasKey $settings "tls") -}}
+{{- if and .Values.tlsSecret (eq (toString (get $settings "tls")) "off") -}}
 {{- fail "tlsSecret names a certificate, and settings.tls turns TLS off: remove one of the two" -}}
 {{- else if and (not .Values.tlsSecret) (ne (toString (get $settings "tls")) "off") -}}
 {{- fail "other pods can reach the Redis and HTTP front ends, and anybody on the way could read credentials and values: set tlsSecret to a secret of the type kubernetes.io/tls (or set settings.tls=off, if a service mesh or a private network protects them)" -}}
