@@ -29,8 +29,8 @@ impl RedisFrontEnd {
         Self::open_with(cluster, client, Config { flush: true, ..Config::default() }).await
     }
 
-    /// Starts a front end with these settings. The servers' clocks are set to now, because the front end
-    /// has the machine's clock. They stand still from then on.
+    /// Starts a front end with these settings. The cluster's clocks are set to now, because Redis
+    /// libraries have the machine's clock. They stand still from then on.
     ///
     /// # Panics
     /// When there is no free port.
@@ -59,7 +59,7 @@ impl RedisFrontEnd {
     async fn start(cluster: &Cluster, client: TestClient, config: Config) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970").as_millis();
         let skew = i64::try_from(now).expect("a time") - WALL_MS;
-        cluster.servers().into_iter().for_each(|server| cluster.skew_clock(server, skew));
+        cluster.skew_all_clocks(skew);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let (address, stop) = (listener.local_addr().expect("it is bound"), CancellationToken::new());
         let inbox = config.inbox.clone();

@@ -67,10 +67,16 @@ pub(crate) struct OwnServer {
     pub(crate) address: SocketAddr,
     pub(crate) local: LocalServer,
     pub(crate) metrics: Arc<dyn Source>,
-    /// The cluster's time, as this server knows it.
-    pub(crate) clock: WallClock,
+    pub(crate) clocks: Clocks,
     /// The addresses of the other servers, as this server knows them.
     pub(crate) addresses: Addresses,
+}
+
+/// The cluster's time, as a server knows it. The two ends differ while two clocks disagree, and no third one answers.
+#[derive(Clone)]
+pub(crate) struct Clocks {
+    pub(crate) earliest: WallClock,
+    pub(crate) latest: WallClock,
 }
 
 /// What a front end needs to start.
@@ -86,7 +92,7 @@ struct Setup {
     local: Vec<(ServerName, LocalServer)>,
     /// The cluster's clock, for the timestamps of changes to registers. Servers would refuse changes dated by a machine
     /// whose own clock is far ahead.
-    clock: Option<WallClock>,
+    clocks: Option<Clocks>,
     metrics: Vec<(ServerName, Arc<dyn Source>)>,
     /// The metrics of the Redis front end, and of the queue in front of stderr.
     other_metrics: Vec<Arc<dyn Source>>,
@@ -136,8 +142,9 @@ impl Setup {
         }
         client.enable_read_cache(self.read_cache);
         client.link_locally(self.local).await;
-        if let Some(clock) = self.clock {
-            client.set_wall_clock(clock);
+        if let Some(Clocks { earliest, latest }) = self.clocks {
+            client.set_wall_clock(latest);
+            client.set_earliest_clock(earliest);
         }
         Ok(client)
     }
@@ -243,7 +250,7 @@ impl Ports {
         let Self { listeners, is_local } = self;
         let local = servers.iter().map(|server| (server.name.clone(), server.local.clone())).collect();
         let metrics = servers.iter().map(|server| (server.name.clone(), server.metrics.clone())).collect();
-        let clock = servers.first().map(|server| server.clock.clone());
+        let clocks = servers.first().map(|server| server.clocks.clone());
         let addresses = servers.first().map(|server| server.addresses.clone());
         settings.redis_inbox.watch(servers.iter().map(|server| server.metrics.clone()).collect());
         let servers = servers.iter().map(|server| (server.name.clone(), reachable(server.address))).collect();
@@ -268,7 +275,7 @@ impl Ports {
             credentials: settings.keys().clone(),
             tls: settings.tls.clone(),
             local,
-            clock,
+            clocks,
             metrics,
             other_metrics,
             redis,

@@ -118,3 +118,23 @@ fn a_redis_front_end_goes_by_the_time_of_the_cluster() {
         });
     }
 }
+
+#[test]
+fn a_time_that_only_one_of_two_clocks_has_passed_ends_nothing() {
+    play(layout(2, "AB"), async |stage, _| {
+        set_clock_error('A', HOURS_MS);
+        sleep(LONG).await;
+        let client = stage.client_with(ClientConfig::default());
+        client.set_wall_clock(stage.server('A').cluster_clock());
+        client.set_earliest_clock(stage.server('A').earliest_clock());
+        let mut redis = Redis::start(&client).await;
+        let soon_s = wall_ms() / 1_000 + 600;
+        assert_eq!(redis.ask(&format!("SET k v EXAT {soon_s}")).await, "+OK");
+        assert_eq!(redis.ask(&format!("EXPIREAT k {soon_s}")).await, ":1");
+        assert_eq!(redis.ask("GET k").await, "$1 v");
+
+        // Backups and restores judge expiries by this reading.
+        let clock = client.register(1, "k").open().await.unwrap().snapshot().clock;
+        assert!(clock.earliest <= wall_ms() && clock.now > wall_ms() + HOUR_MS, "{clock:?}");
+    });
+}

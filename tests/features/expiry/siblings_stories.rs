@@ -63,3 +63,16 @@ fn concurrent_changes_of_the_expiry_do_not_multiply_siblings() {
         assert_cart_is(&client, &before).await;
     });
 }
+
+#[test]
+fn a_key_with_too_many_siblings_to_copy_keeps_them_as_they_are() {
+    play(layout(3, "ABC"), async |_, client| {
+        let absent = client.get("cart").await.unwrap();
+        for item in 0..60 {
+            client.put("cart", item.to_string()).context(absent.context()).await.unwrap();
+        }
+        let reply = Redis::start(&client).await.ask("EXPIRE cart 60").await;
+        assert!(reply.starts_with("-ERR the key has too many siblings"), "{reply}");
+        assert_eq!(client.get("cart").await.unwrap().versions().len(), 60);
+    });
+}

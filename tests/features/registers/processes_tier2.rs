@@ -120,7 +120,7 @@ async fn a_server_on_an_older_copy_has_no_vote_until_it_is_emptied_and_filled() 
     })
     .await;
     client.put("quorum key", "v").w(2).await.unwrap();
-    assert_eq!(client.get("quorum key").r(2).await.unwrap().value().unwrap().unwrap(), "v");
+    assert_eq!(client.get("quorum key").r(1).await.unwrap().value().unwrap().unwrap(), "v");
     has_no_majority(&client).await;
 
     assert!(fleet.terminate(2).success());

@@ -1,8 +1,9 @@
 //! The cluster's time, by which values expire. The wall clock of this machine may be wrong, so it decides nothing.
 //!
-//! The read of a register returns the median of the servers' clocks, and the monotonic clock extrapolates that. The
-//! result is never ahead of the cluster, so no live value is taken for expired. Registers need a majority. Without one
-//! the time stays unknown, values are written with their expiries as they are, and the servers judge them.
+//! The read of a register returns the median of the servers' clocks, and the monotonic clock extrapolates that. Two
+//! clocks that differ have no median. Then the earlier one judges expiries and the later one sets them, so no live value
+//! is taken for expired. Registers need a majority. Without one the time stays unknown, values are written with their
+//! expiries as they are, and the servers judge them.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -25,31 +26,34 @@ pub(crate) struct Clock(Arc<Mutex<Option<Reading>>>);
 
 #[derive(Clone, Copy)]
 struct Reading {
-    time: WallMs,
+    earliest: WallMs,
+    latest: WallMs,
     arrived: Instant,
 }
 
 impl Clock {
     /// The cluster's time, or else this machine's. It may label a file or a request, but must not judge an expiry.
     pub(crate) fn timestamp(&self) -> WallMs {
-        self.now().unwrap_or_else(local_time_ms)
+        self.now(|reading| reading.latest).unwrap_or_else(local_time_ms)
     }
 
-    fn now(&self) -> Option<WallMs> {
-        let Reading { time, arrived } = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
-        Some(time.saturating_add(arrived.elapsed().as_millis().try_into().unwrap_or(u64::MAX)))
+    /// One end of the reading, extrapolated to the present.
+    fn now(&self, end: fn(Reading) -> WallMs) -> Option<WallMs> {
+        let reading = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        Some(
+            end(reading).saturating_add(reading.arrived.elapsed().as_millis().try_into().unwrap_or(u64::MAX)),
+        )
     }
 
-    fn set(&self, time: WallMs) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) =
-            Some(Reading { time, arrived: Instant::now() });
+    fn set(&self, reading: Reading) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(reading);
     }
 }
 
 impl Cluster {
     /// The time against which expiries are checked.
     pub(crate) fn now(&self) -> WallMs {
-        self.clock.now().unwrap_or(UNKNOWN_TIME)
+        self.clock.now(|reading| reading.earliest).unwrap_or(UNKNOWN_TIME)
     }
 
     /// See [`Clock::timestamp`].
@@ -83,8 +87,11 @@ impl Cluster {
     async fn read_time(&self, timeout: Duration) -> Result<Option<WallMs>, dkvs::Error> {
         // Any register will do, and one without a value is the cheapest.
         let register = self.client.register(1, Bytes::from_static(b"dkvs:time")).timeout(timeout);
-        let time = register.open().await?.snapshot().clock.now;
-        let time = (time != UNKNOWN_TIME).then_some(time);
-        Ok(time.inspect(|time| self.clock.set(*time)))
+        let clock = register.open().await?.snapshot().clock;
+        if clock.now == UNKNOWN_TIME {
+            return Ok(None);
+        }
+        self.clock.set(Reading { earliest: clock.earliest, latest: clock.now, arrived: Instant::now() });
+        Ok(Some(clock.now))
     }
 }

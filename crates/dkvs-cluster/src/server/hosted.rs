@@ -120,6 +120,12 @@ impl<S: Socket, T: Store> Hosted<S, T> {
         self.metrics.clock.as_wall_clock()
     }
 
+    /// See [`Server::earliest_clock`].
+    #[must_use]
+    pub fn earliest_clock(&self) -> WallClock {
+        self.metrics.clock.as_earliest_clock()
+    }
+
     /// Runs `work` with the server, on its thread. `None` when that thread has ended.
     pub async fn with<A: Send + 'static, F: Future<Output = A> + 'static>(
         &self,

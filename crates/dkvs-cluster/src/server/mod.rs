@@ -93,6 +93,12 @@ impl<S: Socket, T: Store> Server<S, T> {
         self.metrics().clock.as_wall_clock()
     }
 
+    /// Like [`Self::cluster_clock`], but the earlier time if two clocks disagree.
+    #[must_use]
+    pub fn earliest_clock(&self) -> WallClock {
+        self.metrics().clock.as_earliest_clock()
+    }
+
     /// The newest view that this server knows, and whether it serves in it.
     #[must_use]
     pub fn standing(&self) -> (View, bool) {

@@ -63,6 +63,11 @@ impl Caller {
         time::of_cluster(&self.front_end.cluster)
     }
 
+    /// The latest time that has surely passed, in Unix milliseconds.
+    pub(crate) fn passed(&self) -> i64 {
+        i64::try_from(self.front_end.cluster.earliest_ms()).unwrap_or(i64::MAX)
+    }
+
     /// Starts a read, whether or not the future is polled.
     pub(crate) fn get(&self, key: &Bytes) -> impl Future<Output = Result<Arc<Fetched>, Failure>> + use<> {
         self.front_end.reads.get(key, self.quorum_choice)

@@ -69,6 +69,8 @@ pub struct Cluster<H: Host = Threads> {
     silent: Vec<H::Bound>,
     /// How far the test has advanced the clocks.
     advanced_ms: Arc<AtomicI64>,
+    /// The offset of the clients' wall clocks.
+    client_skew_ms: Arc<AtomicI64>,
 }
 
 impl Cluster {
@@ -128,9 +130,19 @@ impl<H: Host> Cluster<H> {
         };
         let members = (0..ports.len()).map(member).collect();
         let silent = ports.split_off(ports.len() - plan.silent);
-        let advanced_ms = Arc::default();
-        let mut cluster =
-            Self { host, plan, first: ring.clone(), ring, addresses, names, members, silent, advanced_ms };
+        let (advanced_ms, client_skew_ms) = Default::default();
+        let mut cluster = Self {
+            host,
+            plan,
+            first: ring.clone(),
+            ring,
+            addresses,
+            names,
+            members,
+            silent,
+            advanced_ms,
+            client_skew_ms,
+        };
         for (server, port) in cluster.servers().into_iter().zip(ports) {
             cluster.run(server, port, Start::New).await;
         }
@@ -364,6 +376,12 @@ impl<H: Host> Cluster<H> {
         self.members[server.as_usize()].skew_ms.store(skew_ms, Ordering::Relaxed);
     }
 
+    /// Offsets the wall clocks of all servers and clients by `ms`.
+    pub fn skew_all_clocks(&self, ms: i64) {
+        self.servers().into_iter().for_each(|server| self.skew_clock(server, ms));
+        self.client_skew_ms.store(ms, Ordering::Relaxed);
+    }
+
     /// Lets time pass on all servers' wall clocks.
     pub fn advance_clocks(&self, ms: i64) {
         self.advanced_ms.fetch_add(ms, Ordering::Relaxed);
@@ -386,7 +404,9 @@ impl<H: Host> Cluster<H> {
         let client = Client::with_socket(socket, (*self.ring).clone(), self.looked_up().await, None, config);
         let client = client.expect("a valid configuration");
         if !self.plan.is_real {
-            client.set_wall_clock(Arc::new(|| WALL_MS.unsigned_abs()));
+            let skew_ms = self.client_skew_ms.clone();
+            client
+                .set_wall_clock(Arc::new(move || (WALL_MS + skew_ms.load(Ordering::Relaxed)).unsigned_abs()));
         }
         client
     }

@@ -3,6 +3,7 @@
 
 use dkvs_commands::Slot;
 use dkvs_core::register::Value;
+use dkvs_core::register::state::Reading;
 use dkvs_net::Socket;
 use dkvs_proto::page::Descriptor;
 
@@ -17,7 +18,7 @@ impl<S: Socket> Register<S> {
     #[must_use]
     pub fn open_known(&self, value: Option<Value>) -> Opened {
         let reader = PageReader::new(self.core.clone(), value.as_ref());
-        Opened { slot: Slot::new(value, 0), version: 0, reader, read_at: 0 }
+        Opened { slot: Slot::new(value, 0), version: 0, reader, clock: Reading::anonymous(0) }
     }
 
     /// Copies the pages of `source`'s value, if it has any, to this register's owners. A command may then store that

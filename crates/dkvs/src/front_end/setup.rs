@@ -24,6 +24,20 @@ impl<S: Socket> Client<S> {
         self.core.wall_ms()
     }
 
+    /// Sets the clock that says which times have surely passed. It is behind the wall clock while servers disagree.
+    /// Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_earliest_clock(&self, clock: Arc<dyn Fn() -> WallMs + Send + Sync>) {
+        self.core.registers().earliest_clock.get_or_init(|| clock);
+    }
+
+    /// Reads the clock that [`set_earliest_clock`](Self::set_earliest_clock) has set, or else the wall clock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn earliest_ms(&self) -> WallMs {
+        self.core.registers().earliest_clock.get().map_or_else(|| self.wall_ms(), |clock| clock())
+    }
+
     /// Gives the client a page cache, and limits for readers of many pages. Only the first call has an effect.
     #[doc(hidden)]
     pub fn set_page_memory(&self, memory: PageMemory) {

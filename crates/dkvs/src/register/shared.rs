@@ -34,6 +34,7 @@ pub(crate) struct Shared {
     pub(super) unreachable: Mutex<Option<(ServerName, Instant)>>,
     pub(super) numbers: Arc<Mutex<Numbers>>,
     pub(crate) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
+    pub(crate) earliest_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
     pub(crate) page_memory: OnceLock<PageMemory>,
     pub(super) long_fetches: Semaphore,
 }
@@ -99,6 +100,7 @@ impl Default for Shared {
             unreachable: Mutex::default(),
             numbers: Arc::default(),
             wall_clock: OnceLock::new(),
+            earliest_clock: OnceLock::new(),
             page_memory: OnceLock::new(),
             long_fetches: Semaphore::new(memory::scaled(LONG_FETCHES_MAX, Share::LargeReader)),
         }

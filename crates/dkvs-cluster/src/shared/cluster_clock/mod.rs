@@ -105,10 +105,14 @@ impl ClusterClock {
         Arc::new(move || clock.read(|time| time.now))
     }
 
+    pub(crate) fn as_earliest_clock(self: &Arc<Self>) -> WallClock {
+        let clock = self.clone();
+        Arc::new(move || clock.read(|time| time.earliest))
+    }
+
     /// The clock of quorum keys.
     pub(crate) fn for_replica(self: &Arc<Self>, skew_ms_max: u64) -> Clock {
-        let clock = self.clone();
-        Clock::between(Arc::new(move || clock.read(|time| time.earliest)), self.as_wall_clock(), skew_ms_max)
+        Clock::between(self.as_earliest_clock(), self.as_wall_clock(), skew_ms_max)
     }
 
     /// One end of [`Self::time`], cheap enough for each request.

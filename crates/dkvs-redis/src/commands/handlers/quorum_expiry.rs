@@ -23,9 +23,8 @@ pub(crate) fn expire(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fa
     else {
         unreachable!("the table has this handler only for EXPIRE and its kin");
     };
-    let now = caller.now();
-    let action = action(time, now)?;
-    let time = time.at(now)?.min(i64::try_from(EXPIRES_MAX).unwrap_or(i64::MAX));
+    let action = action(time, caller.passed())?;
+    let time = time.at(caller.now())?.min(i64::try_from(EXPIRES_MAX).unwrap_or(i64::MAX));
     count_update(
         caller,
         &arguments[1],
@@ -46,7 +45,7 @@ pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fai
     let action = lifetime.and_then(|lifetime| match lifetime {
         Lifetime::Keep => Ok(UpdateAction::Keep),
         Lifetime::Forever => Ok(UpdateAction::Expire(None)),
-        Lifetime::Until(time) => action(time, caller.now()),
+        Lifetime::Until(time) => action(time, caller.passed()),
     });
     let updated = caller.update(arguments[1].clone(), move |end| match action {
         Ok(UpdateAction::Expire(None)) => remove_end(end),

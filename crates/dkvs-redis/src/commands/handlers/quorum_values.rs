@@ -96,7 +96,7 @@ pub(crate) fn change(
     let set = Change::set(key.clone(), value);
     let change = match lifetime {
         Lifetime::Keep | Lifetime::Forever => set,
-        Lifetime::Until(time) => match expiry(time, caller.now())? {
+        Lifetime::Until(time) => match expiry(time, caller.passed())? {
             // The value would be expired on arrival.
             None => Change::delete(set.key),
             expires => Change { expires, ..set },

@@ -29,6 +29,13 @@ const NOT_MATCHING: Failure = Failure::fixed(
     "ERR the key holds a counter or a collection that merges: add its pattern to redis_merge_keys",
 );
 
+/// The default of `siblings_max`. The copies of a key's siblings must fit in beside them.
+const SIBLINGS_MAX: usize = 100;
+
+const TOO_MANY_TO_COPY: Failure = Failure::fixed(
+    "ERR the key has too many siblings to change their expiry: merge them with DKVS.GET and DKVS.PUT, or SET the key",
+);
+
 /// What a command does to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UpdateAction {
@@ -151,6 +158,9 @@ async fn write(
     }
     if let UpdateAction::Expire(expires) = action {
         let copies = copies_of_siblings(&name.key, got, expires);
+        if !copies.is_empty() && got.versions().len() + copies.len() > SIBLINGS_MAX {
+            return Err(TOO_MANY_TO_COPY);
+        }
         for copied in join_all(copies.into_iter().map(|copy| client.put(copy, name.choice))).await {
             copied?;
         }

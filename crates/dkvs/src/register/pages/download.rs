@@ -51,7 +51,7 @@ enum Piece {
 impl Download {
     /// Begins a download. `None` unless the value has pages.
     #[must_use]
-    pub fn of(Opened { slot, version, reader, read_at }: Opened) -> Option<Self> {
+    pub fn of(Opened { slot, version, reader, clock }: Opened) -> Option<Self> {
         let value = slot.value?;
         let pieces = VecDeque::from([Piece::of(&value)?]);
         let flat_len = Descriptor::flat_len_of(&value);
@@ -59,7 +59,7 @@ impl Download {
             stored: Versioned::new(value, version),
             flat_len,
             reader,
-            read_at,
+            read_at: clock.earliest,
             has_elements: true,
             pin_keeper: None,
             pieces,

@@ -21,7 +21,7 @@ pub(crate) mod upload;
 
 use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
-use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
 use dkvs_core::register::{Kind, Value};
@@ -33,9 +33,8 @@ use tokio::time::Instant;
 
 use self::download::Download;
 use self::reader::PageReader;
-use super::{
-    Changed, Register, RegisterCore, RegisterError, RegisterSnapshot, Versioned, rejected, unexpected,
-};
+use super::transaction::snapshot::with_clock;
+use super::{Changed, Register, RegisterCore, RegisterError, RegisterSnapshot, Versioned, rejected};
 use crate::error::Error;
 
 /// A register's value as it is stored, with a reader for its pages.
@@ -49,7 +48,7 @@ pub struct Opened {
     /// Fetches the pages of the value.
     pub reader: PageReader,
     /// The time of the read by a server's clock, or 0 if the server has not reported one.
-    pub(crate) read_at: WallMs,
+    pub(crate) clock: Reading,
 }
 
 impl Opened {
@@ -66,7 +65,7 @@ impl Opened {
             slot: self.slot.clone(),
             version: self.version,
             is_guess: false,
-            clock: Reading::anonymous(self.read_at),
+            clock: self.clock,
             is_bundle: is_bundle(&self.reader.register.name),
         }
     }
@@ -119,17 +118,20 @@ impl RegisterCore {
     fn open(&self) -> BoxFuture<'_, Result<Opened, Error>> {
         Box::pin(async move {
             self.await_feature().await?;
-            let decided = self
-                .read(if self.client.has_pages() { &Command::FetchStored } else { &Command::Fetch })
-                .await?;
-            let reply = decided.reply()?;
-            let read_at = if let Reply::Timed(_, now) = reply { now } else { 0 };
-            let (Reply::Timed(value, _) | Reply::Whole(value)) = reply else {
-                return Err(unexpected(&reply));
+            let command = if self.client.snapshot().ring.features().speaks(BUNDLES_PROTOCOL) {
+                Command::FetchClocked
+            } else if self.client.has_pages() {
+                Command::FetchStored
+            } else {
+                Command::Fetch
             };
+            let decided = self.read(&command).await?;
+            let reply = decided.reply()?;
+            let (value, clock) =
+                with_clock(if let Reply::Whole(value) = reply { Reply::Timed(value, 0) } else { reply })?;
             let reader = PageReader::new(self.clone(), value.as_ref());
             let slot = Slot::new(value, self.client.wall_ms());
-            Ok(Opened { slot, version: decided.version, reader, read_at })
+            Ok(Opened { slot, version: decided.version, reader, clock })
         })
     }
 

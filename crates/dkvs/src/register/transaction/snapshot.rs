@@ -40,7 +40,7 @@ impl RegisterSnapshot {
 }
 
 /// The value and the time in an owner's reply.
-pub(super) fn with_clock(reply: Reply) -> Result<(Option<Value>, Reading), Error> {
+pub(crate) fn with_clock(reply: Reply) -> Result<(Option<Value>, Reading), Error> {
     if let Reply::Clocked(read) = reply {
         return Ok((read.value, read.clock));
     }
