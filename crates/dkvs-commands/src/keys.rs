@@ -69,11 +69,11 @@ impl KeyCommand {
             Self::Ttl(_) if !exists => NO_KEY,
             Self::Ttl(unit) => end.map_or(NO_EXPIRY, |end| unit.tell(end, now)),
             Self::Persist => slot.persist().into(),
-            Self::Expire(time, conditions) => {
-                let time = time.at(now)?;
+            Self::Expire(asked, conditions) => {
+                let time = asked.at(now)?;
                 let applies = exists && conditions.allow(end, time);
                 if applies {
-                    slot.expire_at(time);
+                    slot.expire_at(time, asked);
                 }
                 applies.into()
             }

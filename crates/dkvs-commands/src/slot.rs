@@ -3,6 +3,9 @@
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Value;
+use dkvs_core::register::state::Reading;
+
+use crate::expiry::{Time, Unit};
 
 /// A register's value while commands run on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,13 +17,23 @@ pub struct Slot {
     pub is_changed: bool,
     /// The proposer's time.
     pub now: WallMs,
+    /// How much earlier it may really be, while two clocks disagree.
+    #[doc(hidden)]
+    pub doubt_ms: u64,
 }
 
 impl Slot {
     /// An unchanged slot.
     #[must_use]
     pub fn new(value: Option<Value>, now: WallMs) -> Self {
-        Self { value, is_changed: false, now }
+        Self { value, is_changed: false, now, doubt_ms: 0 }
+    }
+
+    /// An unchanged slot, at a time that may be uncertain.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn at(value: Option<Value>, clock: Reading) -> Self {
+        Self { doubt_ms: clock.now.saturating_sub(clock.earliest), ..Self::new(value, clock.now) }
     }
 
     /// Sets or deletes the value. Deleting nothing is no change.
@@ -44,9 +57,13 @@ impl Slot {
         self.value.as_ref()?.expires
     }
 
-    /// Gives the value an expiry. A time that is not in the future deletes it.
-    pub(crate) fn expire_at(&mut self, time: i64) {
-        let expires = WallMs::try_from(time).ok().filter(|time| *time > self.now);
+    /// Gives the value the expiry `time`, which was computed from `asked`. A time that has surely passed deletes it.
+    pub(crate) fn expire_at(&mut self, time: i64, asked: Time) {
+        let passed = match asked.unit {
+            Unit::Seconds | Unit::Milliseconds => self.now,
+            Unit::UnixSeconds | Unit::UnixMilliseconds => self.now.saturating_sub(self.doubt_ms),
+        };
+        let expires = WallMs::try_from(time).ok().filter(|time| *time > passed);
         if expires.is_none() {
             return self.replace(None);
         }

@@ -241,7 +241,7 @@ fn set(
     get: bool,
 ) -> Result<Reply, CommandError> {
     let end = match lifetime {
-        Lifetime::Until(time) => Some(time.at(signed(slot.now))?),
+        Lifetime::Until(time) => Some((time.at(signed(slot.now))?, time)),
         Lifetime::Keep | Lifetime::Forever => None,
     };
     let old = if get { Some(Reply::bulk_or_nil(slot.string(pager)?)) } else { None };
@@ -250,8 +250,8 @@ fn set(
     }
     let expires = if lifetime == Lifetime::Keep { slot.expires() } else { None };
     slot.replace(Some(Value { expires, ..Value::string(value.clone()) }));
-    if let Some(end) = end {
-        slot.expire_at(end);
+    if let Some((end, asked)) = end {
+        slot.expire_at(end, asked);
     }
     Ok(old.unwrap_or(Reply::Ok))
 }
@@ -265,7 +265,7 @@ fn get_ex(
     match lifetime? {
         Lifetime::Keep => {}
         Lifetime::Forever => _ = slot.persist(),
-        Lifetime::Until(time) => slot.expire_at(time.at(signed(slot.now))?),
+        Lifetime::Until(time) => slot.expire_at(time.at(signed(slot.now))?, time),
     }
     Ok(Reply::Bulk(value))
 }

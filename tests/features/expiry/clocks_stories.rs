@@ -129,9 +129,14 @@ fn a_time_that_only_one_of_two_clocks_has_passed_ends_nothing() {
         client.set_earliest_clock(stage.server('A').earliest_clock());
         let mut redis = Redis::start(&client).await;
         let soon_s = wall_ms() / 1_000 + 600;
-        assert_eq!(redis.ask(&format!("SET k v EXAT {soon_s}")).await, "+OK");
-        assert_eq!(redis.ask(&format!("EXPIREAT k {soon_s}")).await, ":1");
-        assert_eq!(redis.ask("GET k").await, "$1 v");
+        for db in [0, 1, 16] {
+            assert_eq!(redis.ask(&format!("SELECT {db}")).await, "+OK");
+            assert_eq!(redis.ask(&format!("SET k v EXAT {soon_s}")).await, "+OK", "{db}");
+            assert_eq!(redis.ask(&format!("EXPIREAT k {soon_s}")).await, ":1", "{db}");
+            assert_eq!(redis.ask("GET k").await, "$1 v", "{db}");
+            assert_eq!(redis.ask("EXPIRE k 0").await, ":1", "{db}");
+            assert_eq!(redis.ask("GET k").await, redis.ask("GET missing").await, "{db}");
+        }
 
         // Backups and restores judge expiries by this reading.
         let clock = client.register(1, "k").open().await.unwrap().snapshot().clock;

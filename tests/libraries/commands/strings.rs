@@ -62,7 +62,7 @@ fn check(table: &[(&str, &str, &str, &str)]) {
         let mut slot = Slot::new(value(before), NOW);
         let got = parse(line).map_or_else(|error| error.to_string(), |command| shown(command.run(&mut slot)));
         let is_changed = after != "=";
-        let expected = Slot { value: value(if is_changed { after } else { before }), is_changed, now: NOW };
+        let expected = Slot { is_changed, ..Slot::new(value(if is_changed { after } else { before }), NOW) };
         assert_eq!((got.as_str(), slot), (reply, expected), "{line} on {before}");
     }
 }

@@ -35,7 +35,7 @@ impl<S: Socket> Client<S> {
     #[doc(hidden)]
     #[must_use]
     pub fn earliest_ms(&self) -> WallMs {
-        self.core.registers().earliest_clock.get().map_or_else(|| self.wall_ms(), |clock| clock())
+        self.core.earliest_ms()
     }
 
     /// Gives the client a page cache, and limits for readers of many pages. Only the first call has an effect.

@@ -221,6 +221,10 @@ impl ClientCore {
             || SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis().try_into().unwrap_or(0));
         self.registers().wall_clock.get().map_or_else(system, |clock| clock())
     }
+
+    pub(crate) fn earliest_ms(&self) -> WallMs {
+        self.registers().earliest_clock.get().map_or_else(|| self.wall_ms(), |clock| clock())
+    }
 }
 
 impl<S: Socket> Register<S> {

@@ -283,7 +283,7 @@ fn apply(
                     let reply = Reply::Error(CommandError::Malformed).encode()[..].into();
                     return Ran { value, is_changed: false, reply };
                 }
-                let ran = run(&change.command, Slot::new(value, now), runner);
+                let ran = run(&change.command, Slot::at(value, clock), runner);
                 is_crowded_out = runner.is_some_and(Runner::is_crowded_out);
                 ran
             };

@@ -285,7 +285,7 @@ impl<'a> WorkingCopy<'a> {
         self.has_run_xadd |= matches!(command, Command::Collection(it) if it.adds_entry());
         self.begin_command()?;
         let name = if self.is_bundle { name } else { &ONLY_KEY };
-        let mut slot = Slot::new(self.value(name)?, self.clock.now);
+        let mut slot = Slot::at(self.value(name)?, self.clock);
         let reply = self.tree.run(command, &mut slot);
         if !self.totals.event_flags.is_empty() && slot.value.is_some() && !matches!(reply, Reply::Error(_)) {
             // Only a write has events, so a command that always has one is treated as a write.
@@ -411,6 +411,6 @@ impl<'a> WorkingCopy<'a> {
             self.contents.touched[&ONLY_KEY].value().cloned()
         };
         let changes = self.tree.into_changes(self.snapshot.as_ref(), value.clone())?;
-        Ok((Slot { value, is_changed: true, now: self.clock.now }, changes))
+        Ok((Slot { is_changed: true, ..Slot::new(value, self.clock.now) }, changes))
     }
 }

@@ -69,7 +69,8 @@ impl Transaction {
     }
 
     fn guess(&self, value: Option<Value>, version: u64) -> Taken {
-        let clock = Reading::anonymous(self.register.client.wall_ms());
+        let client = &self.register.client;
+        let clock = Reading { earliest: client.earliest_ms(), ..Reading::anonymous(client.wall_ms()) };
         Taken { value, clock, run: TransactionRun::new(version, None) }
     }
 
