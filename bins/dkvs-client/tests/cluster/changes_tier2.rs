@@ -13,13 +13,18 @@ fn commands_that_cannot_be_done_are_refused_with_status_4() {
         ),
         (format!("cluster add {first}"), "is in the cluster already"),
         ("cluster remove 192.0.2.1 9".into(), "192.0.2.1 9 is not in the cluster"),
-        ("cluster copies 3".into(), "the cluster is so already"),
         ("cluster abort".into(), "no change is under way"),
     ] {
         let refused = cluster.run(&command);
         assert_eq!((refused.code, refused.text()), (4, "FAIL\n"), "{command}: {refused:?}");
         assert!(refused.stderr.contains(reason), "{command}: {refused:?}");
     }
+}
+
+#[test]
+fn copies_that_the_cluster_has_already_are_no_error() {
+    let cluster = Cluster::start();
+    cluster.run("cluster copies 3").is(0, "OK epoch 1: the cluster keeps these copies already\n", "");
 }
 
 #[test]
