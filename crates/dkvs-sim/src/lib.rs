@@ -55,6 +55,8 @@ pub mod world;
 
 pub mod socket;
 
+pub mod tcp;
+
 pub mod network_faults;
 
 mod uplink;

@@ -91,6 +91,7 @@ impl Drop for Life {
 
 /// Runs the server until it must stop or is torn down.
 pub(crate) async fn run(shared: Arc<Shared>, me: ServerIndex) -> turmoil::Result {
+    crate::tcp::close_orphans_at_end();
     let parts = &shared.servers[me.as_usize()];
     loop {
         let life = parts.starts.fetch_add(1, Ordering::Relaxed);

@@ -13,6 +13,7 @@ use tokio::time::{Sleep, sleep};
 use turmoil::net::{TcpListener, TcpStream, UdpSocket};
 
 use crate::network_faults::{Inbox, NetworkFaults};
+use crate::tcp::Tcp;
 use crate::trace::{Trace, now};
 
 /// The longest datagram that UDP allows.
@@ -86,7 +87,7 @@ impl SimSocket {
 
     fn stream(&self, inner: TcpStream, from: IpAddr) -> SimStream {
         SimStream {
-            inner,
+            inner: Tcp::new(inner),
             network_faults: self.network_faults.clone(),
             from,
             to: self.local.ip(),
@@ -174,7 +175,7 @@ impl Socket for SimSocket {
 /// A connection that corrupts some of its bytes.
 #[derive(Debug)]
 pub struct SimStream {
-    inner: TcpStream,
+    inner: Tcp,
     network_faults: Arc<NetworkFaults>,
     from: IpAddr,
     to: IpAddr,

@@ -21,6 +21,7 @@ use crate::host::Host;
 use crate::names::{key_of, name_of};
 use crate::registers::losses;
 use crate::shared::Shared;
+use crate::tcp;
 use crate::trace::micros;
 
 type Pair = (Host, Host);
@@ -297,15 +298,13 @@ impl World {
         self.sim.is_host_running(self.shared.ips[server])
     }
 
-    /// Ends a server's program. Cut its links first, so that its connections end without a message. tokio drops
-    /// the tasks in an order that depends on earlier tasks of the whole process, and their last messages
-    /// would depend on it too.
+    /// Ends a server's program. Its links are cut meanwhile, so that its last messages draw no random delays.
     fn crash(&mut self, server: Host) {
         let at = self.now();
         self.note_end(server, at);
         let others = self.others(server);
         others.iter().for_each(|&other| self.cut(server, other));
-        self.sim.crash(self.shared.ips[server]);
+        tcp::in_fixed_order(|| self.sim.crash(self.shared.ips[server]));
         others.iter().for_each(|&other| self.repair(server, other));
     }
 
@@ -383,7 +382,7 @@ impl World {
             let mut others = self.others(server);
             others.retain(|&other| !self.is_held(server, other));
             others.iter().for_each(|&other| self.cut(server, other));
-            self.sim.bounce(self.shared.ips[server]);
+            tcp::in_fixed_order(|| self.sim.bounce(self.shared.ips[server]));
             others.iter().for_each(|&other| self.repair(server, other));
         }
         if let Some(damaged) = &mut self.damaged

@@ -28,6 +28,7 @@ use crate::clock::wall_clock;
 use crate::seed;
 use crate::shared::Shared;
 use crate::socket::SimSocket;
+use crate::tcp::Tcp;
 use crate::trace::now;
 
 /// Pause between two looks at whether the front end must stop.
@@ -107,7 +108,10 @@ pub(crate) async fn run(
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
         let connections = stream::unfold(listener, |listener| async {
             let accepted = listener.accept().await;
-            Some((accepted.map(|(stream, from)| (Box::new(stream) as Box<dyn ByteStream>, from)), listener))
+            Some((
+                accepted.map(|(stream, from)| (Box::new(Tcp::new(stream)) as Box<dyn ByteStream>, from)),
+                listener,
+            ))
         });
         let local = SocketAddr::new(shared.ips[host], PORT);
         let end = stop.child_token();

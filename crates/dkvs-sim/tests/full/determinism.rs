@@ -1,10 +1,16 @@
 //! The seed decides everything.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::future::pending;
+use std::rc::Rc;
 
 use dkvs_sim::invariants::examine;
 use dkvs_sim::plan::Wishes;
 use dkvs_sim::run::run;
+use dkvs_sim::tcp::{Tcp, close_orphans_at_end, in_fixed_order};
+use tokio::io::AsyncReadExt;
+use turmoil::net::{TcpListener, TcpStream};
 
 const SEEDS: u64 = 6;
 
@@ -69,4 +75,54 @@ fn the_seed_decides_the_ids_and_deliveries_of_a_stream() {
     let second = streams(seed);
     assert_eq!(first.history.registers.pages, second.history.registers.pages);
     assert_eq!(first.hash, second.hash);
+}
+
+const CONNECTIONS: usize = 8;
+
+/// The order in which a client's connections end. The server first uses up `skipped_ids` ids of tasks.
+fn order_of_ends(skipped_ids: usize) -> Vec<usize> {
+    let mut sim = turmoil::Builder::new().rng_seed(1).build();
+    sim.host("server", move || async move {
+        close_orphans_at_end();
+        let listener = TcpListener::bind("0.0.0.0:1").await?;
+        for _ in 0..skipped_ids {
+            tokio::spawn(async {});
+        }
+        loop {
+            let mut stream = Tcp::new(listener.accept().await?.0);
+            tokio::spawn(async move { stream.read_u8().await });
+        }
+    });
+    let streams = Rc::new(RefCell::new(0));
+    let ends = Rc::new(RefCell::new(Vec::new()));
+    let connected = streams.clone();
+    let ended = ends.clone();
+    sim.client("client", async move {
+        for number in 0..CONNECTIONS {
+            let mut stream = TcpStream::connect("server:1").await?;
+            let ended = ended.clone();
+            tokio::task::spawn_local(async move {
+                stream.read_u8().await.unwrap_err();
+                ended.borrow_mut().push(number);
+            });
+            *connected.borrow_mut() += 1;
+        }
+        pending().await
+    });
+    while *streams.borrow() < CONNECTIONS {
+        sim.step().unwrap();
+    }
+    in_fixed_order(|| sim.crash("server"));
+    while ends.borrow().len() < CONNECTIONS {
+        sim.step().unwrap();
+    }
+    ends.take()
+}
+
+#[test]
+fn the_ids_of_tasks_do_not_decide_the_order_in_which_a_crash_ends_connections() {
+    let first = order_of_ends(0);
+    for skipped_ids in 1..8 {
+        assert_eq!(order_of_ends(skipped_ids), first);
+    }
 }
