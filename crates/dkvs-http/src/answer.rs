@@ -114,14 +114,24 @@ pub(crate) fn add_etag(answer: &mut Response, tag: impl std::fmt::Display) {
     }
 }
 
-/// A 200 with a stored value.
-pub(crate) fn with_value(value: Bytes, memory: &ValueMemory) -> Result<Early, Early> {
-    with_body("application/octet-stream", value, memory)
-}
+/// The type of a response with a stored value.
+pub(crate) const VALUE_TYPE: &str = "application/octet-stream";
 
 /// A 200 whose body counts against `memory` until it is sent.
 pub(crate) fn with_body(kind: &'static str, body: Bytes, memory: &ValueMemory) -> Result<Early, Early> {
-    let reserved = memory.try_take(body.len()).ok_or_else(no_capacity)?;
+    with_reserved_body(kind, body, memory, memory.empty_reservation())
+}
+
+/// Like [`with_body`], for a request that has `reserved` memory already.
+pub(crate) fn with_reserved_body(
+    kind: &'static str,
+    body: Bytes,
+    memory: &ValueMemory,
+    mut reserved: Reservation,
+) -> Result<Early, Early> {
+    if !memory.try_grow(&mut reserved, body.len()) {
+        return Err(no_capacity());
+    }
     let body = axum::body::Body::new(Value { rest: body, _reserved: reserved });
     Ok((Outcome::Ok, ([(header::CONTENT_TYPE, kind)], body).into_response()))
 }

@@ -27,7 +27,8 @@ use serde::Deserialize;
 use serde_json::{Value as Json_, json};
 
 use crate::answer::{
-    CONTEXT, Early, add_context, add_etag, add_expiry, error, no_value, refused, usage, with_body, with_value,
+    CONTEXT, Early, VALUE_TYPE, add_context, add_etag, add_expiry, error, no_value, refused, usage,
+    with_reserved_body,
 };
 use crate::api::{Api, NO_CONTEXT};
 use crate::request::{self, check_whole, quorum_key_in, settings};
@@ -122,22 +123,26 @@ pub(crate) async fn get(
         let preconditions = preconditions(&head)?;
         let after = settings.after.as_deref().map(|text| context_to_await(&front_end, &head, &key, text));
         let after = after.transpose()?;
-        let mut get = settings.apply(timeout::apply(&head, front_end.client.get(key), Get::timeout))?;
-        let got = if wants_events {
+        let get = || settings.apply(timeout::apply(&head, front_end.client.get(key.clone()), Get::timeout));
+        if wants_events {
             let states = match watch::last_event_id::<Cursor>(&head.headers)?.or(after.map(Cursor::from)) {
-                Some(seen) => get.watch_after(seen),
-                None => get.watch(),
+                Some(seen) => get()?.watch_after(seen),
+                None => get()?.watch(),
             };
             return watch::events(&front_end, &head, states).await;
-        } else if let Some((seen, time)) = watch::long_poll_of::<Cursor>(settings.wait, &preconditions)? {
-            watch::long_poll(&front_end, &head, get.watch_after(seen), time).await?
-        } else {
-            if let Some(after) = &after {
-                get = get.after(after);
+        }
+        let read = || async {
+            if let Some((seen, time)) = watch::long_poll_of::<Cursor>(settings.wait, &preconditions)? {
+                return watch::long_poll(&front_end, &head, get()?.watch_after(seen), time).await;
             }
-            get.await.map_err(|failure| error(&failure))?
+            let get = if let Some(after) = &after { get()?.after(after) } else { get()? };
+            get.await.map_err(|failure| error(&failure))
         };
-        show(&front_end, Api::of(&head.uri), &got, settings.latest, &preconditions)
+        // Siblings are sent as JSON, which is longer.
+        let len = |got: &Got| got.values_len() * got.siblings().len().min(2);
+        let (got, reserved) = front_end.memory.read(read, len).await?;
+        let respond = |kind, body| with_reserved_body(kind, body, &front_end.memory, reserved);
+        show(Api::of(&head.uri), &got, settings.latest, &preconditions, respond)
     };
     front_end.count_get(waits, answer).await
 }
@@ -181,11 +186,11 @@ fn preconditions(head: &Parts) -> Result<Preconditions, Early> {
 }
 
 fn show(
-    front_end: &FrontEnd,
     api: Api,
     got: &Got,
     Flag(wants_latest): Flag,
     preconditions: &Preconditions,
+    respond: impl FnOnce(&'static str, Bytes) -> Result<Early, Early>,
 ) -> Result<Early, Early> {
     let value = if wants_latest { Ok(got.latest()) } else { got.value() };
     let tag = got.id();
@@ -194,15 +199,14 @@ fn show(
             refused(StatusCode::PRECONDITION_FAILED, "usage", "If-Match does not name the ETag of the value")
         }
         Ok(Some(_)) if preconditions.know(&tag) => (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response()),
-        Ok(Some(value)) => with_value(value.clone(), &front_end.memory)?,
+        Ok(Some(value)) => respond(VALUE_TYPE, value.clone())?,
         Ok(None) => no_value(),
         Err(_) => {
             let mut body = siblings(api, got);
             body["ok"] = false.into();
             body["kind"] = "siblings".into();
             body["error"] = HAS_SIBLINGS.into();
-            let (outcome, mut answer) =
-                with_body("application/json", body.to_string().into(), &front_end.memory)?;
+            let (outcome, mut answer) = respond("application/json", body.to_string().into())?;
             *answer.status_mut() = StatusCode::CONFLICT;
             (outcome, answer)
         }

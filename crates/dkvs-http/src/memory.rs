@@ -1,11 +1,12 @@
 //! Limits the memory of values in flight, so that a slow client harms only itself.
 //!
 //! - Short values are not counted. The limit on connections bounds them.
-//! - A body reserves memory as it arrives, and is refused if it gets none. So no body waits for another.
+//! - A body reserves memory as it arrives. If there is none, it waits for its turn, and its client waits for TCP.
+//! - A read that finds no memory for its value drops it, waits for its turn, and reads again.
 //! - One value at a time may exceed the budget: it has the *overdraft*. So some body always completes, however many
 //!   compete, and siblings can be read even if their JSON is longer than the whole budget.
-//! - Server-sent events have a budget of their own, because they wait for memory, and other requests would queue behind
-//!   them.
+//! - Server-sent events have a budget of their own, because all watchers of a key wake together, and other requests
+//!   would queue behind them.
 //! - While a budget is more than half used, memory is *scarce*, and clients that transfer their values slowly are
 //!   disconnected.
 
@@ -16,8 +17,14 @@ use dkvs_metrics::memory::{self, Share};
 use dkvs_metrics::{Budget, Permit};
 use tokio::sync::Mutex;
 use tokio::task::yield_now;
+use tokio::time::timeout;
+
+use crate::answer::{Early, no_capacity};
 
 const SHORT_LEN: usize = 8 << 10;
+
+/// A request that has waited this long for memory is refused.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A client is slow if it transfers fewer than `SLOW_LEN` bytes in `SLOW_TIME`.
 pub(crate) const SLOW_LEN: u64 = 64 << 10;
@@ -61,15 +68,6 @@ impl ValueMemory {
         Reservation { bytes: self.requests.empty_permit(), overdraft: None }
     }
 
-    /// Reserves `len` bytes. `None` if they do not fit now.
-    pub(crate) fn try_take(&self, len: usize) -> Option<Reservation> {
-        let mut reserved = self.empty_reservation();
-        if !self.try_grow(&mut reserved, len) {
-            return None;
-        }
-        Some(reserved)
-    }
-
     /// Whether `len` bytes fit the budget now, without the overdraft.
     pub(crate) fn could_take(&self, len: usize) -> bool {
         len <= SHORT_LEN || self.requests.taken() + len <= self.requests.limit()
@@ -78,11 +76,41 @@ impl ValueMemory {
     /// Raises a reservation to `len` bytes. Returns whether they fit.
     pub(crate) fn try_grow(&self, reserved: &mut Reservation, len: usize) -> bool {
         let more = len.saturating_sub(reserved.bytes.amount());
-        if len <= SHORT_LEN || reserved.overdraft.is_some() || reserved.bytes.try_grow(more) {
+        if len <= SHORT_LEN || more == 0 || reserved.overdraft.is_some() || reserved.bytes.try_grow(more) {
             return true;
         }
         reserved.overdraft = self.overdraft.try_take(1);
         reserved.overdraft.is_some()
+    }
+
+    /// Waits until a reservation has `len` bytes, or the overdraft.
+    pub(crate) async fn grow(&self, reserved: &mut Reservation, len: usize) -> Result<(), Early> {
+        let Reservation { bytes, overdraft } = reserved;
+        let more = len.saturating_sub(bytes.amount());
+        let turn = async {
+            tokio::select! {
+                biased;
+                () = bytes.grow(more), if len <= self.requests.limit() => {}
+                permit = self.overdraft.take(1) => *overdraft = Some(permit),
+            }
+        };
+        // Boxed, so that this rare path does not enlarge every request's future.
+        Box::pin(timeout(WAIT_MAX, turn)).await.map_err(|_| no_capacity())
+    }
+
+    /// Runs `read`, and reserves the `len` of its result.
+    pub(crate) async fn read<A, F: Future<Output = Result<A, Early>>>(
+        &self,
+        read: impl Fn() -> F,
+        len: fn(&A) -> usize,
+    ) -> Result<(A, Reservation), Early> {
+        let mut reserved = self.empty_reservation();
+        let needed = match read().await? {
+            found if self.try_grow(&mut reserved, len(&found)) => return Ok((found, reserved)),
+            found => len(&found),
+        };
+        self.grow(&mut reserved, needed).await?;
+        Ok((read().await?, reserved))
     }
 
     /// Waits for the memory for an event. Long events then start one at a time: all watchers of a key wake together,
@@ -111,10 +139,15 @@ mod tests {
 
     const BYTES_MAX: usize = 64 << 20;
 
+    fn try_take(memory: &ValueMemory, len: usize) -> Option<Reservation> {
+        let mut reserved = memory.empty_reservation();
+        memory.try_grow(&mut reserved, len).then_some(reserved)
+    }
+
     #[test]
     fn one_of_the_bodies_that_fill_the_budget_can_always_complete() {
         let memory = ValueMemory::new(0);
-        let [mut first, mut second] = [(); 2].map(|()| memory.try_take(BYTES_MAX / 2).unwrap());
+        let [mut first, mut second] = [(); 2].map(|()| try_take(&memory, BYTES_MAX / 2).unwrap());
         assert!(!memory.could_take(SHORT_LEN + 1) && memory.could_take(SHORT_LEN));
         assert!(memory.try_grow(&mut first, BYTES_MAX / 2 + 1));
         assert!(!memory.try_grow(&mut second, BYTES_MAX / 2 + 1));
@@ -124,10 +157,28 @@ mod tests {
     #[test]
     fn one_response_at_a_time_may_be_longer_than_the_budget_and_leaves_it_to_others() {
         let memory = ValueMemory::new(0);
-        let long = memory.try_take(2 * BYTES_MAX).unwrap();
-        assert!(memory.try_take(2 * BYTES_MAX).is_none() && memory.is_scarce());
-        let _other = memory.try_take(BYTES_MAX).unwrap();
+        let long = try_take(&memory, 2 * BYTES_MAX).unwrap();
+        assert!(try_take(&memory, 2 * BYTES_MAX).is_none() && memory.is_scarce());
+        let _other = try_take(&memory, BYTES_MAX).unwrap();
         drop(long);
-        assert!(memory.try_take(2 * BYTES_MAX).is_some());
+        assert!(try_take(&memory, 2 * BYTES_MAX).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_of_reads_takes_turns_and_gives_up_if_no_memory_comes_free() {
+        let memory = ValueMemory::new(0);
+        let sending = std::cell::Cell::new(0);
+        let respond = async |_| {
+            let (_, _reserved) = memory.read(async || Ok(BYTES_MAX / 4), |len| *len).await.ok()?;
+            sending.update(|count| count + 1);
+            tokio::time::sleep(WAIT_MAX / 20).await;
+            Some(sending.replace(sending.get() - 1))
+        };
+        let at_once: Option<Vec<_>> =
+            futures::future::join_all((0..32).map(&respond)).await.into_iter().collect();
+        assert_eq!(at_once.unwrap().into_iter().max(), Some(5), "four in the budget, and the overdraft");
+
+        let _held = [(); 2].map(|()| try_take(&memory, BYTES_MAX).unwrap());
+        assert_eq!(respond(0).await, None);
     }
 }

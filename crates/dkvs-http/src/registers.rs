@@ -31,7 +31,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::answer::{
-    Early, add_etag, add_expiry, error, failure, no_value, refused, usage, with_body, with_value,
+    Early, VALUE_TYPE, add_etag, add_expiry, error, failure, no_value, refused, usage, with_body,
+    with_reserved_body,
 };
 use crate::api::{self, Api};
 use crate::request::{self, check_whole, database, settings};
@@ -113,15 +114,20 @@ pub(crate) async fn get(
         let register = register_in(&front_end, &head, ROUTE)?;
         let RegisterGetQuery { wait } = settings(query)?;
         let preconditions = Preconditions::parse(&head.headers)?;
-        let found = if wants_events {
+        if wants_events {
             let seen = watch::last_event_id(&head.headers)?;
             let states = seen.map_or_else(|| register.watch(), |seen| register.watch_after(seen));
             return watch::events(&front_end, &head, states).await;
-        } else if let Some((seen, time)) = watch::long_poll_of(wait, &preconditions)? {
-            watch::long_poll(&front_end, &head, register.watch_after(seen), time).await?
-        } else {
-            register.get().await.map_err(|failed| not_done(&failed))?
+        }
+        let read = || async {
+            match watch::long_poll_of(wait, &preconditions)? {
+                Some((seen, time)) => {
+                    watch::long_poll(&front_end, &head, register.watch_after(seen), time).await
+                }
+                None => register.get().await.map_err(|failed| not_done(&failed)),
+            }
         };
+        let (found, reserved) = front_end.memory.read(read, Event::values_len).await?;
         let Some(found) = found else {
             return Ok(absent(wait.is_some() || Api::of(&head.uri) == Api::V2));
         };
@@ -131,9 +137,9 @@ pub(crate) async fn get(
         } else if preconditions.know(&tag) {
             (Outcome::Ok, StatusCode::NOT_MODIFIED.into_response())
         } else if found.kind == Kind::STRING {
-            with_value(found.value, &front_end.memory)?
+            with_reserved_body(VALUE_TYPE, found.value, &front_end.memory, reserved)?
         } else {
-            with_body("application/json", elements(&found)?, &front_end.memory)?
+            with_reserved_body("application/json", elements(&found)?, &front_end.memory, reserved)?
         };
         add_etag(&mut answer, tag);
         add_expiry(&mut answer, found.expires);

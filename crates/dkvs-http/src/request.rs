@@ -13,7 +13,7 @@ use futures::StreamExt;
 use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, timeout_at};
 
-use crate::answer::{Early, error, no_capacity, refused, usage};
+use crate::answer::{Early, error, refused, usage};
 use crate::api::Api;
 use crate::memory::{Reservation, SLOW_LEN, SLOW_TIME, ValueMemory};
 use crate::query;
@@ -115,11 +115,11 @@ pub(crate) async fn value(
     if len > len_max {
         return Err(too_long());
     }
-    // A new body that cannot fit is refused at once, so that it takes no memory from bodies that can.
-    if announced.is_some_and(|len| !memory.could_take(len)) {
-        return Err(no_capacity());
-    }
     let mut reserved = memory.empty_reservation();
+    // A new body that cannot fit waits before it is read, so that it takes no memory from bodies that can.
+    if announced.is_some_and(|len| !memory.could_take(len)) {
+        memory.grow(&mut reserved, len).await?;
+    }
     let mut value = Vec::new();
     let mut pieces = body.into_data_stream();
     let mut checked_at = Instant::now();
@@ -144,7 +144,9 @@ pub(crate) async fn value(
         }
         let needed = arrived.next_power_of_two().min(len).max(arrived);
         if !memory.try_grow(&mut reserved, needed) {
-            return Err(no_capacity());
+            memory.grow(&mut reserved, announced.unwrap_or(needed).max(needed)).await?;
+            // The client is not slow for having waited.
+            checked_at = Instant::now();
         }
         // The allocator keeps outgrown buffers for a while, so doubling to the end would cost twice the body. So once
         // an eighth has arrived, the buffer grows to the announced length. Its pages cost nothing until they are
@@ -155,4 +157,36 @@ pub(crate) async fn value(
         value.extend_from_slice(&piece);
     }
     Ok((value.into(), reserved))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::future::join_all;
+    use futures::stream;
+    use tokio::time::sleep;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_of_bodies_that_exceeds_the_memory_takes_turns() {
+        const PIECES: usize = 4;
+        let memory = ValueMemory::new(0);
+        let piece = Bytes::from(vec![b'v'; 2 << 20]);
+        let len = PIECES * piece.len();
+        let put = async |number: usize| {
+            let body = if number.is_multiple_of(2) {
+                Body::from(piece.repeat(PIECES))
+            } else {
+                let pieces = stream::iter(vec![piece.clone(); PIECES]);
+                Body::from_stream(pieces.then(async |piece| {
+                    sleep(SLOW_TIME / 100).await;
+                    Ok::<_, std::io::Error>(piece)
+                }))
+            };
+            let (value, _reserved) = value(body, &memory, len, "the test").await.ok()?;
+            sleep(SLOW_TIME / 10).await;
+            Some(value.len())
+        };
+        assert_eq!(join_all((0..24).map(&put)).await, [Some(len); 24]);
+    }
 }

@@ -189,6 +189,11 @@ impl Permit {
         is_added
     }
 
+    /// Waits for `more` as [`Budget::take`] does.
+    pub async fn grow(&mut self, more: usize) {
+        self.amount += std::mem::take(&mut self.budget.take(more).await.amount);
+    }
+
     /// Like [`Permit::try_grow`], but caps the permit at the budget's limit.
     pub fn try_grow_capped(&mut self, more: usize) -> bool {
         self.try_grow(more.min(self.budget.limit().saturating_sub(self.amount)))
