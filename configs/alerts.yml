@@ -165,8 +165,9 @@ groups:
             Other commands on its key or bundle wait, at all servers. If it is a script, its SHA-1 is
             '{{ $labels.script }}', and SCRIPT KILL at any server ends it without an effect.
 
+      # Larger samples are whole bundles, which have the next alert.
       - alert: DkvsKeyNearlyFull
-        expr: max by (db) (dkvs_collection_largest_bytes{db!="", db!~"1[6-9]|2[0-9]|3[01]"})
+        expr: max by (db) (dkvs_collection_largest_bytes{db!=""} < 2 * 1024 * 1024 * 1024)
         for: 1m
         labels: { severity: ticket }
         annotations:
@@ -238,6 +239,21 @@ groups:
           description: >-
             Anti-entropy has not found the two servers equal for twice the time that it should take.
             Speed it up: add CPUs if the servers are busy, or raise repair_bytes_per_s_max if you have lowered it.
+
+      # The second term notices a disk that something else fills.
+      - alert: DkvsDiskNearlyFull
+        expr: >-
+          dkvs_disk_free_bytes >= dkvs_disk_free_bytes_min and (
+          dkvs_disk_free_bytes - dkvs_disk_free_bytes_min < dkvs_disk_bytes / 3
+          or dkvs_disk_free_bytes < 4 * dkvs_disk_free_bytes_min and
+          predict_linear(dkvs_disk_free_bytes[1h], 6 * 3600) < dkvs_disk_free_bytes_min)
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The disk of {{ $labels.server }} is nearly full"
+          description: >-
+            {{ $value | humanize1024 }}B are free. Its data has three quarters of the space that it can get, or the rest
+            is shrinking fast. Grow the disk, or delete keys, before {{ $labels.server }} refuses puts.
 
       - alert: DkvsDiskFull
         expr: dkvs_disk_free_bytes < dkvs_disk_free_bytes_min

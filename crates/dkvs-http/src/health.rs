@@ -73,10 +73,10 @@ pub(crate) async fn ready(
         let status = front_end.client.status(name).await;
         require(name, &**source, HealthState::is_ready)?;
         if needs_data {
-            if source.is_unsure() {
-                return Err(format!("{name} has yet to learn what it has missed"));
-            }
             require(name, &**source, |state| state != HealthState::Filling)?;
+            if source.is_unsure() {
+                return Err(format!("{name} may still lack what it has missed"));
+            }
         }
         let status = status.map_err(|error| error.to_string())?;
         if needs_quorum { has_quorum(&front_end, &status) } else { Ok(()) }

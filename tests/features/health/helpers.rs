@@ -45,7 +45,12 @@ pub(crate) fn front_end_shows(front_end: SocketAddr, server: SocketAddr, state: 
     let (health, ready) = (get("/health"), get("/ready"));
     assert_eq!((health.status, ready.status), (200, 503), "{health:?} {ready:?}");
     assert!(ready.text().contains(&format!("{server} {summary}")), "{}", ready.text());
-    let metrics = get("/metrics").text();
+    metrics_show(front_end, server, state);
+}
+
+/// Checks the metrics of a server that takes no writes.
+pub(crate) fn metrics_show(front_end: SocketAddr, server: SocketAddr, state: &str) {
+    let metrics = http(front_end, "GET /metrics", &[], b"").text();
     let set = metrics.lines().filter(|line| line.starts_with("dkvs_health{") && line.ends_with(" 1.0"));
     assert_eq!(
         set.collect::<Vec<_>>(),

@@ -1,17 +1,21 @@
 //! `status`, the probes, the metrics and the log of real servers show the same health state.
 
 use dkvs::HealthState;
-use dkvs_tests::http::fleet_with_front_ends;
+use dkvs_testkit::eventually;
+use dkvs_tests::http::{fleet_with_front_ends, http};
 
-use crate::health::helpers::{front_end_shows, status_shows};
+use crate::health::helpers::{metrics_show, status_shows};
 
 #[tokio::test]
-async fn a_server_with_a_full_disk_takes_no_writes_and_needs_no_restart() {
+async fn a_server_with_a_full_disk_takes_no_writes_and_keeps_its_clients() {
     let directory = tempfile::tempdir().unwrap();
     let (fleet, front_ends) =
         fleet_with_front_ends(directory.path(), "disk_free_bytes_min = 1000000000000000000");
     status_shows(&fleet, 0, "disk_full", 3).await;
-    front_end_shows(front_ends[0], fleet.address(0), "disk_full", "has a full disk");
+    metrics_show(front_ends[0], fleet.address(0), "disk_full");
+    for probe in ["GET /health", "GET /ready", "GET /ready?filled"] {
+        eventually(probe, async || (http(front_ends[0], probe, &[], b"").status == 200).then_some(())).await;
+    }
 }
 
 #[test]

@@ -174,12 +174,37 @@ tests:
     input_series:
       - { series: 'dkvs_collection_largest_bytes{server="a", db="1"}', values: '900000000x20' }
       - { series: 'dkvs_collection_largest_bytes{server="b", db="1"}', values: '900000000x20' }
+      - { series: 'dkvs_collection_largest_bytes{server="d", db="16"}', values: '900000000x20' }
       - { series: 'dkvs_collection_largest_bytes{server="c"}', values: '5000x20' }
     promql_expr_test:
       - expr: count by (db) (ALERTS{alertname="DkvsKeyNearlyFull", alertstate="firing"})
         eval_time: 10m
         exp_samples:
           - { labels: '{db="1"}', value: 1 }
+          - { labels: '{db="16"}', value: 1 }
+
+  - name: a disk warns before it is full, whatever fills it
+    interval: 1m
+    input_series:
+      - { series: 'dkvs_disk_free_bytes{server="roomy"}', values: '5000x30' }
+      - { series: 'dkvs_disk_free_bytes_min{server="roomy"}', values: '100x30' }
+      - { series: 'dkvs_disk_bytes{server="roomy"}', values: '5000x30' }
+      - { series: 'dkvs_disk_free_bytes{server="own"}', values: '2000x30' }
+      - { series: 'dkvs_disk_free_bytes_min{server="own"}', values: '100x30' }
+      - { series: 'dkvs_disk_bytes{server="own"}', values: '8000x30' }
+      - { series: 'dkvs_disk_free_bytes{server="shared"}', values: '400-5x30' }
+      - { series: 'dkvs_disk_free_bytes_min{server="shared"}', values: '100x30' }
+      - { series: 'dkvs_disk_bytes{server="shared"}', values: '10x30' }
+      - { series: 'dkvs_disk_free_bytes{server="full"}', values: '50x30' }
+      - { series: 'dkvs_disk_free_bytes_min{server="full"}', values: '100x30' }
+      - { series: 'dkvs_disk_bytes{server="full"}', values: '8000x30' }
+    promql_expr_test:
+      - expr: count by (alertname, server) (ALERTS{alertname=~"DkvsDisk.*", alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="DkvsDiskNearlyFull", server="own"}', value: 1 }
+          - { labels: '{alertname="DkvsDiskNearlyFull", server="shared"}', value: 1 }
+          - { labels: '{alertname="DkvsDiskFull", server="full"}', value: 1 }
 
   - name: a bundle that is nearly full fires only its own alert
     interval: 1m

@@ -215,7 +215,7 @@ async fn an_unfit_server_sends_its_clients_away_until_no_other_is_better() {
     assert_eq!(ask(0, "SET color green").await, "+OK\r\n", "a client that comes back is served");
     assert!(switches.reply().await.ends_with(&format!("{}]", front_ends[1].address().port())));
 
-    *servers[1].0.lock().unwrap() = HealthState::DiskFull;
+    *servers[1].0.lock().unwrap() = HealthState::StoreFailed;
     eventually("the first to take clients", async || (ask(0, "PING").await == "+PONG\r\n").then_some(()))
         .await;
     assert_eq!(switches.ask("PING").await, "[pong, ]");

@@ -3,7 +3,7 @@
 use crate::helpers::server::{command, command_up, ran};
 
 #[test]
-fn health_fails_for_a_full_disk() {
+fn health_passes_with_a_full_disk() {
     let directory = tempfile::tempdir().unwrap();
     let (server, port) = command_up(|port| {
         let mut server = command(directory.path(), &format!("127.0.0.1 {port}"));
@@ -12,5 +12,5 @@ fn health_fails_for_a_full_disk() {
     });
     server.wait_for_log("disk_full");
     let full = ran(&mut command(directory.path(), &format!("health 127.0.0.1:{port}")));
-    assert!(full.status == Some(1) && full.stderr.contains("disk"), "{full:?}");
+    assert!(full.status == Some(0) && full.stdout.contains("disk"), "{full:?}");
 }

@@ -74,8 +74,8 @@ pub(crate) struct Findings {
     pub(crate) health: Health,
     pub(crate) certificate_expires: Option<WallMs>,
     pub(crate) lags: Vec<LagReport>,
-    /// Whether this server cannot tell yet if its state is `filling`, which means that it is still getting data from
-    /// the others.
+    /// Whether this server may still be getting data from the others. Its state need not be `filling` then: it may not
+    /// know yet, or have a worse state.
     pub(crate) is_unsure: bool,
     /// Servers that answered by UDP and not by TCP when they were last probed.
     tcp_blocked: BTreeSet<ServerName>,
@@ -207,7 +207,7 @@ impl Monitor {
             let mut findings = self.published.lock();
             findings.certificate_expires = facts.certificate_expires;
             findings.lags = self.owners.lag();
-            findings.is_unsure = self.registers.is_unsure();
+            findings.is_unsure = self.registers.is_unsure() || facts.is_filling || facts.is_behind;
             std::mem::replace(&mut findings.health, health.clone()).state
         };
         if health.state != before {

@@ -261,10 +261,11 @@ impl HealthState {
         )
     }
 
-    /// Whether a load balancer should send clients to the server. Clients would reject an expired certificate.
+    /// Whether a load balancer should send clients to the server. Clients would reject an expired certificate. A server
+    /// with a full disk still serves the reads, deletes and workers that make space, and its peers are often full too.
     #[must_use]
     pub fn is_ready(self) -> bool {
-        self.takes_writes() && self != Self::CertExpired
+        (self.takes_writes() || self == Self::DiskFull) && self != Self::CertExpired
     }
 
     /// Whether a restart may help.

@@ -211,16 +211,16 @@ mod tests {
 
     #[test]
     fn clients_are_sent_away_only_if_another_server_may_be_better() {
-        use HealthState::{ClockOff, DiskFull, Left, Ok};
+        use HealthState::{ClockOff, Left, Ok, StoreFailed};
         use Reach::{Fit, Silent, Stopped, Unfit};
         let table: [(_, &[_], _); 9] = [
             (Ok, &[Silent, Silent], Some(Reason::CutOff)),
             (Ok, &[Stopped, Stopped], None),
             (Ok, &[Silent, Stopped], None),
             (Ok, &[Silent, Silent, Fit], None),
-            (DiskFull, &[Stopped, Fit], Some(Reason::Unfit(DiskFull))),
-            (DiskFull, &[Stopped, Unfit], None),
-            (DiskFull, &[], None),
+            (StoreFailed, &[Stopped, Fit], Some(Reason::Unfit(StoreFailed))),
+            (StoreFailed, &[Stopped, Unfit], None),
+            (StoreFailed, &[], None),
             (ClockOff, &[Fit, Fit], None),
             (Left, &[], Some(Reason::Outside(Left))),
         ];
