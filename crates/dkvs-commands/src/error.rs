@@ -88,7 +88,8 @@ pub enum CommandError {
     NotSortable,
     /// The collection would be longer than [`COLLECTION_LEN_MAX`](dkvs_core::register::COLLECTION_LEN_MAX).
     #[error(
-        "ERR collection exceeds maximum allowed size (1 GiB): remove elements, or spread them over several keys"
+        "ERR collection exceeds maximum allowed size (1 GiB, of which a bundle reserves the last 64 MiB for workers): \
+         remove elements, or spread them over several keys"
     )]
     CollectionFull,
     /// An argument of a command on a collection is longer than an element may be.

@@ -112,3 +112,4 @@ pub use crate::collections::bundle::entry::KeyRecord;
 pub use crate::collections::bundle::entry::order as key_order;
 #[doc(hidden)]
 pub use crate::collections::bundle::eviction::{ExpiryRun, chunks_added, expiry_runs};
+pub use crate::collections::bundle::largest::largest_key;

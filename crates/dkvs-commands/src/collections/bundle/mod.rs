@@ -15,6 +15,8 @@ pub(crate) mod directory;
 
 pub(crate) mod eviction;
 
+pub(crate) mod largest;
+
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::{Child, Descriptor};
 

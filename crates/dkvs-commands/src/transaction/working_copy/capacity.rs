@@ -8,6 +8,8 @@
 //! | 30 GiB | lengthens a list | most producers do that, and their workers may record a job only after its pop |
 //! | 31 GiB | lengthens a sorted set, adds to a stream, or makes a string or hash without an expiry | the other producers do that |
 //! | 32 GiB | grows the bundle at all | the proposer has this limit for each register |
+//!
+//! Each collection in a bundle has the same reserves within its own limit: they begin at 960 MiB and at 992 MiB.
 
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::message::register::Effect;
@@ -24,8 +26,10 @@ const RESERVE_DIVISOR: usize = 32;
 pub(super) struct Growth {
     /// How many reserves still fit the bundle's free space.
     reserves_left: usize,
-    /// Whether the transaction has done something that the bundle is too full for.
-    adds_work: bool,
+    /// The limit of each collection, if it is in a bundle whose own limit is higher.
+    collection_len_max: Option<usize>,
+    /// Set once the transaction has done something that the bundle or a collection is too full for.
+    refusal: Option<CommandError>,
     frees: bool,
     /// The bytes of the values that the transaction has replaced, and of the new values.
     len_before: usize,
@@ -35,13 +39,20 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    pub(super) fn new(len: usize, len_max: usize) -> Self {
-        let reserves_left = len_max.saturating_sub(len) / (len_max / RESERVE_DIVISOR).max(1);
-        Self { reserves_left, adds_work: false, frees: false, len_before: 0, len_after: 0, has_set: false }
+    pub(super) fn new(len: usize, len_max: usize, collection_len_max: Option<usize>) -> Self {
+        Self {
+            reserves_left: reserves_left(len, len_max),
+            collection_len_max: collection_len_max.filter(|collection| *collection < len_max),
+            refusal: None,
+            frees: false,
+            len_before: 0,
+            len_after: 0,
+            has_set: false,
+        }
     }
 
     pub(super) fn reset(&mut self) {
-        self.adds_work = false;
+        self.refusal = None;
         self.frees = false;
         self.len_before = 0;
         self.len_after = 0;
@@ -56,20 +67,35 @@ impl Growth {
         self.len_after = self.len_after.saturating_add(len_after.unwrap_or(0));
         self.has_set = true;
         self.frees |= change.is_lt();
-        self.adds_work |= after.is_some_and(|after| match after.kind.shown() {
-            Kind::LIST => self.reserves_left < 2 && change.is_gt(),
-            _ if self.reserves_left > 0 => false,
-            Kind::SORTED_SET => change.is_gt(),
-            Kind::STRING | Kind::HASH => before.is_none() && after.expires.is_none(),
-            _ => false,
-        });
+        let Some(after) = after else { return };
+        let reserves = match after.kind.shown() {
+            Kind::LIST if change.is_gt() => 2,
+            Kind::SORTED_SET if change.is_gt() => 1,
+            Kind::STRING | Kind::HASH if before.is_none() && after.expires.is_none() => 1,
+            _ => return,
+        };
+        self.require(reserves, len_before.unwrap_or(0));
     }
 
-    /// Records a command that changes a key. The growth of a stream does not identify a producer, because pending
-    /// entries lengthen it too. So this looks for `XADD`.
-    pub(super) fn note_change(&mut self, command: &Command) {
-        self.adds_work |=
-            self.reserves_left == 0 && matches!(command, Command::Collection(it) if it.adds_entry());
+    /// Records a command that has changed a key to this value. The growth of a stream does not identify a producer,
+    /// because pending entries lengthen it too. So this looks for `XADD`.
+    pub(super) fn note_change(&mut self, command: &Command, value: Option<&Value>) {
+        if matches!(command, Command::Collection(it) if it.adds_entry()) {
+            self.require(1, value.map_or(0, Descriptor::flat_len_of));
+        }
+    }
+
+    /// Records new work for a key of `len` bytes, which must leave this many reserves.
+    fn require(&mut self, reserves: usize, len: usize) {
+        if self.reserves_left < reserves {
+            self.refusal = Some(CommandError::BundleFull);
+        } else if self.collection_len_max.is_some_and(|len_max| reserves_left(len, len_max) < reserves) {
+            self.refusal = Some(CommandError::CollectionFull);
+        }
+    }
+
+    fn check(&self) -> Result<(), CommandError> {
+        self.refusal.filter(|_| !self.frees).map_or(Ok(()), Err)
     }
 
     pub(super) fn note_flush(&mut self, len: usize) {
@@ -89,13 +115,49 @@ impl Growth {
     }
 }
 
+fn reserves_left(len: usize, len_max: usize) -> usize {
+    len_max.saturating_sub(len) / (len_max / RESERVE_DIVISOR).max(1)
+}
+
 impl WorkingCopy<'_> {
-    /// Checks, at the end of a transaction, that the bundle has the capacity for it.
+    /// Checks, at the end of a transaction, that the bundle and its collections have the capacity for it.
     ///
     /// # Errors
-    /// If the bundle is too full for it. The caller must then [roll back](Self::roll_back).
+    /// If one of them is too full for it. The caller must then [roll back](Self::roll_back).
     pub fn check_capacity(&self) -> Result<(), CommandError> {
-        let Growth { adds_work, frees, .. } = self.growth;
-        if adds_work && !frees { Err(CommandError::BundleFull) } else { Ok(()) }
+        self.growth.check()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dkvs_proto::page::{Child, PageIds};
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    fn collection(kind: Kind, len: usize) -> Value {
+        let root = Child { key: 0, id: PageIds::default().next(2), count: 1, len };
+        Value { kind, bytes: Descriptor::for_bundle(root, 0).encode(), expires: None }
+    }
+
+    #[test]
+    fn a_nearly_full_collection_in_a_roomy_bundle_refuses_producers_and_serves_workers() {
+        let full = Err(CommandError::CollectionFull);
+        for (kind, mib, expected) in [
+            (Kind::LIST, 959, Ok(())),
+            (Kind::LIST, 961, full),
+            (Kind::SORTED_SET, 991, Ok(())),
+            (Kind::SORTED_SET, 993, full),
+            (Kind::HASH, 1_023, Ok(())),
+        ] {
+            let mut growth = Growth::new(mib * MIB, (32 << 10) * MIB, Some(1_024 * MIB));
+            growth.note(Some(&collection(kind, mib * MIB)), Some(&collection(kind, mib * MIB + 100)));
+            assert_eq!(growth.check(), expected, "{kind:?} of {mib} MiB");
+            // A worker's move takes its job from another key.
+            growth.note(Some(&collection(Kind::LIST, MIB)), Some(&collection(Kind::LIST, MIB - 100)));
+            assert_eq!(growth.check(), Ok(()));
+        }
     }
 }

@@ -160,7 +160,11 @@ impl<'a> WorkingCopy<'a> {
             totals,
             transaction_number: 0,
             undo: Undo { totals, ..Undo::default() },
-            growth: Growth::new(root.map_or(0, |root| root.len), len_max),
+            growth: Growth::new(
+                root.map_or(0, |root| root.len),
+                len_max,
+                is_bundle.then_some(limits.collection_len_max),
+            ),
             purge_debt: PurgeDebt::new(limits),
             journal: Journal::default(),
             has_run_xadd: false,
@@ -295,7 +299,7 @@ impl<'a> WorkingCopy<'a> {
             // The command or the lookup of its key has missed a page, so the reply is a dummy.
             self.prefetch.offer_command(name, command);
         } else if slot.is_changed {
-            self.growth.note_change(command);
+            self.growth.note_change(command, slot.value.as_ref());
             if self.totals.event_flags.is_empty() {
                 self.set(name, slot.value)?;
             } else {

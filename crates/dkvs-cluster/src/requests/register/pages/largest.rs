@@ -1,8 +1,12 @@
 //! Finds a server's largest collection, for its health and its metrics. A collection that is nearly full takes
-//! precedence over a larger bundle that is not.
+//! precedence over a larger bundle that is not, and may lie in that bundle.
 
+use bytes::Bytes;
+use dkvs_commands::transaction::largest_key;
+use dkvs_commands::tree::PageSource;
 use dkvs_core::register::bundle::{BUNDLES, is_bundle};
 use dkvs_proto::message::pages::CollectionSize;
+use dkvs_proto::page::Descriptor;
 use dkvs_replica::ReplicaError;
 
 use crate::requests::register::Registers;
@@ -24,22 +28,49 @@ impl Registers {
     pub(super) async fn find_largest(&self) -> Result<Largest, ReplicaError> {
         let limits = self.config.page_limits;
         let bundle_len_max = limits.bundle_len_max(self.bundle_len_max());
-        let judge = |size: &CollectionSize| {
-            Largest::of(size, if is_bundle(&size.name) { bundle_len_max } else { limits.collection_len_max })
-        };
-        let sizes = self.owners.replica.largest_collections(BUNDLES.len() + 1).await?;
-        let largest = sizes.iter().map(judge).max_by_key(|it| (it.nearly_full.is_some(), it.len));
-        Ok(largest.unwrap_or_default())
+        let mut found = Vec::new();
+        for CollectionSize { name, len, .. } in
+            self.owners.replica.largest_collections(BUNDLES.len() + 1).await?
+        {
+            let Some((&db, key)) = name.split_first() else { continue };
+            if !is_bundle(&name) {
+                found.push(Largest::of(db, key, len, limits.collection_len_max));
+                continue;
+            }
+            if let Some((key, len)) = self.largest_in_bundle(&name, len).await? {
+                found.push(Largest::of(db, &key, len as u64, limits.collection_len_max));
+            }
+            found.push(Largest { bundle: Some(db), ..Largest::of(db, key, len, bundle_len_max) });
+        }
+        Ok(found.into_iter().max_by_key(|it| (it.nearly_full.is_some(), it.len)).unwrap_or_default())
+    }
+
+    /// Whether so many bytes may hold a collection that is nearly full, or soon will be.
+    pub(super) fn is_worth_watching(&self, len: u64) -> bool {
+        len >= self.config.page_limits.collection_len_max as u64 / 2
+    }
+
+    async fn largest_in_bundle(
+        &self,
+        name: &Bytes,
+        len: u64,
+    ) -> Result<Option<(Bytes, usize)>, ReplicaError> {
+        let replica = &self.owners.replica;
+        if !self.is_worth_watching(len) {
+            return Ok(None);
+        }
+        let Some(Descriptor { root, .. }) = replica.bundle_descriptor(name).await else { return Ok(None) };
+        let len_min = self.config.page_limits.collection_len_max / 2;
+        let search = || move |source: &dyn PageSource| largest_key(root, len_min, source);
+        Ok(replica.with_pages_and_permit(name, usize::MAX, search).await?.0.result)
     }
 }
 
 impl Largest {
-    fn of(CollectionSize { name, len, .. }: &CollectionSize, len_max: usize) -> Self {
-        let is_nearly_full = *len >= len_max as u64 / 4 * 3;
-        let bundle = name.first().copied().filter(|_| is_bundle(name));
-        let name = if is_nearly_full { name.split_first() } else { None };
-        let nearly_full = name.map(|(db, key)| format!("{db}/{}", percent_encoded(key)));
-        Self { len: *len, len_max, nearly_full, bundle }
+    fn of(db: u8, key: &[u8], len: u64, len_max: usize) -> Self {
+        let is_nearly_full = len >= len_max as u64 / 4 * 3;
+        let nearly_full = is_nearly_full.then(|| format!("{db}/{}", percent_encoded(key)));
+        Self { len, len_max, nearly_full, bundle: None }
     }
 
     /// The database of the collection if that is nearly full, and otherwise empty. Metrics tell no more, because the
@@ -58,7 +89,7 @@ impl Largest {
                 "the bundle of Redis database {db} has reached {size}. 'dkvs-client largest --db {db}' shows \
                  the keys and prefixes that fill it"
             ),
-            None => format!("the register {name} has reached {size}"),
+            None => format!("the key {name} has reached {size}"),
         })
     }
 }

@@ -73,6 +73,8 @@ impl Registers {
                 let largest = self.find_largest().await;
                 has_news = !matches!(is_done, Ok(true)) || largest.is_err();
                 if let Ok(largest) = largest {
+                    // A key may fill up without changing the size of its bundle much.
+                    has_news |= self.is_worth_watching(largest.len);
                     self.metrics.set_largest(largest);
                 }
             }
