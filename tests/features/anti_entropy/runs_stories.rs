@@ -95,6 +95,19 @@ fn a_new_owner_gets_the_decided_states_under_their_ballots_and_no_undecided_one(
 }
 
 #[test]
+fn a_few_keys_fill_a_new_owner_in_a_few_commits() {
+    play(layout(3, "ABC"), async |stage, client| {
+        fill(&client).await;
+        stage.start('D', None).await;
+        // Each commit may take a slow sync, and these keys lie far apart on the ring.
+        stage.disk('D').hang_after(KEYS / 3);
+        stage.kill('C');
+        assert!(stage.command('A', Some(layout(3, "ABD")), "C").await && stage.change_ends().await);
+        assert_eq!(counts(stage, 'D'), [KEYS; 2]);
+    });
+}
+
+#[test]
 fn a_late_copy_brings_no_deleted_register_back() {
     play(layout(3, "ABC"), async |stage, client| {
         let register = client.register(1, key(0));

@@ -14,16 +14,17 @@ use tokio::time::{Instant, sleep};
 use super::{AntiEntropyRound, CONFIRM_PAUSE, DISTANT_AT_ONCE, Halt, partition_of};
 use crate::shared::datacenters::stagger::Extent;
 
-/// Nearby differing partitions are compared together, as a *range* of at most this many. A range may bridge a gap of up
-/// to `GAP_MAX` equal partitions, which are often empty.
+/// Nearby differing partitions are compared together, as a *range* of at most this many.
 const RANGE_LEN_MAX: usize = 256;
-const GAP_MAX: u16 = 8;
 const RANGES_AT_ONCE: usize = 4;
 
-/// With a distant peer, a round trip costs more than the digests of this many keys. So a range may bridge a gap of
-/// equal partitions that holds about that many.
-const DISTANT_GAP_KEYS: u64 = 64;
-const DISTANT_GAP_MAX: u16 = 256;
+/// Each range costs a round trip and a sync, which is more than the digests of this many keys. So a range bridges a gap
+/// of equal partitions that holds about that many, or has up to `GAP_MIN` partitions.
+const GAP_KEYS: u64 = 64;
+const GAP_MIN: u64 = 8;
+
+/// Writes in flight may always explain this many differing partitions.
+const IN_FLIGHT_MIN: u64 = 512;
 
 pub(super) enum RoundEnd {
     /// The root hashes match.
@@ -97,15 +98,24 @@ impl AntiEntropyRound<'_> {
         }
     }
 
-    /// The longest gap of equal partitions that one range may bridge.
-    fn gap_max(&self) -> u16 {
+    /// The number of this server's records, and of the partitions that it owns.
+    fn keys_and_partitions(&self) -> (u64, u64) {
         let ring = &self.owners.peers.ring;
         let totals = self.owners.replica.totals_of(self.kind);
-        let owned = (PARTITIONS * ring.copies() / ring.servers().len()) as u64;
-        // This many partitions hold about `DISTANT_GAP_KEYS` keys.
-        let gap = u16::try_from(DISTANT_GAP_KEYS * owned / (totals.keys + totals.tombstones + 1))
-            .unwrap_or(u16::MAX);
-        if self.is_distant() { gap.clamp(GAP_MAX, DISTANT_GAP_MAX) } else { GAP_MAX }
+        (totals.keys + totals.tombstones, (PARTITIONS * ring.copies() / ring.servers().len()) as u64)
+    }
+
+    /// The longest gap of equal partitions that one range may bridge.
+    fn gap_max(&self) -> u16 {
+        let (keys, partitions) = self.keys_and_partitions();
+        u16::try_from(GAP_MIN.max(GAP_KEYS * partitions / (keys + 1))).unwrap_or(u16::MAX)
+    }
+
+    /// Whether writes in flight may explain a difference. They cannot if most of the partitions with keys differ.
+    fn may_be_in_flight(&self, differing: &[Node], within: &PartitionSet) -> bool {
+        let (keys, partitions) = self.keys_and_partitions();
+        let with_keys = within.len() as u64 * keys.min(partitions) / partitions.max(1);
+        differing.len() as u64 <= IN_FLIGHT_MIN.max(with_keys / 2).min(within.len() as u64 / 2)
     }
 
     /// Repairs the differences within some of the shared partitions.
@@ -115,9 +125,8 @@ impl AntiEntropyRound<'_> {
         if differing.is_empty() {
             return Ok(());
         }
-        // Recheck after a pause, to rule out writes in flight. A near peer needs no recheck if most partitions differ,
-        // because writes in flight cannot explain that.
-        if 2 * differing.len() <= within.len() || self.pair.is_far {
+        // Recheck after a pause, to rule out writes in flight.
+        if self.may_be_in_flight(&differing, within) || self.pair.is_far {
             sleep(CONFIRM_PAUSE / if self.pair.is_far { 1 } else { self.owners.peers.intervals_per_cycle() })
                 .await;
             differing = self.differing(LEAF_LEVEL, &differing).await?;

@@ -19,6 +19,7 @@ use dkvs_commands::tree::PageMap;
 use dkvs_core::ring::groups::{Group, GroupId};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Permit;
+use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::message::register::Purpose;
 use dkvs_proto::message::replica::Cause;
@@ -82,6 +83,11 @@ pub(in crate::requests::register) struct Deferred {
 impl CatchUps {
     pub(in crate::requests::register) fn new(bytes_per_s_max: u64) -> Self {
         Self { by_name: RefCell::default(), pace: Pace::new(bytes_per_s_max) }
+    }
+
+    /// The bytes of inner pages that each pull may gather. The ids and pins of their children take twice as much again.
+    pub(super) fn gathered_len_max(&self) -> usize {
+        memory::share(Share::Backlog) / self.by_name.borrow().len().max(1)
     }
 }
 

@@ -4,8 +4,8 @@
 //! also repairs, because a corrupt page counts as lacking. Meanwhile a *pin* keeps the sweep from deleting the tree's
 //! pages.
 //!
-//! A pull requests several batches of pages at a time, each in its order on disk. They arrive while the previous pages
-//! are being committed.
+//! A pull first gathers as many inner pages as its memory allows, and then requests their children in their order on
+//! the disk, several batches at a time. They arrive while the previous pages are being committed.
 
 use std::time::Duration;
 
@@ -45,6 +45,7 @@ impl Registers {
             match action {
                 WalkStep::Fetch(mut ids) => {
                     began = Instant::now();
+                    walk.gather(self.catch_ups.gathered_len_max());
                     walk.fetch_more(&mut ids, BATCHES_AT_ONCE * BATCH_IDS);
                     ids.sort_unstable();
                     let lacking = replica.lacking_pages(pin, ids).await?;
