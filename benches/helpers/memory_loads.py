@@ -8,11 +8,13 @@ import os
 import shutil
 import socket
 import subprocess
+import tempfile
 import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,6 +26,11 @@ DATABASES = (0, 1, 16)
 ELEMENTS = 300_000
 ELEMENT_LEN = 400
 JOBS = 300_000
+PAGE = LONG_VALUE[:900_000]
+PAGES = 800
+# Enough to give all pages their expiry.
+EXPIRY_S = 30
+CLIENT_BYTES_MAX = 300 * MIB
 PATIENCE_S = 900
 # The exit status of dkvs-client after "overloaded".
 UNAVAILABLE = 3
@@ -50,10 +57,15 @@ class Target(NamedTuple):
         return redis
 
     def client(self, *arguments: str) -> None:
-        """Runs dkvs-client, which has to succeed."""
+        """Runs dkvs-client, which has to succeed within the memory that the manual promises for a backup."""
         address = f"127.0.0.1:{self.servers[0].port}"
         command = [str(self.programs / "dkvs-client"), "--connect", address, "--timeout", "60s", *arguments]
-        subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
+        # GNU time reports on the client alone. The kernel's figure for a child of this process begins at our own size.
+        with tempfile.NamedTemporaryFile("r") as peak_kib:
+            subprocess.run(["time", "-qf%M", "-o", peak_kib.name, *command], stdout=subprocess.DEVNULL, check=True)
+            peak = int(peak_kib.read()) << 10
+        if arguments[0] in ("backup", "verify") and peak > CLIENT_BYTES_MAX:
+            raise RuntimeError(f"{arguments[0]} has taken {peak // MIB} MiB")
 
 
 def is_error(reply: bytes | None) -> bool:
@@ -227,10 +239,52 @@ def deleted_keys(target: Target) -> int:
     return 0
 
 
+def long_siblings(target: Target) -> int:
+    """6 clients each put 7 siblings of 8 MiB, and 60 add short ones"""
+
+    def put(value: bytes, number: int) -> int:
+        return is_error(target.connect()([b"DKVS.PUT", b"document:%d" % (number % 6), b"", value])[0])
+
+    refused = sum(at_once(6, partial(put, LONG_VALUE)) for _ in range(7))
+    return refused + at_once(60, partial(put, b"short"))
+
+
+def write_pages(target: Target, database: int) -> Redis:
+    """Fills a database with one and a half times a small server's memory."""
+    redis = target.connect(database)
+    for number in range(PAGES):
+        require(redis, [b"SET", b"page:%d" % number, PAGE])
+    return redis
+
+
+def expired_pages(target: Target) -> int:
+    """800 registers of 900 kB expire at one moment"""
+    server = target.servers[0]
+    registers = server.metric("registers")
+    redis = write_pages(target, 2)
+    moment = b"%d" % (time.time() + EXPIRY_S)
+    for number in range(PAGES):
+        require(redis, [b"EXPIREAT", b"page:%d" % number, moment])
+    wait_until("the expiry", lambda: server.metric("registers") <= registers)
+    return 0
+
+
+def flushed_pages(target: Target) -> int:
+    """`FLUSHDB` deletes as many registers, and then as many quorum keys"""
+    for database in (3, 0):
+        require(write_pages(target, database), [b"FLUSHDB"])
+    return 0
+
+
 def backup(target: Target) -> int:
-    """a backup"""
+    """a backup with five strings of 64 MiB, and its `verify`, by a client within 300 MiB"""
+    redis = target.connect(19)
+    for number in range(5):
+        for _ in range(8):
+            require(redis, [b"APPEND", b"model:%d" % number, LONG_VALUE])
     file = target.servers[0].directory / "backup"
     target.client("backup", str(file))
+    target.client("verify", str(file))
     file.unlink()
     return 0
 
@@ -259,6 +313,7 @@ SIMULTANEOUS = [
     waiting_clients,
     http_values,
     native_clients,
+    long_siblings,
     deleted_keys,
 ]
 
@@ -268,4 +323,4 @@ def everything(target: Target) -> int:
     return at_once(len(SIMULTANEOUS), lambda number: SIMULTANEOUS[number](target))
 
 
-LOADS = [*SIMULTANEOUS, everything, backup, recovery]
+LOADS = [*SIMULTANEOUS, everything, expired_pages, backup, recovery, flushed_pages]

@@ -231,7 +231,11 @@ impl Settings {
             repair_bytes_per_s_max: self.config.repair_bytes_per_s_max,
             reap_interval: Duration::from_millis(self.config.reap_interval_ms),
             ping_interval: Duration::from_millis(self.config.ping_interval_ms),
-            siblings: SiblingLimits { warn: self.config.siblings_warn, max: self.config.siblings_max },
+            siblings: SiblingLimits {
+                warn: self.config.siblings_warn,
+                max: self.config.siblings_max,
+                ..SiblingLimits::default()
+            },
             value_len_max: self.config.value_len_max,
             clock_skew_ms_max: self.config.clock_skew_max_ms,
             timeout_max: Duration::from_millis(self.config.timeout_max_ms),

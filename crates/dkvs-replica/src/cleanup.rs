@@ -12,10 +12,10 @@ use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::ring::{Ring, placement};
 use dkvs_storage::Store;
-use futures::future::try_join_all;
 use tokio::time::sleep;
 
 use crate::kind::RecordKind;
+use crate::replica::runs::visit::Pacing;
 use crate::replica::{Replica, ReplicaError};
 
 /// The pause between the pages of the scan, which leaves the disk to client requests.
@@ -26,9 +26,9 @@ const RETRY: Duration = Duration::from_secs(5);
 /// Makes one pass over the partitions that `me` does not own. The ring must have a single layout.
 pub async fn run<T: Store>(replica: Rc<Replica<T>>, ring: Arc<Ring>, me: ServerIndex) {
     let others = placement::partitions_of_others(&ring, me);
-    let remove = async |kind, key: &Bytes| {
+    let remove = |kind, key: &Bytes| {
         let is_holder = |copies: u16| ring.holders(key, copies.into()).any(|holder| holder == me);
-        replica.remove_copy(kind, key, is_holder).await
+        replica.remove_copy(kind, key, is_holder)
     };
     let one_page = async |kind: RecordKind, after: &Bytes| {
         if after.is_empty() {
@@ -36,7 +36,8 @@ pub async fn run<T: Store>(replica: Rc<Replica<T>>, ring: Arc<Ring>, me: ServerI
             replica.all_done(false).await?;
         }
         let page = replica.keys_in(kind.keyspace(), &others, after).await?;
-        try_join_all(page.keys.iter().map(|(key, _)| remove(kind, key))).await?;
+        let keys = Vec::from_iter(page.keys.into_iter().map(|(key, _)| key));
+        replica.visit_run(kind, &keys, Pacing::KeepUp(None), &|index| remove(kind, &keys[index])).await?;
         Ok::<_, ReplicaError>(page.end)
     };
     for kind in RecordKind::ALL {

@@ -3,10 +3,15 @@
 //! Each put with a stale context adds a sibling, and every get and put moves the whole record. At the soft limit the
 //! server logs a warning. At the hard limit it refuses the put and tells the client how to resolve the key. A put that
 //! reduces the siblings is never refused. Neither is a merge, which may carry writes acknowledged elsewhere.
+//!
+//! The same holds for the bytes of the siblings. Their limit follows the memory, because a server holds about five
+//! copies of a record while it merges and stores it.
 
 use std::cell::Cell;
 use std::time::Duration;
 
+use dkvs_core::limits::RECORD_LEN_MAX;
+use dkvs_metrics::memory;
 use tokio::time::Instant;
 
 /// The shortest time between two logged warnings. All warnings are counted.
@@ -19,11 +24,13 @@ pub struct SiblingLimits {
     pub warn: usize,
     /// The most siblings that a client's put may leave.
     pub max: usize,
+    /// The most bytes to which a client's put may raise the values of several siblings.
+    pub len_max: usize,
 }
 
 impl Default for SiblingLimits {
     fn default() -> Self {
-        Self { warn: 25, max: 100 }
+        Self { warn: 25, max: 100, len_max: RECORD_LEN_MAX.min(memory::of_process().siblings_len()) }
     }
 }
 
@@ -66,7 +73,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_warning_is_counted_when_a_key_gets_more_siblings_than_it_had() {
-        let (warnings, limits) = (SiblingWarnings::default(), SiblingLimits { warn: 2, max: 3 });
+        let (warnings, limits) =
+            (SiblingWarnings::default(), SiblingLimits { warn: 2, ..SiblingLimits::default() });
         for (before, after, counted) in [(0, 1, 0), (1, 2, 1), (2, 2, 1), (3, 2, 1), (2, 3, 2)] {
             warnings.warn_if_many(limits, b"k", before, after);
             assert_eq!(warnings.count(), counted, "{before}, then {after}");

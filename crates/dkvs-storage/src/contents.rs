@@ -93,12 +93,24 @@ fn engine_layer<'a>(
 // Keys and values are copied if they would otherwise keep a whole buffer of the WAL or of a table in memory.
 impl Contents for DiskContents {
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.get_up_to(keyspace, key, usize::MAX)?.map(|head| head.bytes))
+    }
+
+    fn get_up_to(&self, keyspace: Keyspace, key: &[u8], len_max: usize) -> Result<Option<Head>, StoreError> {
         let reader = self.reader()?;
         match self.memtables().find_map(|memtable| memtable.get(keyspace, key)) {
-            Some(write) => Ok(write.as_deref().map(Bytes::copy_from_slice)),
+            Some(Some(value)) if value.len() > len_max => Ok(Some(Value::Inline(value.clone()).to_head())),
+            Some(write) => Ok(write.as_deref().map(Bytes::copy_from_slice).map(Head::whole)),
             None => {
                 let start = Instant::now();
-                let get = || reader.get(keyspace, key)?.map(|value| reader.load(value)).transpose();
+                let load = |value: Value| {
+                    if value.len() > len_max {
+                        Ok(value.to_head())
+                    } else {
+                        reader.load(value).map(Head::whole)
+                    }
+                };
+                let get = || reader.get(keyspace, key)?.map(load).transpose();
                 let found = self.engine.read_with_retry(get);
                 // The kernel does not say whether a read hit the page cache, so the duration tells a hit from a miss.
                 self.engine.hit_rate.saw(start.elapsed());

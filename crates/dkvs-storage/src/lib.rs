@@ -230,6 +230,10 @@ pub struct Head {
 }
 
 impl Head {
+    fn whole(bytes: Bytes) -> Self {
+        Self { len: bytes.len(), bytes }
+    }
+
     /// Whether the head is the whole value.
     #[must_use]
     pub fn is_whole(&self) -> bool {
@@ -244,6 +248,14 @@ pub trait Contents {
     /// # Errors
     /// [`StoreError::Corrupt`] if the value is corrupt, [`StoreError::Io`] for other failures.
     fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
+
+    /// Like [`get`](Self::get), but a value above `len_max` need not be read. Its [`Head`] is then not whole.
+    ///
+    /// # Errors
+    /// The same as for [`get`](Self::get).
+    fn get_up_to(&self, keyspace: Keyspace, key: &[u8], _len_max: usize) -> Result<Option<Head>, StoreError> {
+        Ok(self.get(keyspace, key)?.map(Head::whole))
+    }
 
     /// Entries in key order, from the first key strictly greater than `after` (`None`: from the first key).
     /// To read on, pass the last key that was returned.
@@ -270,7 +282,7 @@ pub trait Contents {
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Head)>, StoreError> {
         let page = self.scan(keyspace, after, limit)?;
-        Ok(page.into_iter().map(|(key, bytes)| (key, Head { len: bytes.len(), bytes })).collect())
+        Ok(page.into_iter().map(|(key, bytes)| (key, Head::whole(bytes))).collect())
     }
 
     /// Like [`scan_heads`](Self::scan_heads), but within a range and in its direction. The entries may share their

@@ -5,10 +5,12 @@ use dkvs::register::{Collection, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_cluster::ServerConfig;
 use dkvs_core::membership::features::LONG_VALUES_PROTOCOL;
 use futures::TryStreamExt;
+use futures::future::join_all;
+use tokio::time::sleep;
 
 use crate::helpers::redis_stage::Redis;
 use crate::helpers::register_stage::play;
-use crate::helpers::stage::{layout, play_with};
+use crate::helpers::stage::{A_MOMENT, layout, play_with};
 
 /// A command as an array, since an inline one has only 64 KiB. Sending it adds the last line break.
 fn array(words: &[&str]) -> String {
@@ -90,5 +92,33 @@ fn the_lower_limits_hold_while_one_server_is_too_old() {
             }
             assert_eq!(redis.ask("EXISTS a b").await, ":0");
         }
+    });
+}
+
+#[test]
+fn short_puts_beside_long_siblings_wait_while_their_records_are_being_replicated() {
+    let small = |config: &mut ServerConfig| config.background_bytes_max = 150_000;
+    play_with(layout(1, "A"), small, async |stage| {
+        let client = stage.client();
+        let keys = ["a", "b", "c", "d", "e", "f"];
+        let mut contexts = Vec::new();
+        for key in keys {
+            contexts.push(client.get(key).await.unwrap().context().clone());
+            client.put(key, vec![b'v'; 100_000]).await.unwrap();
+        }
+        stage.disk('A').hold_commits(true);
+        let puts = keys
+            .iter()
+            .zip(&contexts)
+            .map(|(key, stale)| client.put(*key, "short").context(stale).into_future());
+        let release = async {
+            sleep(A_MOMENT).await;
+            stage.disk('A').hold_commits(false);
+        };
+        let (puts, ()) = tokio::join!(join_all(puts), release);
+        assert!(puts.iter().all(Result::is_ok), "{puts:?}");
+        let level =
+            stage.server('A').levels().into_iter().find(|level| level.name == "sibling_bytes").unwrap();
+        assert!((100_000..150_000).contains(&level.peak), "{level:?}");
     });
 }

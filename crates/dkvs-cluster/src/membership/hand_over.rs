@@ -56,9 +56,9 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
     }
     let send = async |key: &Bytes, server, copies| {
         let _in_use = replica.in_use().begin(key);
-        let record = replica.fetch(key).await.map_err(to_owner_answer)?.record_bytes();
+        let (stored, _bytes) = replica.fetch_in_turn(key).await.map_err(to_owner_answer)?;
         let options = WriteOptions { durability: Durability::Fsync, copies, ..WriteOptions::BACKGROUND };
-        match owners.merge(server, key.clone(), record, options, deadline()).await {
+        match owners.merge(server, key.clone(), stored.record_bytes(), options, deadline()).await {
             // The two records are too large to merge, which no retry fixes. Anti-entropy skips such a key too.
             Err(OwnerAnswer::Refused(Refusal::Invalid(reason))) if reason == TOO_MANY_VERSIONS => {
                 tracing::warn!(?key, reason, "an extra copy is not handed over");

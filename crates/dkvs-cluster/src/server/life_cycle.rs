@@ -208,6 +208,7 @@ impl ServerCore {
         levels.push(self.parts.replica.in_use().gauge().level("gc_watched_keys"));
         levels.push(coordinator.read_bytes.level("read_bytes"));
         levels.push(coordinator.edit_bytes.level("edit_bytes"));
+        levels.push(coordinator.sibling_bytes.level("sibling_bytes"));
         levels.push(coordinator.background_bytes.level("background_bytes"));
         levels.push(coordinator.outbox.calls.level("relay_calls"));
         levels.push(self.parts.clock.level());

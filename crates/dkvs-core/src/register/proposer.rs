@@ -224,6 +224,8 @@ impl<'a, S: Clone> Proposer<'a, S> {
             Stage::MustAccept => {
                 let is_prepared = self.tally.is_won(self.group);
                 assert!(is_prepared || self.has_proposed_before(), "a proposal needs a quorum's promises");
+                // The replaced state may be long, and a run has many attempts under way.
+                self.newest = None;
                 let ballot = rounds.ballot(self.round);
                 self.begin_phase(Stage::Accepting(ballot));
                 ProposerStep::Accept(ballot)

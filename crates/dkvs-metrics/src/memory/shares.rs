@@ -24,6 +24,10 @@ const BYTES_MIN: u64 = 64 * MIB;
 /// covers, but few are that busy at the same time.
 const BYTES_PER_CONNECTION: u64 = 256 << 10;
 
+/// A server's memory, as a multiple of the longest siblings of a key. Each budget admits one record of any length, and
+/// a record passes through several.
+const BYTES_PER_SIBLINGS_BYTE: u64 = 32;
+
 /// A cache or budget that gets a share of the memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Share {
@@ -165,6 +169,12 @@ impl Memory {
     #[must_use]
     pub fn connections(self) -> usize {
         usize::try_from(self.bytes_of(Holder::FrontEnds) / BYTES_PER_CONNECTION).unwrap_or(usize::MAX)
+    }
+
+    /// How many bytes of values a server has memory for in the siblings of one key.
+    #[must_use]
+    pub fn siblings_len(self) -> usize {
+        usize::try_from(self.bytes_of(Holder::Server) / BYTES_PER_SIBLINGS_BYTE).unwrap_or(usize::MAX)
     }
 
     fn bytes_of(self, holder: Holder) -> u64 {

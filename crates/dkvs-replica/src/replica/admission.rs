@@ -1,18 +1,53 @@
 //! Admission control: decides whether the replica accepts another write, or applies backpressure.
 //! [`free_space`](super::free_space) has the rules for a full disk.
+//!
+//! A write counts with its own bytes or those that it replaces, whichever are more. So a delete of a long value counts
+//! as much as its put did.
 
+use std::rc::Rc;
+
+use bytes::Bytes;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_storage::Store;
 
 use super::free_space::Need;
 use super::{Replica, ReplicaError};
+use crate::kind::RecordKind;
 
 /// Clients' puts get half of `change_bytes_max`. The rest is for peers' writes, which those puts wait for. This
 /// constant is the divisor.
 const CLIENTS_SHARE: usize = 2;
 
+/// Bulk work waits for a commit while replaced entries have more than `change_bytes_max` divided by this. That leaves
+/// most of the clients' share to them.
+const BULK_SHARE: usize = 8;
+
 impl<T: Store> Replica<T> {
+    /// Loads an entry that bulk work is about to delete, once the earlier deletes are committed far enough. The caller
+    /// must use it before its next await.
+    pub async fn load_to_delete(self: &Rc<Self>, kind: RecordKind, key: &Bytes) -> Result<(), ReplicaError> {
+        loop {
+            self.until_bulk_may_write().await?;
+            self.load_kind(kind, key).await?;
+            if self.may_bulk_write() {
+                return Ok(());
+            }
+        }
+    }
+
+    pub(super) async fn until_bulk_may_write(&self) -> Result<(), ReplicaError> {
+        while !self.may_bulk_write() {
+            let commit = self.state.borrow().newest_commit();
+            self.done(commit).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn may_bulk_write(&self) -> bool {
+        self.state.borrow().replaced_bytes() <= self.config.change_bytes_max / BULK_SHARE
+    }
+
     /// Refuses a write if its lease has expired, a commit has failed, flushes fail, or memory or disk space is short.
     /// `need` is the kind of write, which decides how much disk space must be free.
     pub(super) fn admit(&self, valid: &Lease, need: impl Into<Need>) -> Result<(), ReplicaError> {
@@ -31,7 +66,7 @@ impl<T: Store> Replica<T> {
         if let Some(error) = state.commits.failure() {
             return Err(ReplicaError::Storage(error.for_later_writes()));
         }
-        let changes = state.uncommitted_bytes();
+        let changes = state.uncommitted_bytes() + state.replaced_bytes();
         if changes > self.config.change_bytes_max {
             self.change_bytes.was_full();
             return Err(ReplicaError::Refused(Refusal::Overloaded));
@@ -48,7 +83,7 @@ impl<T: Store> Replica<T> {
     /// Refuses a client's write when the clients' share of the budget is spent.
     pub fn admit_client(&self) -> Result<(), ReplicaError> {
         let state = self.state.borrow();
-        let changes = state.uncommitted_bytes();
+        let changes = state.uncommitted_bytes() + state.replaced_bytes();
         if changes > self.config.change_bytes_max / CLIENTS_SHARE {
             self.change_bytes.was_full();
             return Err(ReplicaError::Refused(Refusal::Overloaded));

@@ -35,9 +35,6 @@ pub const RECORDS_MAX: usize = 128;
 /// No more records are added to a message once it has this many bytes.
 const RECORDS_LEN_MAX: usize = 256 * 1024;
 
-/// Concurrent fetches. Their reads reach the store as one batch.
-const AT_ONCE: usize = 32;
-
 /// A page of digests.
 #[derive(Debug)]
 pub struct HashPage {
@@ -156,7 +153,8 @@ impl<T: Store> Replica<T> {
                 }
             }
         };
-        let mut fetched = stream::iter(keys.iter().take(RECORDS_MAX).map(fetch)).buffered(AT_ONCE);
+        let mut fetched =
+            stream::iter(keys.iter().take(RECORDS_MAX).map(fetch)).buffered(self.loads_at_once());
         let mut entries = Vec::new();
         let mut len = 0;
         let mut read = 0;

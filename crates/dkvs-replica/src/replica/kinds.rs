@@ -87,15 +87,14 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Removes the copy of a key that this server does not own. The copy is kept if a request has asked for more than N
+    /// Removes the cached copy of a key that this server does not own. The copy is kept if a request has asked for more than N
     /// copies, and `is_holder` says that this server is one of that many holders.
-    pub(crate) async fn remove_copy(
-        self: &Rc<Self>,
+    pub(crate) fn remove_copy(
+        &self,
         kind: RecordKind,
         key: &Bytes,
         is_holder: impl Fn(u16) -> bool,
     ) -> Result<(), ReplicaError> {
-        self.load_kind(kind, key).await?;
         match kind {
             RecordKind::QuorumKey => self.leave(key, is_holder),
             RecordKind::Register => self.erase_register(key).map(drop),

@@ -2,12 +2,15 @@
 //!
 //! A read from memory costs less than waking a thread, so the misses of a tick share one read of the store. But a read
 //! works through its entries one by one. So if the store goes to its disk, the misses are split into concurrent reads.
+//!
+//! Such a read only finds the length of a *long* entry. The entry then waits in a second queue, which limits the bytes
+//! in flight, and is read alone. So long entries neither exhaust the memory nor delay short ones.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use dkvs_metrics::LenEstimate;
-use dkvs_storage::{Contents, Keyspace, StoreError};
+use dkvs_storage::{Contents, Head, Keyspace, StoreError};
 use tokio::sync::oneshot;
 
 use super::ReplicaError;
@@ -20,11 +23,14 @@ use crate::kind::RecordKind;
 const ENTRIES_MAX: usize = 256;
 const READS_MAX: usize = 64;
 
-/// A read ends after this many bytes, so that long values do not delay short ones.
-const READ_LEN_MAX: usize = 4 << 20;
+/// A read of short entries ends after this many bytes.
+const READ_LEN_MAX: usize = 1 << 20;
 
-/// No new read begins while the reads in flight are expected to return this many bytes.
-const BYTES_MAX: usize = 16 << 20;
+/// Entries above this length are long.
+const SHORT_LEN_MAX: usize = 128 << 10;
+
+/// The most bytes of long entries in flight, unless a single one has more.
+const LONG_BYTES_MAX: usize = 8 << 20;
 
 /// Loads count as quick if entries are at most `QUICK_LEN_MAX` bytes long, and at most one in `QUICK_GETS_MIN` waits
 /// for the disk.
@@ -37,12 +43,22 @@ pub(super) struct Loading {
     pub(super) waiting: BTreeMap<CacheKey, LoadWaiters>,
     /// Entries that are read next.
     pub(super) next: VecDeque<CacheKey>,
+    /// Long entries that are read next, with their lengths.
+    pub(super) long: VecDeque<(CacheKey, usize)>,
     /// Whether a task is scheduled to begin the reads for `next`.
     pub(super) is_scheduled: bool,
     reads_under_way: usize,
-    entries_under_way: usize,
+    long_bytes_under_way: usize,
     /// The typical length of recently read entries.
     pub(super) len: LenEstimate,
+}
+
+/// The entries that one thread of the store looks up.
+#[derive(Clone)]
+pub(super) struct Read {
+    pub(super) targets: Vec<CacheKey>,
+    /// The length of the only target, if that is known to be long.
+    long_len: Option<usize>,
 }
 
 impl Loading {
@@ -50,9 +66,10 @@ impl Loading {
         Self {
             waiting: BTreeMap::new(),
             next: VecDeque::new(),
+            long: VecDeque::new(),
             is_scheduled: false,
             reads_under_way: 0,
-            entries_under_way: 0,
+            long_bytes_under_way: 0,
             len: LenEstimate::new(0),
         }
     }
@@ -62,22 +79,33 @@ impl Loading {
     }
 
     /// Takes the entries of the next read, if one may begin.
-    pub(super) fn begin_read(&mut self, gets_per_disk_read: usize) -> Option<Vec<CacheKey>> {
-        let expected_bytes = self.entries_under_way.saturating_mul(self.len.get());
-        if self.next.is_empty() || self.reads_under_way >= READS_MAX || expected_bytes >= BYTES_MAX {
+    pub(super) fn begin_read(&mut self, gets_per_disk_read: usize) -> Option<Read> {
+        if self.reads_under_way >= READS_MAX {
             return None;
         }
-        let fitting = READ_LEN_MAX / self.len.get().max(1);
-        let count = self.next.len().min(gets_per_disk_read.min(fitting).clamp(1, ENTRIES_MAX));
+        let under_way = self.long_bytes_under_way;
+        let fits = |(_, len): &mut (CacheKey, usize)| under_way == 0 || under_way + *len <= LONG_BYTES_MAX;
+        let read = if let Some((target, len)) = self.long.pop_front_if(fits) {
+            self.long_bytes_under_way += len;
+            Read { targets: vec![target], long_len: Some(len) }
+        } else if self.next.is_empty() {
+            return None;
+        } else {
+            let count = self.next.len().min(gets_per_disk_read.min(self.fitting()).clamp(1, ENTRIES_MAX));
+            Read { targets: self.next.drain(..count).collect(), long_len: None }
+        };
         self.reads_under_way += 1;
-        self.entries_under_way += count;
-        Some(self.next.drain(..count).collect())
+        Some(read)
     }
 
-    /// Ends a read that began with this many entries.
-    pub(super) fn end_read(&mut self, count: usize) {
+    pub(super) fn end_read(&mut self, read: &Read) {
         self.reads_under_way -= 1;
-        self.entries_under_way -= count;
+        self.long_bytes_under_way -= read.long_len.unwrap_or(0);
+    }
+
+    /// How many entries of the typical length fit one read; at least one.
+    pub(super) fn fitting(&self) -> usize {
+        (READ_LEN_MAX / self.len.get().max(1)).max(1)
     }
 
     pub(super) fn is_quick(&self, gets_per_disk_read: usize) -> bool {
@@ -90,36 +118,42 @@ pub(super) enum Loaded {
     /// The bytes for the cache; empty if there is no entry.
     Entry(Bytes),
     Corrupt(CorruptEntry),
+    /// The entry has this length, and was too long to be read.
+    Long(usize),
+}
+
+impl Read {
+    /// Looks up the first entry, and those that follow within [`READ_LEN_MAX`].
+    pub(super) fn look_up_all(&self, contents: &dyn Contents) -> Vec<Result<Loaded, StoreError>> {
+        let len_max = if self.long_len.is_some() { usize::MAX } else { SHORT_LEN_MAX };
+        let mut len = 0;
+        let within_limit = |target| {
+            if len >= READ_LEN_MAX {
+                return None;
+            }
+            let found = Loaded::look_up(contents, target, len_max);
+            len += found.as_ref().map_or(0, Loaded::len);
+            Some(found)
+        };
+        self.targets.iter().map_while(within_limit).collect()
+    }
 }
 
 impl Loaded {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Entry(bytes) => bytes.len(),
-            Self::Corrupt(_) => 0,
+            Self::Corrupt(_) | Self::Long(_) => 0,
         }
     }
 
-    /// Looks up the first entry, and those that follow within [`READ_LEN_MAX`].
-    pub(super) fn look_up_all(
+    pub(super) fn look_up(
         contents: &dyn Contents,
-        targets: &[CacheKey],
-    ) -> Vec<Result<Self, StoreError>> {
-        let mut len = 0;
-        let within_limit = |target| {
-            if len >= READ_LEN_MAX {
-                return None;
-            }
-            let found = Self::look_up(contents, target);
-            len += found.as_ref().map_or(0, Self::len);
-            Some(found)
-        };
-        targets.iter().map_while(within_limit).collect()
-    }
-
-    pub(super) fn look_up(contents: &dyn Contents, target: &CacheKey) -> Result<Self, StoreError> {
+        target: &CacheKey,
+        len_max: usize,
+    ) -> Result<Self, StoreError> {
         match target.cache {
-            CacheId::Records(kind) => Self::look_up_record(contents, kind, &target.key),
+            CacheId::Records(kind) => Self::look_up_record(contents, kind, &target.key, len_max),
             CacheId::Hints => Self::look_up_hint(contents, &target.key),
         }
     }
@@ -130,11 +164,17 @@ impl Loaded {
         Ok(Self::Entry(read.map_or(Bytes::from_static(&[0]), Option::unwrap_or_default)))
     }
 
-    fn look_up_record(contents: &dyn Contents, kind: RecordKind, key: &[u8]) -> Result<Self, StoreError> {
+    fn look_up_record(
+        contents: &dyn Contents,
+        kind: RecordKind,
+        key: &[u8],
+        len_max: usize,
+    ) -> Result<Self, StoreError> {
         let storage_key = kind.schema().storage_key(key);
-        let corrupt = match or_corrupt(contents.get(kind.keyspace(), &storage_key))? {
+        let corrupt = match or_corrupt(contents.get_up_to(kind.keyspace(), &storage_key, len_max))? {
             Ok(None) => return Ok(Self::Entry(Bytes::new())),
-            Ok(Some(bytes)) => match kind.schema().verify(&bytes) {
+            Ok(Some(head)) if !head.is_whole() => return Ok(Self::Long(head.len)),
+            Ok(Some(Head { bytes, .. })) => match kind.schema().verify(&bytes) {
                 Ok(()) => return Ok(Self::Entry(bytes)),
                 Err(reason) => CorruptEntry::find(kind, contents, &storage_key, reason, Some(bytes.len())),
             },
@@ -148,19 +188,37 @@ impl Loaded {
 mod tests {
     use super::*;
 
+    fn target() -> CacheKey {
+        CacheKey::record(RecordKind::QuorumKey, &Bytes::new())
+    }
+
     #[test]
     fn misses_share_reads_unless_the_disk_is_slow_or_values_are_long() {
         // Gets for each disk read, the length of entries, and the reads that begin: how many, and how large.
         let cases =
-            [(usize::MAX, 100, 4, 256), (32, 100, 32, 32), (1, 100, 64, 1), (usize::MAX, 1 << 20, 4, 4)];
+            [(usize::MAX, 100, 4, 256), (32, 100, 32, 32), (1, 100, 64, 1), (usize::MAX, 1 << 17, 64, 8)];
         for (gets, len, count, size) in cases {
             let mut loading = Loading::new();
-            loading.next.resize(1_024, CacheKey::record(RecordKind::QuorumKey, &Bytes::new()));
+            loading.next.resize(1_024, target());
             loading.len.saw(len);
-            let reads = std::iter::from_fn(|| loading.begin_read(gets)).map(|read| read.len());
-            assert_eq!(reads.collect::<Vec<_>>(), vec![size; count]);
-            loading.end_read(size);
+            let reads = Vec::from_iter(std::iter::from_fn(|| loading.begin_read(gets)));
+            assert_eq!(Vec::from_iter(reads.iter().map(|read| read.targets.len())), vec![size; count]);
+            loading.end_read(&reads[0]);
             assert_eq!(loading.begin_read(gets).is_some(), count * size < 1_024);
+        }
+    }
+
+    #[test]
+    fn long_entries_wait_for_each_other_and_short_ones_pass_them() {
+        for (len, count) in [(LONG_BYTES_MAX / 8, 8), (4 * LONG_BYTES_MAX, 1)] {
+            let mut loading = Loading::new();
+            loading.long.resize(32, (target(), len));
+            let reads = Vec::from_iter(std::iter::from_fn(|| loading.begin_read(1)));
+            assert_eq!(reads.len(), count);
+            loading.next.push_back(target());
+            assert!(loading.begin_read(1).is_some_and(|read| read.long_len.is_none()));
+            loading.end_read(&reads[0]);
+            assert!(loading.begin_read(1).is_some() && loading.begin_read(1).is_none());
         }
     }
 }

@@ -84,7 +84,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::merkle::{EntryHash, Node, PartitionSet};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::tombstone_gc::Watches;
-use dkvs_metrics::{Gauge, Level};
+use dkvs_metrics::{Budget, Gauge, Level};
 use dkvs_storage::{Batch, Contents, Durability, DynStore, Keyspace, ScanLimit, Start, Store, StoreError};
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -183,6 +183,11 @@ impl ReplicaState {
         self.change_bytes + self.change_bytes_under_way
     }
 
+    /// Bytes that the uncommitted writes will free. They stay in memory until then, because readers still see them.
+    fn replaced_bytes(&self) -> usize {
+        RecordKind::ALL.into_iter().map(|kind| self.of(kind).cache.replaced_len()).sum()
+    }
+
     /// Chooses the next page of the scan that serves the Merkle rebuild and the *census*, which counts the registers of
     /// each database. Registers come first, because their listings are slow without the census.
     fn begin_tree_page(&mut self) -> Option<(RecordKind, Bytes)> {
@@ -212,6 +217,8 @@ pub struct Replica<T = DynStore> {
     /// The throttle for large background tasks, which runs them in small pieces.
     pub pieces: Pieces,
     sweep_reads: Semaphore,
+    /// The budget of [`Replica::fetch_in_turn`].
+    fetched_bytes: Budget,
     credit: Credit,
     table_bytes: Gauge,
     change_bytes: Gauge,
@@ -318,6 +325,7 @@ impl<T: Store> Replica<T> {
             change_bytes: Gauge::new(config.change_bytes_max),
             credit: Credit::new(config.others.len() + 1),
             store,
+            fetched_bytes: Budget::new(config.change_bytes_max),
             config,
             clock,
             state: RefCell::new(state),

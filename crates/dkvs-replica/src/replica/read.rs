@@ -9,17 +9,20 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
+use dkvs_metrics::Permit;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::barrier::{ChangeCursor, KeyHash};
 use dkvs_storage::{Contents, Store, StoreError};
 use tokio::sync::oneshot;
 
 use super::cache::CacheKey;
-use super::loading::Loaded;
+use super::loading::{Loaded, Read};
 use super::{Replica, ReplicaError, ReplicaState};
 use crate::disk::entry::Stored;
 use crate::disk::hint::{self, Hint, Target};
 use crate::kind::RecordKind;
+
+const LOADS_AT_ONCE_MAX: usize = 32;
 
 /// Pins an entry, so that it is not evicted between its load and its use. The caller must use the entry right after
 /// dropping this, before any await.
@@ -50,6 +53,11 @@ impl<T: Store> Replica<T> {
     /// Whether recent loads took about as long as a message between servers, or less.
     pub fn loads_quickly(&self) -> bool {
         self.state.borrow().loading.is_quick(self.store.gets_per_disk_read())
+    }
+
+    /// How many entries bulk work should load at a time: enough to share a read, but few if they are long.
+    pub(super) fn loads_at_once(&self) -> usize {
+        self.state.borrow().loading.fitting().min(LOADS_AT_ONCE_MAX)
     }
 
     /// Loads a key's entry into the cache. The caller must use it before its next await.
@@ -99,7 +107,7 @@ impl<T: Store> Replica<T> {
         if !is_placeholder() {
             return Ok(());
         }
-        let loaded = self.store.read(move |contents| Loaded::look_up(contents, &target)).await?;
+        let loaded = self.store.read(move |contents| Loaded::look_up(contents, &target, usize::MAX)).await?;
         if let Loaded::Entry(bytes) = loaded
             && is_placeholder()
         {
@@ -162,44 +170,49 @@ impl<T: Store> Replica<T> {
     fn begin_reads(self: &Rc<Self>) {
         let loading = &mut self.state.borrow_mut().loading;
         loading.is_scheduled = false;
-        while let Some(targets) = loading.begin_read(self.store.gets_per_disk_read()) {
-            tokio::task::spawn_local(self.clone().read_batch(targets));
+        while let Some(read) = loading.begin_read(self.store.gets_per_disk_read()) {
+            tokio::task::spawn_local(self.clone().read_batch(read));
         }
     }
 
-    async fn read_batch(self: Rc<Self>, mut targets: Vec<CacheKey>) {
-        let looked_for = targets.clone();
-        let read = self.store.read(move |contents| Ok(Loaded::look_up_all(contents, &looked_for)));
-        let loaded = match read.await {
+    async fn read_batch(self: Rc<Self>, read: Read) {
+        let on_thread = read.clone();
+        let loaded = match self.store.read(move |contents| Ok(on_thread.look_up_all(contents))).await {
             Ok(loaded) => loaded,
-            Err(error) => targets.iter().map(|_| Err(error.clone())).collect(),
+            Err(error) => read.targets.iter().map(|_| Err(error.clone())).collect(),
         };
         {
             let loading = &mut self.state.borrow_mut().loading;
-            loading.end_read(targets.len());
+            loading.end_read(&read);
             loading.len.saw(loaded.iter().flatten().map(Loaded::len).sum::<usize>() / loaded.len());
-            // A read of long values ends early. The entries that it has left out are read next.
-            for target in targets.drain(loaded.len()..).rev() {
-                loading.next.push_front(target);
+            // A read that has ended early has left out these entries.
+            for target in read.targets[loaded.len()..].iter().rev() {
+                loading.next.push_front(target.clone());
             }
         }
-        for (target, loaded) in targets.into_iter().zip(loaded) {
-            let read = loaded.map(|loaded| self.cache_loaded(&target, loaded)).map_err(ReplicaError::from);
-            let waiting = self.state.borrow_mut().loading.waiting.remove(&target);
-            for done in waiting.into_iter().flatten() {
-                // The caller may have stopped waiting.
-                let _ = done.send(read.clone());
-            }
+        for (target, loaded) in read.targets.into_iter().zip(loaded) {
+            self.take_loaded(target, loaded);
         }
         self.begin_reads();
     }
 
-    fn cache_loaded(&self, CacheKey { cache, key }: &CacheKey, loaded: Loaded) {
+    /// Caches an entry and wakes those who wait for it, or queues it again if it is long.
+    fn take_loaded(&self, target: CacheKey, loaded: Result<Loaded, StoreError>) {
+        let outcome = loaded.as_ref().map(drop).map_err(|error| ReplicaError::from(error.clone()));
         match loaded {
-            Loaded::Entry(bytes) => self.state.borrow_mut().cache(*cache).insert(key, bytes),
-            Loaded::Corrupt(corrupt) => self.list_for_repair(key, corrupt),
+            Ok(Loaded::Long(len)) => return self.state.borrow_mut().loading.long.push_back((target, len)),
+            Ok(Loaded::Entry(bytes)) => {
+                self.state.borrow_mut().cache(target.cache).insert(&target.key, bytes)
+            }
+            Ok(Loaded::Corrupt(corrupt)) => self.list_for_repair(&target.key, corrupt),
+            Err(_) => {}
         }
-        self.balance(&mut self.state.borrow_mut());
+        let state = &mut *self.state.borrow_mut();
+        self.balance(state);
+        for done in state.loading.waiting.remove(&target).into_iter().flatten() {
+            // The caller may have stopped waiting.
+            let _ = done.send(outcome.clone());
+        }
     }
 
     /// The committed entry of a cached key.
@@ -231,6 +244,19 @@ impl<T: Store> Replica<T> {
     pub async fn fetch(self: &Rc<Self>, key: &Bytes) -> Result<Stored, ReplicaError> {
         self.load(key).await?;
         Ok(self.committed(key))
+    }
+
+    /// Like [`Replica::fetch`], for background work on many keys at a time. A long record waits until its bytes fit a
+    /// budget, and counts there until the permit is dropped.
+    pub async fn fetch_in_turn(self: &Rc<Self>, key: &Bytes) -> Result<(Stored, Permit), ReplicaError> {
+        let stored = self.fetch(key).await?;
+        let len = stored.len();
+        if let Some(permit) = self.fetched_bytes.try_take(len) {
+            return Ok((stored, permit));
+        }
+        drop(stored);
+        let permit = self.fetched_bytes.take(len).await;
+        Ok((self.fetch(key).await?, permit))
     }
 
     /// Sets how many changes the log for read barriers holds.

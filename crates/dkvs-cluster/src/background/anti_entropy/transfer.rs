@@ -217,7 +217,7 @@ impl AntiEntropyRound<'_> {
         // Tombstone GC must wait for this exchange, which may carry an older value.
         let _in_use = replica.in_use().begin(&key);
         // A record that is incomplete after corruption is never sent, but the peer's values are still merged into it.
-        let ours = replica.fetch(&key).await?;
+        let (ours, _bytes) = replica.fetch_in_turn(&key).await?;
         let is_incomplete = ours.is_incomplete();
         let fingerprint = ours.fingerprint();
         let ours = ours.entry().record;

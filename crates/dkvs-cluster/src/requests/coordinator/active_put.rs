@@ -58,6 +58,8 @@ pub(super) struct ActivePut {
     /// answered.
     pub(super) hints: Vec<LocalBoxFuture<'static, ()>>,
 
+    /// The budget for the long siblings in `record`.
+    pub(super) sibling_bytes: Option<Permit>,
     /// The budget for the replication that was still pending when the client got its answer.
     pub(super) background_bytes: Option<Permit>,
     /// A guard that keeps tombstone GC away from the key. It moves to `shared_in_use` if the outbox for other
@@ -134,6 +136,7 @@ impl ActivePut {
             timer: Timer::new(times),
             client: None,
             hints: Vec::new(),
+            sibling_bytes: None,
             background_bytes: None,
             in_use: Some(in_use),
             shared_in_use: None,

@@ -9,7 +9,7 @@ use dkvs_core::quorum::scope::{Numbers, Scope, Scoped};
 use dkvs_net::Lease;
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{Expiry, Put, PutBody, Token};
-use dkvs_replica::{Seen, Victim};
+use dkvs_replica::{RecordKind, Seen, Victim};
 use futures::{StreamExt, stream};
 use tokio::sync::mpsc;
 
@@ -80,7 +80,7 @@ impl Coordinator {
                 return None; // Another owner has a newer edit.
             }
         }
-        replica.load(key).await.ok()?;
+        replica.load_to_delete(RecordKind::QuorumKey, key).await.ok()?;
         if replica.newest_digest(key)? != EntryHash::of(key, record) {
             return None; // The key was written after it was chosen.
         }

@@ -88,6 +88,9 @@ pub(crate) const CALL_LEN: usize = 1_024;
 /// Records that are too long for a datagram share a TCP message of up to this many bytes.
 pub(crate) const LONG_RECORDS_LEN_MAX: usize = 32 << 10;
 
+/// Records up to this length bypass the budget for siblings, and may be replaced in runs.
+const SHORT_RECORD_LEN: usize = 32 << 10;
+
 /// Encoding overhead of an entry.
 pub(crate) const ENTRY_LEN: usize = 6;
 
@@ -105,6 +108,8 @@ pub(crate) struct Coordinator {
     pub(crate) read_bytes: Budget,
     /// Budget for the long records that edits are writing.
     pub(crate) edit_bytes: Budget,
+    /// Budget for the long siblings that puts replicate beside their own values.
+    pub(crate) sibling_bytes: Budget,
     /// Budget for replication that continues after the client has its reply.
     pub(crate) background_bytes: Budget,
     /// Requests in flight, including answered ones that still replicate. Shutdown waits for them.
@@ -137,6 +142,7 @@ impl Coordinator {
             outbox: Outbox::new(config.endpoint.calls_max),
             read_bytes: Budget::new(memory::share(Share::Gets)),
             edit_bytes: Budget::new(config.change_bytes_max.div_ceil(EDIT_BYTES_SHARE)),
+            sibling_bytes: Budget::new(config.background_bytes_max),
             background_bytes: Budget::new(config.background_bytes_max),
             tasks: TaskTracker::new(),
             stopping: CancellationToken::new(),
@@ -158,6 +164,7 @@ impl Coordinator {
             timeout_max: self.timeout_max,
             read_bytes: self.read_bytes.clone(),
             edit_bytes: self.edit_bytes.clone(),
+            sibling_bytes: self.sibling_bytes.clone(),
             background_bytes: self.background_bytes.clone(),
             tasks: self.tasks.clone(),
             stopping: self.stopping.clone(),

@@ -21,6 +21,7 @@ use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::route::End;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_metrics::Permit;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Expiry, Failure, Put, PutBody};
@@ -32,7 +33,7 @@ use super::active_put::{ActivePut, AskedWriteQuorum, LocalWrite, PutPlan};
 use super::forward::NotCoordinated;
 use super::replicate::Replication;
 use super::timer::Times;
-use super::{Coordinator, number, quorum_missed};
+use super::{Coordinator, SHORT_RECORD_LEN, number, quorum_missed};
 use crate::requests::client_reply::ClientReply;
 use crate::shared::owners::Owners;
 
@@ -233,6 +234,9 @@ impl Coordinator {
         let context = context.map_err(|_| Refusal::BadContext)?;
 
         let is_blind = context.is_none();
+        let sibling_bytes =
+            if is_blind || plan.hint_for.is_some() { None } else { self.reserve_siblings(&put.key)? };
+        let value_len = body.len();
         let write = ClientWrite { op: put.op, body, context, expires: put.expires, written: put.written };
         let options = WriteOptions { durability: put.durability, cause, copies: plan.quorums.extra() };
         let made = match plan.hint_for {
@@ -240,10 +244,22 @@ impl Coordinator {
             Some(target) => replica.put_in_hint(target, &put.key, write, options, &lease),
         };
         let Made { event, record, commit } = made.map_err(ReplicaError::refusal)?;
+        let siblings_len = record.len().saturating_sub(value_len);
         let written =
             LocalWrite { key: put.key, event: Some(event), record, commit, options, is_blind, in_use };
         let asked = AskedWriteQuorum { n: put.n, w: put.w, scoped, is_sloppy: put.sloppy };
-        Ok(ActivePut::new(&self.owners, written, plan, asked, lease, times))
+        let mut put = ActivePut::new(&self.owners, written, plan, asked, lease, times);
+        put.sibling_bytes = sibling_bytes.filter(|_| siblings_len > SHORT_RECORD_LEN);
+        Ok(put)
+    }
+
+    /// Takes the budget for a put that may keep a long record's values. However short the put is, it replicates them all.
+    fn reserve_siblings(&self, key: &[u8]) -> Result<Option<Permit>, Refusal> {
+        let len = self.owners.replica.newest(key).record_bytes().len();
+        if len <= SHORT_RECORD_LEN {
+            return Ok(None);
+        }
+        self.sibling_bytes.try_take(len.min(self.sibling_bytes.limit())).map(Some).ok_or(Refusal::Overloaded)
     }
 
     /// Validates a put's body. A deletion frees space, so it is classed as background work, which a nearly full disk

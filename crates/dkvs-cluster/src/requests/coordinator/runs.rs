@@ -8,7 +8,7 @@
 //! ```
 //! A key counts as written when *all* its owners have it, which is enough for any W, and needs no hint. So a run leaves
 //! a key untouched unless all its owners are up, in this datacenter, and less than 20 ms away. The client then writes
-//! it alone.
+//! it alone. So it does if the key has a long record, because each delete of one waits for a commit.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -27,7 +27,7 @@ use dkvs_proto::message::run::{RunOutcome, RunWrite, only_deletes};
 use dkvs_replica::{ClientWrite, Pacing, RecordKind, UnderWay, WriteOptions};
 use futures::future::{join, join_all};
 
-use super::Coordinator;
+use super::{Coordinator, SHORT_RECORD_LEN};
 use crate::requests::key::{check_item, check_key};
 use crate::shared::runs::{call_deadline, shares};
 
@@ -149,7 +149,9 @@ impl Coordinator {
         let entry = stored.entry();
         // A run skips keys that merge, which only an edit may delete, and keys with extra copies, which only a request
         // with a larger N reaches.
-        let is_plain = entry.record.parts().is_empty() && entry.copies == 0;
+        let is_plain = entry.record.parts().is_empty()
+            && entry.copies == 0
+            && stored.record_bytes().len() <= SHORT_RECORD_LEN;
         let shown = || entry.record.values(self.owners.clock.now());
         if !is_plain || value.is_some() && shown().iter().any(|sibling| sibling.write.body != Body::Tombstone)
         {

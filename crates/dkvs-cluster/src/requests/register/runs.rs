@@ -8,8 +8,9 @@
 //!   proposer changes and accepts each state that is the newest of a quorum
 //!   proposer ──Accept, for all──> other owners
 //! ```
-//! A run makes one attempt. It leaves a register untouched if commands wait for it, if its state has pages, or if an
-//! owner is distant (in another datacenter, or at least 20 ms away). The caller then uses the [queue](super::queue).
+//! A run makes one attempt. It leaves a register untouched if commands wait for it, if its state is long or has pages, or
+//! if an owner is distant (in another datacenter, or at least 20 ms away). The caller then uses the
+//! [queue](super::queue), which has a [budget](super::backpressure) for long states.
 //!
 //! Invariant: this server reads and replaces its own state in one tick, and only while the register has no queue. So
 //! the proposals of a run and of a queue never interleave: whichever comes second builds on the other.
@@ -36,6 +37,7 @@ use dkvs_proto::register::Accepted;
 use dkvs_replica::{Pacing, RecordKind, ReplicaError};
 use futures::future::{join, join_all};
 
+use super::backpressure::SHORT_LEN;
 use super::proposer::{report, summary};
 use super::votes::accept_phase;
 use super::{Registers, check_name};
@@ -292,7 +294,8 @@ impl<'a> RunProposer<'a> {
             return None;
         }
         let own = replica.prepare(group.id, name, round).inspect_err(|voted| self.hear(group, voted)).ok()?;
-        if own.held.as_ref().is_some_and(|held| held.descriptor().is_some()) {
+        if own.held.as_ref().is_some_and(|held| held.descriptor().is_some() || held.bytes().len() > SHORT_LEN)
+        {
             return None;
         }
         let ballot = own.held.as_ref().map(|held| held.head().ballot);

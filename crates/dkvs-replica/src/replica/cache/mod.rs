@@ -133,6 +133,9 @@ pub(crate) struct Cache {
     /// Rows with a staged version, in the order of their first change.
     staged: Vec<Row>,
     under_way: Vec<Row>,
+    /// The bytes by which those writes shorten their entries.
+    staged_replaced_len: usize,
+    under_way_replaced_len: usize,
 }
 
 impl Cache {
@@ -149,6 +152,8 @@ impl Cache {
             reads_since_admission: 0,
             staged: Vec::new(),
             under_way: Vec::new(),
+            staged_replaced_len: 0,
+            under_way_replaced_len: 0,
         }
     }
 
@@ -157,6 +162,11 @@ impl Cache {
         let pinned = self.pins.keys().filter_map(|key| Some(&self.cache[self.cache.find(key)?]));
         let pinned = pinned.filter(|(_, cached)| cached.is_clean()).map(|(key, cached)| cached.len(key));
         self.len - pinned.sum::<usize>()
+    }
+
+    /// The bytes by which dirty entries exceed their new versions.
+    pub(crate) fn replaced_len(&self) -> usize {
+        self.staged_replaced_len + self.under_way_replaced_len
     }
 
     /// Shares `len_max` between two caches. Each may use what the other leaves, and is guaranteed half.
@@ -301,6 +311,7 @@ impl Cache {
         // `len` counts only clean entries, and has not counted one that was just added.
         if cached.is_clean() && found.is_some() {
             self.len -= cached.len(key);
+            self.staged_replaced_len += cached.committed.len().saturating_sub(entry.len());
         }
         cached.commit = commit;
         cached.is_used = true;
@@ -341,6 +352,7 @@ impl Cache {
         assert!(self.under_way.is_empty(), "one commit at a time");
         let next = Vec::with_capacity(self.staged.len());
         self.under_way = std::mem::replace(&mut self.staged, next);
+        self.under_way_replaced_len = std::mem::take(&mut self.staged_replaced_len);
         let mut changes = Vec::with_capacity(self.under_way.len());
         for &row in &self.under_way {
             let (key, cached) = &mut self.cache[row];
@@ -356,6 +368,7 @@ impl Cache {
 
     /// Makes the finished commit visible to readers.
     pub(crate) fn finish_commit(&mut self) {
+        self.under_way_replaced_len = 0;
         for row in std::mem::take(&mut self.under_way) {
             let (key, cached) = &mut self.cache[row];
             if std::mem::take(&mut cached.is_passing) && !cached.is_used && !self.pins.contains_key(&key[..])
@@ -375,6 +388,8 @@ impl Cache {
 
     /// Rolls back all uncommitted versions after a failed commit.
     pub(crate) fn abandon_commit(&mut self) {
+        self.staged_replaced_len = 0;
+        self.under_way_replaced_len = 0;
         let under_way = std::mem::take(&mut self.under_way);
         let staged = std::mem::take(&mut self.staged);
         for row in under_way.into_iter().chain(staged) {

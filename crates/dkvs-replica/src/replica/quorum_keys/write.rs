@@ -9,7 +9,6 @@ use dkvs_core::causal::entry::{Entry, Event, Refused, Wanted};
 use dkvs_core::causal::hlc::Hlc;
 use dkvs_core::causal::record::{Body, OpId, Sibling};
 use dkvs_core::causal::version::VersionVector;
-use dkvs_core::limits::RECORD_LEN_MAX;
 use dkvs_core::merkle::EntryHash;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
@@ -25,6 +24,9 @@ use crate::replica::{Replica, ReplicaConfig, ReplicaError, ReplicaState};
 
 /// The refusal message for a record that exceeds the format's limits.
 pub const TOO_MANY_VERSIONS: &str = "the key's record would have more versions than a record can hold";
+
+/// What is too long, in the refusal of a put whose siblings have too many bytes.
+const SIBLINGS_TOGETHER: &str = "key with all its siblings (to resolve them, put with the context of a get)";
 
 /// A client's put or delete.
 #[derive(Clone, Debug)]
@@ -152,8 +154,14 @@ impl<T: Store> Replica<T> {
         // A value that is rewritten keeps its time, but must not be dated ahead of this server's clock.
         let now = self.clock.tick();
         let hlc = written.map_or(now, |written| written.min(now));
+        let len_before = entry.record.value_len();
         let made = entry.put(Wanted { op, body, context, expires }, self.config.siblings.max, hlc, next_dot);
-        made.map_err(|refused| refusal(refused, key, entry, &self.config))
+        let event = made.map_err(|refused| refusal(refused, key, entry, &self.config))?;
+        let len = entry.record.value_len();
+        if len > self.config.siblings.len_max.max(len_before).max(event.write.body.len()) {
+            return Err(refusal(Refused::TooLong { len }, key, entry, &self.config));
+        }
+        Ok(event)
     }
 
     pub(in crate::replica) fn stage(&self, state: &mut ReplicaState, key: &Bytes, entry: &mut Entry) {
@@ -246,9 +254,9 @@ pub(in crate::replica) fn refusal(
     ReplicaError::Refused(match refused {
         Refused::TooManyVersions => return too_many_versions(),
         Refused::TooLong { len } => Refusal::TooLong {
-            what: "record, all its siblings together".into(),
+            what: SIBLINGS_TOGETHER.into(),
             len: len as u64,
-            len_max: RECORD_LEN_MAX as u64,
+            len_max: config.siblings.len_max as u64,
         },
         Refused::TooManySiblings { siblings } => Refusal::TooManySiblings {
             siblings: count(siblings),

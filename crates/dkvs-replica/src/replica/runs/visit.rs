@@ -5,6 +5,8 @@
 //! keys have none. Each entry is *lent* to the cache while the caller works on it. It is removed afterwards or, if it
 //! was written, when its commit ends. Keys that lie far apart, or have long entries, are loaded as usual.
 //!
+//! A replaced entry stays in memory until its commit ends. So a run waits for commits [as it goes](super::super::admission).
+//!
 //! Invariant: the scan has the newest entry of a key that is not cached. A write since the scan's snapshot is either
 //! still in the cache, or its commit has noted the key as changed.
 
@@ -12,16 +14,13 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dkvs_storage::{Contents, KeyRange, ScanLimit, Store, StoreError};
-use futures::stream::{self, StreamExt, TryStreamExt};
+use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use crate::disk::partition_at;
 use crate::disk::scan::or_corrupt;
 use crate::kind::RecordKind;
 use crate::replica::{Replica, ReplicaError};
-
-/// Concurrent loads. They reach the disk as one group.
-const LOADS_AT_ONCE: usize = 32;
 
 /// The number of entries in a chunk's first scan. Each further scan reads twice as many.
 const FIRST_SCAN_ENTRIES: usize = 32;
@@ -89,6 +88,7 @@ impl<T: Store> Replica<T> {
         keys: &[Bytes],
         visit: &dyn Fn(usize) -> Result<(), ReplicaError>,
     ) -> Result<(), ReplicaError> {
+        self.until_bulk_may_write().await?;
         let mut is_visited = vec![false; keys.len()];
         for (Missing { storage_key, index }, entry) in self.scan_missing(kind, keys).await? {
             let key = &keys[index];
@@ -108,18 +108,24 @@ impl<T: Store> Replica<T> {
         }
         let mut others = Vec::new();
         for index in (0..keys.len()).filter(|&index| !is_visited[index]) {
-            if self.state.borrow().of(kind).cache.has(&keys[index]) {
+            if self.state.borrow().of(kind).cache.has(&keys[index]) && self.may_bulk_write() {
                 visit(index)?;
             } else {
                 others.push(index);
             }
         }
         // Each key is visited as soon as it is loaded, because the next load may evict it.
-        let load_and_visit = async |index: usize| {
-            self.load_kind(kind, &keys[index]).await?;
+        let load_and_visit = async |&index: &usize| {
+            self.load_to_delete(kind, &keys[index]).await?;
             visit(index)
         };
-        stream::iter(others).map(load_and_visit).buffer_unordered(LOADS_AT_ONCE).try_collect().await
+        let mut rest = &others[..];
+        while !rest.is_empty() {
+            let next;
+            (next, rest) = rest.split_at(rest.len().min(self.loads_at_once()));
+            try_join_all(next.iter().map(&load_and_visit)).await?;
+        }
+        Ok(())
     }
 
     /// Scans for the entries of the keys that are not cached. The results are valid until the caller's next await.

@@ -12,6 +12,8 @@ mod tombstone_gc;
 
 mod hints;
 
+mod long_values;
+
 mod merkle;
 
 mod page_cache;
