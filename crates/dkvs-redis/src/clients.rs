@@ -82,6 +82,8 @@ pub(crate) struct About {
     pub(crate) subscriptions: [usize; 3],
     /// Set while tracking is on: the id of the connection that receives the invalidations, or 0 without a redirect.
     pub(crate) redirect: Option<u64>,
+    /// `CLIENT NO-EVICT`: whether it stays connected while it reads no replies and others need the memory.
+    pub(crate) has_no_evict: bool,
     pub(crate) state: Activity,
     /// When `state` was last set.
     pub(crate) changed: Instant,
@@ -132,6 +134,7 @@ impl Clients {
             queued: None,
             subscriptions: [0; 3],
             redirect: None,
+            has_no_evict: false,
             state: Activity::Idle,
             changed: now,
         };
@@ -283,7 +286,12 @@ impl Client {
         let age = since.elapsed().as_secs();
         let idle = changed.elapsed().as_secs();
         let [sub, psub, ssub] = about.subscriptions;
-        let marks = [(about.is_subscriber(), 'P'), (queued.is_some(), 'x'), (about.redirect.is_some(), 't')];
+        let marks = [
+            (about.is_subscriber(), 'P'),
+            (queued.is_some(), 'x'),
+            (about.redirect.is_some(), 't'),
+            (about.has_no_evict, 'e'),
+        ];
         let flags = String::from_iter(marks.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)));
         let flags = if flags.is_empty() { "N" } else { &flags };
         let multi = queued.map_or("-1".into(), |queued| queued.to_string());

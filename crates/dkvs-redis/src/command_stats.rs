@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -9,13 +10,20 @@ use dkvs_metrics::to_f64;
 use dkvs_proto::message::refused::RefusalReason;
 use rustc_hash::FxHashMap;
 
+use crate::lock;
+
 /// The counters of one front end, shared by all its threads.
 pub(crate) struct CommandStats {
     /// The counters of each command, by its name in the command table.
     calls: FxHashMap<&'static str, Calls>,
     hits: AtomicU64,
     misses: AtomicU64,
+    /// The values of the shared counters at the last reset.
+    baseline: Mutex<SharedCounts>,
 }
+
+/// The counters of `INFO` that also serve others, such as the metrics, and so never go back.
+pub(crate) type SharedCounts = [u64; 5];
 
 #[derive(Default)]
 struct Calls {
@@ -52,7 +60,21 @@ impl ScriptCalls {
 impl CommandStats {
     pub(crate) fn new(names: impl Iterator<Item = &'static str>) -> Self {
         let calls = names.map(|name| (name, Calls::default())).collect();
-        Self { calls, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
+        Self { calls, hits: AtomicU64::new(0), misses: AtomicU64::new(0), baseline: Mutex::default() }
+    }
+
+    /// Lets all counters begin again at zero.
+    pub(crate) fn reset(&self, shared: SharedCounts) {
+        let calls = self.calls.values().flat_map(|calls| [&calls.count, &calls.total_ns]);
+        for counter in calls.chain([&self.hits, &self.misses]) {
+            counter.store(0, Ordering::Relaxed);
+        }
+        *lock(&self.baseline) = shared;
+    }
+
+    pub(crate) fn since_reset(&self, shared: SharedCounts) -> SharedCounts {
+        let baseline = *lock(&self.baseline);
+        std::array::from_fn(|index| shared[index].saturating_sub(baseline[index]))
     }
 
     /// Records one call. `took` is the same duration that the slow log uses.

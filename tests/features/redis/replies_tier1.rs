@@ -65,7 +65,10 @@ async fn commands_are_listed_with_their_subcommands() {
     let table = [
         ("COMMAND LIST FILTERBY PATTERN CONFIG|*SET*", "[config|resetstat, config|set]"),
         ("COMMAND LIST FILTERBY MODULE json", "[]"),
-        ("COMMAND LIST FILTERBY ACLCAT read", "[]"),
+        (
+            "COMMAND LIST FILTERBY ACLCAT read",
+            "ERR commands have no ACL categories in DKVS: filter by PATTERN, or read the flags in COMMAND INFO",
+        ),
         ("COMMAND LIST FILTERBY NAME get", "ERR syntax error"),
         ("COMMAND LIST get", "ERR syntax error"),
         ("CONFIG SET save 1 timeout", "ERR syntax error"),

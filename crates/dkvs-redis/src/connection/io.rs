@@ -206,6 +206,7 @@ impl Connection {
         let budget = &caller.front_end.budget;
         let _charge = budget.charge(output.len());
         client.enter(Activity::Stalled);
+        let may_be_evicted = !client.about().has_no_evict;
         let mut moved_at = Instant::now();
         loop {
             // One client's backlog may take at most half of the shared budget.
@@ -247,7 +248,7 @@ impl Connection {
                     );
                     return Err(ErrorKind::TimedOut.into());
                 }
-                () = evicted => {
+                () = evicted, if may_be_evicted => {
                     caller.front_end.config.metrics.evicted();
                     tracing::warn!(
                         client = %client.address,

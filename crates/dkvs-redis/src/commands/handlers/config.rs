@@ -193,11 +193,6 @@ fn failed(name: &[u8], reason: &str) -> String {
     format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}")
 }
 
-/// `CONFIG RESETSTAT`: does not reset the counters, because monitors compute rates from them.
-pub(crate) fn resetstat(_: &mut Session, _: &[Bytes]) -> Answer {
-    Ok(Reply::OK)
-}
-
 /// `CONFIG REWRITE`
 pub(crate) fn rewrite(_: &mut Session, _: &[Bytes]) -> Answer {
     Err(Failure::fixed("ERR The server is running without a config file"))

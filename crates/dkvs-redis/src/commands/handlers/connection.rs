@@ -57,6 +57,7 @@ pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     about.version = 2;
     about.queued = None;
     about.credential = None;
+    about.has_no_evict = false;
     Ok(Reply::Status("RESET".into()))
 }
 
@@ -332,9 +333,19 @@ pub(crate) fn reply(session: &mut Session, arguments: &[Bytes]) -> Answer {
     Ok(Reply::OK)
 }
 
-/// `CLIENT NO-EVICT (ON | OFF)` and `CLIENT NO-TOUCH (ON | OFF)`: accepted, and without an effect.
-pub(crate) fn switch(_: &mut Session, arguments: &[Bytes]) -> Answer {
-    if is(&arguments[2], "ON") || is(&arguments[2], "OFF") { Ok(Reply::OK) } else { Err(Failure::SYNTAX) }
+/// `CLIENT NO-EVICT (ON | OFF)`
+pub(crate) fn no_evict(session: &mut Session, arguments: &[Bytes]) -> Answer {
+    session.client.about().has_no_evict = is_on(&arguments[2])?;
+    Ok(Reply::OK)
+}
+
+/// `CLIENT NO-TOUCH (ON | OFF)`: no read is remembered, so none changes the order of eviction.
+pub(crate) fn no_touch(_: &mut Session, arguments: &[Bytes]) -> Answer {
+    is_on(&arguments[2]).map(|_| Reply::OK)
+}
+
+fn is_on(switch: &[u8]) -> Result<bool, Failure> {
+    if is(switch, "ON") || is(switch, "OFF") { Ok(is(switch, "ON")) } else { Err(Failure::SYNTAX) }
 }
 
 /// `UNWATCH`

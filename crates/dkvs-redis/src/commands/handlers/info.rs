@@ -11,12 +11,13 @@ use dkvs_resp::Reply;
 
 use super::connection::REDIS_VERSION;
 use super::counts::estimate_all;
-use crate::command_stats::KeyLookups;
-use crate::commands::spec::Running;
+use crate::command_stats::{KeyLookups, SharedCounts};
+use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
 use crate::failure::Failure;
+use crate::front_end::FrontEnd;
 use crate::keyspace::atomic::BundleLen;
-use crate::session::Caller;
+use crate::session::{Caller, Session};
 
 /// `INFO [section …]`
 pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
@@ -49,6 +50,24 @@ pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
     })
 }
 
+/// `CONFIG RESETSTAT`
+pub(crate) fn resetstat(session: &mut Session, _: &[Bytes]) -> Answer {
+    let front_end = session.front_end();
+    front_end.command_stats.reset(shared_counts(front_end));
+    Ok(Reply::OK)
+}
+
+fn shared_counts(front_end: &FrontEnd) -> SharedCounts {
+    let config = &front_end.config;
+    [
+        front_end.clients.accepted(),
+        front_end.clients.rejected(),
+        config.inbox.key_figures().expired_keys + front_end.registers.expired_keys.load(Ordering::Relaxed),
+        config.evicted_keys.load(Ordering::Relaxed),
+        config.metrics.read_caches.hits(),
+    ]
+}
+
 fn add(info: &mut String, section: &str, lines: &str) {
     if !info.is_empty() {
         info.push_str("\r\n");
@@ -65,13 +84,13 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
     let front_end = &caller.front_end;
     let (bytes_max, policy) = caller.memory_policy();
     let caches = Vec::from_iter(front_end.config.eviction.caches.iter().map(ToString::to_string)).join(",");
-    let evicted = front_end.config.evicted_keys.load(Ordering::Relaxed);
     let uptime = front_end.started.elapsed().as_secs();
     let topics = |kind| front_end.subscriptions.count(kind);
     let blocked = front_end.config.metrics.blocked.taken();
     let figures = front_end.config.inbox.key_figures();
     let memory = memory_fields(bytes_max, limited_bytes(caller, bytes_max, figures, bundle_len));
-    let expired = figures.expired_keys + front_end.registers.expired_keys.load(Ordering::Relaxed);
+    let [accepted, rejected, expired, evicted, cache_hits] =
+        front_end.command_stats.since_reset(shared_counts(front_end));
     let KeyLookups { hits, misses } = front_end.command_stats.lookups();
     let port = front_end.clients.find(caller.client_id).map_or(0, |client| client.local.port());
     let clients = front_end.clients.len();
@@ -108,20 +127,17 @@ fn sections(caller: &Caller, bundle_len: Option<BundleLen>) -> [(&'static str, S
         (
             "Stats",
             format!(
-                "total_connections_received:{} total_commands_processed:{} instantaneous_ops_per_sec:{} \
-                 rejected_connections:{} expired_keys:{expired} evicted_keys:{evicted} \
+                "total_connections_received:{accepted} total_commands_processed:{} instantaneous_ops_per_sec:{} \
+                 rejected_connections:{rejected} expired_keys:{expired} evicted_keys:{evicted} \
                  keyspace_hits:{hits} keyspace_misses:{misses} \
                  pubsub_channels:{} pubsub_patterns:{} pubsubshard_channels:{} tracking_total_items:{} \
-                 dkvs_read_cache_hits:{}",
-                front_end.clients.accepted(),
+                 dkvs_read_cache_hits:{cache_hits}",
                 front_end.command_stats.total(),
                 front_end.commands_per_s(),
-                front_end.clients.rejected(),
                 topics(TopicKind::Channel),
                 topics(TopicKind::Pattern),
                 topics(TopicKind::Shard),
                 front_end.tracking.entry_count(),
-                front_end.config.metrics.read_caches.hits()
             ),
         ),
         ("Replication", "role:master connected_slaves:0 master_repl_offset:0".into()),

@@ -22,14 +22,18 @@ pub(crate) fn count(all: &'static [Spec], _: &[Bytes]) -> Answer {
     Ok(Reply::count(all.len()))
 }
 
-/// `COMMAND LIST [FILTERBY (PATTERN pattern | MODULE name | ACLCAT category)]`: with the subcommands. No command
-/// is from a module, and none has a category.
+/// `COMMAND LIST [FILTERBY (PATTERN pattern | MODULE name)]`: with the subcommands. No command is from a module.
 pub(crate) fn list(all: &'static [Spec], arguments: &[Bytes]) -> Answer {
     let pattern = match &arguments[2..] {
         [] => Some(Bytes::from_static(b"*")),
         [filter, by, value] if is(filter, "FILTERBY") => match () {
             () if is(by, "PATTERN") => Some(value.to_ascii_lowercase().into()),
-            () if is(by, "MODULE") || is(by, "ACLCAT") => None,
+            () if is(by, "MODULE") => None,
+            () if is(by, "ACLCAT") => {
+                return Err(Failure::unsupported(
+                    "commands have no ACL categories in DKVS: filter by PATTERN, or read the flags in COMMAND INFO",
+                ));
+            }
             () => return Err(Failure::SYNTAX),
         },
         _ => return Err(Failure::SYNTAX),
