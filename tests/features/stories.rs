@@ -98,6 +98,7 @@ mod network {
 }
 
 mod notifications {
+    mod pubsub_stories;
     mod tracking_stories;
 }
 
@@ -110,6 +111,7 @@ mod quorums {
 mod redis {
     mod barriers_stories;
     mod neighbors_stories;
+    mod options_stories;
     mod read_cache_stories;
     mod renames_stories;
     mod resends_stories;

@@ -15,7 +15,6 @@ use dkvs_metrics::Budget;
 use dkvs_metrics::busy_keys::BusyKeys;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::activity::FrontEndActivity;
-use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use tokio::time::Instant;
 
@@ -94,15 +93,13 @@ impl FrontEnd {
         let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
         let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());
         let tracking = Tracking::new();
-        let publisher = peers.clone();
-        let publish = Arc::new(move |message| publisher.broadcast(message));
         let registers = Arc::new(Registers::new(
             cluster.clone(),
             backpressure.clone(),
             workers.clone(),
             cluster.page_memory().unwrap_or_else(machine::page_memory),
             BundleSizes::new(&config),
-            Audience { tracking: tracking.clone(), publish },
+            Audience { tracking: tracking.clone(), peers: peers.clone() },
         ));
         let reads = Reads::new(quorum_client.clone(), budget.clone());
         Self {
@@ -223,13 +220,6 @@ impl FrontEnd {
         must_close
     }
 
-    /// Sends a message to the subscribers on all servers. The future returns the number of receivers.
-    pub(crate) fn publish(&self, message: Published) -> Result<impl Future<Output = usize> + use<>, Failure> {
-        let elsewhere = self.peers.publish(&message)?;
-        let here = self.subscriptions.deliver(message);
-        Ok(async move { here + elsewhere.await })
-    }
-
     pub(crate) fn activity(&self) -> FrontEndActivity {
         FrontEndActivity {
             server: self.cluster.own_servers().first().map(ToString::to_string).unwrap_or_default(),
@@ -246,7 +236,7 @@ impl FrontEnd {
         self.config.metrics.set_long_steps(self.registers.long_steps.reports());
         let commands = self.command_stats.total();
         let before = self.commands_at_tick.swap(commands, Ordering::Relaxed);
-        self.commands_per_s.store(commands - before, Ordering::Relaxed);
+        self.commands_per_s.store(commands.saturating_sub(before), Ordering::Relaxed);
         let connections = self.closed_by_outage.swap(0, Ordering::Relaxed);
         if connections > 0 {
             tracing::warn!(

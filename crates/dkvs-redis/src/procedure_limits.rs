@@ -31,7 +31,7 @@ pub(crate) fn long() -> ProcedureLimits {
         bitop_len_max: usize::MAX,
         // A long step may publish as many bytes as the outbox for another server can hold.
         messages_len_max: memory::share(Share::Messages).max(MESSAGE_LEN_MAX),
-        journal_len_max: memory::share(Share::Messages),
+        journal_len_max: memory::share(Share::StepValue),
         script_memory_max: memory::share(Share::StepScript),
         renews_script_limits: true,
     }

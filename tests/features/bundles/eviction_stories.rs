@@ -167,6 +167,22 @@ fn a_bundle_that_nobody_writes_gives_way_to_later_values_also_without_its_first_
 }
 
 #[test]
+fn a_bundle_that_nobody_writes_gives_way_also_if_no_owner_has_a_front_end() {
+    play("ABCD", async |stage| {
+        let client = stage.register_client();
+        let owners = bundle_owners(&client, 16);
+        let front_end = front_end(stage, ('A'..='D').find(|server| !owners.contains(*server)).unwrap()).await;
+        let mut bundle = select(&front_end, 16).await;
+        fill(&mut bundle, 60..140).await;
+        sleep(A_WHILE).await;
+        fill(&mut select(&front_end, 1).await, 0..60).await;
+        sleep(A_WHILE).await;
+        let kept = client.bundle_key_count(client.bundle_owners(16)[0], 16).await.unwrap();
+        assert!(kept < 70, "{kept} of 80 keys are left");
+    });
+}
+
+#[test]
 fn keys_with_the_same_expiry_go_only_as_far_as_needed_and_count_with_their_pages() {
     for (count, len) in [(300, VALUE_LEN), (30, 10 * VALUE_LEN)] {
         play("ABC", async |stage| {

@@ -5,12 +5,12 @@ use std::time::Duration;
 use dkvs::Client;
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::PageLimits;
-use dkvs_testkit::network::Port;
+use dkvs_testkit::network::{Link, Port};
 use tokio::time::sleep;
 
-use crate::helpers::redis_stage::Redis;
+use crate::helpers::redis_stage::{Redis, bundle_owners, give_inbox};
 use crate::helpers::register_stage::play;
-use crate::helpers::stage::{Stage, layout, name, play_with};
+use crate::helpers::stage::{Stage, layout, play_with};
 
 /// Enough time for a short TTL and its grace, or for some purges. It is too little for a patrol.
 const SECOND: Duration = Duration::from_secs(1);
@@ -96,27 +96,39 @@ fn a_refusal_stands_if_the_disk_is_too_full_for_a_purge() {
 }
 
 #[test]
-fn the_first_owner_purges_an_untouched_bundle_within_seconds_and_the_others_take_turns() {
-    for (is_first_owner, patience) in [(true, 6 * SECOND), (false, 125 * SECOND)] {
-        play(layout(2, "AB"), async |stage, writer| {
-            let mut redis = Redis::start(&writer).await;
+fn an_untouched_bundle_is_purged_within_seconds_whichever_server_has_the_only_front_end() {
+    for server in ['A', 'B', 'C'] {
+        play_with(layout(2, "ABC"), give_inbox, async |stage| {
+            sleep(2 * SECOND).await;
+            let mut redis = Redis::with_inbox(stage, server, Duration::ZERO).await;
             redis.ask("SELECT 16").await;
-            assert_eq!(redis.ask(&set_keys("old", 1_100, 1, 100)).await, ":1");
             assert_eq!(redis.ask("SET lasting v").await, "+OK");
-            stage.restart('A').await;
-            stage.restart('B').await;
-
-            let client = stage.register_client();
-            let is_a_first = client.ring().servers()[client.bundle_owners(16)[0]].name == name('A');
-            let server = if is_a_first == is_first_owner { 'A' } else { 'B' };
-            client.link_locally(vec![(name(server), stage.server(server).local())]).await;
-            let _unused = Redis::start(&client).await;
-            if !is_first_owner {
-                sleep(30 * SECOND).await;
-                assert_eq!(stored_keys(&client).await, 1_101);
-            }
-            sleep(patience).await;
-            assert_eq!(stored_keys(&client).await, 1);
+            assert_eq!(redis.ask(&set_keys("old", 1_100, 1, 100)).await, ":1");
+            sleep(6 * SECOND).await;
+            assert_eq!(stored_keys(&stage.register_client()).await, 1, "{server}");
         });
     }
+}
+
+#[test]
+fn one_front_end_purges_a_bundle_and_the_next_takes_over_within_seconds() {
+    play_with(layout(3, "ABC"), give_inbox, async |stage| {
+        sleep(2 * SECOND).await;
+        let client = stage.register_client();
+        let owners = Vec::from_iter(bundle_owners(&client, 16).chars());
+        let _first = Redis::with_inbox(stage, owners[0], Duration::ZERO).await;
+        let mut second = Redis::with_inbox(stage, owners[1], Duration::ZERO).await;
+        second.ask("SELECT 16").await;
+        // Each front end counts the keys that it has purged itself.
+        for (is_first_up, expected) in [(true, "expired_keys:0 "), (false, "expired_keys:1 ")] {
+            if !is_first_up {
+                stage.link(owners[0].to_ascii_lowercase(), "ABC", Link::Cut);
+                stage.kill(owners[0]);
+            }
+            assert_eq!(second.ask("SET timer due PX 4000").await, "+OK");
+            sleep(11 * SECOND).await;
+            let info = second.ask("INFO stats").await;
+            assert!(info.contains(expected), "{info}");
+        }
+    });
 }

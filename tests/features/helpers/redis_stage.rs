@@ -1,10 +1,13 @@
 //! A Redis front end for a story, and connections to it.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::register::PageMemory;
-use dkvs::{Client, ClientConfig, WallMs};
+use dkvs::{Client, ClientConfig, ServerName, WallMs};
+use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::{PageLimits, StepLimits};
 use dkvs_core::eviction::Eviction;
 use dkvs_core::register::bundle::bundle_key;
@@ -23,6 +26,10 @@ use dkvs_testkit::network::Port;
 
 const REPLY_LEN_MAX: usize = 1 << 16;
 const PAGE_CACHE_LEN: usize = 1 << 20;
+
+thread_local! {
+    static INBOXES: RefCell<BTreeMap<ServerName, Inbox>> = RefCell::default();
+}
 
 pub(crate) struct Redis {
     stream: DuplexStream,
@@ -73,6 +80,11 @@ impl Redis {
             .await
     }
 
+    pub(crate) async fn with_reply_bytes_max(client: &Client<Port>, reply_bytes_max: usize) -> Self {
+        Self::with_config(client, StoryMachine::default(), Config { reply_bytes_max, ..Config::default() })
+            .await
+    }
+
     /// The front end in the process of a server. Its client has the letter in lower case.
     pub(crate) async fn at(stage: &Stage, server: char, eviction: Eviction, limits: PageLimits) -> Self {
         let page_memory = Some(PageMemory::new(PAGE_CACHE_LEN, limits));
@@ -80,8 +92,9 @@ impl Redis {
         Self::in_process(stage, server, machine, Config { eviction, ..Config::default() }).await
     }
 
-    /// Like [`Self::with_work_time`], in the process of a server that passes other front ends' requests to `inbox`.
-    pub(crate) async fn with_inbox(stage: &Stage, server: char, inbox: Inbox, work_time: Duration) -> Self {
+    /// Like [`Self::with_work_time`], in the process of a server that has been [given an inbox](give_inbox).
+    pub(crate) async fn with_inbox(stage: &Stage, server: char, work_time: Duration) -> Self {
+        let inbox = INBOXES.with_borrow(|inboxes| inboxes[&name(server)].clone());
         let machine = StoryMachine { work_time, ..StoryMachine::default() };
         Self::in_process(stage, server, machine, Config { inbox, ..Config::default() }).await
     }
@@ -152,6 +165,14 @@ impl Redis {
         }
         replies
     }
+}
+
+/// Lets a server pass the requests of other front ends to its own, once it has one.
+pub(crate) fn give_inbox(config: &mut ServerConfig) {
+    let inbox = Inbox::default();
+    let server = config.ring.servers()[config.me].name.clone();
+    INBOXES.with_borrow_mut(|inboxes| inboxes.insert(server, inbox.clone()));
+    config.front_end = Some(Arc::new(move |ask| inbox.ask(ask)));
 }
 
 /// Their letters, with the proposer first.

@@ -11,7 +11,7 @@ use dkvs_core::membership::features::Db0;
 use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
-use crate::helpers::redis_stage::Redis;
+use crate::helpers::redis_stage::{Redis, bundle_owners};
 use crate::helpers::register_stage::{play, wall_ms};
 use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, Stage, layout, play_with};
 
@@ -98,6 +98,79 @@ fn an_invalidation_comes_after_the_read_and_before_the_reply_to_the_clients_own_
                 + " "
                 + &news(&mut redis, A_MOMENT / 10).await;
             assert_eq!(read_and_write.trim(), "+OK *2 _ +OK !a", "{db}");
+        }
+    });
+}
+
+#[test]
+fn with_noloop_a_client_hears_of_no_write_of_its_own_and_of_the_next_by_another() {
+    const RENEW: &str = "EVAL \"redis.call('EXPIRE', 'a', 900) return redis.call('EXISTS', 'a')\" 0";
+    play(layout(3, "ABC"), async |stage, client| {
+        let front_end = Redis::start(&client).await;
+        let mut far_writer = select(&another_front_end(stage).await, 16).await;
+        let mut redis = tracker(&front_end, 16, "OPTIN NOLOOP").await;
+        let mut neighbor = tracker(&front_end, 16, "NOLOOP").await;
+        let renew = format!("CLIENT CACHING YES; {RENEW}");
+        let writes = ["RPUSH a 1 2", "MULTI; RPUSH a 3; LPOP a; EXEC", "BLPOP a 1", &renew, "DEL a"];
+        talk(&mut redis, "CLIENT CACHING YES; EXISTS a").await;
+        for write in writes {
+            talk(&mut neighbor, "EXISTS a").await;
+            let heard = talk(&mut redis, write).await + &news(&mut redis, A_MOMENT).await;
+            assert!(!heard.contains('!'), "{write}: {heard}");
+            assert_eq!(news(&mut neighbor, A_MOMENT).await, "!a", "{write}");
+        }
+        for writer in [&mut far_writer, &mut neighbor] {
+            writer.ask("INCR a").await;
+            assert_eq!(news(&mut redis, A_MOMENT).await, "!a");
+            talk(&mut redis, "CLIENT CACHING YES; GET a; INCR a").await;
+        }
+        assert_eq!(talk(&mut redis, "PEXPIRE a 1000").await, ":1");
+        assert_eq!(news(&mut redis, Duration::from_secs(2)).await, "!a", "an expiry is nobody's write");
+
+        let mut redis = tracker(&front_end, 1, "NOLOOP").await;
+        assert_eq!(talk(&mut redis, "GET a; SET a 1").await, "_ +OK");
+        assert_eq!(news(&mut redis, 2 * A_MOMENT).await, "!a", "outside a bundle, others write unseen");
+    });
+}
+
+#[test]
+fn with_noloop_a_write_hides_no_change_that_has_come_just_before_it() {
+    play(layout(3, "ABC"), async |stage, client| {
+        let mut redis = tracker(&Redis::start(&client).await, 16, "NOLOOP").await;
+        let mut other = select(&another_front_end(stage).await, 16).await;
+        for write in ["INCR a", "DEL a", "SETNX a 0"] {
+            talk(&mut redis, "DEL a; GET a").await;
+            // The follower of a busy bundle only polls, so it finds the other's write after the client's own.
+            for _ in 0..120 {
+                other.ask("INCR busy").await;
+                sleep(A_MOMENT / 10).await;
+            }
+            other.ask("INCR a").await;
+            let heard = talk(&mut redis, write).await + &news(&mut redis, A_MOMENT).await;
+            assert!(heard.contains("!a"), "{write}: {heard}");
+        }
+    });
+}
+
+#[test]
+fn with_noloop_a_write_stays_silent_if_the_follower_sees_it_before_its_commit_ends() {
+    const TRIP: Duration = Duration::from_millis(20);
+    play(layout(3, "ABC"), async |stage, client| {
+        let mut redis = tracker(&Redis::start(&client).await, 16, "NOLOOP").await;
+        talk(&mut redis, "SET a 0; GET a").await;
+        let proposer = &bundle_owners(&client, 16)[..1];
+        // One of these delays holds back the answer to the commit, while the follower's reads pass.
+        for count in 1..12 {
+            sleep(A_MOMENT).await;
+            stage.link(CLIENT, proposer, Link::Slow(TRIP));
+            let delay = async {
+                sleep(TRIP / 2 * count).await;
+                stage.link(CLIENT, proposer, Link::Slow(3 * A_MOMENT));
+                sleep(TRIP * 3 / 4).await;
+                stage.link(CLIENT, proposer, Link::Whole);
+            };
+            let (heard, ()) = tokio::join!(talk(&mut redis, "INCR a"), delay);
+            assert_eq!(heard + &news(&mut redis, 10 * A_MOMENT).await, format!(":{count}"));
         }
     });
 }

@@ -187,3 +187,50 @@ async fn subscribers_that_read_nothing_are_disconnected_before_they_fill_the_mem
     }
     assert!(receivers[0] == "1" && receivers.contains(&"0".into()), "{receivers:?}");
 }
+
+#[tokio::test]
+async fn a_small_server_delivers_the_events_of_a_large_step_or_disconnects_their_subscribers_everywhere() {
+    let (Some(first), Some(second)) = (Container::new(512), Container::new(512)) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 2, "");
+    let front_ends = fleet.configure_redis();
+    fleet.wrap(0, first.wrapper());
+    fleet.wrap(1, second.wrapper());
+    fleet.start(&fleet.all());
+    let client = fleet.client(ClientConfig { timeout: PATIENCE, ..ClientConfig::default() }).await;
+    client.register(1, "ready").set("yes").await.unwrap();
+    fleet.wait_for_votes(&client).await;
+
+    let mut writer = RawClient::connect(front_ends[0]).await;
+    writer.check(&[("SELECT 16; CONFIG SET notify-keyspace-events Eg$", "OK")]).await;
+    let subscribe = async |front_end: SocketAddr, event: &str| {
+        let mut subscriber = RawClient::connect(front_end).await;
+        subscriber.ask(&format!("SUBSCRIBE __keyevent@16__:{event}")).await;
+        subscriber
+    };
+    let mut subscribers = [subscribe(front_ends[0], "set").await, subscribe(front_ends[1], "set").await];
+    let mut unconcerned = subscribe(front_ends[1], "del").await;
+    let key = "k".repeat(1_000);
+    let repeat = |count: usize, call: &str| {
+        format!("EVAL \"for i = 1, {count} do redis.call({call}) end return 1\" 1 {key}")
+    };
+
+    // These are more than a short step or an outbox holds.
+    for call in ["'SET', KEYS[1], i", "'PUBLISH', '__keyevent@16__:set', KEYS[1]"] {
+        let listen = async |subscriber: &mut RawClient| {
+            for _ in 0..7_000 {
+                assert!(subscriber.reply().await.contains(&key));
+            }
+        };
+        let script = repeat(7_000, call);
+        let (reply, _) = tokio::join!(writer.ask(&script), join_all(subscribers.iter_mut().map(listen)));
+        assert_eq!(reply, "1");
+    }
+
+    // These are more than a long step holds.
+    let listen = async |subscriber: &mut RawClient| while subscriber.line().await.is_some() {};
+    let script = repeat(20_000, "'SET', KEYS[1], i");
+    let (reply, _) = tokio::join!(writer.ask(&script), join_all(subscribers.iter_mut().map(listen)));
+    assert_eq!(reply, "1");
+    assert_eq!(unconcerned.ask("PING").await, "[pong, ]");
+}

@@ -1,18 +1,16 @@
 //! Redis clients that leave while their commands wait: some send them again, and some never wanted a reply.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::StepLimits;
 use dkvs_core::membership::features::Db0;
-use dkvs_redis::Inbox;
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::helpers::redis_stage::{Redis, bundle_owners};
+use crate::helpers::redis_stage::{Redis, bundle_owners, give_inbox};
 use crate::helpers::register_stage::play;
-use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, layout, name, play_with};
+use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, layout, play_with};
 
 /// The timeout of the failover guide.
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -69,26 +67,16 @@ async fn insist_after(
     attempts_max
 }
 
-thread_local! {
-    static INBOXES: [(char, Inbox); 2] = ['A', 'B'].map(|server| (server, Inbox::default()));
-}
-
 /// Plays a story with two front ends that reach each other. Database 0 is a bundle, and scripts take `work_time`.
 fn play_with_two_front_ends(work_time: Duration, story: impl AsyncFnOnce(Redis, Redis)) {
     let settings = |config: &mut ServerConfig| {
         config.redis_db0 = Some(Db0::Bundle);
-        let me = &config.ring.servers()[config.me].name;
-        if let Some((_, inbox)) =
-            INBOXES.with(Clone::clone).into_iter().find(|(server, _)| name(*server) == *me)
-        {
-            config.front_end = Some(Arc::new(move |ask| inbox.ask(ask)));
-        }
+        give_inbox(config);
     };
     play_with(layout(3, "ABC"), settings, async |stage| {
         sleep(LONG).await;
-        let [(a, inbox_a), (b, inbox_b)] = INBOXES.with(Clone::clone);
-        let first = Redis::with_inbox(stage, a, inbox_a, work_time).await;
-        let second = Redis::with_inbox(stage, b, inbox_b, work_time).await;
+        let first = Redis::with_inbox(stage, 'A', work_time).await;
+        let second = Redis::with_inbox(stage, 'B', work_time).await;
         sleep(LONG).await;
         story(first, second).await;
     });
@@ -286,7 +274,8 @@ fn clients_that_never_read_get_all_their_writes_in() {
         let mut half_closed = select(&redis, 16).await;
         half_closed.send("SET k v\r\nGET k").await;
         assert_eq!(half_closed.last_replies().await, "+OK $1 v");
-        sleep(LONG).await;
+        // Each of its 20 full batches may go to a worker, and then takes as long as the script.
+        sleep(20 * 3 * SCRIPT_TIME + LONG).await;
         assert_eq!(count(&redis, 16, "n").await, 1 + 30 + 5_000);
     });
 }

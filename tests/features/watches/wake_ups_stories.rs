@@ -162,7 +162,7 @@ fn each_way_to_change_a_key_of_a_bundle_wakes_its_waiter() {
             (&["RPUSH new copied"], "BLPOP jobs 0", "COPY new jobs", "copied"),
             (&[create], CONSUME, "XADD stream * added 1", "added"),
             (&[], CONSUME, "XGROUP SETID stream group 0", "added"),
-            (&["PEXPIRE stream 10000"], CONSUME, "GET other", "-NOGROUP"),
+            (&[], CONSUME, "DEL stream", "-NOGROUP"),
             (&[create], CONSUME, "FLUSHDB", "-NOGROUP"),
         ];
         for (preparations, wait, change, expected) in table {
@@ -176,6 +176,10 @@ fn each_way_to_change_a_key_of_a_bundle_wakes_its_waiter() {
             assert!(reply.contains(expected), "{change}: {reply}");
             fill(&mut writer).await;
         }
+        write(&mut writer, create).await;
+        write(&mut writer, "PEXPIRE stream 1000").await;
+        let purged = timeout(LONG, waiter.ask(CONSUME)).await.unwrap();
+        assert!(purged.contains("-NOGROUP"), "{purged}");
     });
 }
 

@@ -105,7 +105,7 @@ pub use self::runner::{Runner, flatten, paginate};
 pub use self::tree_transaction::{Changes, TreeTransaction};
 pub use self::working_copy::WorkingCopy;
 #[doc(hidden)]
-pub use self::working_copy::{Evicted, Note, ProcedureLimits, Sighting};
+pub use self::working_copy::{Evicted, Note, ProcedureLimits, Rewrite, Sighting};
 pub use crate::collections::bundle::describe_bundle;
 pub use crate::collections::bundle::entry::KeyRecord;
 #[doc(hidden)]

@@ -88,6 +88,10 @@ pub const SCRIPT_KILL_PROTOCOL: u16 = 18;
 #[doc(hidden)]
 pub const HELD_UP_PROTOCOL: u16 = 19;
 
+/// The protocol in which front ends tell each other of lost pub/sub messages.
+#[doc(hidden)]
+pub const GAPS_PROTOCOL: u16 = 19;
+
 /// The protocol in which servers report the limit and the use of their memory.
 #[doc(hidden)]
 pub const MEMORY_PROTOCOL: u16 = 18;

@@ -157,7 +157,9 @@ pub enum AbandonedEvent {
     Failed,
 }
 
-/// A pub/sub message.
+/// A pub/sub message. From protocol 19 on, one whose topic is a pattern is a *gap*: it says that messages are lost on
+/// the channels that begin with its name. Its payload is the age of the last one in milliseconds, as a
+/// big-endian `u64`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
     /// The message's channel.

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::Command;
-use dkvs_resp::Reply;
 
 use super::call::Call;
 use super::plan::{Finish, KeyOperation, Plan, finished};
@@ -68,12 +67,8 @@ impl RegisterJob {
         let Self { register, job, finish } = self;
         caller.note_register_change();
         let front_end = caller.front_end.clone();
-        let transaction = front_end.registers.run_pipelined(
-            register,
-            job,
-            Some(caller.client_id),
-            caller.tracked_read.clone(),
-        );
+        let transaction =
+            front_end.registers.run_pipelined(register, job, Some(caller.client_id), caller.tracked.clone());
         Box::pin(async move {
             let (done, _charge) = transaction.await?;
             reply_of(&front_end, done, finish).await
@@ -92,23 +87,20 @@ pub(crate) async fn reply_of(front_end: &FrontEnd, done: Done, finish: Option<Fi
     }
 }
 
-/// Publishes a script's messages at once. The future returns the script's reply after they are delivered.
-pub(crate) fn finish_script(
-    front_end: &FrontEnd,
-    returned: Returned,
-) -> impl Future<Output = Result<Reply, Failure>> + use<> {
+/// Publishes a script's messages, and returns its reply once they are delivered.
+pub(crate) async fn finish_script(front_end: &FrontEnd, returned: Returned) -> Answer {
     if let Some(calls) = &returned.calls {
         front_end.command_stats.count_script(calls);
         if let Some(reason) = calls.caught_refusal {
             front_end.note_refusal("EVAL", reason);
         }
     }
-    // The script's writes are committed, so a message that does not fit the outbox is dropped: delivery is at most
-    // once.
-    let sent: Vec<_> =
-        returned.messages.into_iter().filter_map(|message| front_end.publish(message).ok()).collect();
-    async move {
-        futures::future::join_all(sent).await;
-        returned.answer
+    let mut sent = Vec::new();
+    for message in returned.messages {
+        // Boxed, to keep the future of every other job small.
+        Box::pin(front_end.peers.wait_for_outboxes(&message.topic)).await;
+        sent.push(front_end.peers.publish(message));
     }
+    futures::future::join_all(sent).await;
+    returned.answer
 }

@@ -18,7 +18,7 @@ use dkvs_resp::Reply;
 use futures::poll;
 use tokio::time::{Instant, sleep};
 
-use super::tracked::NO_COMMAND;
+use super::tracked::{KeyUse, NO_COMMAND};
 use super::{Connection, End};
 use crate::commands::handlers::streams::reply_to;
 use crate::commands::handlers::values::with_key;
@@ -103,6 +103,7 @@ impl Connection {
     async fn try_once(&mut self, blocking: &mut Blocking, woken_by: Option<Bytes>) -> Result<Tried, End> {
         let keyspace = blocking.keyspace;
         let front_end = self.session.caller.front_end.clone();
+        let tracked = self.session.caller.tracked.clone();
         match &mut blocking.command {
             BlockingCommand::Pop(pop) => {
                 // As in Redis, a value of another type is an error on the first try, but is ignored after a wake-up.
@@ -114,12 +115,11 @@ impl Connection {
                     None => pop.keys.iter().map(|key| (key.clone(), claimed(key))).collect(),
                     Some(key) => vec![(key, 0)],
                 };
-                let popping = Popped::take_first(&front_end.registers, keyspace, pop, claims);
+                let popping = Popped::take_first(&front_end.registers, keyspace, pop, claims, tracked);
                 let popped = self.unless_closed(popping).await?;
                 Ok(popped.map(|popped| popped.filter(ends).map(Box::new).map(Found::Elements)))
             }
             BlockingCommand::Read(read) => {
-                let tracked = self.session.caller.tracked_read.clone();
                 let reading = stream_reads::try_read(&front_end.registers, keyspace, read, tracked.as_ref());
                 let replies = self.attend(reading).await;
                 Ok(replies.map(|replies| replies.map(Found::Entries)))
@@ -195,8 +195,9 @@ impl Connection {
         let is_pop = matches!(command, BlockingCommand::Pop(_));
         if self.may_track() {
             let may_write = spec.may_write(&[]);
-            let read = self.session.caller.tracked_read.as_ref().filter(|_| !may_write);
-            self.track_keys(command.keys().iter(), may_write, self.session.caller.db, read);
+            let key_use = KeyUse { may_read: !may_write, may_write };
+            let caller = &self.session.caller;
+            self.track_keys(command.keys().iter(), key_use, caller.db, caller.tracked.as_ref());
             self.deliver_invalidations(self.command_number()).await?;
         }
         let answer = self.answer_of(command, &mut tried).await;

@@ -273,7 +273,8 @@ impl Connection {
         // A read whose keys are tracked for client-side caching can neither use the cache nor be *held*, that is,
         // started after later commands. It must start while it is the current command, and learn the revision (the
         // version) of each key.
-        let is_tracked = self.session.caller.tracked_read.is_some() && spec.is_read();
+        let is_tracked =
+            self.session.caller.tracked.as_ref().is_some_and(|tracked| tracked.is_cached) && spec.is_read();
         if !is_tracked && let Some((hit, done)) = self.try_cache(spec, &footprint, &held) {
             self.push(
                 spec,
@@ -354,7 +355,7 @@ impl Connection {
         mut trace: Trace,
     ) {
         trace.number = self.command_number();
-        trace.read.clone_from(&self.session.caller.tracked_read);
+        trace.tracked.clone_from(&self.session.caller.tracked);
         let wants_reply = self.advance_reply_mode();
         let version = if wants_reply { Some(self.session.version) } else { None };
         self.under_way.push_back(UnderWay { spec, footprint, stage, begun, version, trace });

@@ -129,7 +129,7 @@ impl Connection {
         self.has_written |= answer.is_ok() && spec.may_write(&trace.arguments);
         self.count(spec, &trace.arguments, &answer, now - begun);
         if self.may_track() {
-            self.track(spec, &trace.arguments, self.session.caller.db, trace.read.as_ref());
+            self.track(spec, &trace.arguments, self.session.caller.db, trace.tracked.as_ref());
         }
         let number = trace.number;
         drop(trace);

@@ -12,10 +12,17 @@ use crate::commands::spec::{Execution, Spec};
 use crate::failure::Failure;
 use crate::keyspace::Keyspace;
 use crate::session::TrackingMode;
-use crate::tracking::TrackedRead;
+use crate::tracking::TrackedCommand;
 
 /// A command number that sorts after all real ones.
 pub(super) const NO_COMMAND: u64 = u64::MAX;
+
+/// What a command may have done with its keys.
+#[derive(Clone, Copy)]
+pub(super) struct KeyUse {
+    pub(super) may_read: bool,
+    pub(super) may_write: bool,
+}
 
 impl Connection {
     /// Decides whether the command that is about to begin is tracked.
@@ -24,13 +31,14 @@ impl Connection {
         // A transaction is one step, so a `CLIENT CACHING YES` anywhere in it holds for all of it.
         tracker.has_exception |=
             spec.name == "client|caching" && self.queue.is_some() && tracker.mode == TrackingMode::OptIn;
-        let read = tracker.next_command();
+        let tracked = tracker.next_command();
         let goes_on = self.queue.is_some() && !matches!(spec.run, Execution::Exec | Execution::Discard);
         let is_in_multi = goes_on || matches!(spec.run, Execution::Multi);
         tracker.has_exception &= is_in_multi || spec.name.starts_with("client|");
 
-        let is_redirected = read.as_ref().is_some_and(|read| read.reader.redirect().is_some());
-        self.session.caller.tracked_read = read;
+        let is_redirected =
+            tracked.as_ref().is_some_and(|tracked| tracked.is_cached && tracked.reader.redirect().is_some());
+        self.session.caller.tracked = tracked;
         let db = self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db);
         if is_redirected && spec.is_read() && !self.is_followed(db) {
             // Clients with a redirect treat each invalidation as a change. But unfollowed keys are also invalidated by
@@ -53,23 +61,28 @@ impl Connection {
     }
 
     /// Notes the keys of a command in database `db` that has ended, whatever its outcome.
-    pub(super) fn track(&self, spec: &Spec, arguments: &[Bytes], db: u8, read: Option<&TrackedRead>) {
+    pub(super) fn track(&self, spec: &Spec, arguments: &[Bytes], db: u8, tracked: Option<&TrackedCommand>) {
         if spec.operation() == Some(Operation::Delete) && spec.keys.first == 0 {
             return self.session.front_end().tracking.invalidate_all_unfollowed();
         }
         let is_script = matches!(spec.run, Execution::Script);
         let may_write =
             if is_script { spec.operation() != Some(Operation::Get) } else { spec.may_write(arguments) };
-        self.track_keys(spec.all_keys(arguments), may_write, db, read.filter(|_| is_script || !may_write));
+        self.track_keys(
+            spec.all_keys(arguments),
+            KeyUse { may_read: is_script || !may_write, may_write },
+            db,
+            tracked,
+        );
     }
 
     /// Like [`track`](Self::track), for keys that are known.
     pub(super) fn track_keys<'k>(
         &self,
         keys: impl Iterator<Item = &'k Bytes>,
-        may_write: bool,
+        KeyUse { may_read, may_write }: KeyUse,
         db: u8,
-        read: Option<&TrackedRead>,
+        tracked: Option<&TrackedCommand>,
     ) {
         if self.is_followed(db) {
             return;
@@ -77,10 +90,10 @@ impl Connection {
         let tracking = &self.session.front_end().tracking;
         for key in keys {
             if may_write {
-                tracking.invalidate_unfollowed(key);
+                tracking.invalidate_unfollowed(key, tracked.filter(|tracked| tracked.has_no_loop));
             }
-            if let Some(read) = read {
-                tracking.add_unfollowed(key, read);
+            if let Some(tracked) = tracked.filter(|tracked| may_read && tracked.is_cached) {
+                tracking.add_unfollowed(key, tracked);
             }
         }
     }

@@ -36,7 +36,7 @@ use crate::keyspace::{Keyspace, RegisterName};
 use crate::scripts::eval::parse_eval;
 use crate::session::Watch;
 use crate::slow_log::ranking::Blame;
-use crate::tracking::TrackedRead;
+use crate::tracking::TrackedCommand;
 
 /// A batch sends the replies that are ready at this interval. Otherwise the client of a long batch would time out, and
 /// might send it again.
@@ -353,7 +353,7 @@ impl Connection {
             }
         }
         let replies = self.attend(self.session.caller.edit(key, commands)).await;
-        self.track_step(finishes.iter().map(|(_, queued)| queued), self.session.caller.tracked_read.as_ref());
+        self.track_step(finishes.iter().map(|(_, queued)| queued), self.session.caller.tracked.as_ref());
         let took = begun.elapsed();
         for (index, (finish, Queued { spec, arguments, .. })) in finishes.into_iter().enumerate() {
             let blame = if Some(index) == ranked { Blame::Unknown } else { Blame::Companion };
@@ -380,14 +380,9 @@ impl Connection {
         let (jobs, parts) = take_jobs(parts).await;
         self.session.caller.note_register_change();
         let transacted = self
-            .attend(front_end.registers.transact(
-                name,
-                jobs,
-                watched,
-                self.session.caller.tracked_read.clone(),
-            ))
+            .attend(front_end.registers.transact(name, jobs, watched, self.session.caller.tracked.clone()))
             .await;
-        self.track_step(parts.iter().map(|(_, queued)| queued), self.session.caller.tracked_read.as_ref());
+        self.track_step(parts.iter().map(|(_, queued)| queued), self.session.caller.tracked.as_ref());
         self.deliver_before_step().await?;
         // The commands run as one step, so each is charged the time of the whole step.
         let took = begun.elapsed();
@@ -443,10 +438,10 @@ impl Connection {
     }
 
     /// Reports the keys of these commands to [tracking](crate::tracking), for client-side caching.
-    fn track_step<'q>(&self, commands: impl Iterator<Item = &'q Queued>, read: Option<&TrackedRead>) {
+    fn track_step<'q>(&self, commands: impl Iterator<Item = &'q Queued>, tracked: Option<&TrackedCommand>) {
         if self.may_track() {
             for Queued { spec, db, arguments } in commands {
-                self.track(spec, arguments, *db, read);
+                self.track(spec, arguments, *db, tracked);
             }
         }
     }

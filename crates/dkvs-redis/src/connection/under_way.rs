@@ -18,7 +18,7 @@ use crate::keyspace::Keyspace;
 use crate::keyspace::atomic::Procedure;
 use crate::scripts::Invocation;
 use crate::session::Session;
-use crate::tracking::TrackedRead;
+use crate::tracking::TrackedCommand;
 
 /// A command whose reply is not written yet.
 pub(super) struct UnderWay {
@@ -42,7 +42,7 @@ pub(super) struct Trace {
     pub(super) waited: Duration,
     /// The command's number, if its connection has tracking on.
     pub(super) number: u64,
-    pub(super) read: Option<TrackedRead>,
+    pub(super) tracked: Option<TrackedCommand>,
 }
 
 pub(super) enum Stage {

@@ -13,6 +13,7 @@ use tokio::runtime::Handle;
 use crate::failure::Failure;
 use crate::keyspace::atomic::{Charged, Done, Job, Registers};
 use crate::keyspace::{Keyspace, RegisterName};
+use crate::tracking::TrackedCommand;
 
 /// The result of a pop. Dropping it puts its elements back.
 pub(crate) struct Popped {
@@ -32,10 +33,12 @@ impl Popped {
         keyspace: Keyspace,
         pop: &BlockingPop,
         claims: Vec<(Bytes, usize)>,
+        tracked: Option<TrackedCommand>,
     ) -> Result<Option<Self>, Failure> {
         let db = keyspace.db();
         if let Some(register) = keyspace.shared_register() {
-            let running = registers.run_job(register, Job::Pop(Box::new(pop.clone()), claims));
+            let running =
+                registers.run_pipelined(register, Job::Pop(Box::new(pop.clone()), claims), None, tracked);
             let popping = async {
                 let (Done::Popped(key, reply), charge) = running.await? else {
                     unreachable!("the job is a pop")

@@ -14,7 +14,7 @@ use crate::failure::Failure;
 use crate::keyspace::atomic::{Done, Job, Registers};
 use crate::keyspace::{Keyspace, RegisterName};
 use crate::reply_budget::values_len_max;
-use crate::tracking::TrackedRead;
+use crate::tracking::TrackedCommand;
 
 /// The number of streams that are read concurrently. It is small, because each reply may be long.
 const REGISTERS_AT_ONCE: usize = 16;
@@ -43,7 +43,7 @@ pub(crate) async fn try_read(
     registers: &Arc<Registers>,
     keyspace: Keyspace,
     read: &mut StreamRead,
-    tracked: Option<&TrackedRead>,
+    tracked: Option<&TrackedCommand>,
 ) -> Result<Option<Vec<Reply>>, Failure> {
     let replies = match keyspace.shared_register() {
         Some(bundle) => read_bundle(registers, &bundle, read, tracked).await?,
@@ -94,7 +94,7 @@ async fn read_bundle(
     registers: &Arc<Registers>,
     bundle: &RegisterName,
     read: &StreamRead,
-    tracked: Option<&TrackedRead>,
+    tracked: Option<&TrackedCommand>,
 ) -> Replies {
     let run = |first| async move {
         let step = |read: Cow<'_, StreamRead>| {

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use dkvs_proto::message::front_end::{Topic, TopicKind};
 use tokio::time::Instant;
 
-use crate::pubsub::is_match;
+use crate::pubsub::{Gap, try_match};
 
 const LEASE: Duration = Duration::from_secs(60);
 
@@ -51,9 +51,11 @@ pub(super) struct Told {
 
 impl Interest {
     pub(super) fn may_want(&self, channel: &Topic, now: Instant) -> bool {
-        let matches =
-            |pattern: &Bytes| channel.kind == TopicKind::Channel && is_match(pattern, &channel.name);
+        let matches = |pattern: &Bytes| {
+            channel.kind == TopicKind::Channel && try_match(pattern, &channel.name) != Some(false)
+        };
         self.until.is_none_or(|until| now >= until)
+            || Gap::is_topic(channel)
             || self.topics.contains(channel)
             || self.patterns.iter().any(matches)
     }

@@ -276,29 +276,24 @@ impl Peers {
         Err(Nameless::Unreachable)
     }
 
-    /// Queues a message for the servers that may want it. The result is the number of its receivers on those that are
-    /// up.
-    pub(crate) fn publish(
-        self: &Arc<Self>,
-        message: &Published,
-    ) -> Result<impl Future<Output = usize> + use<>, Failure> {
-        let all = self.by_distance();
-        let ways = all.ways(&message.topic);
-        if ways.iter().any(|(outbox, _)| outbox.is_full() && outbox.peer().is_up()) {
+    /// Fails if a message on this channel would be lost at a full outbox.
+    pub(crate) fn check_outboxes(self: &Arc<Self>, topic: &Topic) -> Result<(), Failure> {
+        if self.by_distance().ways(topic).iter().any(|(outbox, _)| outbox.is_full() && outbox.peer().is_up())
+        {
             return Err(Failure::of(
                 FailureKind::NoSpace,
-                "OOM 64 MiB of messages wait for another server, so this one was not published",
+                "OOM too many messages wait for another server, so this one was not published: send it again",
             ));
         }
-        Ok(count(&mut ways.into_iter(), message))
+        Ok(())
     }
 
-    /// Sends a message to the subscribers here and elsewhere. A server whose outbox is full misses it.
-    pub(crate) fn broadcast(self: &Arc<Self>, message: Published) {
-        for (outbox, way) in self.by_distance().ways(&message.topic) {
-            outbox.push(message.clone(), way);
-        }
-        self.subscriptions.deliver(message);
+    /// Sends a message to the subscribers of all servers at once. The future only counts its receivers on those that
+    /// are up.
+    pub(crate) fn publish(self: &Arc<Self>, message: Published) -> impl Future<Output = usize> + use<> {
+        let elsewhere = count(&mut self.by_distance().ways(&message.topic).into_iter(), &message);
+        let here = self.subscriptions.deliver(message);
+        async move { here + elsewhere.await }
     }
 
     /// Waits while the outbox of a server that may want this topic is backed up, so that a burst slows its publishers
@@ -342,6 +337,30 @@ impl Peers {
 
     pub(crate) fn all(self: &Arc<Self>) -> Vec<Peer> {
         self.follow_ring().iter().map(|outbox| outbox.peer()).collect()
+    }
+
+    /// Whether this is the first front end of these servers that takes clients. In doubt it is, so several front ends
+    /// may think so for a moment.
+    pub(crate) fn is_first_among<'a>(
+        self: &Arc<Self>,
+        servers: impl Iterator<Item = &'a ServerName>,
+    ) -> bool {
+        self.follow_ring();
+        let own = self.cluster.own_servers();
+        let outboxes = lock(&self.outboxes);
+        let mut unprobed = None;
+        for server in servers.take_while(|server| !own.contains(server)) {
+            let Some((outbox, _)) = outboxes.by_name.get(server) else { continue };
+            if outbox.peer().takes_clients() {
+                return false;
+            }
+            unprobed = unprobed.or(outbox.probe_requested().is_none().then_some(outbox));
+        }
+        // In a large cluster, the round robin of probes may take minutes to get there.
+        if let Some(outbox) = unprobed {
+            outbox.queue_probe();
+        }
+        true
     }
 
     /// The reason to send clients to another server, if there is one.

@@ -4,7 +4,7 @@
 //!
 //! One request is in flight at a time, so messages keep their order, and those that wait share the next request. No
 //! message is sent twice. Messages are also sent to a server that seems down, since it may just have returned, but no
-//! publisher waits for it.
+//! publisher waits for it. Once it answers again, it gets a [`Gap`] for the messages that it may have missed.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use dkvs::{Client, ServerName};
+use dkvs_core::membership::features::GAPS_PROTOCOL;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
@@ -23,7 +24,7 @@ use super::interest::{Interest, Told};
 use super::{Nameless, Peers};
 use crate::address::Address;
 use crate::lock;
-use crate::pubsub::message_len;
+use crate::pubsub::{Gap, Losses, message_len};
 
 /// Pause after a failed request, because one to a closed port fails at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -98,6 +99,9 @@ struct OutboxState {
     waiting: VecDeque<(Way, QueuedMessage)>,
     waiting_len: usize,
     sending: Option<Way>,
+    losses: Losses,
+    /// When the last message was pushed.
+    last_push: Instant,
     is_probe_due: bool,
     probe_requested: Option<Instant>,
 }
@@ -105,11 +109,19 @@ struct OutboxState {
 /// A message, and the publisher that waits for the number of its receivers.
 type QueuedMessage = (Published, Option<oneshot::Sender<u32>>);
 
+impl OutboxState {
+    fn note_loss(&mut self, channel: &[u8]) {
+        self.losses.add(channel, self.last_push);
+    }
+}
+
 impl Outbox {
     pub(super) fn new(server: ServerName, pacer: Arc<Pacer>) -> Self {
         let state = OutboxState {
             peer: Peer { reach: Reach::Fit, address: None, is_far: false },
             sending: None,
+            losses: Losses::new(),
+            last_push: Instant::now(),
             waiting: VecDeque::new(),
             waiting_len: 0,
             is_probe_due: false,
@@ -210,8 +222,8 @@ impl Outbox {
         lock(&self.state).waiting_len >= memory::share(Share::Messages)
     }
 
-    /// Whether publishers should wait, because the outbox is half full. The other half is for scripts, which cannot
-    /// wait, and for other threads.
+    /// Whether publishers should wait, because the outbox is half full. The other half is for the messages of other
+    /// threads and datacenters.
     pub(super) fn is_backed_up(&self) -> bool {
         let state = lock(&self.state);
         state.waiting_len >= memory::share(Share::Messages) / 2 && state.peer.is_up()
@@ -220,7 +232,9 @@ impl Outbox {
     /// Queues a message unless the outbox is full. Returns its number of receivers if that is worth waiting for.
     pub(super) fn push(&self, message: Published, way: Way) -> Option<oneshot::Receiver<u32>> {
         let mut state = lock(&self.state);
+        state.last_push = Instant::now();
         if state.waiting_len >= memory::share(Share::Messages) {
+            state.note_loss(&message.topic.name);
             return None;
         }
         // No publisher waits for a server that is down.
@@ -364,12 +378,27 @@ impl Outbox {
         Reach::Fit
     }
 
-    async fn send(&self, cluster: &Client, peers: &Weak<Peers>, way: Way, batch: Vec<QueuedMessage>) -> bool {
+    async fn send(
+        &self,
+        cluster: &Client,
+        peers: &Weak<Peers>,
+        way: Way,
+        mut batch: Vec<QueuedMessage>,
+    ) -> bool {
+        if !cluster.ring().features().speaks(GAPS_PROTOCOL) {
+            batch.retain(|(message, _)| !Gap::is_topic(&message.topic));
+        }
         let (messages, publishers): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
+        let channels = Vec::from_iter(messages.iter().map(|message| message.topic.name.clone()));
         let ask =
             if way == Way::Direct { FrontEndAsk::Publish(messages) } else { FrontEndAsk::Spread(messages) };
         let answer = cluster.ask_front_end(&self.server, ask).await;
         lock(&self.state).sending = None;
+        if answer.is_none() {
+            for channel in &channels {
+                lock(&self.state).note_loss(channel);
+            }
+        }
         if let Some(FrontEndAnswer::Counts(counts)) = &answer {
             for (publisher, count) in publishers.into_iter().zip(counts) {
                 // The publisher may have left.
@@ -409,6 +438,11 @@ impl Outbox {
 
     fn take(&self) -> Option<(Way, Vec<QueuedMessage>)> {
         let mut state = lock(&self.state);
+        // Gaps go ahead of the waiting messages. A server that seems down is not called only for their sake.
+        if !state.losses.is_empty() && (state.peer.is_up() || !state.waiting.is_empty()) {
+            let way = if state.peer.is_far { Way::Carrier } else { Way::Direct };
+            return Some((way, state.losses.take_gaps().map(|gap| (gap.into_message(), None)).collect()));
+        }
         let (way, _) = *state.waiting.front()?;
         let mut batch = Vec::new();
         let mut len = 0;
@@ -429,7 +463,9 @@ impl Outbox {
         let mut state = lock(&self.state);
         state.peer.reach = reach;
         if !state.peer.is_up() {
-            state.waiting = VecDeque::new();
+            for (_, (message, _)) in std::mem::take(&mut state.waiting) {
+                state.note_loss(&message.topic.name);
+            }
             state.waiting_len = 0;
             // The server's announcements of new topics may have been lost.
             self.interest().forget();

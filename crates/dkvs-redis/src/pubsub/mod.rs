@@ -5,9 +5,12 @@
 //!            └─> an outbox for each other server ──> that server's inbox ──> Subscriptions::deliver
 //! ```
 //! A subscription is kept only at the front end where it was made, and a message is sent to each server that may have a
-//! subscriber for it. Delivery is at most once, and in each publisher's order. Nothing is stored.
+//! subscriber for it. Delivery is at most once, and in each publisher's order. Nothing is stored, and a subscriber
+//! that misses a message is disconnected: see [`gap`].
 
 mod subscriber;
+
+mod gap;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,6 +22,7 @@ use dkvs_metrics::Budget;
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 
+pub(crate) use self::gap::{Gap, Losses};
 pub(crate) use self::subscriber::Subscriber;
 use self::subscriber::{Delivery, Mailbox};
 use crate::address::Address;
@@ -74,9 +78,9 @@ pub(crate) fn message_len(message: &Published) -> usize {
     ENTRY_LEN + message.topic.name.len() + message.payload.len()
 }
 
-/// Matches a name against a pattern. A match that takes too long fails, because all connections wait meanwhile.
-pub(crate) fn is_match(pattern: &[u8], name: &[u8]) -> bool {
-    glob::matches_within(pattern, name, &mut { MATCH_WORK_MAX }) == Some(true)
+/// Matches a name against a pattern. `None` if that takes too long, because all connections wait meanwhile.
+pub(crate) fn try_match(pattern: &[u8], name: &[u8]) -> Option<bool> {
+    glob::matches_within(pattern, name, &mut { MATCH_WORK_MAX })
 }
 
 /// Truncates a list of topics for the answer to another server. It keeps the topic that crosses the byte limit, so that
@@ -133,8 +137,12 @@ impl Subscriptions {
             .any(|name| self.deliveries(&Topic { kind: TopicKind::Channel, name: name.into() }) > 0)
     }
 
-    /// Queues a message for its subscribers here, and counts them.
+    /// Queues a message for its subscribers here, and counts them. A [`Gap`] disconnects its subscribers instead.
     pub(crate) fn deliver(&self, message: Published) -> usize {
+        if let Some(gap) = Gap::of(&message) {
+            self.disconnect(&gap);
+            return 0;
+        }
         let receivers = self.receivers(&message.topic);
         let count = receivers.len();
         if count > 0 {
@@ -147,6 +155,21 @@ impl Subscriptions {
             }
         }
         count
+    }
+
+    fn disconnect(&self, gap: &Gap) {
+        let tables = lock(&self.tables);
+        for kind in [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard] {
+            let concerned = tables[kind as usize].iter().filter(|(name, _)| gap.concerns(kind, name));
+            for mailbox in concerned.flat_map(|(_, mailboxes)| mailboxes.values()) {
+                if mailbox.since.elapsed() >= gap.age {
+                    mailbox.close(
+                        "messages for it are lost, because one step had more keyspace events than a server has memory \
+                         for, or another server could not reach this one",
+                    );
+                }
+            }
+        }
     }
 
     /// Tells Sentinel clients that the master has moved from `down` to the address at which each reaches this front
@@ -184,17 +207,31 @@ impl Subscriptions {
     /// The topics of the pattern's kind that match it.
     pub(crate) fn topics(&self, pattern: &Topic) -> Vec<Topic> {
         let tables = lock(&self.tables);
-        let names = tables[pattern.kind as usize].keys().filter(|name| is_match(&pattern.name, name));
+        let names =
+            tables[pattern.kind as usize].keys().filter(|name| try_match(&pattern.name, name) == Some(true));
         let topic = |name: &Bytes| Topic { kind: pattern.kind, name: name.clone() };
         names.map(topic).collect()
     }
 
+    /// It disconnects the subscribers of a pattern that takes too long to match, since they may miss a message.
     fn receivers(&self, channel: &Topic) -> Vec<Receiver> {
         let tables = lock(&self.tables);
         let direct = tables[channel.kind as usize].get(&channel.name).map(|mailboxes| (None, mailboxes));
-        let matches =
-            |pattern: &Bytes| channel.kind == TopicKind::Channel && is_match(pattern, &channel.name);
-        let patterns = tables[TopicKind::Pattern as usize].iter().filter(|(pattern, _)| matches(pattern));
+        let patterns = tables[TopicKind::Pattern as usize].iter().filter(|(pattern, mailboxes)| {
+            let is_match = if channel.kind == TopicKind::Channel {
+                try_match(pattern, &channel.name)
+            } else {
+                Some(false)
+            };
+            if is_match.is_none() {
+                for mailbox in mailboxes.values() {
+                    mailbox.close(
+                        "its pattern takes too long to match: use a simpler one, or shorter channel names",
+                    );
+                }
+            }
+            is_match == Some(true)
+        });
         direct
             .into_iter()
             .chain(patterns.map(|(pattern, mailboxes)| (Some(pattern), mailboxes)))

@@ -8,6 +8,7 @@ use dkvs_metrics::{Budget, Permit};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_resp::Reply;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
@@ -26,6 +27,8 @@ pub(crate) struct Subscriber {
 
 pub(super) struct Mailbox {
     pub(super) client: Arc<Client>,
+    /// The time of its first subscription.
+    pub(super) since: Instant,
     metrics: Arc<Metrics>,
     waiting: Mutex<Undelivered>,
     has_messages: Notify,
@@ -51,7 +54,13 @@ impl Subscriber {
         waiter_bytes: Budget,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let mailbox = Mailbox { client, metrics, waiting: Mutex::default(), has_messages: Notify::new() };
+        let mailbox = Mailbox {
+            client,
+            since: Instant::now(),
+            metrics,
+            waiting: Mutex::default(),
+            has_messages: Notify::new(),
+        };
         Self { subscriptions, waiter_bytes, mailbox: Arc::new(mailbox), names: Default::default() }
     }
 
@@ -140,14 +149,19 @@ impl Mailbox {
             waiting.len += message_len(&delivery.message);
             waiting.messages.push_back((delivery, pattern));
             self.has_messages.notify_one();
-        } else if !self.client.closed.is_cancelled() {
-            self.metrics.evicted();
-            tracing::warn!(
-                client = %self.client.address,
-                bytes = waiting.len,
-                "a Redis subscriber is too far behind, so its connection is closed: the limit is 32 MiB of messages, \
-                 and less while all subscribers together exceed the memory for replies"
+        } else {
+            self.close(
+                "it is too far behind. The limit is 32 MiB of messages, and less while all subscribers together exceed \
+                 the memory for replies",
             );
+        }
+    }
+
+    /// Disconnects a subscriber that would otherwise miss a message without noticing.
+    pub(super) fn close(&self, reason: &str) {
+        if !self.client.closed.is_cancelled() {
+            self.metrics.evicted();
+            tracing::warn!(client = %self.client.address, "closing the connection of a Redis subscriber: {reason}");
             self.client.closed.cancel();
         }
     }

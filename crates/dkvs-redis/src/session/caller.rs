@@ -16,7 +16,7 @@ use crate::keyspace::quorum::{Fetched, UpdateAction, Updated};
 use crate::lock;
 use crate::machine::time;
 use crate::requests::{Change, QuorumChoice};
-use crate::tracking::TrackedRead;
+use crate::tracking::TrackedCommand;
 
 /// A connection as its commands see it: its role, its database, and its N, R and W. Commands read and write quorum keys
 /// through it, and it notes their writes for `WAIT`.
@@ -32,9 +32,8 @@ pub(crate) struct Caller {
     pub(crate) quorum_choice: QuorumChoice,
     /// Set while `EXEC` runs, where `WAIT` does not block.
     pub(crate) is_in_exec: bool,
-    /// Identifies the command in flight if the client uses `CLIENT TRACKING`, and so must be told when the keys that
-    /// the command reads change.
-    pub(crate) tracked_read: Option<TrackedRead>,
+    /// Identifies the command in flight if `CLIENT TRACKING` concerns the keys that it reads or writes.
+    pub(crate) tracked: Option<TrackedCommand>,
     recent_writes: Arc<Mutex<RecentWrites>>,
 }
 
@@ -47,7 +46,7 @@ impl Caller {
             db: 0,
             quorum_choice: QuorumChoice::default(),
             is_in_exec: false,
-            tracked_read: None,
+            tracked: None,
             recent_writes: Arc::default(),
         }
     }

@@ -88,7 +88,7 @@ impl Session {
 
     pub(crate) fn stop_tracking(&mut self) {
         self.tracker = None;
-        self.caller.tracked_read = None;
+        self.caller.tracked = None;
         self.client.about().redirect = None;
     }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::clients::Client;
-use crate::tracking::{Reader, TrackedRead, Tracking};
+use crate::tracking::{Reader, TrackedCommand, Tracking};
 
 /// A connection's tracking state. Dropping it turns tracking off.
 pub(crate) struct Tracker {
@@ -12,7 +12,7 @@ pub(crate) struct Tracker {
     pub(crate) mode: TrackingMode,
     /// Whether `CLIENT CACHING` has overridden the mode for the next command or transaction.
     pub(crate) has_exception: bool,
-    /// `NOLOOP` is only reported: a client receives invalidations for its own writes in any case.
+    /// `NOLOOP`: whether the client wants no invalidations for its own writes.
     pub(crate) has_no_loop: bool,
     /// The number of the present command.
     pub(crate) command: u64,
@@ -34,15 +34,20 @@ impl Tracker {
         Self { tracking, reader, mode, has_exception: false, has_no_loop: false, command: 0 }
     }
 
-    /// Numbers the next command, and returns it if its reads are tracked.
-    pub(crate) fn next_command(&mut self) -> Option<TrackedRead> {
+    /// Numbers the next command, and returns it if its reads or its writes matter to tracking.
+    pub(crate) fn next_command(&mut self) -> Option<TrackedCommand> {
         self.command += 1;
-        let is_tracked = match self.mode {
+        let is_cached = match self.mode {
             TrackingMode::Always => true,
             TrackingMode::OptIn => self.has_exception,
             TrackingMode::OptOut => !self.has_exception,
         };
-        is_tracked.then(|| TrackedRead { reader: self.reader.clone(), command: self.command })
+        (is_cached || self.has_no_loop).then(|| TrackedCommand {
+            reader: self.reader.clone(),
+            number: self.command,
+            is_cached,
+            has_no_loop: self.has_no_loop,
+        })
     }
 }
 

@@ -9,11 +9,14 @@
 //! | a bundle | when its transaction is decided | invalidates it at the commit | is found by the bundle's [follower](crate::keyspace::atomic) |
 //! | any other database | with the reply | invalidates it before the write's reply | goes unnoticed, so the key is invalidated after [`UNFOLLOWED_FOR`] in any case |
 //!
-//! A key is also invalidated when it expires, and when the table is full and it is the oldest.
+//! A key is also invalidated when it expires, and when the table is full and it is the oldest. With
+//! [`NOLOOP`](no_loop), a client's own write does not invalidate it.
 
 mod reader;
 
 mod table;
+
+mod no_loop;
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -30,7 +33,7 @@ use tokio::sync::Notify;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-pub(crate) use self::reader::{Reader, TrackedRead};
+pub(crate) use self::reader::{Reader, TrackedCommand};
 pub(crate) use self::table::Serial;
 use self::table::{Entry, Scope, Table};
 use crate::clients::Client;
@@ -118,31 +121,33 @@ impl Tracking {
         self.invalidate_each(Table::oldest).await;
     }
 
-    fn add(&self, scope: Scope, key: &[u8], read: &TrackedRead, revision: u64, lasts: Option<Duration>) {
-        let mut table = lock(&self.table);
+    fn add(&self, table: &mut Table, scope: Scope, key: &[u8], entry: Entry) {
         // This check is under the lock, so that no entry is added after its reader's entries were removed.
-        if read.reader.is_off() {
+        if entry.tracked.reader.is_off() {
             return;
         }
-        let deadline = lasts.and_then(|lasts| Instant::now().checked_add(lasts));
-        if deadline.is_some_and(|deadline| table.first_deadline().is_none_or(|first| deadline < first)) {
+        if entry.deadline.is_some_and(|deadline| table.first_deadline().is_none_or(|first| deadline < first))
+        {
             self.has_chores.notify_one();
         }
-        let entry = Entry { read: read.clone(), revision, deadline };
         if let Some(outdated) = table.insert(scope, key, entry) {
-            self.invalidate(&mut table, outdated);
+            self.invalidate(table, outdated);
         }
         while table.is_overfull()
             && let Some(oldest) = table.oldest()
         {
-            self.invalidate(&mut table, oldest);
+            self.invalidate(table, oldest);
         }
     }
 
-    fn invalidate_key(&self, scope: Scope, key: &Bytes) {
+    fn invalidate_key(&self, scope: Scope, key: &Bytes, spared: Option<&TrackedCommand>) {
         let mut table = lock(&self.table);
+        let spared =
+            spared.and_then(|spared| table.find(scope, key, spared.reader.id)).map(|(serial, _)| serial);
         for serial in table.serials_of(scope, key) {
-            self.invalidate(&mut table, serial);
+            if Some(serial) != spared {
+                self.invalidate(&mut table, serial);
+            }
         }
     }
 
@@ -168,7 +173,7 @@ impl Tracking {
 
     fn invalidate(&self, table: &mut Table, serial: Serial) {
         if let Some((key, entry)) = table.remove(serial) {
-            entry.read.invalidate(key, &self.undelivered);
+            entry.tracked.invalidate(key, &self.undelivered);
         }
     }
 }
@@ -179,13 +184,19 @@ impl Tracking {
         self.has_unfollowed.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn add_unfollowed(&self, key: &[u8], read: &TrackedRead) {
-        self.add(Scope::Unfollowed, key, read, 0, Some(UNFOLLOWED_FOR));
+    pub(crate) fn add_unfollowed(&self, key: &[u8], tracked: &TrackedCommand) {
+        self.add(
+            &mut lock(&self.table),
+            Scope::Unfollowed,
+            key,
+            Entry::new(tracked, 0, Some(UNFOLLOWED_FOR)),
+        );
         self.has_unfollowed.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn invalidate_unfollowed(&self, key: &Bytes) {
-        self.invalidate_key(Scope::Unfollowed, key);
+    /// Invalidates a key for all clients but that of `spared`.
+    pub(crate) fn invalidate_unfollowed(&self, key: &Bytes, spared: Option<&TrackedCommand>) {
+        self.invalidate_key(Scope::Unfollowed, key, spared);
     }
 
     /// Invalidates all keys outside bundles. They are tracked only briefly, so there are few, and this does not yield.
@@ -206,11 +217,13 @@ impl Tracking {
         lock(&self.table).among(Scope::Bundle(db), orders).next().is_some()
     }
 
-    pub(crate) fn add_sighted(&self, db: u8, key: &[u8], read: &TrackedRead, sighting: Sighting) {
-        // A key may outlive its expiry by a grace period, during which the client should not reread it in a tight loop.
-        let lasts =
-            sighting.ttl_ms.map(|ms| if ms == 0 { UNFOLLOWED_FOR } else { Duration::from_millis(ms) });
-        self.add(Scope::Bundle(db), key, read, sighting.revision, lasts);
+    pub(crate) fn add_sighted(&self, db: u8, key: &[u8], tracked: &TrackedCommand, sighting: Sighting) {
+        self.add_followed(&mut lock(&self.table), db, key, Entry::sighted(tracked, sighting));
+    }
+
+    /// Adds an entry, which the bundle's follower checks in its next round.
+    fn add_followed(&self, table: &mut Table, db: u8, key: &[u8], entry: Entry) {
+        self.add(table, Scope::Bundle(db), key, entry);
         self.has_new_keys[usize::from(db)].notify_one();
     }
 
@@ -219,8 +232,9 @@ impl Tracking {
         self.has_new_keys[usize::from(db)].notified().await;
     }
 
-    pub(crate) fn invalidate_written(&self, db: u8, key: &Bytes) {
-        self.invalidate_key(Scope::Bundle(db), key);
+    /// Invalidates a key for all clients but that of `spared`.
+    pub(crate) fn invalidate_written(&self, db: u8, key: &Bytes, spared: Option<&TrackedCommand>) {
+        self.invalidate_key(Scope::Bundle(db), key, spared);
     }
 
     pub(crate) async fn invalidate_bundle(&self, db: u8) {
@@ -260,7 +274,8 @@ impl Tracking {
     pub(crate) fn compare(&self, db: u8, key: &Bytes, revision: u64, last_serial: Serial) {
         let mut table = lock(&self.table);
         for serial in table.serials_of(Scope::Bundle(db), key) {
-            if serial <= last_serial && table.revision(serial) != Some(revision) {
+            let is_stale = |entry: &Entry| entry.revision != revision && !entry.is_shielded;
+            if serial <= last_serial && table.get(serial).is_some_and(is_stale) {
                 self.invalidate(&mut table, serial);
             }
         }

@@ -19,12 +19,16 @@ pub(crate) struct Reader {
     is_off: AtomicBool,
 }
 
-/// A command whose keys its client caches.
+/// A command that tracking must know of.
 #[derive(Clone)]
-pub(crate) struct TrackedRead {
+pub(crate) struct TrackedCommand {
     pub(crate) reader: Arc<Reader>,
     /// The number of the command on its connection.
-    pub(crate) command: u64,
+    pub(crate) number: u64,
+    /// Whether the client caches what the command reads.
+    pub(crate) is_cached: bool,
+    /// `NOLOOP`: whether the client wants no invalidations for what the command writes.
+    pub(crate) has_no_loop: bool,
 }
 
 /// Another connection, which gets the invalidations.
@@ -62,16 +66,16 @@ impl Reader {
     }
 }
 
-impl TrackedRead {
+impl TrackedCommand {
     /// Tells the client that its reply is stale for this key.
     pub(super) fn invalidate(&self, key: Bytes, budget: &Budget) {
-        let Self { reader, command } = self;
+        let Self { reader, number, .. } = self;
         if reader.is_off() {
             return;
         }
         let redirect = lock(&reader.redirect).clone();
         match redirect.map(|redirect| redirect.client.upgrade().ok_or(redirect.id)) {
-            None => tell(&reader.client, Notice::Stale(key), *command, budget),
+            None => tell(&reader.client, Notice::Stale(key), *number, budget),
             // The reply goes to another connection, so this notice has none to wait for.
             Some(Ok(target)) => tell(&target, Notice::Stale(key), 0, budget),
             Some(Err(id)) => tell(&reader.client, Notice::RedirectBroken(id), 0, budget),

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::key_order;
+use dkvs_commands::transaction::{Sighting, key_order};
 use tokio::time::Instant;
 
-use super::reader::TrackedRead;
+use super::UNFOLLOWED_FOR;
+use super::reader::TrackedCommand;
 
 /// The approximate memory of an entry in all indexes, beside its key.
 const ENTRY_LEN: usize = 384;
@@ -34,10 +36,12 @@ pub(super) enum Scope {
 }
 
 pub(super) struct Entry {
-    /// The last read that has found this `revision`, a number that each write of a key in a bundle changes.
-    pub(super) read: TrackedRead,
+    /// The last command that has found or made this `revision`, a number that each write of a key in a bundle changes.
+    pub(super) tracked: TrackedCommand,
     pub(super) revision: u64,
     pub(super) deadline: Option<Instant>,
+    /// Set while the reader's [own write](super::no_loop) of the key is being committed.
+    pub(super) is_shielded: bool,
 }
 
 /// Keys sort as in a bundle's directory, by a hash called their *order*. So the task that compares a bundle's versions
@@ -48,6 +52,20 @@ struct Place {
     order: u64,
     key: Bytes,
     reader: u64,
+}
+
+impl Entry {
+    pub(super) fn new(tracked: &TrackedCommand, revision: u64, lasts: Option<Duration>) -> Self {
+        let deadline = lasts.and_then(|lasts| Instant::now().checked_add(lasts));
+        Self { tracked: tracked.clone(), revision, deadline, is_shielded: false }
+    }
+
+    pub(super) fn sighted(tracked: &TrackedCommand, sighting: Sighting) -> Self {
+        // A key may outlive its expiry by a grace period, during which the client should not reread it in a tight loop.
+        let lasts =
+            sighting.ttl_ms.map(|ms| if ms == 0 { UNFOLLOWED_FOR } else { Duration::from_millis(ms) });
+        Self::new(tracked, sighting.revision, lasts)
+    }
 }
 
 impl Table {
@@ -68,11 +86,11 @@ impl Table {
     pub(super) fn insert(&mut self, scope: Scope, key: &[u8], entry: Entry) -> Option<Serial> {
         // The key is copied, because a slice would pin the whole request buffer.
         let key = Bytes::copy_from_slice(key);
-        let place = Place { scope, order: key_order(&key), key, reader: entry.read.reader.id };
+        let place = Place { scope, order: key_order(&key), key, reader: entry.tracked.reader.id };
         if let Some((_, known)) = self.by_place.get(&place).and_then(|serial| self.entries.get_mut(serial))
             && known.revision == entry.revision
         {
-            known.read = entry.read;
+            known.tracked = entry.tracked;
             return None;
         }
         self.last_serial += 1;
@@ -110,8 +128,14 @@ impl Table {
         self.last_serial
     }
 
-    pub(super) fn revision(&self, serial: Serial) -> Option<u64> {
-        self.entries.get(&serial).map(|(_, entry)| entry.revision)
+    pub(super) fn get(&self, serial: Serial) -> Option<&Entry> {
+        self.entries.get(&serial).map(|(_, entry)| entry)
+    }
+
+    /// One reader's entry for a key.
+    pub(super) fn find(&mut self, scope: Scope, key: &Bytes, reader: u64) -> Option<(Serial, &mut Entry)> {
+        let serial = *self.by_place.get(&Place { scope, order: key_order(key), key: key.clone(), reader })?;
+        self.entries.get_mut(&serial).map(|(_, entry)| (serial, entry))
     }
 
     pub(super) fn oldest(&self) -> Option<Serial> {

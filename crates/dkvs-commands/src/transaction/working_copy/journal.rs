@@ -18,12 +18,14 @@ pub enum Note {
     Read(usize, Bytes, Sighting),
     /// A key was written or deleted.
     Written(Bytes),
+    /// Like `Written`, by the transaction with this index, whose client wants no invalidations for its own writes.
+    OwnWrite(usize, Bytes, Rewrite),
     /// Any key may have been written.
     AllWritten,
     /// An event of a key, and the flags that have chosen it.
     Event(Event, Bytes, EventFlags),
-    /// Further events did not fit the memory.
-    EventsLost,
+    /// Further events of this kind did not fit the memory.
+    EventsLost(Event, EventFlags),
 }
 
 /// The state in which a read has found a key.
@@ -36,6 +38,16 @@ pub struct Sighting {
     pub ttl_ms: Option<u64>,
 }
 
+/// What a write has made of a key.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rewrite {
+    /// The revision that it has replaced.
+    pub replaced: u64,
+    /// What a read would find afterwards.
+    pub after: Sighting,
+}
+
 #[derive(Default)]
 pub(super) struct Journal {
     notes: Vec<Note>,
@@ -43,6 +55,8 @@ pub(super) struct Journal {
     has_writes: bool,
     /// The index of the present transaction, if its reads are tracked.
     reader: Option<usize>,
+    /// The index of the present transaction, if its writes are noted as its own.
+    writer: Option<usize>,
 }
 
 /// How far a journal is filled, which is all that a savepoint needs of it.
@@ -51,6 +65,7 @@ pub(super) struct JournalSize {
     count: usize,
     len: usize,
     has_overflowed: bool,
+    has_lost_events: bool,
 }
 
 impl Journal {
@@ -67,6 +82,16 @@ impl Journal {
     pub(super) fn postpone(&mut self, start: JournalSize, end: JournalSize) {
         self.notes[start.count..].rotate_left(end.count - start.count);
     }
+
+    /// A full journal takes only losses, and each kind once, so they are its last few notes.
+    fn note_loss(&mut self, loss: Note) {
+        self.size.has_lost_events = true;
+        let mut losses = self.notes.iter().rev().take_while(|note| matches!(note, Note::EventsLost(..)));
+        if !losses.any(|noted| *noted == loss) {
+            self.notes.push(loss);
+            self.size.count += 1;
+        }
+    }
 }
 
 impl WorkingCopy<'_> {
@@ -81,6 +106,12 @@ impl WorkingCopy<'_> {
     pub fn track_reads(&mut self, index: Option<usize>) {
         self.journal.reader = index.filter(|_| self.is_bundle);
         self.journal.has_writes |= self.journal.reader.is_some();
+    }
+
+    /// Sets the batch index under which the next transaction's writes are noted as its own. `None` turns that off.
+    #[doc(hidden)]
+    pub fn track_own_writes(&mut self, index: Option<usize>) {
+        self.journal.writer = index;
     }
 
     /// Whether [`note_read`](Self::note_read) does anything.
@@ -108,12 +139,24 @@ impl WorkingCopy<'_> {
     /// If its name is too long, or the directory is malformed.
     #[doc(hidden)]
     pub fn sight(&mut self, name: &Bytes) -> Result<Sighting, CommandError> {
-        let record = self.record(name)?.filter(|record| !record.is_placeholder());
-        let expires = record.as_ref().and_then(|record| record.value.expires);
-        Ok(Sighting {
+        let record = self.record(name)?;
+        Ok(self.sighting_of(record.as_ref()))
+    }
+
+    fn sighting_of(&self, record: Option<&KeyRecord>) -> Sighting {
+        let record = record.filter(|record| !record.is_placeholder());
+        let expires = record.and_then(|record| record.value.expires);
+        Sighting {
             revision: record.map_or(ABSENT_REVISION, |record| record.revision),
             ttl_ms: expires.map(|expires| expires.saturating_sub(self.clock.now)),
-        })
+        }
+    }
+
+    /// Whether the run has had more events than fit its memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lost_events(&self) -> bool {
+        self.journal.size.has_lost_events
     }
 
     /// Takes the notes of the whole run.
@@ -122,15 +165,18 @@ impl WorkingCopy<'_> {
         let Journal { mut notes, size, .. } = std::mem::take(&mut self.journal);
         if size.has_overflowed {
             notes.push(Note::AllWritten);
-            notes.extend((!self.totals.event_flags.is_empty()).then_some(Note::EventsLost));
         }
         notes
     }
 
     pub(in crate::transaction) fn note_event(&mut self, event: Event, name: &Bytes) {
         let flags = self.totals.event_flags;
-        if flags.publishes(event) {
-            self.note(name, Note::Event(event, name.clone(), flags));
+        if !flags.publishes(event) {
+            return;
+        }
+        self.note(name, Note::Event(event, name.clone(), flags));
+        if self.journal.size.has_overflowed {
+            self.journal.note_loss(Note::EventsLost(event, flags));
         }
     }
 
@@ -141,9 +187,22 @@ impl WorkingCopy<'_> {
             return;
         }
         let before = self.contents.touched.get(name).and_then(|key| key.record.as_ref());
-        if before.into_iter().chain(after).any(|record| !record.is_placeholder()) {
-            self.note(name, Note::Written(name.clone()));
+        if before.into_iter().chain(after).all(KeyRecord::is_placeholder) {
+            return;
         }
+        // The deletion of an expired key is no client's own write, whichever command has found it.
+        let is_expiry = before.filter(|record| !record.is_placeholder()).is_some_and(|record| {
+            record.value.expires.is_some_and(|expires| self.clock.has_passed(expires, record.timekeeper))
+        });
+        let note = match self.journal.writer {
+            Some(index) if !is_expiry => {
+                let rewrite =
+                    Rewrite { replaced: self.sighting_of(before).revision, after: self.sighting_of(after) };
+                Note::OwnWrite(index, name.clone(), rewrite)
+            }
+            Some(_) | None => Note::Written(name.clone()),
+        };
+        self.note(name, note);
     }
 
     pub(super) fn note_flush(&mut self) {

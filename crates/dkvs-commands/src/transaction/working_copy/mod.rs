@@ -44,7 +44,7 @@ use self::capacity::Growth;
 pub use self::expiry::Evicted;
 use self::expiry::PurgeDebt;
 use self::journal::{Journal, JournalSize};
-pub use self::journal::{Note, Sighting};
+pub use self::journal::{Note, Rewrite, Sighting};
 pub use self::limits::ProcedureLimits;
 use super::bundle_prefetch::BundlePrefetch;
 use super::miss::Miss;

@@ -18,7 +18,9 @@ use crate::session::Caller;
 
 /// `PUBLISH channel message` and `SPUBLISH channel message`: starts at once, so that a pipeline keeps its order.
 pub(crate) fn publish(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    let receivers = caller.front_end.publish(message(arguments)?)?;
+    let message = message(arguments)?;
+    caller.front_end.peers.check_outboxes(&message.topic)?;
+    let receivers = caller.front_end.peers.publish(message);
     Ok(Box::pin(async { Ok(Reply::count(receivers.await)) }))
 }
 

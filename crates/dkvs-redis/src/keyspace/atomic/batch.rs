@@ -38,6 +38,10 @@ const INLINE_LEN_MAX: usize = 1 << 20;
 /// The fixed cost of a job in bytes, beside the bytes that it touches.
 const JOB_LEN: usize = 4 << 10;
 
+/// No client gets this error, because its transaction becomes a long step.
+const TOO_MANY_EVENTS: Failure =
+    Failure::of(FailureKind::Oversized, "ERR the step has too many keyspace events");
+
 /// Transactions that may share a commit.
 pub(super) struct Batch {
     /// The register's key.
@@ -110,8 +114,12 @@ impl Batch {
                 break;
             }
             copy.savepoint();
-            copy.track_reads(transaction.read.as_ref().map(|_| index));
-            let outcome = transaction.run(&self.key, &mut copy, self.snapshot.version);
+            copy.track_reads(transaction.tracked.as_ref().filter(|tracked| tracked.is_cached).map(|_| index));
+            copy.track_own_writes(transaction.no_loop().map(|_| index));
+            let mut outcome = transaction.run(&self.key, &mut copy, self.snapshot.version);
+            if self.may_become_long && copy.has_lost_events() {
+                outcome = Err(TOO_MANY_EVENTS);
+            }
             let uses_time = copy.take_time_use();
             has_used_time |= uses_time;
             if is_latecomer && uses_time {

@@ -7,7 +7,7 @@
 //! | all caches of an owner fit its budget | that owner, who is asked in each round | only keys that expire before the values of its other caches |
 //!
 //! A front end that has made a bundle grow pursues the goals itself, so eviction alternates with the writes wherever
-//! they arrive. The front ends of the owners evict from a bundle that nobody writes.
+//! they arrive. From a bundle that nobody writes, the front end on duty evicts, and so do those of the owners.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -21,7 +21,6 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Registers;
-use super::purge::BACKGROUND_PAUSE;
 use crate::config::Config;
 use crate::keyspace::RegisterName;
 use crate::lock;
@@ -30,7 +29,8 @@ use crate::peers::inbox::Inbox;
 /// The pause between two rounds. It matches the pause between an owner's eviction passes.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The first owner may be down, or have no front end. So the other owners also check, once in this many rounds.
+/// In a large cluster it may take long to notice that the front end on duty is down. So those of the owners also check,
+/// once in this many rounds.
 const ROUNDS_PER_TAKEOVER: usize = 5;
 
 /// How long a round waits for an owner's goal.
@@ -179,12 +179,14 @@ impl Registers {
 
     /// Whether this front end must check, in this round, a bundle that it has not written.
     fn has_eviction_duty(&self, db: u8, round: usize) -> bool {
-        let rounds_per_purge = usize::try_from(BACKGROUND_PAUSE.as_millis() / PAUSE.as_millis()).unwrap_or(1);
-        if self.is_on_duty(db, round / rounds_per_purge) {
-            return true;
-        }
-        round.is_multiple_of(ROUNDS_PER_TAKEOVER)
-            && self.own_servers().iter().any(|server| self.cluster.bundle_owners(db).contains(server))
+        self.is_on_duty(db) || round.is_multiple_of(ROUNDS_PER_TAKEOVER) && self.is_at_owner(db)
+    }
+
+    fn is_at_owner(&self, db: u8) -> bool {
+        let ring = self.cluster.ring();
+        let owners = self.cluster.bundle_owners(db);
+        let own = self.cluster.own_servers();
+        own.iter().filter_map(|name| ring.servers().position(name)).any(|server| owners.contains(&server))
     }
 }
 

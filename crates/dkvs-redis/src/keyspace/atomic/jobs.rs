@@ -17,7 +17,7 @@ use crate::command_stats::ScriptCalls;
 use crate::failure::Failure;
 use crate::keyspace::stream_reads::read_copy;
 use crate::reply_budget::values_len_max;
-use crate::tracking::TrackedRead;
+use crate::tracking::TrackedCommand;
 
 /// The most *chunks*, bounded groups of keys, that one [`Job::Purge`] deletes. More would save syncs, but keep clients
 /// waiting longer.
@@ -30,8 +30,8 @@ pub(super) struct Transaction {
     /// Whether the commit's outcome must be learned although the replies carry no data. Set when popped elements are
     /// put back.
     pub(super) must_be_known: bool,
-    /// Set if the client caches what the transaction reads.
-    pub(super) read: Option<TrackedRead>,
+    /// Set if the client caches what the transaction reads, or wants no invalidations for what it writes.
+    pub(super) tracked: Option<TrackedCommand>,
 }
 
 /// A transaction that waits in the queue of its register.
@@ -229,7 +229,7 @@ fn has_string(reply: &dkvs_resp::Reply) -> bool {
 
 impl Transaction {
     pub(super) fn of(jobs: Vec<Job>) -> Self {
-        Self { jobs, watched: None, must_be_known: false, read: None }
+        Self { jobs, watched: None, must_be_known: false, tracked: None }
     }
 
     /// Runs the jobs. `version` is the register's version before any transaction of the batch changed it. After an
@@ -272,6 +272,11 @@ impl Transaction {
         self.jobs
             .iter()
             .find_map(|job| if let Job::Procedure(procedure) = job { procedure.script_sha() } else { None })
+    }
+
+    /// Its command, if the client wants no invalidations for its own writes.
+    pub(super) fn no_loop(&self) -> Option<&TrackedCommand> {
+        self.tracked.as_ref().filter(|tracked| tracked.has_no_loop)
     }
 
     pub(super) fn is_purge(&self) -> bool {

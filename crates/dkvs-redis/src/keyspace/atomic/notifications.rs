@@ -4,8 +4,12 @@
 //! Each change of a bundle, even an expiry, is the commit of exactly one front end. That front end publishes the events
 //! once the commit is decided. So an event describes a durable change, and is sent at most once. It is lost if the
 //! outcome stays unknown.
+//!
+//! A batch whose events exceed its memory runs again as a long step, which has more. Events beyond that become a
+//! [`Gap`], which disconnects their subscribers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::transaction::{Note, WorkingCopy};
@@ -20,14 +24,15 @@ use super::batch::Batch;
 use super::jobs::{Job, Procedure, Returned};
 use crate::failure::Failure;
 use crate::keyspace::RegisterName;
-use crate::tracking::Tracking;
+use crate::peers::Peers;
+use crate::pubsub::Gap;
+use crate::tracking::{TrackedCommand, Tracking};
 
 /// The recipients of notifications about changes in bundles: tracking clients and subscribers.
 #[derive(Clone)]
 pub(crate) struct Audience {
     pub(crate) tracking: Arc<Tracking>,
-    /// Sends a message to the subscribers of all servers, and waits for none.
-    pub(crate) publish: Arc<dyn Fn(Published) + Send + Sync>,
+    pub(crate) peers: Arc<Peers>,
 }
 
 /// How much of a batch's run has taken effect.
@@ -66,45 +71,109 @@ impl Registers {
         self.run_job(bundle, Job::Procedure(Arc::new(SetFlags(flags)))).await.map(drop)
     }
 
+    /// Keeps the bundle's follower from taking the own writes of a run for changes by others, while they are committed.
+    pub(super) fn shield_own_writes(&self, db: u8, batch: &Batch, notes: &[Note]) {
+        for (key, writer) in own_writes(batch, notes) {
+            self.audience.tracking.shield(db, key, writer);
+        }
+    }
+
+    /// Ends that, for a commit that is not decided.
+    pub(super) fn unshield_own_writes(&self, db: u8, batch: &Batch, notes: &[Note]) {
+        for (key, writer) in own_writes(batch, notes) {
+            self.audience.tracking.unshield(db, key, writer);
+        }
+    }
+
     /// Acts on the notes of a run, before any of its clients gets a reply.
     pub(super) async fn announce(&self, db: u8, batch: &Batch, notes: &[Note], status: CommitStatus) {
         let tracking = &self.audience.tracking;
         for note in notes {
             match note {
                 Note::Read(index, key, sighting) => {
-                    if let Some(read) = &batch.transactions[*index].read
+                    if let Some(tracked) = &batch.transactions[*index].tracked
                         && status != CommitStatus::Unknown
                     {
-                        tracking.add_sighted(db, key, read, *sighting);
+                        tracking.add_sighted(db, key, tracked, *sighting);
                     }
                 }
-                Note::Written(key) => tracking.invalidate_written(db, key),
+                Note::Written(key) => tracking.invalidate_written(db, key, None),
+                Note::OwnWrite(index, key, rewrite) => {
+                    let writer = batch.transactions[*index].no_loop();
+                    tracking.invalidate_written(db, key, writer);
+                    if let Some(writer) = writer
+                        && status == CommitStatus::Decided
+                    {
+                        tracking.follow_own_write(db, key, writer, *rewrite);
+                    }
+                }
                 Note::AllWritten => tracking.invalidate_bundle(db).await,
-                Note::Event(..) | Note::EventsLost if status != CommitStatus::Decided => {}
-                Note::Event(event, key, flags) => self.publish_event(db, *event, key, *flags),
-                Note::EventsLost => tracing::warn!(
-                    db,
-                    "some keyspace notifications are lost, because one step had more than the memory for messages"
-                ),
+                Note::Event(..) | Note::EventsLost(..) => {}
+            }
+            consume_budget().await;
+        }
+        // Events may wait for other servers, so they follow all invalidations.
+        if status == CommitStatus::Decided {
+            self.publish_events(db, notes).await;
+        }
+    }
+
+    async fn publish_events(&self, db: u8, notes: &[Note]) {
+        let peers = &self.audience.peers;
+        for note in notes {
+            match note {
+                Note::Event(event, key, flags) => {
+                    for message in messages(db, *event, key, *flags) {
+                        peers.wait_for_outboxes(&message.topic).await;
+                        drop(peers.publish(message));
+                    }
+                }
+                // Without a key, each channel is the prefix of those that the lost events had.
+                Note::EventsLost(event, flags) => {
+                    for message in messages(db, *event, b"", *flags) {
+                        drop(
+                            peers.publish(
+                                Gap { prefix: message.topic.name, age: Duration::ZERO }.into_message(),
+                            ),
+                        );
+                    }
+                }
+                Note::Read(..) | Note::Written(_) | Note::OwnWrite(..) | Note::AllWritten => {}
             }
             consume_budget().await;
         }
     }
+}
 
-    fn publish_event(&self, bundle: u8, event: Event, key: &[u8], flags: EventFlags) {
-        let db = flags.channel_db(bundle);
-        let publish = |kind: &str, subject: &[u8], payload: &[u8]| {
-            let name = [format!("__{kind}@{db}__:").as_bytes(), subject].concat().into();
-            let topic = Topic { kind: TopicKind::Channel, name };
-            (self.audience.publish)(Published { topic, payload: Bytes::copy_from_slice(payload) });
-        };
-        if flags.has('K') {
-            publish("keyspace", key, event.name.as_bytes());
+/// The keys that clients with `NOLOOP` have written, each with its command.
+fn own_writes<'a>(
+    batch: &'a Batch,
+    notes: &'a [Note],
+) -> impl Iterator<Item = (&'a Bytes, &'a TrackedCommand)> {
+    notes.iter().filter_map(|note| {
+        let Note::OwnWrite(index, key, _) = note else { return None };
+        Some((key, batch.transactions[*index].no_loop()?))
+    })
+}
+
+/// The messages that the flags ask for.
+fn messages(
+    bundle: u8,
+    event: Event,
+    key: &[u8],
+    flags: EventFlags,
+) -> impl Iterator<Item = Published> + use<> {
+    let db = flags.channel_db(bundle);
+    let message = |kind: &str, subject: &[u8], payload: &[u8]| {
+        let name = [format!("__{kind}@{db}__:").as_bytes(), subject].concat().into();
+        Published {
+            topic: Topic { kind: TopicKind::Channel, name },
+            payload: Bytes::copy_from_slice(payload),
         }
-        if flags.has('E') {
-            publish("keyevent", event.name.as_bytes(), key);
-        }
-    }
+    };
+    let by_key = flags.has('K').then(|| message("keyspace", key, event.name.as_bytes()));
+    let by_event = flags.has('E').then(|| message("keyevent", event.name.as_bytes(), key));
+    by_key.into_iter().chain(by_event)
 }
 
 impl Procedure for SetFlags {

@@ -22,7 +22,6 @@ use std::time::Duration;
 use dkvs::register::BUNDLES;
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
-use dkvs_core::ring::servers::ServerIndex;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::sleep;
@@ -34,11 +33,7 @@ use crate::failure::Failure;
 use crate::keyspace::RegisterName;
 
 /// The pause between two rounds of the background purge.
-pub(super) const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
-
-/// A bundle's first owner may be down, or have no front end. So one of the other front ends checks once in this many
-/// rounds.
-const ROUNDS_PER_CHECK: usize = 12;
+const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
 
 type Purged = Result<Charged<Results>, Failure>;
 
@@ -87,9 +82,9 @@ impl Registers {
     }
 
     async fn keep_purging(self: &Arc<Self>, db: u8) {
-        for round in 0.. {
+        loop {
             sleep(BACKGROUND_PAUSE).await;
-            let mut has_more = self.is_on_duty(db, round) && self.has_keys(db).await;
+            let mut has_more = self.is_on_duty(db) && self.has_keys(db).await;
             while has_more {
                 has_more = self.purge_behind(&RegisterName::of_bundle(db)).await;
             }
@@ -113,24 +108,16 @@ impl Registers {
         has_more
     }
 
-    /// Whether this front end checks the bundle in this round. The front end of the first owner always does. The others
-    /// check round robin, so that the cost is the same for any number of them.
-    pub(super) fn is_on_duty(&self, db: u8, round: usize) -> bool {
+    /// Whether this front end looks after the bundle. Only one does, so that the cost is the same for any number of
+    /// them: the first that is up, among those of the owners and then of all servers.
+    pub(super) fn is_on_duty(&self, db: u8) -> bool {
         let ring = self.cluster.ring();
         if !ring.features().speaks(BUNDLES_PROTOCOL) {
             return false;
         }
         let servers = ring.servers();
-        let own = self.own_servers();
-        let place = own.first().map_or(0, |server| server.as_usize());
-        // Every `ROUNDS_PER_CHECK` rounds, the next server in the list checks.
-        let is_chosen = round % (ROUNDS_PER_CHECK * servers.len()) + 1 == ROUNDS_PER_CHECK * (place + 1);
-        is_chosen || self.cluster.bundle_owners(db).first().is_some_and(|owner| own.contains(owner))
-    }
-
-    pub(super) fn own_servers(&self) -> Vec<ServerIndex> {
-        let ring = self.cluster.ring();
-        self.cluster.own_servers().iter().filter_map(|name| ring.servers().position(name)).collect()
+        let order = self.cluster.bundle_owners(db).into_iter().chain(servers.indices());
+        self.audience.peers.is_first_among(order.filter_map(|index| Some(&servers.get(index)?.name)))
     }
 
     /// Whether the bundle has keys. It asks a single owner, so that an unused bundle costs no quorum read.

@@ -199,7 +199,11 @@ impl<'a> Step<'a> {
     async fn commit(&mut self, queue: &mut Queue<'_>, batch: &Batch, ran: Ran) -> Ended {
         let mut outcomes = ran.outcomes;
         let cache = ran.slot.value.as_ref().filter(|_| batch.is_cache).and_then(Descriptor::of);
+        self.registers.shield_own_writes(queue.name.db, batch, &ran.notes);
         let sent = self.transaction.end(ran.slot, ran.changes).await;
+        if !matches!(sent, Ok(Some(_))) {
+            self.registers.unshield_own_writes(queue.name.db, batch, &ran.notes);
+        }
         if ran.has_only_read && is_for_full_disk(&sent) {
             // Only a commit would prove that the snapshot was still current for the latecomers, so they must run again.
             outcomes.truncate(batch.older_len);

@@ -26,7 +26,7 @@ use super::queue::{PurgeBudget, Queue};
 use super::{Charged, RETRY_PAUSE, Registers};
 use crate::failure::Failure;
 use crate::keyspace::RegisterName;
-use crate::tracking::TrackedRead;
+use crate::tracking::TrackedCommand;
 use crate::{lock, reply_budget};
 
 /// The pause between the reads of a key that has just expired, while a full disk refuses its deletion.
@@ -40,9 +40,9 @@ impl Registers {
         name: RegisterName,
         jobs: Vec<Job>,
         watched: Option<Watched>,
-        read: Option<TrackedRead>,
+        tracked: Option<TrackedCommand>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
-        self.enqueue(name, Transaction { watched, read, ..Transaction::of(jobs) }, None)
+        self.enqueue(name, Transaction { watched, tracked, ..Transaction::of(jobs) }, None)
     }
 
     /// Like [`transact`](Self::transact), for one job.
@@ -54,15 +54,15 @@ impl Registers {
         self.run_pipelined(name, job, None, None)
     }
 
-    /// Like [`run_job`](Self::run_job), for a connection that may have other jobs under way, or may cache the reply.
+    /// Like [`run_job`](Self::run_job), for a connection that may have other jobs under way, or has tracking on.
     pub(crate) fn run_pipelined(
         self: &Arc<Self>,
         name: RegisterName,
         job: Job,
         pipeline: Option<u64>,
-        read: Option<TrackedRead>,
+        tracked: Option<TrackedCommand>,
     ) -> impl Future<Output = Result<Charged<Done>, Failure>> + use<> {
-        let transaction = Transaction { read, ..Transaction::of(vec![job]) };
+        let transaction = Transaction { tracked, ..Transaction::of(vec![job]) };
         let transaction = self.enqueue(name, transaction, pipeline);
         async {
             let (results, charge) = transaction.await?;
