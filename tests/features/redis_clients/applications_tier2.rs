@@ -79,6 +79,11 @@ async fn the_lock_of_redis_py_excludes() {
 }
 
 #[tokio::test]
+async fn the_cache_of_redis_py_stays_fresh_once_its_check_of_the_version_is_lowered() {
+    passes("redis_py_cache.py", &["redis"]).await;
+}
+
+#[tokio::test]
 async fn django_redis_caches_counts_locks_and_keeps_sessions() {
     passes("django_redis_cache.py", &["django_redis"]).await;
 }
