@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dkvs::register::BUNDLES;
 use dkvs::{Client, Partition, check_key};
 use dkvs_json::{Copies, DatacenterJson, ServerJson};
-use futures::future::join;
+use futures::future::join3;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -36,7 +36,9 @@ const PARTITIONS: f64 = 65_536.0;
 pub(crate) async fn status(State(front_end): State<Arc<FrontEnd>>) -> Json<Value> {
     let client = &front_end.client;
     let registers = inspect_registers::statuses(client, STATUS_TIME_MAX);
-    let ((ring, reports), registers) = join(client.health(STATUS_TIME_MAX), registers).await;
+    let bundles = inspect_registers::bundles(client, STATUS_TIME_MAX);
+    let ((ring, reports), registers, bundles) =
+        join3(client.health(STATUS_TIME_MAX), registers, bundles).await;
     let change = if ring.is_changing() { change(client).await } else { Value::Null };
     let names = ring.servers().iter().map(|entry| &entry.name);
     let servers: Vec<_> = names
@@ -51,6 +53,7 @@ pub(crate) async fn status(State(front_end): State<Arc<FrontEnd>>) -> Json<Value
         "redis_db0": client.redis_db0().name(),
         "datacenter": client.datacenter(),
         "datacenters": DatacenterJson::all(&ring, &reports),
+        "bundles": bundles,
         "servers": servers,
     }))
 }

@@ -25,6 +25,19 @@ pub(crate) async fn statuses(client: &Client, time_max: Duration) -> HashMap<Ser
     statuses.into_iter().flatten().collect()
 }
 
+/// The bundles that have keys, with the same fields as in `dkvs-client status --json`, but without their bytes.
+pub(crate) async fn bundles(client: &Client, time_max: Duration) -> Value {
+    let counts = client.register_counts(time_max).await.unwrap_or_default();
+    let ring = client.ring();
+    let bundle = |db: u8| {
+        let keys = counts.get(usize::from(db)).filter(|keys| **keys > 0)?;
+        let owners = client.bundle_owners(db).into_iter().filter_map(|owner| ring.servers().get(owner));
+        let owners = Vec::from_iter(owners.map(|entry| entry.name.to_string()));
+        Some(json!({ "db": db, "keys": keys, "owners": owners }))
+    };
+    BUNDLES.filter_map(bundle).collect()
+}
+
 /// Shows each acceptor's promise and state, the proposer's first. It repairs no difference. The keys of a bundle share
 /// one register.
 pub(crate) async fn explain(client: &Client, db: u8, key: Bytes) -> Value {

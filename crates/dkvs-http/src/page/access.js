@@ -23,6 +23,7 @@ function setAccess(granted) {
     clearSpaces();
     clearListing();
     closeKey();
+    cancelDownloads();
     clearActivity();
     field('prefix').value = '';
     if (access !== 'none') startBrowsing();
@@ -38,12 +39,13 @@ function setAccess(granted) {
     setHeadline('You may browse the data', '',
       'The health of the servers, the owners of a key and the slowest commands need a credential with the role admin.');
   } else if (access === 'none' && isMonitor()) {
-    setHeadline('This cluster has a key', 'warn',
+    setHeadline('This credential is not enough', 'bad',
       'The role monitor only fetches the metrics. Enter a credential with the role read or admin.');
+  } else if (access === 'none' && credential) {
+    setHeadline('This credential is not accepted', 'bad', 'It may be mistyped, revoked, or of another cluster.');
   } else if (access === 'none') {
-    setHeadline('This cluster has a key', 'warn', credential
-      ? 'The credential is not accepted. It may be mistyped, revoked, or of another cluster.'
-      : 'Enter a credential. The role read shows the data, and admin also the servers. This page forgets it when you close the tab.');
+    setHeadline('This cluster has a key', 'warn',
+      'Enter a credential. The role read shows the data, and admin also the servers. This page forgets it when you close the tab.');
   }
 }
 

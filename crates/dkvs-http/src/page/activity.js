@@ -1,6 +1,10 @@
 // Shows the slowest commands and the busiest keys, from /v2/activity.
 
 const ACTIVITY_ROWS = 6;
+/** Owners also count the reads of this page, which are one or two a second for each window that follows a key. */
+const BUSY_PER_SECOND_MIN = 10;
+/** The slow log ends a long word with this remark, and a long command with it as a word. */
+const LEFT_OUT = /\.\.\. \((\d+) more (byte|argument)s\)$/;
 
 const activityRequests = new Latest();
 let isAskingActivity = false;
@@ -50,8 +54,7 @@ function drawRanking(list, rows, ifNone) {
 
 /** @param {SlowCommand} command */
 function slowRow({ words, script, duration_us: micros, db, server, client, client_name: name, time_ms: at }) {
-  // Only the spaces between words stay spaces.
-  const line = words.map(word => spell(word).replaceAll(' ', '\\x20') || '""').join(' ');
+  const line = words.map(commandWord).join(' ');
   // A script's hash tells nothing, but its title and its first key do.
   const shown = script ? dotted(words[2] === '0' ? '' : spell(words[3] ?? ''), spell(script)) : line;
   const facts = dotted(`db ${db}`, `on ${label(server)}`, `from ${spell(name) || client}`);
@@ -62,12 +65,18 @@ function slowRow({ words, script, duration_us: micros, db, server, client, clien
 }
 
 /**
- * Browsing reads each listed key once, which does not make it busy.
- * @param {BusyKey} key
+ * Quotes a word that has spaces, as `dkvs-client top` does. The log's own remark stands outside the quotes.
+ * @param {Bytes} word
  */
-function isBusy(key) {
-  return key.per_second >= 1;
+function commandWord(word) {
+  const spelling = spell(word);
+  const [start, count, unit] = spelling.split(LEFT_OUT);
+  const rest = count ? `… (${plural(Number(count), `more ${unit}`)})` : '';
+  return (spelling === '' || start.includes(' ') ? `"${start}"` : start) + rest;
 }
+
+/** @param {BusyKey} key */
+const isBusy = key => key.per_second >= BUSY_PER_SECOND_MIN;
 
 /** @param {BusyKey} busy */
 function busyRow({ space, key, per_second: rate, is_cut: isCut }) {

@@ -5,9 +5,10 @@
 
 const SHORT_ESCAPES = new Map([['\\', '\\\\'], ['\n', '\\n'], ['\r', '\\r'], ['\t', '\\t']]);
 const ESCAPE = /(\\[\\nrt]|\\x[\da-fA-F]{2}|\\u\{[\da-fA-F]{1,6}\})/;
-const INVISIBLE = /(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/u;
-/** Matches what has the shape of a UTF-8 sequence, or else one byte. */
-const SEQUENCE = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|./gs;
+/** The joiners and selectors inside an emoji can be seen, because they change its picture. The lookahead saves time. */
+const EMOJI_OR_INVISIBLE = /(?=\p{Emoji}\P{ASCII})(\p{RGI_Emoji})|(?! )[\p{C}\p{Z}\p{Default_Ignorable_Code_Point}]/gv;
+/** Matches what has the shape of a UTF-8 sequence, or else one byte that needs an escape. */
+const SEQUENCE = /[\xc2-\xdf][\x80-\xbf]|[\xe0-\xef][\x80-\xbf]{2}|[\xf0-\xf4][\x80-\xbf]{3}|[^ -~]|\\/g;
 
 /** @param {string} byte */
 const hex = byte => byte.charCodeAt(0).toString(16).padStart(2, '0');
@@ -29,21 +30,29 @@ const BYTE_SPELLINGS = Array.from({ length: 256 }, (_, code) => String.fromCharC
   .map(byte => SHORT_ESCAPES.get(byte) ?? (/[ -~]/.test(byte) ? byte : hexEscapes(byte)));
 
 /** @param {string} sequence A match of SEQUENCE. */
-function spellSequence(sequence) {
+function decodeSequence(sequence) {
   if (sequence.length === 1) return BYTE_SPELLINGS[sequence.charCodeAt(0)];
   try {
-    const character = decodeURIComponent(percentEncoded(sequence));
-    return INVISIBLE.test(character) ? `\\u{${character.codePointAt(0)?.toString(16)}}` : character;
+    return decodeURIComponent(percentEncoded(sequence));
   } catch {
     return hexEscapes(sequence); // The sequence is overlong, a surrogate, or beyond Unicode.
   }
 }
 
 /** @param {string} binary */
-const spellBinary = binary => binary.replace(SEQUENCE, spellSequence).replace(/^ | $/g, hexEscapes);
+const spellBinary = binary => escapeInvisible(binary.replace(SEQUENCE, decodeSequence));
+
+/** @param {string} text */
+function escapeInvisible(text) {
+  return text.replace(EMOJI_OR_INVISIBLE, (character, emoji) => emoji ?? `\\u{${character.codePointAt(0)?.toString(16)}}`)
+    .replace(/^ | $/g, hexEscapes);
+}
 
 /** @param {Bytes} json */
-const spell = json => spellBinary(typeof json === 'string' ? utf8(json) : atob(json.base64));
+function spell(json) {
+  if (typeof json !== 'string') return spellBinary(atob(json.base64));
+  return escapeInvisible(json.replace(/[^ -~\x80-\uffff]|\\/g, decodeSequence));
+}
 
 /** @param {string} escape A match of ESCAPE. */
 function parseEscape(escape) {

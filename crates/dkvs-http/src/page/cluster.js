@@ -1,6 +1,7 @@
 // Shows what /v2/status tells of the whole cluster: the headline, traffic, datacenters, registers and anti-entropy.
 
 const PAIRS_SHOWN = 6;
+const HEADLINE_NAMES_MAX = 3;
 /** Writes in flight explain a lag of up to this many milliseconds. */
 const LAG_CALM = 2000;
 
@@ -58,27 +59,32 @@ const haveRegistersStopped = datacenters => datacenters.length > 0
   && 2 * sum(datacenters, ({ up, copies }) => Math.min(up, copies)) <= sum(datacenters, ({ copies }) => copies);
 
 function showHeadline(change, datacenters, own) {
-  const all = [...servers.values()], down = all.filter(server => server.word === 'down').length;
+  const all = [...servers.values()];
+  const absent = [...servers.keys()].filter(name => servers.get(name).word === 'down');
+  const down = absent.length;
   const bad = [...servers].find(([, server]) => server.how === 'bad' && server.word !== 'down');
   const slow = [...servers].find(([, server]) => server.word === 'does not answer');
   const warned = [...servers].find(([, server]) => server.word === 'cert expiring');
   const unable = all.filter(server => server.how === 'bad' && !server.takesWrites).length;
-  const spare = ring.n - Math.max(ring.r, ring.w);
+  // Registers need a majority, however low R and W are.
+  const spare = ring.n - Math.max(ring.r, ring.w, Math.floor(ring.n / 2) + 1);
   const placed = datacenters.map(({ name, copies }) => `${copiesOf(copies)} in ${name}`).join(' and ');
   const copies = `Each key has ${placed || copiesOf(ring.n)}. Reads wait for ${ring.r}, writes for ${ring.w}.`;
   const away = datacenters.filter(({ name, up }) => !up && name !== own);
   const stopped = haveRegistersStopped(datacenters);
   if (down && down === sum(away, datacenter => datacenter.servers)) {
+    const working = stopped ? 'Quorum keys, with the counters, sets and hashes that merge,' : 'All keys';
     setHeadline(`${away.map(({ name }) => name).join(', ')} cannot be reached${stopped ? ', and registers have stopped' : ''}`, 'bad',
-      `Quorum keys ${stopped ? '' : 'and registers '}go on in ${own}, and the datacenters exchange their writes when the link is back.`
-      + (stopped ? ' Counters, locks and other registers need a majority of all copies, so they fail until then.' : ''));
+      `${working} go on in ${own}, and the datacenters exchange their writes when the link is back.`
+      + (stopped ? ' Registers, locks and bundles need a majority of all copies, so they fail until then.' : ''));
   } else if (down) {
-    const text = down === all.length ? 'No server answers' : `${down} of ${all.length} servers ${down === 1 ? 'is' : 'are'} down`;
+    const names = absent.slice(0, HEADLINE_NAMES_MAX).join(', ') + (down > HEADLINE_NAMES_MAX ? ', …' : '');
+    const text = down === all.length ? 'No server answers' : `${down} of ${all.length} servers ${down === 1 ? 'is' : 'are'} down: ${names}`;
     setHeadline(text, 'bad', unable <= spare
-      ? 'Every key still has enough copies for reads and writes. The server catches up when it is back.'
-      : `Some keys ${all.length > ring.n ? 'may ' : ''}have too few copies for reads or writes. Start the servers again.`);
+      ? 'Every key still has enough copies for reads and writes. A server catches up when it is back.'
+      : `Some keys ${all.length > ring.n ? 'may ' : ''}have too few copies for reads or writes. Start the servers, or repair the network.`);
   } else if (bad) setHeadline(`${bad[0]}: ${bad[1].word}`, 'bad', bad[1].remedy);
-  else if (slow) setHeadline(`${label(slow[0])} does not answer`, 'warn', 'Asking again.');
+  else if (slow) setHeadline(`${slow[0]} does not answer`, 'warn', 'Asking again.');
   else if (change) setHeadline('The servers are changing', '', inWords(change));
   else if (warned) setHeadline(`${warned[0]}: ${warned[1].word}`, 'warn', warned[1].remedy);
   else setHeadline(all.length === 1 ? 'The server is up' : `All ${all.length} servers are up`, '', copies);
@@ -144,9 +150,10 @@ function showRegisters(reports, hasRegisters, db0, stopped) {
     ...[...refused].map(([reason, counts]) => row('Refused', `${some(most(counts)).join(' · ')}. ${cures[reason]}`, true)));
 }
 
-function showCluster({ servers: all, change, has_registers: hasRegisters, redis_db0: db0, datacenters, datacenter }) {
+/** During an upgrade, a proxy may bring the status of an older server, which lacks `bundles`. */
+function showCluster({ servers: all, change, has_registers: hasRegisters, redis_db0: db0, datacenters, datacenter, bundles = [] }) {
   const reports = all.filter(report => servers.has(report.server));
-  const now = reports.map(report => showServer(report.server, report, reports)).filter(Boolean);
+  const now = reports.map(report => showServer(report.server, report, reports, bundles)).filter(Boolean);
   const reads = sum(now, server => server.reads), writes = sum(now, server => server.writes);
   const times = BOUNDS_MS.map((_, bucket) => sum(now, server => server.times[bucket]));
   $('rate').textContent = short(reads + writes);

@@ -1,22 +1,31 @@
-// Saves the opened key as a file. A string is saved as its bytes. A collection is saved as JSON, whole or not at all.
+// Saves the opened key as a file. A string is saved as its bytes. A collection is saved as JSON, as it was at one moment.
 
 /** The file is built in the browser's memory, from one request for each page. */
 const DOWNLOAD_BYTES_MAX = 64 * 2 ** 20;
 const DOWNLOAD_ROWS_MAX = 100_000;
 const DOWNLOAD_PAGE_ROWS = 200;
-/** The longest string needs this time on a slow connection. */
-const DOWNLOAD_TIMEOUT_MS = 300_000;
 const FILE_NAME_MAX = 100;
 /** The browser may read a file's bytes for this long after the click. */
 const FILE_KEPT_MS = 60_000;
 
-const CHANGED_MEANWHILE = 'the key changed while it was read';
+const CHANGED_MEANWHILE = 'the key changed before all of it was read';
 
-const downloadRequests = new Latest();
+/**
+ * @typedef {{ space: Space, key: string, signal: AbortSignal, tell: (progress: string) => void }} Download
+ * @typedef {{ file: Blob, removed?: number }} Downloaded
+ */
 
-function clearDownload() {
-  downloadRequests.cancel();
+/** Downloads go on while the user opens other keys. Only a change of access ends them. */
+let downloads = new AbortController();
+
+function cancelDownloads() {
+  downloads.abort();
+  downloads = new AbortController();
   empty('downloaded');
+}
+
+function clearEndedDownloads() {
+  for (const line of $('downloaded').querySelectorAll('.ended')) line.remove();
 }
 
 /**
@@ -43,79 +52,112 @@ function extensionOf(value) {
 
 /**
  * Downloads the opened key, or one sibling of it.
- * @param {number} [place] The sibling's place on the page.
+ * @param {number} place The sibling's place on the page.
  */
-async function download(place) {
+async function download(place = 0) {
   if (!opened?.first) return;
-  const { space, key, first: { values } } = opened;
-  const signal = downloadRequests.begin();
-  write($('downloaded'), 'Downloading…');
+  const { space, key, first: { kind, values } } = opened;
+  const name = fileName(key, values ? extensionOf(values[place].value) : 'json');
+  const line = make('p', {}, `Downloading ${name}…`);
+  /** @type {Download} */
+  const job = { space, key, signal: downloads.signal, tell: progress => write(line, `Downloading ${name}… ${progress}`) };
+  clearEndedDownloads();
+  $('downloaded').append(line);
   try {
-    const file = values ? await readString(space, key, values, place ?? 0, signal) : await readCollection(space, key, signal);
-    const name = fileName(key, values ? extensionOf(values[place ?? 0].value) : 'json');
+    const readElements = kind === 'stream' ? readStream : readCollection;
+    const { file, removed } = await (values ? readString(job, values, place) : readElements(job));
     const url = URL.createObjectURL(file);
     /** @type {HTMLElement} */ (make('a', { href: url, download: name })).click();
     setTimeout(() => URL.revokeObjectURL(url), FILE_KEPT_MS);
-    write($('downloaded'), `Downloaded ${bytes(file.size)} as ${name}`);
+    const lack = removed ? `, without ${plural(removed, 'entry', 'entries')} that the stream has lost meanwhile` : '';
+    write(line, `Downloaded ${bytes(file.size)} as ${name}${lack}`);
   } catch (error) {
-    if (!signal.aborted) $('downloaded').replaceChildren(errorText(new Error(`nothing was downloaded: ${error.message}`)));
+    // The request fits the kind that is shown, so it is wrong only if the key has another kind by now, or is gone.
+    const reason = error.status === 400 || error.status === 404 ? CHANGED_MEANWHILE : error.message;
+    line.replaceChildren(make('span', { class: 'error' }, `${name} was not downloaded: ${reason}.`));
   }
+  line.classList.add('ended');
 }
 
 /**
- * @param {Space} space
- * @param {string} key
+ * @param {Download} job
  * @param {Value[]} shown
  * @param {number} place
- * @param {AbortSignal} signal
+ * @returns {Promise<Downloaded>}
  */
-async function readString(space, key, shown, place, signal) {
-  const file = await askBytes(withQuery(`v2/browse/${space}/value`, { key, raw: String(place) }), signal, DOWNLOAD_TIMEOUT_MS);
+async function readString({ space, key, signal }, shown, place) {
+  const file = await askBytes(withQuery(`v2/browse/${space}/value`, { key, raw: String(place) }), signal, LONG_TIMEOUT_MS);
   // A new write would have moved the siblings to other places.
   if (shown.length > 1 && JSON.stringify((await askValue(space, { key }, signal)).values) !== JSON.stringify(shown)) {
     throw new Error(CHANGED_MEANWHILE);
   }
-  return file;
+  return { file };
+}
+
+/**
+ * Pages are no snapshot. But if a second pass finds the same rows, the key has held them all between the two passes.
+ * @param {Download} job
+ * @returns {Promise<Downloaded>}
+ */
+async function readCollection(job) {
+  const { first, rows } = await readRows(job, 'forward');
+  if (first.next !== null) {
+    const again = await readRows({ ...job, tell: progress => job.tell(`checking ${progress}`) }, 'forward');
+    if (again.rows.length !== rows.length || again.rows.some((row, place) => row !== rows[place])) throw new Error(CHANGED_MEANWHILE);
+  }
+  return { file: jsonFile(first, rows) };
+}
+
+/**
+ * Entries never change, and new ones go to the end. So a pass from the end finds those that the stream had when
+ * the pass began, unless they are trimmed or deleted first.
+ * @param {Download} job
+ * @returns {Promise<Downloaded>}
+ */
+async function readStream(job) {
+  const { first, rows } = await readRows(job, 'reverse');
+  if (first.kind !== 'stream') throw new Error(CHANGED_MEANWHILE);
+  return { file: jsonFile(first, rows.reverse()), removed: Math.max(0, (first.count ?? 0) - rows.length) };
 }
 
 /** @param {ValuePage} page */
-const rowsOf = page => /** @type {unknown[]} */ (page.elements ?? page.entries ?? page.items ?? page.contenders ?? []);
-
-/** @param {ValuePage} page */
-const sizeOf = ({ kind, count, bytes: size }) => `${kind} ${count} ${size}`;
+const nameOfRows = page => ['elements', 'entries', 'items', 'contenders'].find(name => name in page);
 
 /**
- * Pages are no snapshot. A change of the key's size or of its first page tells that they may not fit together.
- * @param {Space} space
- * @param {string} key
- * @param {AbortSignal} signal
+ * Reads all pages. Returns the first one, and the JSON of each row.
+ * @param {Download} job
+ * @param {'forward' | 'reverse'} order
  */
-async function readCollection(space, key, signal) {
-  /** @param {string | null} cursor */
-  const read = cursor => askValue(space, { key, whole: 'true', cursor, limit: String(DOWNLOAD_PAGE_ROWS) }, signal);
-  const first = await read(null);
-  const member = ['elements', 'entries', 'items', 'contenders'].find(name => name in first);
+async function readRows({ space, key, signal, tell }, order) {
+  const query = { key, whole: 'true', reverse: order === 'reverse' ? 'true' : null, limit: String(DOWNLOAD_PAGE_ROWS) };
+  const first = await askValue(space, query, signal);
+  const member = nameOfRows(first);
   if (!member || first.kind === 'unreadable') throw new Error(first.error ?? CHANGED_MEANWHILE);
   checkDownloadSize(first.count ?? 0, first.bytes ?? 0);
-  const parts = [];
-  let count = 0;
+  /** @type {string[]} */
+  const rows = [];
   let length = 0;
-  for (let page = first; ; page = await read(page.next)) {
-    if (sizeOf(page) !== sizeOf(first)) throw new Error(CHANGED_MEANWHILE);
-    const part = new Blob(rowsOf(page).map(row => `${count++ ? ',' : ''}\n${JSON.stringify(row)}`));
-    parts.push(part);
-    length += part.size;
+  for (let page = first; ; page = await askValue(space, { ...query, cursor: page.next }, signal)) {
+    const isResized = page.kind !== 'stream' && (page.count !== first.count || page.bytes !== first.bytes);
+    if (page.kind !== first.kind || isResized) throw new Error(CHANGED_MEANWHILE);
+    for (const row of page[member].map(row => JSON.stringify(row))) {
+      rows.push(row);
+      length += row.length;
+    }
     // Servers do not know the size of a partition key's items.
-    if (first.has_more) checkDownloadSize(count, length);
-    if (page.next === null) break;
-    write($('downloaded'), `Downloading… ${whole(count)}${first.has_more ? '' : ` of ${whole(first.count)}`}`);
+    if (first.has_more) checkDownloadSize(rows.length, length);
+    if (page.next === null) return { first, rows };
+    tell(`${whole(rows.length)}${first.has_more ? '' : ` of ${whole(first.count)}`}`);
   }
-  if (first.next !== null) {
-    const isComplete = first.has_more || count === first.count;
-    if (!isComplete || JSON.stringify(rowsOf(await read(null))) !== JSON.stringify(rowsOf(first))) throw new Error(CHANGED_MEANWHILE);
-  }
-  const head = `{"key":${JSON.stringify(first.key)},"kind":"${first.kind}","${member}":[`;
-  return new Blob([head, ...parts, '\n]}\n'], { type: 'application/json' });
+}
+
+/**
+ * @param {ValuePage} first
+ * @param {string[]} rows
+ */
+function jsonFile(first, rows) {
+  const head = `{"key":${JSON.stringify(first.key)},"kind":"${first.kind}","${nameOfRows(first)}":[\n`;
+  return new Blob([head, rows.join(',\n'), '\n]}\n'], { type: 'application/json' });
 }
 
 /**

@@ -8,6 +8,9 @@ const LONG_CHUNK = 4000;
 const MARKED_ESCAPES_MAX = 6;
 /** A shortened name keeps this many characters of its end, where the names in a list often differ. */
 const NAME_END = 10;
+/** These blocks of Unicode have the scripts that are written from right to left. */
+const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]/u;
+const GRAPHEMES = new Intl.Segmenter();
 
 /** @param {string} escape */
 const escapeView = escape => make('span', { class: escape === '\\n' ? 'escape line-end' : 'escape' }, escape);
@@ -24,13 +27,13 @@ function appendChunk(view, spelling, length) {
   for (const [place, part] of spelling.split(ESCAPE, 2 * length).entries()) {
     if (taken >= length) break;
     const isEscape = place % 2 === 1;
-    const text = isEscape ? part : [...part].slice(0, length - taken).join('');
+    const text = isEscape ? part : [...part.slice(0, 2 * length)].slice(0, length - taken).join('');
     parts.push(text);
     taken += text.length;
   }
   const isDense = length <= SHORT_CHUNK && Math.floor(parts.length / 2) > MARKED_ESCAPES_MAX;
   if (isDense) view.append(make('span', { class: 'dense' }, parts.join('')));
-  else view.append(...parts.map((part, place) => place % 2 ? escapeView(part) : part));
+  else for (const [place, part] of parts.entries()) view.append(place % 2 ? escapeView(part) : part);
   return spelling.slice(taken);
 }
 
@@ -49,26 +52,29 @@ function nameView(spelling) {
  * @param {string} spelling
  */
 function oneLineView(spelling) {
+  // Two parts would stand in the wrong order, so such a name loses its end instead.
+  if (RIGHT_TO_LEFT.test(spelling)) return make('span', { class: 'one-part', dir: 'auto' }, nameView(spelling));
   if (spelling.length <= 2 * NAME_END) return nameView(spelling);
   const units = spelling.split(ESCAPE).flatMap((part, place) => place % 2 ? part : [...part]);
+  let cut = spelling.length;
+  while (spelling.length - cut < NAME_END) cut -= units.pop()?.length ?? 0;
+  cut = GRAPHEMES.segment(spelling).containing(cut)?.index ?? cut;
   const start = make('span');
   const end = make('span');
-  let cut = units.length;
-  for (let length = 0; length < NAME_END; length += units[cut].length) cut -= 1;
-  if (appendChunk(start, units.slice(0, cut).join(''), SHORT_CHUNK)) start.append(remark('…'));
-  appendChunk(end, units.slice(cut).join(''), SHORT_CHUNK);
+  if (appendChunk(start, spelling.slice(0, cut), SHORT_CHUNK)) start.append(remark('…'));
+  appendChunk(end, spelling.slice(cut), SHORT_CHUNK);
   return make('span', { class: 'bytes two-parts' }, start, end);
 }
 
 /**
- * Shows the first chunk, and a button for the next.
+ * Shows the first chunk, and a button for the next, which is as long as all before it.
  * @param {string} spelling
  */
 function spellingView(spelling, length = SHORT_CHUNK) {
   const text = make('span', {}, spelling ? '' : remark('empty'));
   let rest = appendChunk(text, spelling, length);
   const more = link('…\u00a0more', () => {
-    rest = appendChunk(text, rest, 2 * LONG_CHUNK);
+    rest = appendChunk(text, rest, Math.max(2 * LONG_CHUNK, spelling.length - rest.length));
     if (!rest) more.remove();
   });
   return make('span', { class: 'bytes' }, text, rest && more);

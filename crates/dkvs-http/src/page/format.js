@@ -27,12 +27,20 @@ function memorySize(count) {
   return count < 2 ** 30 ? `${Math.round(count / 2 ** 20)}\u00a0MiB` : gibibytes(count);
 }
 
+/** Formats a duration in at most two units, such as "1 h 29 min". */
 function time(ms) {
-  const s = Math.max(0, Math.round(ms / 1000));
-  if (s < 60) return `${s} s`;
-  if (s < 3600) return `${Math.round(s / 60)} min`;
-  if (s < 48 * 3600) return `${Math.round(s / 3600)} h`;
-  return `${Math.round(s / 86400)} days`;
+  const seconds = Math.max(0, Math.round(ms / 1000));
+  const minutes = Math.round(seconds / 60);
+  if (seconds < 60) return `${seconds} s`;
+  if (seconds < 3600) return inTwoUnits(seconds, 60, 'min', 's');
+  if (minutes < 48 * 60) return inTwoUnits(minutes, 60, 'h', 'min');
+  return inTwoUnits(Math.round(minutes / 60), 24, 'days', 'h');
+}
+
+/** `count` is in the small unit, of which the large one has `ratio`. */
+function inTwoUnits(count, ratio, large, small) {
+  const rest = count % ratio;
+  return `${whole(Math.floor(count / ratio))} ${large}${rest ? ` ${rest} ${small}` : ''}`;
 }
 
 const millis = ms => ms < 1 ? `${ms.toFixed(2)} ms` : ms < 10 ? `${ms.toFixed(1)} ms` : ms < 1000 ? `${Math.round(ms)} ms` : `${(ms / 1000).toFixed(1).replace('.0', '')} s`;

@@ -9,18 +9,40 @@ const INDENT_MAX = 16;
 const INLINE_JSON_MAX = 76;
 
 /**
- * Returns the text if it is a JSON object or array, or if it was cut and begins like one.
+ * Returns the text if it is a JSON object or array, or if it was cut and is JSON as far as it goes.
  * @param {Excerpt | null} value
  */
 function jsonText(value) {
-  if (isCut(value)) return typeof value.start === 'string' && /^\s*(\[\s*)*(\{\s*"|\[\s*")/.test(value.start) ? value.start : null;
-  if (typeof value !== 'string' || !/^\s*[{[]/.test(value)) return null;
+  const text = isCut(value) ? value.start : value;
+  if (typeof text !== 'string' || !/^\s*[{[]/.test(text)) return null;
+  return (isCut(value) ? completions(text) : [text]).some(isJson) ? text : null;
+}
+
+/** @param {string} text */
+function isJson(text) {
   try {
-    JSON.parse(value);
-    return value;
+    JSON.parse(text);
+    return true;
   } catch {
-    return null;
+    return false;
   }
+}
+
+/**
+ * Ends a cut text in each way that JSON may need: after a value, before one, after a name, and before one.
+ * @param {string} start
+ */
+function completions(start) {
+  const tokens = start.match(JSON_TOKEN) ?? [];
+  const closers = [];
+  for (const token of tokens) {
+    if (token === '{' || token === '[') closers.push(token === '{' ? '}' : ']');
+    if (token === '}' || token === ']') closers.pop();
+  }
+  // The cut may have split the last string or number, so a whole one takes its place.
+  const last = tokens.at(-1) ?? '';
+  const head = start.slice(0, start.lastIndexOf(last)) + last.replace(/^".*/s, '""').replace(/^[\w.+-]+$/, '0');
+  return ['', '0', ':0', '"":0'].map(end => `${head} ${end}${closers.toReversed().join('')}`);
 }
 
 /**

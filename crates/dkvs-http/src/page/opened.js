@@ -6,8 +6,10 @@
 const FOLLOW_PAUSE_MS = 1000;
 /** Each poll may read the whole value, so a larger key is read only on demand. */
 const FOLLOWED_BYTES_MAX = 64_000;
-/** The values of a hash that the server has cut are read whole, as long as they have at most this sum. */
-const UNCUT_BYTES_MAX = 500_000;
+/** A page ends before its long elements have more than this many bytes together, unless it has only one. */
+const UNCUT_BYTES_MAX = 2_000_000;
+/** No element is longer. An item with siblings may be, and then stays cut. */
+const UNCUT_ROW_BYTES_MAX = 8 * 2 ** 20;
 
 /** @type {Partial<Record<Kind, [forward: string, reverse: string]>>} */
 const ORDERS = {
@@ -42,10 +44,9 @@ function closeKey() {
   opened = null;
   empty('name', 'summary', 'value', 'shown');
   clearOwners();
-  clearDownload();
+  clearEndedDownloads();
   $('download').hidden = true;
   $('opened').hidden = true;
-  $('tools').hidden = true;
   field('element').setCustomValidity('');
   $('more-value').hidden = true;
   $('unopened').hidden = false;
@@ -57,6 +58,7 @@ function openKey(wanted) {
   $('name').append(spellingView(wanted.key));
   field('order').value = wanted.isReversed ? 'reverse' : 'forward';
   field('element').value = wanted.element ?? '';
+  drawTools(null);
   $('opened').hidden = false;
   $('unopened').hidden = true;
   showKey(wanted);
@@ -70,6 +72,8 @@ async function showKey(wanted) {
   const view = { ...wanted, first: null, cursor: null, isPaged: false, sortKey: null };
   opened = view;
   empty('value');
+  clearEndedDownloads();
+  field('download').disabled = true;
   $('more-value').hidden = true;
   write($('shown'), 'Reading…');
   await readFirstPage(view);
@@ -85,17 +89,16 @@ async function showKey(wanted) {
  * @param {AbortSignal} signal
  * @returns {Promise<ValuePage>}
  */
-const askValue = (space, query, signal) => ask(withQuery(`v2/browse/${space}/value`, query), signal);
-
-/** @param {OpenedKey} view */
-const pageQuery = ({ key, isReversed, element }) => ({ key, reverse: isReversed ? 'true' : null, element });
+function askValue(space, query, signal) {
+  return ask(withQuery(`v2/browse/${space}/value`, query), signal, query.whole ? LONG_TIMEOUT_MS : TIMEOUT_MS);
+}
 
 /** @param {OpenedKey} view */
 async function readFirstPage(view) {
   const signal = valueRequests.begin();
   const before = $('value').firstChild;
   try {
-    drawFirstPage(view, await askFirstPage(view, signal));
+    drawFirstPage(view, await askPage(view, null, signal));
   } catch (error) {
     if (signal.aborted) return;
     if (error.status === 404) await drawAbsence(view, signal);
@@ -105,24 +108,29 @@ async function readFirstPage(view) {
 }
 
 /**
+ * If the server has cut elements, the page is read again with as many whole ones as fit.
  * @param {OpenedKey} view
+ * @param {string | null} cursor
  * @param {AbortSignal} signal
  */
-async function askFirstPage(view, signal) {
-  const page = await askValue(view.space, pageQuery(view), signal);
-  if (page.kind !== 'hash' || page.next !== null) return page;
-  const cut = (page.elements ?? []).flatMap(cells => isCut(cells[1]) ? [{ cells, length: cells[1].bytes }] : []);
-  if (cut.length === 0) return page;
-  if (sum(cut, ({ length }) => length) <= UNCUT_BYTES_MAX) return askValue(view.space, { ...pageQuery(view), whole: 'true' }, signal);
-  // The shortest values are read one by one, so that a large payload does not cost a job its stack trace.
-  let bytesLeft = UNCUT_BYTES_MAX;
-  for (const { cells, length } of cut.sort((one, other) => one.length - other.length)) {
-    bytesLeft -= length;
-    if (bytesLeft < 0 || isCut(cells[0])) break;
-    const found = await askValue(view.space, { key: view.key, element: spellStart(cells[0]), whole: 'true' }, signal);
-    cells[1] = found.elements?.[0]?.[1] ?? cells[1];
-  }
-  return page;
+async function askPage({ space, key, isReversed, element }, cursor, signal) {
+  const query = { key, reverse: isReversed ? 'true' : null, element, cursor };
+  const page = await askValue(space, query, signal);
+  const lengths = cutLengths(page);
+  if (!lengths.some(Boolean) && !page.entries?.some(entry => entry.fields_left_out)) return page;
+  let total = 0;
+  const fitting = lengths.filter(length => (total += length) <= UNCUT_BYTES_MAX).length;
+  const limit = fitting === lengths.length ? null : String(Math.max(1, fitting));
+  return askValue(space, { ...query, limit, whole: lengths[0] <= UNCUT_ROW_BYTES_MAX ? 'true' : null }, signal);
+}
+
+/**
+ * Returns for each row the whole length of its cells that are cut.
+ * @param {ValuePage} page
+ */
+function cutLengths({ items, entries, elements = [] }) {
+  const rows = items?.map(item => item.values.map(({ value }) => value)) ?? entries?.map(entry => entry.fields.flat()) ?? elements;
+  return rows.map(cells => sum(cells, cell => isCut(cell) ? cell.bytes : 0));
 }
 
 /**
@@ -145,15 +153,16 @@ function drawFirstPage(view, page) {
   view.isPaged = false;
   if (page.items?.length) view.sortKey ??= spell(page.items[0].sort);
   drawTools(page.kind);
+  field('download').disabled = false;
   // Each sibling has a button of its own.
   $('download').hidden = page.kind === 'unreadable' || (page.values?.length ?? 0) > 1;
   finishPage(view, page);
 }
 
-/** @param {Kind} kind */
+/** @param {Kind | null} kind It is unknown until a page is read. A lookup may prevent that, so its field is shown. */
 function drawTools(kind) {
-  const lookup = LOOKUPS[kind];
-  const orders = ORDERS[kind];
+  const lookup = kind ? LOOKUPS[kind] : field('element').value && 'An element';
+  const orders = kind && ORDERS[kind];
   $('tools').hidden = !lookup && !orders;
   $('lookup').hidden = !lookup;
   if (!lookup) field('element').value = '';
@@ -174,7 +183,7 @@ async function readNextPage(view) {
   view.isPaged = true;
   write($('shown'), 'Reading…');
   try {
-    const page = await askValue(view.space, { ...pageQuery(view), cursor: view.cursor }, signal);
+    const page = await askPage(view, view.cursor, signal);
     const rows = valueRows(page);
     const hasShrunk = !page.has_more && shownRowCount() + rows.length > (page.count ?? 0);
     if (hasShrunk || page.kind !== view.first?.kind) return readFirstPage(view);

@@ -1,6 +1,12 @@
 // Asks the front end. All addresses are relative, because a proxy may serve it below a path.
 
 const TIMEOUT_MS = 15_000;
+/** The longest value needs this time on a slow connection. */
+const LONG_TIMEOUT_MS = 300_000;
+/** A proxy sends each request to its next server, even if that is down. The page only reads, so it may ask again. */
+const TRIES_MAX = 5;
+/** A later failure is the cluster's own verdict, which another server would repeat. */
+const RETRY_WITHIN_MS = 1000;
 
 /** A request without a good answer. */
 class Failure extends Error {
@@ -69,9 +75,14 @@ async function askBytes(path, signal, timeoutMs) {
  * @param {AbortSignal} signal
  * @param {number} timeoutMs
  */
-function send(path, signal, timeoutMs) {
+async function send(path, signal, timeoutMs) {
   const options = { headers: authorization(), signal: AbortSignal.any([signal, AbortSignal.timeout(timeoutMs)]) };
-  return fetch(path, options).catch(() => null);
+  const began = performance.now();
+  for (let tries = 1; ; tries++) {
+    const answer = await fetch(path, options).catch(() => null);
+    const isUnserved = answer?.status === 502 || answer?.status === 503;
+    if (!isUnserved || tries === TRIES_MAX || performance.now() - began > RETRY_WITHIN_MS) return answer;
+  }
 }
 
 /**

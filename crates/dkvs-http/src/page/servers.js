@@ -122,7 +122,16 @@ function machineAndRelease(report) {
   return dotted(memoryUse(report), disk, `release ${version}`, commit && `commit ${commit}`);
 }
 
-function showServer(name, report, reports) {
+/** An owner that does not vote may still lack its copy of a bundle. */
+function holdings({ server, keys, bytes: keyBytes, registers: status }, bundles) {
+  const { registers = 0, bytes: registerBytes = 0, voting } = status ?? {};
+  const bundled = voting === 'yes' ? sum(bundles.filter(({ owners }) => owners.includes(server)), bundle => bundle.keys) : 0;
+  const counted = (count, one) => `${short(count)} ${one}${count === 1 ? '' : 's'}`;
+  return dotted(counted(keys, 'quorum key'), registers && counted(registers, 'register'),
+    bundled && `${counted(bundled, 'key')} in bundles`, bytes(keyBytes + registerBytes));
+}
+
+function showServer(name, report, reports, bundles) {
   const server = servers.get(name), [word, how] = judge(server, report), now = traffic(server, report);
   const rate = now ? now.reads + now.writes : 0;
   if (now || server.rates.length) server.rates.push(rate);
@@ -138,11 +147,9 @@ function showServer(name, report, reports) {
   const share = [report.datacenter, server.owned > .9995 ? 'owns all keys' : `owns ${Math.round(server.owned * 100)}% of the keys`].filter(Boolean).join(' · ');
   const hints = sum(reports, other => other.peers?.find(peer => peer.server === name)?.hints ?? 0);
   const kept = hints ? `others keep ${plural(hints, 'write')} for it` : '';
-  const { registers = 0, bytes: registerBytes = 0 } = report.registers ?? {};
-  const held = registers && `${short(registers)} ${registers === 1 ? 'register' : 'registers'}`;
   server.facts.textContent = report.state === 'up'
-    ? [share, `${short(report.keys)} ${report.keys === 1 ? 'key' : 'keys'}`, held, bytes(report.bytes + registerBytes), kept, how && report.health_reason].filter(Boolean).join(' · ')
-    : [share, kept || 'others answer for it'].join(' · ');
+    ? dotted(share, holdings(report, bundles), kept, how && report.health_reason)
+    : dotted(share, kept);
   write(server.machine, report.state === 'up' ? machineAndRelease(report) : '');
   server.number.replaceChildren(...report.state === 'up' ? [short(rate), make('small', {}, ' /s')] : ['–']);
   return now;

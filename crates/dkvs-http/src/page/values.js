@@ -11,6 +11,9 @@ const COLUMNS = {
   lock: ['Place', 'Client', 'Lease'],
 };
 
+/** An entry of a stream shows this many fields at first. */
+const ENTRY_FIELDS_FIRST = 64;
+
 const DATE_AND_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: 'short', timeStyle: 'medium' });
 
 /**
@@ -34,9 +37,20 @@ function valueView(page) {
 }
 
 /** @param {ValuePage} page */
-function valueRows({ items, entries, contenders, elements = [] }) {
+function valueRows({ kind, items, entries, contenders, elements = [] }) {
+  const firstView = kind === 'set' || kind === 'zset' ? memberView : excerptView;
   return items?.map(itemRow) ?? entries?.map(entryRow) ?? contenders?.map(contenderRow)
-    ?? elements.map(cells => tableRow(...cells.map((cell, place) => place ? cellView(cell) : excerptView(cell))));
+    ?? elements.map(([first, ...others]) => tableRow(firstView(first), ...others.map(cell => cellView(cell))));
+}
+
+/**
+ * A member is looked up by its exact bytes, so one that is laid out can also be shown as it is stored.
+ * @param {Excerpt} member
+ */
+function memberView(member) {
+  const content = make('div', {}, cellView(member));
+  if (jsonText(member) === null) return content;
+  return make('div', { class: 'member' }, content, indentSwitch(content, member));
 }
 
 /**
@@ -73,22 +87,20 @@ function valueCards(values, length = SHORT_CHUNK) {
     if (values.length > 1) caption.append(...expiryAfterFacts(expires));
     const json = jsonText(value);
     const content = make('div', {}, json === null ? valueOrDeletion(value, length) : jsonView(layOutJson(json, 0), value, length));
-    if (value !== null && json !== null) caption.prepend(indentSwitch(content, value, json));
+    if (value !== null && json !== null) caption.prepend(indentSwitch(content, value));
     return make('li', { class: 'card' }, caption, content);
   }));
 }
 
 /**
- * @param {Element} content
+ * @param {Element} content It holds the value as laid-out JSON.
  * @param {Excerpt} value
- * @param {string} json The text of the value.
  */
-function indentSwitch(content, value, json) {
-  let isIndented = true;
+function indentSwitch(content, value) {
+  const indented = content.children[0];
   const button = link('Raw', () => {
-    isIndented = !isIndented;
-    content.replaceChildren(isIndented ? jsonView(layOutJson(json, 0), value, LONG_CHUNK) : excerptView(value, LONG_CHUNK));
-    write(button, isIndented ? 'Raw' : 'Indent');
+    content.replaceChildren(indented.parentNode ? excerptView(value, LONG_CHUNK) : indented);
+    write(button, indented.parentNode ? 'Raw' : 'Indent');
   });
   return button;
 }
@@ -100,20 +112,29 @@ function itemRow({ sort, values }) {
   name.dataset.id = sortKey;
   if (values.length !== 1) return tableRow(name, valueCards(values));
   const [{ value, expires_ms: expires }] = values;
-  const row = tableRow(name, valueOrDeletion(value));
+  const row = tableRow(name, value === null ? remark('deleted') : cellView(value));
   if (expires) row.lastElementChild?.append(make('p', { class: 'note' }, moment('expiry', expires)));
   return row;
 }
 
 /** @param {NonNullable<ValuePage['entries']>[number]} entry */
-function entryRow({ id, fields, fields_left_out: leftOut }) {
-  const pairs = fields.flatMap(([name, value]) => [make('dt', {}, excerptView(name)), make('dd', {}, cellView(value))]);
-  const rest = leftOut ? remark(`and ${plural(leftOut, 'more field')}`) : '';
+function entryRow({ id, fields }) {
+  const list = make('dl', { class: 'fields' });
+  const more = link('', showMoreFields);
+  function showMoreFields() {
+    const shown = list.childElementCount / 2;
+    const end = 2 * shown + ENTRY_FIELDS_FIRST;
+    for (const [name, value] of fields.slice(shown, end)) list.append(make('dt', {}, excerptView(name)), make('dd', {}, cellView(value)));
+    if (end < fields.length) write(more, `…\u00a0${plural(fields.length - end, 'more field')}`);
+    else more.remove();
+  }
+  const content = make('div', {}, list, more);
+  showMoreFields();
   const name = make('div', {}, excerptView(id));
   // An id outside these years is probably a number that a program has chosen, and no time.
   const ms = Number(id.split('-')[0]);
   if (ms >= 1e12 && ms < 1e13) name.append(make('p', { class: 'note' }, DATE_AND_TIME.format(ms)));
-  return tableRow(name, make('div', {}, make('dl', { class: 'fields' }, ...pairs), rest));
+  return tableRow(name, content);
 }
 
 /** @param {ValuePage} page */
@@ -132,5 +153,5 @@ function groupsView({ groups = [], groups_left_out: leftOut }) {
 function contenderRow({ id, label: name, ttl_ms: ttl }, place) {
   const role = place ? make('span', {}, `Waiter ${place}`) : make('b', {}, 'Holder');
   const client = make('div', {}, name ? excerptView(name) : remark('no label'), make('p', { class: 'note' }, excerptView(id)));
-  return tableRow(role, client, time(ttl).replace(' ', '\u00a0'));
+  return tableRow(role, client, time(ttl).replaceAll(' ', '\u00a0'));
 }
