@@ -79,6 +79,7 @@ mod live_page {
     mod groups_tier2;
     mod layout_tier2;
     mod tier2;
+    mod values_tier2;
 }
 
 mod long_values {

@@ -57,6 +57,14 @@ async fn a_reload_and_the_back_button_restore_the_view() {
     page.submit("element", "");
     page.wait_for_texts(MEMBERS, &[ODD_SHOWN, "a"]);
 
+    // A lookup that the server refuses can be corrected after a reload.
+    site.run("XADD events 1-1 f v").await;
+    page.value(&format!("!open http://{}/?db=16&element=abc#events", site.web));
+    page.wait_for_text("#shown", "looked up by its id");
+    assert_eq!(page.value("$('element').checkVisibility() && $('element').value"), "abc");
+    page.submit("element", "1-1");
+    page.wait_for_text("#shown", "1 entry found");
+
     // Malformed parts of an address do not keep its key from opening.
     page.value(&format!("!open http://{}/?db=16&kind=%3Cimg%3E&q=%ff%&element=%5C#other", site.web));
     page.wait_for_texts("#value .bytes", &["1"]);

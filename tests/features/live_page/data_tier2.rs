@@ -114,7 +114,7 @@ async fn quorum_keys_and_items_open_with_any_bytes_as_text() {
     let site = Site::start().await;
     site.put("keys/cartODD", b"milk");
     site.put("keys/cartODD", ODD);
-    site.put("keys/~2e~2e?escape=tilde&ttl=7200", br#"{"id":12345678901234567890}"#);
+    site.put("keys/~2e~2e?escape=tilde&ttl=1209600", br#"{"id":12345678901234567890}"#);
     site.post("counters/viewsODD", r#"{"add":42}"#);
     site.post("sets/tagsODD", r#"{"add":[ODD]}"#);
     site.post("hashes/userODD", r#"{"set":[[ODD,ODD]]}"#);
@@ -125,7 +125,7 @@ async fn quorum_keys_and_items_open_with_any_bytes_as_text() {
     page.wait_for_text("#listed", "5 keys");
     check_key(page, "keys", "cartODD", "2 siblings", &["ODD", "milk"]);
     check_key(page, "keys", "..", "string", &["{\n  \"id\": 12345678901234567890\n}"]);
-    assert_eq!(page.texts("#keys time"), ["2 h"]);
+    assert_eq!(page.texts("#keys time"), ["14 days"]);
     check_key(page, "keys", "viewsODD", "counter", &["42"]);
     check_key(page, "keys", "userODD", "hash", &["ODD", "ODD"]);
     check_key(page, "keys", "tagsODD", "set", &["ODD"]);
@@ -282,13 +282,13 @@ async fn a_new_ttl_leaves_a_long_value_unfolded() {
     let mut page = site.page();
     page.find("1", "doc");
     page.click("#value .bytes .link");
-    site.run("EXPIRE doc 7200").await;
-    page.wait_for_text("#summary", "expires in 2 h");
+    site.run("EXPIRE doc 1209600").await;
+    page.wait_for_text("#summary", "expires in 14 days");
     assert_eq!(page.texts("#value .bytes"), [long]);
 
     // The page cannot know whether a key that it has not read again was renewed.
     let later =
-        "serverAheadMs += 7200_000; updateMoments(); document.querySelector('#keys time').textContent";
+        "serverAheadMs += 1209600_000; updateMoments(); document.querySelector('#keys time').textContent";
     assert_eq!(page.value(later), "expired?");
     page.assert_no_script_errors();
 }
@@ -327,7 +327,9 @@ async fn slow_commands_are_shown_and_a_busy_key_opens() {
     let mut site = Site::start().await;
     site.run("SELECT 1; CONFIG SET slowlog-log-slower-than 0; SET ODD hot").await;
     let mut page = site.page();
-    page.wait_for_text("#slowest", &format!("SET {} hot", ODD_SHOWN.replace(' ', r"\x20")));
+    page.wait_for_text("#slowest", &format!("SET \"{ODD_SHOWN}\" hot"));
+    site.run(&format!("SLOWLOG RESET; SET long {}", "x".repeat(5_128))).await;
+    page.wait_for_text("#slowest", "xxx… (5,000 more bytes)");
     site.run(r"SLOWLOG RESET; EVAL --\x20Takes\x20a\x20<b>job\nreturn(1) 1 jobs").await;
     page.wait_for_text("#slowest", "jobs · Takes a <b>job");
     let start = Instant::now();
@@ -338,6 +340,15 @@ async fn slow_commands_are_shown_and_a_busy_key_opens() {
     page.click("#busiest button");
     page.wait_for_text("#value", "hot");
     assert_eq!(page.value("document.images.length"), 0);
+
+    // Two windows that follow a key cause this rate, unless the front end's cache answers them.
+    page.value(
+        "{ const real = fetch; const busiest = [{ space: 'keys', key: 'followed', per_second: 2 }]; \
+         fetch = async (path, options) => !path.includes('activity') ? real(path, options) \
+         : Response.json({ slowest: [], busiest, missing: [] }); 0 }",
+    );
+    page.wait_for_text("#slowest", "No Redis command");
+    assert_eq!(page.texts("#busiest"), ["No key is busy."]);
     page.assert_no_script_errors();
 }
 
@@ -360,7 +371,7 @@ async fn data_is_shown_only_while_a_credential_may_read_it() {
     page.wait_for_text("h1", "This cluster has a key");
     assert_eq!(page.value("fetch('v2/browse/keys/value?key=salary').then(answer => answer.status)"), 401);
     page.submit("credential", "dkvs1.mistyped");
-    page.wait_for_text("#sub", "not accepted");
+    page.wait_for_text("h1.bad", "not accepted");
     assert_eq!(page.value(has_data), false);
 
     page.submit("credential", &credential(Role::Monitor));
@@ -384,7 +395,7 @@ async fn data_is_shown_only_while_a_credential_may_read_it() {
 
     fleet.configure(0, r#"revoked = ["admin"]"#);
     fleet.signal(0, "HUP");
-    page.wait_for_text("#sub", "not accepted");
+    page.wait_for_text("h1.bad", "not accepted");
     assert_eq!(page.value(has_data), false);
     page.assert_no_script_errors();
 }

@@ -21,14 +21,30 @@ fn page_with_files(site: &Site) -> Page {
 fn download(page: &mut Page, button: &str) -> (Value, Vec<u8>) {
     page.value("window.saved = null");
     page.click(button);
+    saved(page)
+}
+
+fn saved(page: &mut Page) -> (Value, Vec<u8>) {
     page.wait_for("saved");
     let bytes = page.value("saved.file.arrayBuffer().then(buffer => [...new Uint8Array(buffer)])");
     (page.value("saved.name"), serde_json::from_value(bytes).unwrap())
 }
 
-fn open(page: &mut Page, space: &str, key: &str) {
+pub(super) fn open(page: &mut Page, space: &str, key: &str) {
     page.find(space, key);
     page.wait_for_texts("#name", &[key]);
+}
+
+/// Begins a download, and holds back its second page until `resume()`.
+fn pause_download(page: &mut Page, key: &str) {
+    open(page, "16", key);
+    page.value(
+        "{ const real = fetch; window.saved = window.resume = null; \
+         fetch = (path, options) => !path.includes('cursor=') ? real(path, options) \
+         : real(path, options).then(answer => new Promise(go => { fetch = real; resume = () => go(answer) })); 0 }",
+    );
+    page.click("#download");
+    page.wait_for("resume");
 }
 
 fn download_json(page: &mut Page, space: &str, key: &str) -> Value {
@@ -63,7 +79,15 @@ async fn a_string_is_saved_with_its_exact_bytes_under_a_safe_name() {
     // The page does not follow a key of this size, so it still shows the siblings at their old places.
     site.put("keys/cart", b"milk");
     page.click(".card:last-child .note .link");
-    page.wait_for_text("#downloaded", "Nothing was downloaded: the key changed");
+    page.wait_for_text("#downloaded", "cart.bin was not downloaded: the key changed");
+
+    open(page, "16", "..");
+    page.wait_for_text("#shown", "Read at");
+    site.run("DEL ..; HSET .. field value").await;
+    page.click("#download");
+    page.wait_for_text("#downloaded", "value.txt was not downloaded: the key changed");
+    page.click("#refresh");
+    assert_eq!(page.texts("#downloaded"), [""]);
     page.assert_no_script_errors();
 }
 
@@ -94,19 +118,53 @@ async fn a_collection_is_saved_whole_or_the_page_says_why_not() {
     page.value("window.saved = null");
     open(page, "16", "huge");
     page.click("#download");
-    page.wait_for_text("#downloaded", "Nothing was downloaded: the page saves at most 100,000 elements");
-
-    // The list rotates between two pages, which leaves its size as it was.
-    open(page, "16", "queue");
-    page.value(
-        "{ const real = fetch; fetch = (path, options) => !path.includes('cursor=200') ? real(path, options) \
-         : new Promise(go => window.resume = () => go(real(path, options))); 0 }",
+    page.wait_for_text(
+        "#downloaded",
+        "huge.json was not downloaded: the page saves at most 100,000 elements",
     );
-    page.click("#download");
-    page.wait_for("window.resume");
-    site.run("LMOVE queue queue LEFT RIGHT").await;
-    page.value("resume()");
-    page.wait_for_text("#downloaded", "Nothing was downloaded: the key changed");
     assert_eq!(page.value("saved"), Value::Null);
+    page.assert_no_script_errors();
+}
+
+#[tokio::test]
+async fn a_download_outlasts_its_view_and_new_entries_but_no_other_change() {
+    if !has_browser() {
+        return;
+    }
+    let mut site = Site::start().await;
+    site.run(&format!("SELECT 16; SET other v; RPUSH queue {}", ["a"; 450].join(" "))).await;
+    site.run(&numbered(450, "; ", |id| format!("XADD events {id}-0 f v"))).await;
+    let page = &mut page_with_files(&site);
+    let finish = |page: &mut Page| {
+        page.value("resume()");
+        page.wait_for("!$('downloaded').textContent.includes('Downloading')");
+        assert_eq!(page.value("saved !== null"), true, "{:?}", page.texts("#downloaded"));
+        serde_json::from_slice::<Value>(&saved(page).1).unwrap()
+    };
+
+    pause_download(page, "queue");
+    open(page, "16", "other");
+    assert_eq!(finish(page)["elements"][449], json!(["449", "a"]));
+
+    for (change, ids, message) in [
+        ("XADD events 451-0 f v", 1..=450, "as events.json"),
+        ("XTRIM events MINID 11", 11..=451, "without 10 entries"),
+    ] {
+        pause_download(page, "events");
+        site.run(change).await;
+        let file = finish(page);
+        let found =
+            Vec::from_iter(file["entries"].as_array().unwrap().iter().map(|entry| entry["id"].clone()));
+        assert_eq!(found, Vec::from_iter(ids.map(|id| format!("{id}-0"))));
+        page.wait_for_text("#downloaded", message);
+    }
+
+    // The second page has been read, and neither the size nor the first page changes. No key is open at the end.
+    pause_download(page, "queue");
+    site.run("LSET queue 300 b").await;
+    page.click("#spaces [data-id=items]");
+    page.value("resume()");
+    page.wait_for_text("#downloaded", "queue.json was not downloaded: the key changed");
+    assert_eq!(page.value("$('downloaded').checkVisibility() && saved"), Value::Null);
     page.assert_no_script_errors();
 }

@@ -40,6 +40,7 @@ async fn the_page_opens_where_the_keys_are_and_searches_by_pattern() {
     };
     page = eventually("the first view to have the keys", is_found).await;
     page.wait_for_text("#spaces [aria-pressed=true]", "Database 16");
+    page.wait_for_text("#servers", "7 keys in bundles");
 
     for (typed, found) in [
         ("user:*:session", &["user:1:session", "user:10:session"][..]),

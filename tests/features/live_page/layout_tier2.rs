@@ -76,11 +76,7 @@ async fn a_large_payload_spoils_neither_its_layout_nor_the_stack_trace() {
     let mut page = site.page_at("?db=16#job");
     page.wait_for_text("#shown", "2 fields");
     let values = page.texts("#value .json");
-    assert!(
-        values[0].starts_with("{\n  \"photo\": \"xxx") && values[0].contains("the start of"),
-        "{}",
-        values[0]
-    );
+    assert!(values[0].starts_with("{\n  \"photo\": \"xxx") && values[0].ends_with("more"), "{}", values[0]);
     assert!(values[1].contains(r"für \u202e") && values[1].contains("last line"), "{}", values[1]);
     page.assert_no_script_errors();
 }

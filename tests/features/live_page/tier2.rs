@@ -86,20 +86,27 @@ async fn the_live_page_finds_owners_and_shows_a_killed_server_within_3_s() {
         fleet.start(&[2]);
         page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
     }
-    assert_eq!(page.value("document.querySelector('h1').textContent"), "1 of 3 servers is down");
+    assert_eq!(
+        page.value("document.querySelector('h1').textContent"),
+        format!("1 of 3 servers is down: {killed}")
+    );
     page.wait_for("document.querySelector('#registers .busy')?.textContent.includes('2 of 3 servers')");
     page.assert_no_script_errors();
+
+    fleet.kill(&[1]);
+    page.wait_for_text("#sub", "too few copies");
+    assert!(!page.texts("#servers")[0].contains("answer for it"), "reads fail, so nobody does");
 
     // The page outlives the server that it came from.
     fleet.kill(&[0]);
     page.wait_for("document.querySelector('h1').textContent === 'The server of this page does not answer'");
-    fleet.start(&[0, 2]);
+    fleet.start(&[0, 1, 2]);
     page.wait_for("document.querySelector('h1').textContent === 'All 3 servers are up'");
 }
 
 /// Starts three servers with a key, and nginx with the lines in docs/guides/http.md and docs/guides/watches.md. Returns
-/// nginx's address too.
-async fn behind_nginx(directory: &Path) -> (Fleet, Process, SocketAddr) {
+/// nginx's address too. `upstream` has the servers that nginx asks in turn.
+async fn behind_nginx(directory: &Path, upstream: [usize; 3]) -> (Fleet, Process, SocketAddr) {
     write_key(directory, &secrets());
     let (fleet, front_ends) = fleet_with_front_ends(directory, "cluster_key = \"cluster.key\"");
     let ports = free_ports(2);
@@ -117,8 +124,8 @@ async fn behind_nginx(directory: &Path) -> (Fleet, Process, SocketAddr) {
             "http {",
             &format!("daemon off; master_process off; pid pid; http {{ access_log off; {}", paths.concat()),
         );
-    for host in ["kv1", "kv2", "kv3"] {
-        config = config.replace(&format!("{host}:8080"), &front_ends[0].to_string());
+    for (host, server) in ["kv1", "kv2", "kv3"].into_iter().zip(upstream) {
+        config = config.replace(&format!("{host}:8080"), &front_ends[server].to_string());
     }
     write_certificate(directory);
     std::fs::write(directory.join("nginx.conf"), config).unwrap();
@@ -141,7 +148,7 @@ async fn a_visitor_behind_nginx_follows_one_key_and_can_do_nothing_else() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    let (fleet, _nginx, proxy) = behind_nginx(directory.path()).await;
+    let (fleet, _nginx, proxy) = behind_nginx(directory.path(), [0; 3]).await;
     writer(&fleet).await.put("color", "green").await.unwrap();
     let mut stream = TcpStream::connect(proxy).unwrap();
     stream.set_read_timeout(Some(dkvs_tests::PATIENCE)).unwrap();
@@ -166,7 +173,7 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    let (mut fleet, _nginx, proxy) = behind_nginx(directory.path()).await;
+    let (mut fleet, _nginx, proxy) = behind_nginx(directory.path(), [0; 3]).await;
 
     let mut page = Page::open(&format!("http://{proxy}/"));
     let script = block(WATCHES, "js").replace('\n', " ");
@@ -199,6 +206,27 @@ async fn a_browser_behind_nginx_follows_a_key_through_a_restart_of_its_server() 
     page.wait_for_text("#owners", "Owner 3");
     let stays_below = "performance.getEntriesByType('resource').every(({ name }) => name.includes('/dkvs/'))";
     assert_eq!(page.value(stays_below), true);
+}
+
+#[tokio::test]
+async fn the_live_page_behind_nginx_works_while_one_of_its_servers_is_down() {
+    if !has_browser() || !has_tool("nginx", &["-v"]) {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (mut fleet, _nginx, proxy) = behind_nginx(directory.path(), [0, 1, 2]).await;
+    writer(&fleet).await.put("color", "green").await.unwrap();
+    let mut page = Page::open(&format!("http://{proxy}/dkvs/#color"));
+    page.submit("credential", &credential(Role::Read));
+    page.wait_for_text("#value", "green");
+
+    fleet.kill(&[2]);
+    for _ in 0..6 {
+        page.click("#refresh");
+        page.wait_for("(window.outcome = $('shown').textContent) !== 'Reading…'");
+        assert_eq!(page.value("outcome"), "Follows changes");
+    }
+    page.assert_no_script_errors();
 }
 
 /// The first block of a page in this language.
@@ -243,5 +271,8 @@ fn the_live_page_tells_of_siblings_and_of_stopped_registers() {
     page.wait_for(
         "document.querySelector('h1').textContent === 'us cannot be reached, and registers have stopped'",
     );
+    let told = page.texts("#sub").concat().to_lowercase();
+    let (going_on, failing) = told.split_once("go on").unwrap();
+    assert!(going_on.contains("counters") && !failing.contains("counters"), "{told}");
     page.assert_no_script_errors();
 }
