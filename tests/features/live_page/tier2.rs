@@ -221,11 +221,13 @@ async fn the_live_page_behind_nginx_works_while_one_of_its_servers_is_down() {
     page.wait_for_text("#value", "green");
 
     fleet.kill(&[2]);
-    for _ in 0..6 {
-        page.click("#refresh");
-        page.wait_for("(window.outcome = $('shown').textContent) !== 'Reading…'");
-        assert_eq!(page.value("outcome"), "Follows changes");
-    }
+    // nginx sends every third request to the dead server.
+    let failures = page.value(
+        "(async () => { const failures = []; for (let read = 0; read < 30; read++) \
+         await askValue('keys', { key: 'color' }, new AbortController().signal).catch(error => failures.push(error.message)); \
+         return failures })()",
+    );
+    assert_eq!(failures, serde_json::json!([]));
     page.assert_no_script_errors();
 }
 
