@@ -224,7 +224,8 @@ async fn the_live_page_behind_nginx_works_while_one_of_its_servers_is_down() {
     // nginx sends every third request to the dead server.
     let failures = page.value(
         "(async () => { const failures = []; for (let read = 0; read < 30; read++) \
-         await askValue('keys', { key: 'color' }, new AbortController().signal).catch(error => failures.push(error.message)); \
+         await askValue('keys', { key: 'color' }, new AbortController().signal) \
+         .catch(error => failures.push(error.message)); \
          return failures })()",
     );
     assert_eq!(failures, serde_json::json!([]));
