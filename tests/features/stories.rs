@@ -83,6 +83,7 @@ mod long_values {
 
 mod membership {
     mod clusters_stories;
+    mod empty_server_stories;
     mod machines_stories;
     mod stories;
 }

@@ -31,9 +31,7 @@ pub enum Error {
     },
     /// The client and the servers have different rings. Give the client the `servers.txt` of the servers, or
     /// let it ask a server for the ring. Nothing was written.
-    #[error(
-        "{server} is on another ring ({theirs}) than this client ({ours}): give both the same servers.txt"
-    )]
+    #[error("{}", wrong_ring(server, theirs, ours))]
     WrongRing {
         /// The server that noticed it.
         server: ServerName,
@@ -138,6 +136,15 @@ impl Error {
             return [TOO_MANY_WAITERS, REPLACED].contains(&&**reason);
         }
         matches!(self, Self::Usage(_))
+    }
+
+    /// Whether a server has refused the client's ring, and has not sent a newer one.
+    pub(crate) fn is_refusal_of_ring(&self) -> bool {
+        let Self::Unavailable(report) = self else { return matches!(self, Self::WrongRing { .. }) };
+        report
+            .owners
+            .iter()
+            .any(|(_, report)| matches!(report, OwnerReport::Failed(reason) if reason == BEHIND))
     }
 
     /// The text of the error without the name of the server.
@@ -371,12 +378,27 @@ pub(crate) fn long_answer(server: ServerName) -> Error {
     Error::Refused { server, reason: LONG_ANSWER.into() }
 }
 
+/// Why a server that refuses the client's ring counts as down, if it has no newer view.
+pub(crate) const BEHIND: &str = "it has yet to learn the membership, or has left the cluster";
+
+fn wrong_ring(server: &ServerName, theirs: &str, ours: &str) -> String {
+    // A server that moves to another view refuses all requests under way, and names the ring that it moves to.
+    if theirs == ours {
+        return format!("{server} is only now entering the ring of this client: try again");
+    }
+    format!(
+        "{server} is on another ring ({theirs}) than this client ({ours}): give both the same servers.txt"
+    )
+}
+
 /// Describes a server's refusal.
 pub(crate) fn in_words(refusal: &Refusal) -> String {
     match refusal {
         Refusal::Overloaded => OVERLOADED.into(),
         Refusal::AnotherServer => "another server has taken over its address".into(),
-        Refusal::WrongRing { ring } => format!("it is on another ring ({ring}): its servers.txt differs"),
+        Refusal::WrongRing { ring } => {
+            format!("it has yet to learn the membership, or its servers.txt differs (ring {ring})")
+        }
         Refusal::NoVote => {
             "it does not vote on registers: its disk is not confirmed yet, or has lost votes".into()
         }

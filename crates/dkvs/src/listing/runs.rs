@@ -9,6 +9,7 @@
 //! runs, all keys are unsettled.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_core::membership::features::RUNS_PROTOCOL;
@@ -68,7 +69,7 @@ pub enum RunValue {
 
 /// One request for a page, on one ring.
 struct PageRequest<'a> {
-    snapshot: &'a Snapshot,
+    snapshot: &'a Arc<Snapshot>,
     counts: Vec<Count>,
     from: &'a ListCursor,
     /// The last partition that has the same owners.
@@ -131,7 +132,7 @@ impl RunReader {
 
     async fn page_in(
         &mut self,
-        snapshot: &Snapshot,
+        snapshot: &Arc<Snapshot>,
         from: &ListCursor,
         end: Partition,
     ) -> Result<RunPage, Error> {
@@ -189,7 +190,7 @@ impl RunReader {
     }
 
     /// Requests a run, or its hash, from one owner. `None` if the owner fails, or the cluster is too old for runs. An
-    /// error means that the owner has another view.
+    /// error means that the owner has a newer view, or is of another cluster.
     async fn ask(
         &mut self,
         request: &PageRequest<'_>,
@@ -207,7 +208,8 @@ impl RunReader {
         };
         let read = ClientRequest::ReadRun(ReadRun { list: request.list(owner, records), names, wanted });
         self.pace.begin();
-        let answer = self.client.ask_owner(request.snapshot, owner, read, self.pace.deadline(), true).await?;
+        let answer =
+            self.client.ask_unless_behind(request.snapshot, owner, read, self.pace.deadline()).await?;
         if Instant::now() >= self.pace.deadline() {
             self.pace.slow_down();
         }

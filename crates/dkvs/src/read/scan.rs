@@ -5,19 +5,21 @@
 //!
 //! A scan asks no extra owner if one is slow. It waits until that owner answers, or has been silent for too long.
 
+use std::sync::Arc;
+
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallOptions;
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::direct::Question;
 use super::order::Owners;
 use crate::client::core::{ClientCore, NONSENSE, silent};
-use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
-use crate::routing::snapshot::Snapshot;
+use crate::error::{BEHIND, Error, OwnerReport, QuorumKind, no_read_quorum};
+use crate::routing::snapshot::{Outcome, Snapshot};
 
 /// One request to a quorum of owners.
 pub(crate) struct QuorumScan<'a> {
@@ -169,6 +171,28 @@ impl<T> ScanProgress<T> {
 }
 
 impl ClientCore {
+    /// Like [`ask_owner`](Self::ask_owner), for a caller that can do without this server. So one whose view is stale
+    /// has simply failed.
+    pub(crate) async fn ask_unless_behind(
+        &self,
+        snapshot: &Arc<Snapshot>,
+        owner: ServerIndex,
+        request: ClientRequest,
+        deadline: Instant,
+    ) -> Result<Result<ClientAnswer, OwnerReport>, Error> {
+        let refused = match self.ask_owner(snapshot, owner, request, deadline, true).await {
+            Err(refused) => refused,
+            answered => return answered,
+        };
+        match Box::pin(timeout_at(deadline, self.outcome(snapshot, owner, deadline))).await {
+            Ok(Outcome::Newer | Outcome::Foreign) => Err(refused),
+            Ok(Outcome::Behind | Outcome::Same) | Err(_) => {
+                snapshot.note_behind(owner);
+                Ok(Err(OwnerReport::Failed(BEHIND.into())))
+            }
+        }
+    }
+
     /// Sends a request to one server, such as an owner's part of a scan. The outer error means that the server has
     /// another view.
     pub(crate) async fn ask_owner(

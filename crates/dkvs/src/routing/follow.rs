@@ -6,7 +6,7 @@
 //! ```text
 //!   CASE                         REACTION
 //!   the server's view is newer   the client adopts it and retries
-//!   the client's view is newer   the server will catch up: the client pauses and retries
+//!   the client's view is newer   the server will catch up, and counts as down: the client pauses and retries
 //!   same epoch, different rings  these are two clusters: the operation fails
 //! ```
 //! A view lists the ids of its servers' disks, and its *epoch* is a number that grows with each change. A view of
@@ -38,7 +38,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::admin::request::call_admin_at;
 use crate::client::Client;
 use crate::client::core::{ClientCore, NONSENSE, silent};
-use crate::error::{Error, OwnerReport, in_words};
+use crate::error::{BEHIND, Error, OwnerReport, in_words};
 use crate::routing::snapshot::{Outcome, Reported, RingFetch, Snapshot};
 
 /// The pause before a retry when a server's view is stale.
@@ -142,7 +142,7 @@ impl ClientCore {
     /// and W are impossible on this ring. `Ok` means that the caller should retry.
     ///
     /// # Errors
-    /// `refused`, if the failure is final.
+    /// `refused`, if the failure is final. [`Error::Unavailable`] if the server is still behind at the deadline.
     pub(crate) fn follow<'a>(
         &'a self,
         snapshot: &'a Arc<Snapshot>,
@@ -162,14 +162,15 @@ impl ClientCore {
             }
             let Error::WrongRing { server, .. } = &refused else { return Err(refused) };
             let Some(index) = snapshot.ring.servers().position(server) else { return Err(refused) };
+            let start = Instant::now();
             match timeout_at(deadline, self.outcome(snapshot, index, deadline)).await {
                 Ok(Outcome::Newer) => return Ok(()),
-                Ok(Outcome::Foreign) | Err(_) => return Err(refused),
+                Ok(Outcome::Foreign) => return Err(refused),
                 // A server that has this view and still refuses is not a member of it, or is about to install it.
-                Ok(Outcome::Behind | Outcome::Same) => snapshot.note_behind(index),
+                Ok(Outcome::Behind | Outcome::Same) | Err(_) => snapshot.note_behind(index),
             }
             if Instant::now() + PAUSE >= deadline {
-                return Err(refused);
+                return Err(snapshot.unavailable(vec![(index, OwnerReport::Failed(BEHIND.into()))], start));
             }
             sleep(PAUSE).await;
             Ok(())

@@ -171,7 +171,7 @@ impl FeedTask {
         let mut read = self.client.read_topic(&self.feed.topic, current.as_deref()).await;
         let is_outage = self.failing_since.is_some_and(|since| since.elapsed() >= OUTAGE_MIN);
         if is_outage
-            && matches!(read, Err(Error::WrongRing { .. }))
+            && read.as_ref().is_err_and(Error::is_refusal_of_ring)
             && self.client.is_cluster_replaced().await
         {
             read = Err(Error::Connect { server: "the cluster".into(), reason: REPLACED.into() });

@@ -77,7 +77,8 @@ impl ClientCore {
             let mut reports = Vec::new();
             let answers = join_all(servers.indices().map(ask)).await;
             for (server, answer) in servers.indices().zip(answers) {
-                match answer? {
+                // The request names no ring. A server refuses it for its ring only while it moves to another view.
+                match answer.unwrap_or_else(|error| Err(OwnerReport::Failed(error.reason()))) {
                     Ok(ClientAnswer::LargestCollections(own)) => sizes.extend(own),
                     Ok(_) => reports.push((snapshot.name(server), OwnerReport::Failed(NONSENSE.into()))),
                     Err(report) => reports.push((snapshot.name(server), report)),
