@@ -22,6 +22,10 @@ use crate::failure::Failure;
 use crate::keys;
 use crate::output::{Format, OutcomeJson, Output};
 
+/// A bulk job reads many keys at once, and learns their lengths only from the answers. So it receives only this many
+/// bytes of long answers at a time.
+const ANSWERS_LEN_MAX: usize = 16 << 20;
+
 #[derive(Serialize)]
 struct CheckJson<J> {
     #[serde(flatten)]
@@ -31,6 +35,7 @@ struct CheckJson<J> {
 }
 
 pub(crate) async fn run(op: &BulkOp, common: &Common, out: &mut Output<impl Write>) -> Result<(), Failure> {
+    let common = &Common { answers_len_max: Some(ANSWERS_LEN_MAX), ..common.clone() };
     match op {
         BulkOp::Keys(op) => keys::run(op, common, out).await,
         BulkOp::Export { file, from, resume } => export(file, from.as_ref(), *resume, common, out).await,

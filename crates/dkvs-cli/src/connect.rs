@@ -147,6 +147,9 @@ pub(crate) fn config(common: &Common) -> ClientConfig {
 fn config_with_credential(common: &Common) -> Result<ClientConfig, Failure> {
     // A backup's values may be as long as its servers allowed, so the limit is left to the servers.
     let mut config = ClientConfig { value_len_max: RECORD_LEN_MAX, ..config(common) };
+    if let Some(len_max) = common.answers_len_max {
+        config.endpoint.stream_bytes_max = len_max;
+    }
     if let Some(credential) = credential::find(common)? {
         config.endpoint.keys = Keys::client(credential);
     }

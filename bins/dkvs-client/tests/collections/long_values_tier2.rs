@@ -1,10 +1,13 @@
 //! Backups, restores and imports of strings above 8 MiB, and of elements above 1 MiB.
 
-use dkvs::register::{SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
+use std::process::Stdio;
+use std::time::Duration;
+
+use dkvs::register::{SHORT_STRING_LEN_MAX, STRING_LEN_MAX, VALUE_LEN_MAX};
 use serde_json::{Value, json};
 
 use crate::bundles::helpers::{lone_server, string};
-use crate::helpers::cluster::Cluster;
+use crate::helpers::cluster::{Cluster, PATIENCE, Ran, client};
 
 fn file(lines: &[Value]) -> Vec<u8> {
     let lines: String = lines.iter().map(|line| format!("{line}\n")).collect();
@@ -38,6 +41,45 @@ fn long_values_come_back_from_a_backup() {
     for key in &keys(1, 1)[1..] {
         assert_eq!(elements.iter().filter(|first| **first == key["elements"][0]).count(), 2);
     }
+}
+
+/// Runs the client, which must succeed, and returns the peak of its resident memory.
+#[cfg(target_os = "linux")]
+fn peak_mib(cluster: &Cluster, arguments: &str) -> u64 {
+    let mut client = client(cluster.directory.path());
+    client.args(["--timeout", PATIENCE]).args(arguments.split(' '));
+    let child = client.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let sample = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).ok()?;
+        status.split_once("VmHWM:")?.1.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    let mut peak_kib = 0;
+    // A process that has ended reports no memory.
+    while let Some(kib) = sample() {
+        peak_kib = kib;
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let ran = Ran::of(child.wait_with_output().unwrap());
+    assert!(ran.code == 0 && peak_kib > 0, "{arguments}: {ran:?}");
+    peak_kib / 1_024
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn jobs_on_the_longest_values_need_less_than_300_mib() {
+    let cluster = lone_server();
+    // An export writes the first character as an escape, which must be decoded again.
+    let text = |len: usize| format!("\n{}", "s".repeat(len - 1));
+    let sibling =
+        |counter| json!({"value": text((8 << 20) - 4_096), "written": [1_766_076_778_125_u64, counter]});
+    let siblings = json!({"key": "cart", "siblings": Vec::from_iter((0..8).map(sibling))});
+    let longest = text(STRING_LEN_MAX);
+    cluster.file("saved", &file(&[siblings, string(1, "a", &longest), string(16, "a", &longest)]));
+    for job in ["import saved", "backup backup", "restore --dry-run backup"] {
+        let peak = peak_mib(&cluster, job);
+        assert!(peak < 300, "{job}: {peak} MiB");
+    }
+    assert_eq!(cluster.run("restore --dry-run --json saved").json()["unchanged"], 3);
 }
 
 #[test]

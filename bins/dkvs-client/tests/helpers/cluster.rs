@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 /// Time limit for a run of the client, far more than it needs.
-const PATIENCE: &str = "30s";
+pub(crate) const PATIENCE: &str = "30s";
 
 /// A cluster, some of whose servers may be silent, and a directory with its `servers.txt`.
 pub(crate) struct Cluster {

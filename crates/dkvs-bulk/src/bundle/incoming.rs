@@ -20,7 +20,9 @@ use super::{OutgoingBundle, unreadable_spool};
 use crate::cluster::{Cluster, UNKNOWN_TIME};
 use crate::error::{Error, InputError};
 use crate::has_expired;
-use crate::large::{ImportedKey, Incoming, Keep, Pacer, Payload, Sorted, SortedReader, Sorter};
+use crate::large::{
+    IN_MEMORY_LEN_MAX, ImportedKey, Incoming, Keep, Pacer, Payload, Sorted, SortedReader, Sorter,
+};
 use crate::terminal::key_text;
 
 /// The tag of a value that follows in the entry itself.
@@ -42,6 +44,7 @@ pub(crate) struct BundleCollector {
     keep: Keep,
     /// Keys that have expired by this time are left out.
     now: WallMs,
+    in_memory_len_max: usize,
     keys: Sorter,
     /// The values file: large collections and long flat values, one after the other.
     values: Sorter,
@@ -104,8 +107,14 @@ impl Collected {
 
 impl BundleCollector {
     pub(crate) fn new(db: u8, keep: Keep, now: WallMs) -> Self {
-        let keys = Sorter::new(Some(EntryOrder::Directory));
-        Self { db, keep, now, keys, values: Sorter::new(None), totals: Totals::default() }
+        Self::with_memory(db, keep, now, IN_MEMORY_LEN_MAX)
+    }
+
+    /// A collector each of whose files stays in memory up to `in_memory_len_max` bytes.
+    pub(super) fn with_memory(db: u8, keep: Keep, now: WallMs, in_memory_len_max: usize) -> Self {
+        let keys = Sorter::with_memory(Some(EntryOrder::Directory), in_memory_len_max);
+        let values = Sorter::with_memory(None, in_memory_len_max);
+        Self { db, keep, now, in_memory_len_max, keys, values, totals: Totals::default() }
     }
 
     /// Resumes collecting in the given files, instead of temporary ones. `collected` describes their contents.
@@ -114,6 +123,7 @@ impl BundleCollector {
             db,
             keep: Keep::Elements,
             now: UNKNOWN_TIME,
+            in_memory_len_max: IN_MEMORY_LEN_MAX,
             keys: Sorter::in_file(Some(EntryOrder::Directory), keys.try_clone()?, collected.keys)?,
             values: Sorter::in_file(None, values.try_clone()?, collected.values)?,
             totals: collected.totals,
@@ -175,7 +185,7 @@ impl BundleCollector {
     pub(crate) async fn finish(self) -> io::Result<IncomingBundle> {
         let Self { db, keep, totals: Totals { expired, has_streams, has_long_values, .. }, .. } = self;
         let keys = self.keys.finish()?;
-        let mut expiries = Sorter::new(Some(EntryOrder::Directory));
+        let mut expiries = Sorter::with_memory(Some(EntryOrder::Directory), self.in_memory_len_max);
         let mut key_count = 0;
         let mut reader = IncomingKeys::of(&keys)?;
         while let Some(IncomingKey { name, record, .. }) = reader.next().await? {

@@ -4,7 +4,7 @@
 use std::vec;
 
 use dkvs::Bytes;
-use dkvs::register::{Download, Kind};
+use dkvs::register::{Download, Kind, STRING_LEN_MAX};
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
 use tokio::sync::Mutex;
@@ -51,8 +51,13 @@ impl<'a> OutgoingBundle<'a> {
             None => Fetched::Flat(stored),
             Some(count) if stored.kind == Kind::PAGED_STRING => {
                 let mut string = Vec::new();
-                for _ in 0..count {
-                    string.extend_from_slice(&self.next_entry().await?.ok_or_else(malformed)?);
+                for index in 0..count {
+                    let chunk = self.next_entry().await?.ok_or_else(malformed)?;
+                    if index == 0 {
+                        // No chunk is longer than the first, and a string that grows is copied.
+                        string.reserve_exact(count.saturating_mul(chunk.len()).min(STRING_LEN_MAX));
+                    }
+                    string.extend_from_slice(&chunk);
                 }
                 stored.kind = Kind::STRING;
                 stored.value = string.into();

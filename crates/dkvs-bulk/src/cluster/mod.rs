@@ -21,7 +21,7 @@ pub use self::listing::PARTITIONS;
 pub(crate) use self::pipeline::{KeyJob, Pipeline};
 pub(crate) use self::window::Window;
 pub(crate) use self::write::{
-    change_for, create_collection, has_live, put, put_in_run, set, set_in_run, store_collection,
+    change_for, create_collection, has_live, put, put_in_run, set, set_in_run, store_collection, values_len,
 };
 use crate::error::{Error, is_transient};
 

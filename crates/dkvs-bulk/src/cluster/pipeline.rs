@@ -9,6 +9,9 @@
 //! ```
 //! A file may have a key twice. The later job is then a *follower*: it waits for the run that has the earlier job, and
 //! then runs alone.
+//!
+//! The pipeline knows only the bytes that its jobs bring. So a job must drop the values that it reads from the cluster
+//! before it waits again.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -17,6 +20,7 @@ use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
+use super::window::BYTES_MAX;
 use super::{Cluster, Window};
 use crate::has_expired;
 
@@ -70,7 +74,16 @@ pub(crate) struct Pipeline<'a, J: KeyJob> {
     written: Vec<J>,
     waiting: VecDeque<(J, RunOutcome)>,
     window: Window,
-    alone: FuturesUnordered<LocalBoxFuture<'a, (J::Outcome, usize)>>,
+    alone: FuturesUnordered<LocalBoxFuture<'a, Ended<J>>>,
+    /// The bytes of the values that the jobs in `alone` hold.
+    alone_len: usize,
+}
+
+/// A job that has run alone.
+struct Ended<J: KeyJob> {
+    outcome: J::Outcome,
+    value_len: usize,
+    transferred_len: usize,
 }
 
 struct OpenRun<J> {
@@ -92,11 +105,16 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
             waiting: VecDeque::new(),
             window: Window::new(),
             alone: FuturesUnordered::new(),
+            alone_len: 0,
         }
     }
 
+    /// Whether the caller may read another job, which may have the longest value.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.waiting.is_empty() && self.runs.len() < RUNS_MAX && self.followers_len < FOLLOWERS_LEN_MAX
+        self.waiting.is_empty()
+            && self.alone_len < BYTES_MAX
+            && self.runs.len() < RUNS_MAX
+            && self.followers_len < FOLLOWERS_LEN_MAX
     }
 
     pub(crate) fn push(&mut self, job: J) {
@@ -151,8 +169,9 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
             }
             tokio::select! {
                 biased;
-                Some((outcome, len)) = self.alone.next() => {
-                    self.window.saw(len);
+                Some(Ended { outcome, value_len, transferred_len }) = self.alone.next() => {
+                    self.alone_len -= value_len;
+                    self.window.saw(transferred_len);
                     self.begin_waiting();
                     return Some(outcome);
                 }
@@ -182,8 +201,11 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
         while self.window.has_capacity(self.alone.len())
             && let Some((job, in_run)) = self.waiting.pop_front()
         {
-            self.window.saw_unanswered(job.value_len());
-            self.alone.push(job.run_alone(self.cluster, in_run).boxed_local());
+            let value_len = job.value_len();
+            self.alone_len += value_len;
+            self.window.saw_unanswered(value_len);
+            let ended = move |(outcome, transferred_len)| Ended { outcome, value_len, transferred_len };
+            self.alone.push(job.run_alone(self.cluster, in_run).map(ended).boxed_local());
         }
     }
 }

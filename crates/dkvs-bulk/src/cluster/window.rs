@@ -15,7 +15,7 @@ const READ_TIME: Duration = Duration::from_micros(50);
 const REQUESTS_FIRST: usize = 2;
 
 /// The approximate maximum bytes of values in flight. More would queue until they time out.
-const BYTES_MAX: usize = 16 << 20;
+pub(super) const BYTES_MAX: usize = 16 << 20;
 
 /// Sizes the window by the length of recent values, so that long values do not fill the memory and short ones are fast.
 pub(crate) struct Window {
@@ -47,6 +47,11 @@ impl Window {
     pub(crate) fn saw_read(&mut self, took: Duration) {
         let on_the_wire = usize::try_from(took.as_micros() / READ_TIME.as_micros()).unwrap_or(REQUESTS_MAX);
         self.requests_max = self.requests_max.min(NEAR_READS.saturating_add(on_the_wire));
+    }
+
+    /// The longest value that a read which begins now may keep. A full window of such values has twice [`BYTES_MAX`].
+    pub(crate) fn answer_len_max(&self) -> usize {
+        self.len.max(BYTES_MAX / REQUESTS_MAX).saturating_mul(2)
     }
 
     pub(crate) fn has_capacity(&self, in_flight: usize) -> bool {

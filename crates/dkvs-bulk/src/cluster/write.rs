@@ -118,6 +118,10 @@ pub(crate) fn has_live(got: &Got) -> bool {
     got.siblings().iter().any(Option::is_some)
 }
 
+pub(crate) fn values_len(got: &Got) -> usize {
+    got.siblings().iter().flatten().map(Bytes::len).sum()
+}
+
 impl Sibling {
     /// A hash of everything that makes up this write.
     fn name(&self, key: &[u8]) -> u128 {

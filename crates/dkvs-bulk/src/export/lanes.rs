@@ -7,10 +7,11 @@ use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use dkvs::{Bytes, Partition, RunCursor, RunPage, RunReader, RunValue};
+use dkvs_metrics::{Budget, Permit};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::key_lines::KeyLines;
+use super::key_lines::{KeyLine, KeyLines};
 use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::format::Section;
@@ -19,6 +20,9 @@ const LANES: usize = 4;
 
 /// The pages that a lane may buffer before it waits. A slice should have about half as many.
 const PAGES_AHEAD_MAX: usize = 8;
+
+/// The bytes of lines that a lane may buffer. Only pages with long values reach this limit.
+const AHEAD_LEN_MAX: usize = 4 << 20;
 
 const FIRST_SLICE_PARTITIONS: u16 = 64;
 
@@ -42,10 +46,16 @@ pub(super) struct Lanes {
 }
 
 struct Lane {
-    pages: mpsc::Receiver<Result<Vec<Piece>, Error>>,
+    pages: mpsc::Receiver<QueuedPage>,
     pages_seen: usize,
     last: Partition,
     task: JoinHandle<RunReader>,
+}
+
+struct QueuedPage {
+    pieces: Result<Vec<Piece>, Error>,
+    /// The page's share of [`AHEAD_LEN_MAX`].
+    _permit: Permit,
 }
 
 impl Lanes {
@@ -67,7 +77,7 @@ impl Lanes {
             let Some(lane) = self.busy.front_mut() else { return Ok(None) };
             if let Some(page) = lane.pages.recv().await {
                 lane.pages_seen += 1;
-                return page.map(Some);
+                return page.pieces.map(Some);
             }
             self.idle.push((&mut lane.task).await.expect("a lane neither panics nor is aborted"));
             self.done = u64::from(lane.last.number()) + 1;
@@ -94,14 +104,24 @@ impl Lanes {
     }
 }
 
+impl Piece {
+    fn len(&self) -> usize {
+        match self {
+            Self::Lines(lines) => lines.bytes.len(),
+            Self::Unsettled(key) => key.len(),
+        }
+    }
+}
+
 /// Sends the pages of one slice. Ends early after an error, or once the receiver is dropped.
 async fn read_slice(
     mut reader: RunReader,
     section: Section,
     slice: RangeInclusive<Partition>,
-    pages: mpsc::Sender<Result<Vec<Piece>, Error>>,
+    pages: mpsc::Sender<QueuedPage>,
 ) -> RunReader {
     let failed = if section.db().is_some() { Error::Registers } else { Error::Cluster };
+    let ahead = Budget::new(AHEAD_LEN_MAX);
     let mut cursor = Some(RunCursor::at(*slice.start()));
     while let Some(from) = cursor.take() {
         let pieces = match reader.page(&from, *slice.end()).await {
@@ -111,7 +131,8 @@ async fn read_slice(
             }
             Err(error) => Err(failed(error)),
         };
-        if pages.send(pieces).await.is_err() {
+        let len = pieces.iter().flatten().map(Piece::len).sum();
+        if pages.send(QueuedPage { pieces, _permit: ahead.take(len).await }).await.is_err() {
             break;
         }
     }
@@ -122,8 +143,8 @@ fn pieces_of(section: Section, keys: Vec<(Bytes, RunValue)>) -> Result<Vec<Piece
     let mut pieces = Vec::new();
     for (key, value) in keys {
         let lines = match (value, section.db()) {
-            (RunValue::Siblings(got), None) => KeyLines::of_key(&key, &got),
-            (RunValue::Register(got), Some(db)) => Some(KeyLines::of_register(db, &key, &got)?),
+            (RunValue::Siblings(got), None) => KeyLine::of_key(&key, &got).map(KeyLine::whole),
+            (RunValue::Register(got), Some(db)) => Some(KeyLine::of_register(db, &key, &got)?.whole()),
             (RunValue::Unsettled | RunValue::Siblings(_) | RunValue::Register(_), _) => {
                 pieces.push(Piece::Unsettled(key));
                 continue;

@@ -6,34 +6,26 @@
 mod backup;
 mod key_lines;
 mod lanes;
+mod read;
 mod resume;
 mod target;
 
-use std::collections::VecDeque;
-use std::future::ready;
 use std::io::Write;
 use std::path::Path;
-use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use dkvs::register::{Collection, CommandError, Kind, RegisterError, VALUE_LEN_MAX};
-use dkvs::{Bytes, Entry, Partition, ServerIndex, WallMs};
-use dkvs_commands::Readable;
-use futures::stream::{self, FuturesOrdered};
-use futures::{Stream, StreamExt, TryStreamExt};
+use dkvs::WallMs;
+use dkvs::register::VALUE_LEN_MAX;
 use serde::Serialize;
-use serde_json::json;
 
 pub use self::backup::Backup;
 use self::key_lines::KeyLines;
-use self::lanes::{Lanes, Piece};
+use self::read::{has_item_copies, read_all, read_bundle, scan};
 use self::target::Target;
 use crate::Report;
-use crate::bundle::OutgoingBundle;
-use crate::cluster::{Cluster, PARTITIONS, Window};
+use crate::cluster::{Cluster, PARTITIONS};
 use crate::error::{Error, is_transient};
-use crate::format::{Cursor, FORMAT_PARTS, FORMAT_STREAMS, Header, Part, Section, line};
-use crate::large::{Fetched, Outgoing, StreamParts, fetch};
+use crate::format::{Cursor, FORMAT_PARTS, FORMAT_STREAMS, Header, Section, line};
 use crate::terminal::{Progress, ago, ctrl_c, grouped, note};
 
 /// A cluster, and what there is to export.
@@ -49,15 +41,6 @@ pub struct Export {
     has_parts: bool,
     /// A time before the first read.
     started: WallMs,
-}
-
-/// The result of reading a key, from a page of the listing or with a first get.
-enum FirstRead {
-    /// `None` if the key was deleted since its page was read.
-    Whole(Option<KeyLines>),
-    /// A collection above 1 MiB or a string above 8 MiB, with its database. To bound the memory, these are read one at
-    /// a time.
-    Large(u8, Bytes),
 }
 
 #[derive(Default, Serialize)]
@@ -240,191 +223,6 @@ async fn has_parts(cluster: &Cluster) -> Result<bool, Error> {
     // This list has only the largest values, so long strings may have pushed a large collection off it. A long string
     // therefore counts too, although it needs no parts.
     Ok(largest.collections.iter().any(|collection| collection.len > VALUE_LEN_MAX as u64))
-}
-
-/// Reads the keys of one section in order. `take` gets their lines, and the number of partitions that are done.
-async fn read_all(
-    cluster: &Cluster,
-    Cursor { section, partition }: Cursor,
-    mut take: impl FnMut(KeyLines, u64) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let mut lanes = Lanes::new(cluster, section, partition);
-    let mut has_pages = true;
-    let mut waiting = Vec::new().into_iter();
-    let mut in_flight = FuturesOrdered::new();
-    // `ended` holds reads that were completed early, because nothing polls them while a large collection is read.
-    let mut ended = VecDeque::new();
-    let mut window = Window::new();
-    loop {
-        while window.has_capacity(in_flight.len() + ended.len())
-            && let Some(piece) = waiting.next()
-        {
-            in_flight.push_back(complete(cluster, section.db(), piece));
-        }
-        let (read, took) = tokio::select! {
-            biased;
-            Some(read) = async { if ended.is_empty() { in_flight.next().await } else { ended.pop_front() } } => read,
-            page = lanes.next(), if has_pages && waiting.len() == 0 => {
-                let page = page?;
-                has_pages = page.is_some();
-                waiting = page.unwrap_or_default().into_iter();
-                continue;
-            }
-            else => return Ok(()),
-        };
-        if let Some(took) = took {
-            window.saw_read(took);
-        }
-        match read? {
-            FirstRead::Whole(None) => {}
-            FirstRead::Whole(Some(lines)) => {
-                window.saw(lines.bytes.len());
-                take(lines, lanes.done)?;
-            }
-            FirstRead::Large(db, key) => {
-                ended.extend(in_flight.by_ref().collect::<Vec<_>>().await);
-                Box::pin(read_large(cluster, db, key, |lines| take(lines, lanes.done))).await?;
-            }
-        }
-    }
-}
-
-/// Turns a piece of a page into lines. If the page could not give a key's value, reads that key, and also returns the
-/// read's latency.
-async fn complete(
-    cluster: &Cluster,
-    db: Option<u8>,
-    piece: Piece,
-) -> (Result<FirstRead, Error>, Option<Duration>) {
-    match piece {
-        Piece::Lines(lines) => (Ok(FirstRead::Whole(Some(lines))), None),
-        Piece::Unsettled(key) => {
-            let began = Instant::now();
-            (read(cluster, db, key).await, Some(began.elapsed()))
-        }
-    }
-}
-
-/// Like [`read_all`], for the copies on the cluster's only server.
-async fn scan(
-    cluster: &Cluster,
-    from: Cursor,
-    mut take: impl FnMut(KeyLines, u64) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let mut copies = pin!(copies(cluster));
-    while let Some(Entry { key, value, siblings, .. }) = copies.try_next().await? {
-        let partition = Partition::of_key(&key);
-        // A server lists a collection that merges with 0 siblings and without its elements, so it cannot be exported
-        // here.
-        let is_plain = siblings > 0;
-        if is_plain && Section::of_quorum_key(&key) == from.section && partition >= from.partition {
-            take(KeyLines::single(line::of_value(&key, &value)), partition.number().into())?;
-        }
-    }
-    Ok(())
-}
-
-async fn has_item_copies(cluster: &Cluster) -> Result<bool, Error> {
-    copies(cluster).try_any(|entry| ready(Section::of_quorum_key(&entry.key) == Section::Items)).await
-}
-
-/// The quorum keys and items on the cluster's only server, by partition.
-fn copies(cluster: &Cluster) -> impl Stream<Item = Result<Entry, Error>> {
-    let pages = stream::try_unfold(Some(None), move |after: Option<Option<Bytes>>| async move {
-        let Some(after) = after else { return Ok::<_, Error>(None) };
-        let page = cluster.retry(|| cluster.client.page(ServerIndex::new(0), after.clone())).await?;
-        Ok(Some((stream::iter(page.entries).map(Ok), page.next.map(Some))))
-    });
-    pages.try_flatten()
-}
-
-async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes) -> Result<FirstRead, Error> {
-    let Some(db) = db else {
-        let got = cluster.get(&key).await.map_err(|error| error.at_key(None, &key))?;
-        return Ok(FirstRead::Whole(KeyLines::of_key(&key, &got)));
-    };
-    let register = cluster.client.register(db, key.clone());
-    let get = async || match register.get_short().await {
-        Err(RegisterError::Rejected(CommandError::TooLongToFetch | CommandError::ReplyTooLong)) => Ok(None),
-        got => got.map(Some),
-    };
-    let got = cluster.retry(get).await.map_err(|error| error.at_key(Some(db), &key))?;
-    let Some(got) = got else { return Ok(FirstRead::Large(db, key)) };
-    got.map(|got| KeyLines::of_register(db, &key, &got)).transpose().map(FirstRead::Whole)
-}
-
-/// Passes the lines of a register that was found to be large to `take`.
-async fn read_large(
-    cluster: &Cluster,
-    db: u8,
-    key: Bytes,
-    take: impl FnMut(KeyLines) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let register = cluster.client.register(db, key.clone());
-    let download = async || -> Result<_, Error> {
-        Ok(match fetch(&register).await? {
-            Some(Fetched::Large(large)) => Some(Fetched::Large(Outgoing::download(large).await?)),
-            Some(Fetched::Flat(got)) => Some(Fetched::Flat(got)),
-            None => None,
-        })
-    };
-    match cluster.retry(download).await {
-        Ok(Some(value)) => lines_of(db, &key, value, take).await,
-        Ok(None) => Ok(()),
-        Err(error) => Err(error.at_key(Some(db), &key)),
-    }
-}
-
-/// Like [`read_all`], for one version of a bundle.
-async fn read_bundle(
-    cluster: &Cluster,
-    db: u8,
-    mut take: impl FnMut(KeyLines, u64) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let mut bundle = OutgoingBundle::open(cluster, db).await.map_err(Error::of_registers)?;
-    while let Some(key) = bundle.next().await.map_err(Error::of_registers)? {
-        // The directory's 52-bit sort key is scaled to partitions, the unit of the progress bar.
-        let done = key.order / ((1 << 52) / PARTITIONS);
-        lines_of(db, &key.name, key.value, |read| take(read, done)).await?;
-    }
-    Ok(())
-}
-
-async fn lines_of(
-    db: u8,
-    key: &Bytes,
-    value: Fetched<Outgoing>,
-    mut take: impl FnMut(KeyLines) -> Result<(), Error>,
-) -> Result<(), Error> {
-    let large = match value {
-        Fetched::Large(large) => large,
-        Fetched::Flat(got) => return take(KeyLines::of_register(db, key, &got)?),
-    };
-    let is_stream = large.stored.kind == Kind::STREAM;
-    let mut number = 0;
-    let mut take_part = |elements, count: usize| {
-        number += 1;
-        // In a bundle, a collection that fits one line also arrives as `Large`. Its line gets no `part` field.
-        let part = (count > 1 || !Section::Registers(db).is_bundle()).then_some(Part(number, count));
-        let line = line::of_part(db, key, &large.stored, Some(elements), part);
-        take(KeyLines { keys: u64::from(number == count), is_stream, ..KeyLines::single(line) })
-    };
-    if is_stream {
-        let count = StreamParts::of(key, &large)?.count().await?;
-        let mut parts = StreamParts::of(key, &large)?;
-        while let Some(elements) = parts.next().await? {
-            take_part(json!(elements), count)?;
-        }
-        return Ok(());
-    }
-    let count = large.count_parts().await?;
-    let mut parts = large.parts()?;
-    while let Some(elements) = parts.next().await? {
-        let elements = Collection::of_elements(large.stored.kind, elements)
-            .ok_or_else(|| Error::UnknownType(key.clone()))?;
-        take_part(json!(Readable(&elements)), count)?;
-    }
-    Ok(())
 }
 
 impl Exported {

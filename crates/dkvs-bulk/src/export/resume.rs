@@ -12,13 +12,10 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 
 use dkvs::WallMs;
 
-use crate::format::{Cursor, Header, Line, line};
+use crate::format::{Cursor, Header, Line, LongLine, line};
 
-/// Bytes that are read at a time, from the end of the file. The amount doubles while it holds no whole line.
+/// Bytes that are read at a time, from the end of the file.
 const TAIL_LEN: u64 = 1 << 20;
-
-/// No export has a line this long. If the file ends with one, the export starts over.
-const TAIL_LEN_MAX: u64 = 1 << 29;
 
 /// The maximum age of an export that resumes. Below a day, so that a nightly export never continues the previous one.
 const AGE_MS_MAX: u64 = 12 * 60 * 60 * 1_000;
@@ -65,15 +62,15 @@ pub(super) fn resume_point(
         Ok(Line::Start(_)) => return Ok(Err("it is from another cluster".into())),
         Ok(Line::Key { .. } | Line::End) | Err(_) => return Ok(Err("it is not from an export".into())),
     };
-    let start = first.len() as u64;
-    let mut lines = LinesBackward { start, tail_start: file.metadata()?.len(), tail: Vec::new(), file };
+    let mut ends = LineEnds { tail_start: file.metadata()?.len(), tail: Vec::new(), file };
     let mut last = None;
-    while let Some((line, end)) = lines.previous()? {
-        if !line.ends_with(b"\n") {
-            // The export was interrupted within this line.
-            continue;
-        }
-        let cursor = match Line::read(&line) {
+    // What follows the last end is the line within which the export was interrupted.
+    let mut start = ends.previous()?.unwrap_or(0);
+    while let Some(earlier) = ends.previous()? {
+        let end = std::mem::replace(&mut start, earlier);
+        ends.file.seek(SeekFrom::Start(start))?;
+        let line = LongLine::read(BufReader::new((&mut *ends.file).take(end - start)))?;
+        let cursor = match Line::read(&line.outline) {
             Ok(Line::Key { key, holds }) => {
                 let section = holds.section(&key);
                 Cursor { section, partition: section.partition_of(&key) }
@@ -98,33 +95,31 @@ fn describes_rest(first: &Header, rest: &Header) -> bool {
     first.format >= rest.format && scope(first) == scope(rest)
 }
 
-/// Reads the lines of a file from its end back to `start`. A partition may be far larger than the memory.
-struct LinesBackward<'a> {
+/// Finds the ends of a file's lines, from the last to the first. A partition may be far larger than the memory.
+struct LineEnds<'a> {
     file: &'a mut File,
-    start: u64,
-    /// The buffered bytes before the lines returned so far. `tail_start` is their offset in the file.
+    /// The buffered bytes before the ends returned so far. `tail_start` is their offset in the file.
     tail: Vec<u8>,
     tail_start: u64,
 }
 
-impl LinesBackward<'_> {
-    /// Returns the previous line, and the offset of its end.
-    fn previous(&mut self) -> io::Result<Option<(Vec<u8>, u64)>> {
-        let end = self.tail_start + self.tail.len() as u64;
-        while end > self.start && end - self.tail_start < TAIL_LEN_MAX {
-            let before_last_byte = &self.tail[..self.tail.len().saturating_sub(1)];
-            if let Some(newline) = before_last_byte.iter().rposition(|&byte| byte == b'\n') {
-                return Ok(Some((self.tail.split_off(newline + 1), end)));
+impl LineEnds<'_> {
+    /// The offset behind the previous newline.
+    fn previous(&mut self) -> io::Result<Option<u64>> {
+        loop {
+            if let Some(newline) = self.tail.iter().rposition(|&byte| byte == b'\n') {
+                self.tail.truncate(newline);
+                return Ok(Some(self.tail_start + newline as u64 + 1));
             }
-            if self.tail_start == self.start {
-                return Ok(Some((std::mem::take(&mut self.tail), end)));
+            if self.tail_start == 0 {
+                return Ok(None);
             }
-            self.tail_start = end.saturating_sub(TAIL_LEN.max(2 * (end - self.tail_start))).max(self.start);
-            self.tail.resize(usize::try_from(end - self.tail_start).map_err(io::Error::other)?, 0);
+            let len = self.tail_start.min(TAIL_LEN);
+            self.tail_start -= len;
+            self.tail.resize(usize::try_from(len).map_err(io::Error::other)?, 0);
             self.file.seek(SeekFrom::Start(self.tail_start))?;
             self.file.read_exact(&mut self.tail)?;
         }
-        Ok(None)
     }
 }
 

@@ -1,27 +1,28 @@
 //! Reads a file of lines, compressed or not, in blocks of whole lines.
 //!
-//! A thread reads the file, because stdin may block indefinitely.
+//! A thread reads the file, because stdin may block indefinitely. It reads ahead by two blocks, but a [long
+//! line](super::long_line) only once the caller has asked for it. So a caller that is busy with a long value holds no second.
 
 use std::cell::Cell;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
 
+use dkvs::Bytes;
 use dkvs_core::text::{self, BOM, GZIP_MAGIC, START_LEN};
 use flate2::read::MultiGzDecoder;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
+use super::long_line::LongLine;
 use crate::error::Error;
 use crate::terminal::check_path;
 
-/// The approximate size of a block. A single line may be longer.
+/// The approximate size of a block.
 const BLOCK_LEN: usize = 1 << 20;
 
-/// Longest line. The values of a key have up to 64 MiB, and JSON makes text at most twice as long.
-const LINE_LEN_MAX: usize = 256 << 20;
-
-/// The minimum growth of a block that needs room for the rest of its last line.
-const LINE_REST_LEN: usize = 4 << 10;
+/// A line is *long* if it goes on for more than this many bytes after the end of a block.
+const LINE_REST_LEN_MAX: u64 = 3 << 20;
 
 /// A backup or an export, opened for reading.
 pub struct Input {
@@ -36,6 +37,8 @@ pub struct Input {
 /// Whole lines of the file.
 pub(crate) struct Block {
     pub(crate) lines: Vec<u8>,
+    /// Set if the block is the outline of one [`LongLine`].
+    pub(crate) values: Option<Bytes>,
     /// The number of the first line, from 1.
     pub(crate) first: u64,
     /// Bytes of the file read so far, before decompression.
@@ -72,22 +75,42 @@ pub(crate) fn trimmed(line: &[u8]) -> &[u8] {
 /// Reads the file in a thread of its own.
 pub(crate) fn read_blocks(reader: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Block>> {
     let (sender, blocks) = mpsc::channel(1);
+    let runtime = Handle::current();
     std::thread::spawn(move || {
-        let read = Cell::new(0);
-        let (mut reader, mut first) = match text_of(Counted { reader, read: &read }) {
-            Ok(reader) => (BufReader::with_capacity(BLOCK_LEN, reader), 1),
-            Err(error) => return drop(sender.blocking_send(Err(error))),
-        };
-        loop {
-            let block = read_lines(&mut reader).map(|lines| Block { lines, first, read: read.get() });
-            let is_last = block.as_ref().map_or(true, |block| block.lines.is_empty());
-            first += block.as_ref().map_or(0, Block::count);
-            if sender.blocking_send(block).is_err() || is_last {
-                return;
-            }
+        if let Err(error) = send_blocks(reader, &sender, &runtime) {
+            let _caller_may_have_left = sender.blocking_send(Err(error));
         }
     });
     blocks
+}
+
+/// Ends early once the receiver is dropped.
+fn send_blocks(
+    reader: impl Read,
+    sender: &mpsc::Sender<io::Result<Block>>,
+    runtime: &Handle,
+) -> io::Result<()> {
+    let read = Cell::new(0);
+    let mut reader = BufReader::with_capacity(BLOCK_LEN, text_of(Counted { reader, read: &read })?);
+    let mut first = 1;
+    let mut send = |lines: Vec<u8>, values: Option<Bytes>| {
+        let block = Block { lines, values, first, read: read.get() };
+        first += block.count();
+        sender.blocking_send(Ok(block)).is_ok()
+    };
+    loop {
+        let (lines, long_start) = read_lines(&mut reader)?;
+        let is_last = lines.is_empty() && long_start.is_empty();
+        if !send(lines, None) || is_last {
+            return Ok(());
+        }
+        // The channel has room again once the caller has taken that block, which may be empty.
+        if !long_start.is_empty() && runtime.block_on(sender.reserve()).is_ok() {
+            let LongLine { mut outline, values } = LongLine::read(long_start.chain(&mut reader))?;
+            outline.push(b'\n');
+            send(outline, Some(values));
+        }
+    }
 }
 
 /// Decompresses gzip, and refuses what is not UTF-8. The first bytes decide, because stdin has no file name.
@@ -119,24 +142,19 @@ impl<R: Read> Read for Counted<'_, R> {
     }
 }
 
-/// Reads the buffered bytes, and the rest of their last line.
-fn read_lines(reader: &mut impl BufRead) -> io::Result<Vec<u8>> {
+/// Reads the buffered bytes, and the rest of their last line. If that line is long, its start is returned separately.
+fn read_lines(reader: &mut impl BufRead) -> io::Result<(Vec<u8>, Vec<u8>)> {
     let mut lines = reader.fill_buf()?.to_vec();
     reader.consume(lines.len());
+    let mut whole_len = lines.len();
     if !lines.ends_with(b"\n") {
-        // The vector grows by bounded increments, because doubling would allocate twice the limit.
-        let mut is_within_line = true;
-        while is_within_line && lines.len() <= LINE_LEN_MAX {
-            let more = (lines.len() / 2).clamp(LINE_REST_LEN, LINE_LEN_MAX / 8);
-            lines.reserve_exact(more);
-            is_within_line =
-                reader.take(more as u64).read_until(b'\n', &mut lines)? > 0 && !lines.ends_with(b"\n");
-        }
-        if lines.len() > LINE_LEN_MAX {
-            return Err(io::Error::other(format!("a line has more than {LINE_LEN_MAX} bytes")));
-        }
+        let last_start = lines.iter().rposition(|&byte| byte == b'\n').map_or(0, |newline| newline + 1);
+        let mut rest = reader.take(LINE_REST_LEN_MAX);
+        rest.read_until(b'\n', &mut lines)?;
+        whole_len = if rest.limit() == 0 && !lines.ends_with(b"\n") { last_start } else { lines.len() };
     }
-    Ok(lines)
+    let long_start = lines.split_off(whole_len);
+    Ok((lines, long_start))
 }
 
 impl Block {

@@ -71,7 +71,7 @@ impl Contents {
         Self {
             file: input.name.clone(),
             blocks: read_blocks(Checked::new(input.into_reader(), has_checksum.clone())),
-            block: Block { lines: Vec::new(), first: 1, read: 0 },
+            block: Block { lines: Vec::new(), values: None, first: 1, read: 0 },
             offset: 0,
             line_number: 0,
             joiner: Joiner::new(keep),
@@ -146,7 +146,7 @@ impl Contents {
         }
         // `None` means a line of a long collection other than its last, or a line that announces a newer format. Both
         // are valid only between the first and the last line.
-        let line = self.joiner.read(line)?;
+        let line = self.joiner.read(line, self.block.values.take())?;
         match (line, self.header.is_some(), self.has_ended) {
             (Some(Line::Start(header)), false, _) => self.header = Some(header),
             (Some(Line::End), true, false) => self.has_ended = true,

@@ -45,12 +45,17 @@ impl Deflater {
 
     /// Adds text, and returns the next compressed bytes. Blocks only while all threads are busy.
     pub(super) fn push(&mut self, text: &[u8]) -> Vec<u8> {
-        self.text.extend_from_slice(text);
-        if self.text.len() < PIECE_LEN {
-            return Vec::new();
+        let mut packed = Vec::new();
+        // The line of a long element is cut, so that no thread holds more than two pieces' worth of text.
+        for text in text.chunks(PIECE_LEN) {
+            self.text.extend_from_slice(text);
+            if self.text.len() >= PIECE_LEN {
+                if self.under_way.len() >= self.threads {
+                    packed.append(&mut self.take_oldest());
+                }
+                self.start_piece();
+            }
         }
-        let packed = if self.under_way.len() >= self.threads { self.take_oldest() } else { Vec::new() };
-        self.start_piece();
         packed
     }
 

@@ -16,6 +16,7 @@ mod section;
 
 mod elements;
 mod line_limits;
+mod long_line;
 mod mistakes;
 mod text_fields;
 
@@ -32,5 +33,6 @@ pub(crate) use self::contents::{Contents, Name};
 pub(crate) use self::header::{FORMAT_PARTS, FORMAT_STREAMS, Header};
 pub use self::line::name_json;
 pub(crate) use self::line::{Content, Holds, Line, Part, RegisterLine, Sibling, expiry_in_file};
+pub(crate) use self::long_line::LongLine;
 pub(crate) use self::parts::{Joiner, check_names};
 pub(crate) use self::section::{Cursor, Section};

@@ -61,9 +61,13 @@ impl Joiner {
     }
 
     /// Parses a line. Returns `None` for a part that is not the last, and for a header in the middle of the file, which
-    /// only announces a newer format.
-    pub(crate) fn read(&mut self, line: &[u8]) -> Result<Option<Line>, InputError> {
-        match Line::read(line)? {
+    /// only announces a newer format. If the line is an outline, `values` has its values.
+    pub(crate) fn read(&mut self, line: &[u8], values: Option<Bytes>) -> Result<Option<Line>, InputError> {
+        let mut line = Line::read(line)?;
+        if let Some(values) = values {
+            line.fill_in(&values)?;
+        }
+        match line {
             Line::Key { key, holds: Holds::Register(register @ RegisterLine { part: Some(part), .. }) } => {
                 self.add(key, register, part)
             }
@@ -190,7 +194,7 @@ mod tests {
         let line = |(key, part, member): &(_, _, _)| {
             format!(r#"{{"db":1,"key":"{key}","type":"set","part":[{part}],"elements":["{member}"]}}"#)
         };
-        let read = |part| joiner.read(line(part).as_bytes()).map_err(|error| error.to_string());
+        let read = |part| joiner.read(line(part).as_bytes(), None).map_err(|error| error.to_string());
         let lines: Vec<_> = parts.iter().map(read).collect::<Result<_, _>>()?;
         joiner.check_end().map(|()| lines.into_iter().flatten().collect())
     }

@@ -123,11 +123,14 @@ async fn add_siblings(cluster: &Cluster, key: &Bytes, mut values: Vec<Sibling>) 
     if values.is_empty() {
         return Ok(Added::Known);
     }
-    for (index, value) in values.iter().enumerate() {
-        let context = if replaces && index == 0 { got.context().clone() } else { Context::default() };
+    let added = if has_live(&got) { Added::Beside } else { Added::Written };
+    let mut context = if replaces { got.context().clone() } else { Context::default() };
+    drop(got);
+    for value in &values {
         cluster.retry(|| put(cluster, key, value).context(&context)).await?;
+        context = Context::default();
     }
-    Ok(if has_live(&got) { Added::Beside } else { Added::Written })
+    Ok(added)
 }
 
 async fn add_collection(cluster: &Cluster, key: &Bytes, value: register::Value) -> Result<Added, Error> {

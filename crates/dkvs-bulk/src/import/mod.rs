@@ -68,6 +68,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
     let mut joiner = Joiner::new(Keep::Elements);
     let mut bundles = BundleLines::new(Keep::Elements, cluster.now());
     let bad_line = 'file: loop {
+        let has_capacity = pipeline.has_capacity();
         // Keep polling requests while the next block is read, which may take longer than their timeouts.
         let block = tokio::select! {
             biased;
@@ -75,9 +76,9 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
                 imported.add(key, added, &progress)?;
                 continue;
             }
-            block = blocks.recv() => block,
+            block = blocks.recv(), if has_capacity => block,
         };
-        let Block { lines, first, read } = match block {
+        let Block { lines, mut values, first, read } = match block {
             None => break joiner.check_end().err().map(|reason| (last_number + 1, reason)),
             Some(Ok(block)) => block,
             Some(Err(error)) if last_number == 0 && error.raw_os_error().is_some() => {
@@ -89,7 +90,7 @@ async fn import_lines(cluster: &Cluster, input: Input) -> Result<Imported, Error
             last_number = number;
             let (key, holds) = match trimmed(line) {
                 b"" => continue,
-                line => match read_line(&mut joiner, &mut bundles, line).await {
+                line => match read_line(&mut joiner, &mut bundles, line, values.take()).await {
                     Ok(Some(Line::Start { .. })) => {
                         starts += 1;
                         continue;
@@ -164,8 +165,9 @@ async fn read_line(
     joiner: &mut Joiner,
     bundles: &mut BundleLines,
     line: &[u8],
+    values: Option<dkvs::Bytes>,
 ) -> Result<Option<Line>, InputError> {
-    let line = joiner.read(line)?;
+    let line = joiner.read(line, values)?;
     if let Some(Line::Key { key, holds }) = &line {
         check_names(key, holds).await?;
     }

@@ -24,8 +24,8 @@ mod sort;
 
 pub(crate) use self::fingerprint::{Fingerprint, adopt_salt, salt};
 pub(crate) use self::incoming::{Collector, ImportedKey, Incoming, Keep, Payload};
-pub(crate) use self::outgoing::{Fetched, Found, Outgoing, fetch, find};
-pub(crate) use self::sort::{Sorted, SortedReader, Sorter};
+pub(crate) use self::outgoing::{Fetched, Found, Outgoing, download_string, fetch, find};
+pub(crate) use self::sort::{IN_MEMORY_LEN_MAX, Sorted, SortedReader, Sorter};
 pub(crate) use self::stream_collector::StreamCollector;
 pub(crate) use self::stream_parts::StreamParts;
 

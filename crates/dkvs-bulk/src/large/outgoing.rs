@@ -2,6 +2,7 @@
 
 use std::io;
 
+use dkvs::Bytes;
 use dkvs::register::{CommandError, Download, Kind, Register, RegisterError, VALUE_LEN_MAX, Versioned};
 use dkvs_commands::{Element, EntryOrder};
 use tokio::task::yield_now;
@@ -18,7 +19,7 @@ pub(super) const PART_LEN: usize = 512 << 10;
 const ELEMENT_LEN: usize = 16;
 
 /// A register's value: either *flat*, which means whole in one byte string, or a large collection. With the default
-/// `L`, only the descriptor of the large collection has been read.
+/// `L`, only the descriptor has been read, which may also be that of a string above 8 MiB.
 pub(crate) enum Fetched<L = Box<Download>> {
     Flat(Versioned),
     Large(L),
@@ -26,8 +27,10 @@ pub(crate) enum Fetched<L = Box<Download>> {
 
 /// A register's value, compared with the one that it should have.
 pub(crate) struct Found {
-    /// The stored value. For a large collection, only its descriptor.
+    /// The register, without the bytes of its value.
     pub(crate) stored: Versioned,
+    /// The bytes that the read has brought at once.
+    pub(crate) read_len: usize,
     /// Whether type and content are the same.
     pub(crate) is_equal: bool,
 }
@@ -49,44 +52,76 @@ pub(crate) struct Parts<'a> {
 
 pub(crate) async fn fetch(register: &Register) -> Result<Option<Fetched>, Error> {
     loop {
-        match register.get().await {
-            Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
+        match register.get_short().await {
+            Err(RegisterError::Rejected(CommandError::TooLongToFetch | CommandError::ReplyTooLong)) => {}
             got => return Ok(got?.map(Fetched::Flat)),
         }
-        // The value may have shrunk or become a string between the two reads.
+        // The value may have shrunk between the two reads.
         if let Some(large) = Download::of(register.open().await?)
-            && large.flat_len > VALUE_LEN_MAX
-            && large.stored.kind != Kind::PAGED_STRING
+            && (large.flat_len > VALUE_LEN_MAX || large.stored.kind == Kind::PAGED_STRING)
         {
             return Ok(Some(Fetched::Large(large.into())));
         }
     }
 }
 
-/// Reads a register and compares it with `wanted`. A large collection is downloaded only if its type and length match.
+/// Reads a register and compares it with `wanted`. A large value is downloaded only if its type and length match.
 pub(crate) async fn find(
     register: &Register,
     wanted: Option<(Kind, &Payload)>,
 ) -> Result<Option<Found>, Error> {
     let Some(fetched) = fetch(register).await? else { return Ok(None) };
-    Ok(Some(match (fetched, wanted) {
+    let (is_equal, mut stored) = match (fetched, wanted) {
         // Equal streams may have different bytes.
         (Fetched::Flat(stored), Some((Kind::STREAM, wanted))) => {
-            let found = Fingerprint::of_flat(stored.kind, &stored.value);
-            Found { is_equal: found == wanted.fingerprint(Kind::STREAM), stored }
+            (Fingerprint::of_flat(stored.kind, &stored.value) == wanted.fingerprint(Kind::STREAM), stored)
         }
         (Fetched::Flat(stored), Some((kind, Payload::Flat(bytes)))) => {
-            Found { is_equal: stored.kind == kind && stored.value == bytes, stored }
+            (stored.kind == kind && stored.value == bytes, stored)
+        }
+        (Fetched::Large(mut large), Some((Kind::STRING, Payload::Flat(wanted))))
+            if large.stored.kind == Kind::PAGED_STRING && large.flat_len == wanted.len() =>
+        {
+            (Box::pin(is_string(&mut large, wanted)).await?, large.stored)
         }
         (Fetched::Large(large), Some((kind, Payload::Large(wanted))))
             if large.stored.kind == kind && large.flat_len == wanted.flat_len =>
         {
             let large = Box::pin(Outgoing::download(large)).await?;
-            Found { is_equal: large.fingerprint().await? == wanted.fingerprint, stored: large.stored }
+            (large.fingerprint().await? == wanted.fingerprint, large.stored)
         }
-        (Fetched::Flat(stored), _) => Found { stored, is_equal: false },
-        (Fetched::Large(large), _) => Found { stored: large.stored, is_equal: false },
-    }))
+        (Fetched::Flat(stored), _) => (false, stored),
+        (Fetched::Large(large), _) => (false, large.stored),
+    };
+    let read_len = std::mem::take(&mut stored.value).len();
+    Ok(Some(Found { stored, read_len, is_equal }))
+}
+
+/// Compares a long string with `wanted`, a few chunks at a time.
+async fn is_string(string: &mut Download, mut wanted: &[u8]) -> Result<bool, Error> {
+    while let Some(chunks) = string.next_entries().await? {
+        for chunk in chunks {
+            let Some(rest) = wanted.strip_prefix(&chunk[..]) else { return Ok(false) };
+            wanted = rest;
+        }
+    }
+    Ok(wanted.is_empty())
+}
+
+pub(crate) async fn download_string(mut string: Box<Download>) -> Result<Versioned, Error> {
+    let mut bytes = Vec::with_capacity(string.flat_len);
+    while let Some(chunks) = string.next_entries().await? {
+        for chunk in chunks {
+            bytes.extend_from_slice(&chunk);
+        }
+    }
+    if bytes.len() != string.flat_len {
+        return Err(Error::refusal("the pages of a string are malformed"));
+    }
+    let mut stored = string.stored;
+    stored.kind = Kind::STRING;
+    stored.value = Bytes::from(bytes);
+    Ok(stored)
 }
 
 impl Outgoing {

@@ -2,6 +2,7 @@
 //!
 //! Entries are sorted in memory in *runs*, which follow each other in one temporary file. A reader merges all runs at
 //! once, and holds a buffer and one entry of each. The largest collection has 200 runs, and the largest bundle 1,000.
+//! If entries are too long for that, groups of runs are first merged into a new file.
 //!
 //! The file is in `TMPDIR` and has no name. So no other user can open it, and it disappears with the process. Only a
 //! resumable import supplies a file of its own.
@@ -22,7 +23,10 @@ use tempfile::SpooledTempFile;
 const RUN_LEN_MAX: usize = 32 << 20;
 
 /// Up to this many bytes stay in memory, without a file.
-const IN_MEMORY_LEN_MAX: usize = 8 << 20;
+pub(crate) const IN_MEMORY_LEN_MAX: usize = 8 << 20;
+
+/// The most bytes in the entries that a reader holds. Seven of the longest elements fit.
+const HEADS_LEN_MAX: usize = 2 * RUN_LEN_MAX;
 
 const BUFFER_LEN: usize = 64 << 10;
 
@@ -35,6 +39,9 @@ pub(crate) struct Sorter {
     /// The sort order. `None` keeps the entries in arrival order.
     order: Option<EntryOrder>,
     run_len_max: usize,
+    heads_len_max: usize,
+    /// The length of the longest entry of each run.
+    longest: Vec<usize>,
     /// The entries of the current run.
     bytes: Vec<u8>,
     places: Vec<Place>,
@@ -79,7 +86,12 @@ struct Head {
 
 impl Sorter {
     pub(crate) fn new(order: Option<EntryOrder>) -> Self {
-        Self::with_spool(order, Box::new(SpooledTempFile::new(IN_MEMORY_LEN_MAX)), Vec::new())
+        Self::with_memory(order, IN_MEMORY_LEN_MAX)
+    }
+
+    /// A sorter whose runs move to a file once they have `in_memory_len_max` bytes.
+    pub(crate) fn with_memory(order: Option<EntryOrder>, in_memory_len_max: usize) -> Self {
+        Self::with_spool(order, Box::new(SpooledTempFile::new(in_memory_len_max)), Vec::new())
     }
 
     /// Resumes after the runs that [`flush`](Self::flush) has returned for this file.
@@ -95,7 +107,16 @@ impl Sorter {
 
     fn with_spool(order: Option<EntryOrder>, spool: Box<dyn Spool>, runs: Vec<Range<u64>>) -> Self {
         let file = BufWriter::with_capacity(BUFFER_LEN, spool);
-        Self { order, run_len_max: RUN_LEN_MAX, bytes: Vec::new(), places: Vec::new(), file, runs }
+        Self {
+            order,
+            run_len_max: RUN_LEN_MAX,
+            heads_len_max: HEADS_LEN_MAX,
+            longest: Vec::new(),
+            bytes: Vec::new(),
+            places: Vec::new(),
+            file,
+            runs,
+        }
     }
 
     pub(crate) fn push(&mut self, entry: &[u8]) -> io::Result<()> {
@@ -111,7 +132,15 @@ impl Sorter {
 
     pub(crate) fn finish(mut self) -> io::Result<Sorted> {
         self.end_run()?;
-        Ok(Sorted { order: self.order, file: self.file.into_inner()?.into(), runs: self.runs })
+        drop(self.bytes);
+        let mut sorted = Sorted { order: self.order, file: self.file.into_inner()?.into(), runs: self.runs };
+        if self.longest.iter().sum::<usize>() > self.heads_len_max {
+            let runs_max = (self.heads_len_max / self.longest.into_iter().max().unwrap_or(1)).max(2);
+            while sorted.runs.len() > runs_max {
+                sorted = sorted.merge_groups(runs_max)?;
+            }
+        }
+        Ok(sorted)
     }
 
     /// Writes all entries to the file, and returns its runs.
@@ -124,6 +153,7 @@ impl Sorter {
     pub(crate) fn end_run(&mut self) -> io::Result<Range<u64>> {
         let name = |place: &Place| self.order.map(|order| order.name(&self.bytes[place.bytes.clone()]));
         self.places.sort_unstable_by(|a, b| a.key.cmp(&b.key).then_with(|| name(a).cmp(&name(b))));
+        self.longest.extend(self.places.iter().map(|place| place.bytes.len()).max());
         for place in self.places.drain(..) {
             write_entry(&mut self.file, &self.bytes[place.bytes])?;
         }
@@ -147,6 +177,22 @@ impl Sorted {
 
     pub(crate) fn reader_of_run(&self, run: Range<u64>) -> io::Result<SortedReader<'_>> {
         self.merge(&[run])
+    }
+
+    /// Merges each `group_len` runs into one.
+    fn merge_groups(&self, group_len: usize) -> io::Result<Self> {
+        let spool: Box<dyn Spool> = Box::new(tempfile::tempfile()?);
+        let mut file = BufWriter::with_capacity(BUFFER_LEN, spool);
+        let mut runs = Vec::new();
+        for group in self.runs.chunks(group_len) {
+            let start = file.stream_position()?;
+            let mut reader = self.merge(group)?;
+            while let Some(entry) = reader.next()? {
+                write_entry(&mut file, &entry)?;
+            }
+            runs.push(start..file.stream_position()?);
+        }
+        Ok(Self { order: self.order, file: file.into_inner()?.into(), runs })
     }
 
     fn merge(&self, runs: &[Range<u64>]) -> io::Result<SortedReader<'_>> {
@@ -251,5 +297,20 @@ mod tests {
             assert_eq!(Vec::from_iter(std::iter::from_fn(|| reader.next().unwrap())), entries);
             assert_eq!(reader.has_repeats, repeated.is_some());
         }
+    }
+
+    #[test]
+    fn a_reader_holds_only_a_few_long_entries() {
+        let entry = |number: u64| [&(number * 37 % 100).to_be_bytes()[..], &[0; 292]].concat();
+        let mut entries: Vec<_> = (0..101).map(entry).collect();
+        let mut sorter =
+            Sorter { run_len_max: 1_000, heads_len_max: 1_000, ..Sorter::new(Some(EntryOrder::Score)) };
+        entries.iter().for_each(|entry| sorter.push(entry).unwrap());
+        let sorted = sorter.finish().unwrap();
+        let mut reader = sorted.reader().unwrap();
+        assert!(reader.heads.len() <= 3, "{}", reader.heads.len());
+        entries.sort();
+        assert_eq!(Vec::from_iter(std::iter::from_fn(|| reader.next().unwrap())), entries);
+        assert!(reader.has_repeats);
     }
 }

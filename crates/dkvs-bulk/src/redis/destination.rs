@@ -163,8 +163,10 @@ impl CopyJob {
             if matches!(got.versions(), [version] if is_equal(version.value.as_ref(), version.expires)) {
                 return Ok(false);
             }
+            let context = got.context().clone();
+            drop(got);
             let value = sibling(value, expires);
-            cluster.retry(|| put(cluster, &key, &value).context(got.context())).await?;
+            cluster.retry(|| put(cluster, &key, &value).context(&context)).await?;
         }
         Ok(true)
     }

@@ -244,7 +244,7 @@ async fn watch_for_pieces(source: &Source, found: &Measured) -> Result<bool, Err
 async fn read_in_pieces(source: &Source, wanted: &Wanted, into: Keyspace) -> Result<Outcome, Error> {
     let key = &wanted.found.key;
     let outcome = match wanted.kind {
-        Kind::STRING => string_in_pieces(source, key, into).await?,
+        Kind::STRING => string_in_pieces(source, &wanted.found, into).await?,
         Kind::STREAM => stream_in_pieces(source, &wanted.found, into).await?,
         kind => collection_in_pieces(source, &wanted.found, kind, into).await?,
     };
@@ -256,9 +256,10 @@ async fn read_in_pieces(source: &Source, wanted: &Wanted, into: Keyspace) -> Res
     source.redis.exchange(&commands, read_end).await
 }
 
-async fn string_in_pieces(source: &Source, key: &[u8], into: Keyspace) -> Result<Outcome, Error> {
+async fn string_in_pieces(source: &Source, found: &Measured, into: Keyspace) -> Result<Outcome, Error> {
+    let key = &found.key;
     let len_max = into.value_len_max(Kind::STRING);
-    let mut value = Vec::new();
+    let mut value = Vec::with_capacity(found.len.min(len_max));
     loop {
         let piece_len = source.budget().await?.window_len.min(len_max + 1);
         let first = value.len().to_string();

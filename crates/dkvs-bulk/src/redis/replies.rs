@@ -3,7 +3,7 @@
 //! Only a single reply is a consistent snapshot of a collection, and it may have a gigabyte. So a caller can read the
 //! elements of an array one at a time.
 
-use dkvs::register::{ELEMENT_LEN_MAX, Kind, VALUE_LEN_MAX};
+use dkvs::register::{ELEMENT_LEN_MAX, Kind, STRING_LEN_MAX};
 use dkvs_commands::Element;
 use dkvs_resp::Reply;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, copy_buf, sink};
@@ -148,7 +148,7 @@ impl<'a> Replies<'a> {
             ReplyStart::Array(_) if depth >= DEPTH_MAX => Err(self.peer.bad_reply()),
             ReplyStart::Array(len) => Box::pin(self.array(len, depth + 1)).await.map(Reply::Array),
             ReplyStart::Bulk(len) => {
-                let mut bytes = Vec::with_capacity(len.min(VALUE_LEN_MAX));
+                let mut bytes = Vec::with_capacity(len.min(STRING_LEN_MAX));
                 let read = (&mut self.reader).take(len as u64).read_to_end(&mut bytes).await;
                 read.map_err(|error| self.peer.ended(&error))?;
                 self.end_bulk().await?;

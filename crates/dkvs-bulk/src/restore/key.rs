@@ -16,7 +16,9 @@ use dkvs_core::register::state::time_at;
 
 use super::compare::{self, Effect};
 use super::merge::Pair;
-use crate::cluster::{Cluster, KeyJob, change_for, create_collection, put, set, store_collection};
+use crate::cluster::{
+    Cluster, KeyJob, change_for, create_collection, put, set, store_collection, values_len,
+};
 use crate::error::Error;
 use crate::format::{Content, Holds, Name, RegisterLine, Sibling};
 use crate::large::{Keep, find};
@@ -116,7 +118,7 @@ impl Visit<'_> {
         // backup unless the put replaces them.
         let (effect, mut context) = match cluster.get(key).await {
             Ok(got) => {
-                self.len += got.siblings().iter().flatten().map(Bytes::len).sum::<usize>();
+                self.len += values_len(&got);
                 (compare::of_key(&saved, got.versions(), cluster.now()), Some(got.context().clone()))
             }
             Err(Error::Cluster(error)) if error.is_corruption() => {
@@ -145,14 +147,15 @@ impl Visit<'_> {
 
     async fn collection(&mut self, saved: register::Value) -> Result<Effect, Error> {
         let Self { cluster, pass, key, .. } = *self;
-        let effect = match cluster.get(key).await {
-            Ok(got) => compare::of_collection(&saved, &got, cluster.now()),
-            // An edit has to read the key, so a blind delete clears it first.
-            Err(Error::Cluster(error)) if error.is_corruption() => {
-                self.quorum_key(Vec::new()).await.map(|_| Effect::Replace)?
-            }
-            Err(error) => return Err(error),
-        };
+        let effect =
+            match cluster.get(key).await.map(|got| compare::of_collection(&saved, &got, cluster.now())) {
+                Ok(effect) => effect,
+                // An edit has to read the key, so a blind delete clears it first.
+                Err(Error::Cluster(error)) if error.is_corruption() => {
+                    self.quorum_key(Vec::new()).await.map(|_| Effect::Replace)?
+                }
+                Err(error) => return Err(error),
+            };
         match (pass, effect) {
             (Pass::Plan, _) | (_, Effect::Same | Effect::Gone | Effect::Kept) => Ok(effect),
             (Pass::Fill, Effect::Replace | Effect::Delete) => Ok(Effect::Kept),
@@ -178,7 +181,7 @@ impl Visit<'_> {
         }
         let wanted = saved.as_ref().map(|saved| (saved.kind, &saved.value));
         let found = if self.may_exist { cluster.retry(|| find(&register, wanted)).await? } else { None };
-        self.len += found.as_ref().map_or(0, |found| found.stored.value.len());
+        self.len += found.as_ref().map_or(0, |found| found.read_len);
         let effect = compare::of_register(saved.as_ref(), found.as_ref(), cluster.now());
         match (self.pass, effect, saved) {
             (Pass::Plan, ..) | (_, Effect::Same | Effect::Gone | Effect::Kept, _) => Ok(effect),

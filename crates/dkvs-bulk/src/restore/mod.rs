@@ -60,10 +60,11 @@ impl Restore {
             return Err(archive.bad("it was made without registers, so --db has nothing to restore").into());
         }
         let restore = Self { selection, archive, summary, cluster: cluster.await? };
+        // This also replaces the view of an empty server, by which the cluster would have no items or bundles.
+        restore.cluster.try_learn_time().await;
         restore.check_registers().await?;
         restore.check_items().await?;
         restore.check_bundles().await?;
-        restore.cluster.try_learn_time().await;
         restore.remark();
         Ok(restore)
     }

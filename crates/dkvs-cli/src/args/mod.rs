@@ -132,6 +132,10 @@ pub(crate) struct Common {
     /// Show the list of servers, the servers that answered, and the context, on stderr
     #[arg(short, long, global = true)]
     pub(crate) verbose: bool,
+
+    /// The most bytes of long answers to receive at a time, if the operation wants fewer than the library's default.
+    #[arg(skip)]
+    pub(crate) answers_len_max: Option<usize>,
 }
 
 /// The durability levels of a write.

@@ -60,9 +60,13 @@ pub(crate) async fn read_head<R: AsyncRead + Unpin>(from: &mut R) -> io::Result<
     Ok(FramePrefix { frame, expires: number(rest), oldest: number(&rest[EXPIRY_LEN..]) })
 }
 
-/// Reads an answer's body, allocating only as its bytes arrive.
+/// Reads an answer's body. After its first chunk it gets its whole length at once, because each growth would copy it.
 pub(crate) async fn read_answer_body<R: AsyncRead + Unpin>(from: &mut R, len: usize) -> io::Result<Bytes> {
     let mut body = Vec::with_capacity(len.min(BODY_CHUNK_LEN));
-    from.take(len as u64).read_to_end(&mut body).await?;
+    from.take(len.min(BODY_CHUNK_LEN) as u64).read_to_end(&mut body).await?;
+    if body.len() == BODY_CHUNK_LEN {
+        body.reserve_exact(len - body.len());
+        from.take((len - body.len()) as u64).read_to_end(&mut body).await?;
+    }
     if body.len() == len { Ok(body.into()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }

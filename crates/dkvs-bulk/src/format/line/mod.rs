@@ -22,6 +22,7 @@
 mod read;
 
 use std::borrow::Cow;
+use std::io::{self, Write};
 
 use bytes::Bytes;
 use dkvs::register::{BUNDLES, Collection, Kind, Versioned};
@@ -33,7 +34,7 @@ use serde_json::json;
 
 use super::header::Header;
 use super::section::Section;
-use super::text_fields::text_or_base64;
+use super::text_fields::{Base64, text_or_base64};
 use crate::error::Error;
 use crate::large::Payload;
 
@@ -158,21 +159,21 @@ struct FieldsJson<'a> {
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
     key: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    key_base64: Option<String>,
+    key_base64: Option<Base64<'a>>,
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
     partition: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    partition_base64: Option<String>,
+    partition_base64: Option<Base64<'a>>,
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
     sort: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    sort_base64: Option<String>,
+    sort_base64: Option<Base64<'a>>,
     #[serde(rename = "type", borrow, skip_serializing_if = "Option::is_none")]
     kind: Option<Cow<'a, str>>,
     #[serde(borrow, skip_serializing_if = "Option::is_none")]
     value: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    value_base64: Option<String>,
+    value_base64: Option<Base64<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     part: Option<Part>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -187,6 +188,20 @@ struct FieldsJson<'a> {
     expires: Option<WallMs>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     siblings: Vec<FieldsJson<'a>>,
+}
+
+/// The line of a key, before it is written. It borrows the key's values.
+pub(crate) struct Unwritten<'a>(FieldsJson<'a>);
+
+impl Unwritten<'_> {
+    pub(crate) fn to_vec(&self) -> Vec<u8> {
+        line(&self.0)
+    }
+
+    pub(crate) fn write_to(&self, to: &mut dyn Write) -> io::Result<()> {
+        serde_json::to_writer(&mut *to, &self.0)?;
+        to.write_all(b"\n")
+    }
 }
 
 /// The first line of an export.
@@ -206,7 +221,7 @@ pub(crate) fn end() -> Vec<u8> {
 }
 
 /// The line of a key. `None` if the key has no value.
-pub(crate) fn of_key(key: &[u8], got: &Got) -> Option<Vec<u8>> {
+pub(crate) fn of_key<'a>(key: &'a [u8], got: &'a Got) -> Option<Unwritten<'a>> {
     let versions = got.versions();
     versions.iter().find(|version| version.value.is_some())?;
     let fields = match versions {
@@ -219,7 +234,7 @@ pub(crate) fn of_key(key: &[u8], got: &Got) -> Option<Vec<u8>> {
         [version] => sibling(version),
         versions => FieldsJson { siblings: versions.iter().map(sibling).collect(), ..FieldsJson::default() },
     };
-    Some(line(&fields.named(key)))
+    Some(Unwritten(fields.named(key)))
 }
 
 /// An object with only the fields that name a key or an item.
@@ -234,7 +249,7 @@ pub(crate) fn of_value(key: &[u8], value: &[u8]) -> Vec<u8> {
 }
 
 /// The line of a register.
-pub(crate) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>, Error> {
+pub(crate) fn of_register<'a>(db: u8, key: &'a [u8], got: &'a Versioned) -> Result<Unwritten<'a>, Error> {
     let unknown = || Error::UnknownType(Bytes::copy_from_slice(key));
     let elements = match got.kind {
         Kind::STRING => None,
@@ -245,16 +260,16 @@ pub(crate) fn of_register(db: u8, key: &[u8], got: &Versioned) -> Result<Vec<u8>
 }
 
 /// The line of a register, or of one part of it, with the given elements.
-pub(crate) fn of_part(
+pub(crate) fn of_part<'a>(
     db: u8,
-    key: &[u8],
-    got: &Versioned,
+    key: &'a [u8],
+    got: &'a Versioned,
     elements: Option<serde_json::Value>,
     part: Option<Part>,
-) -> Vec<u8> {
+) -> Unwritten<'a> {
     let (value, value_base64) = if elements.is_some() { (None, None) } else { text_or_base64(&got.value) };
     let (key, key_base64) = text_or_base64(key);
-    line(&FieldsJson {
+    Unwritten(FieldsJson {
         db: Some(db.into()),
         key,
         key_base64,

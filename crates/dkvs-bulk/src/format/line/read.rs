@@ -316,9 +316,10 @@ mod tests {
 
     #[test]
     fn text_stays_text_and_other_bytes_are_base64() {
-        assert_eq!(text_or_base64("gr\u{fc}n\n".as_bytes()), (Some("gr\u{fc}n\n".into()), None));
-        assert_eq!(text_or_base64(b"\xff\x01"), (None, Some("/wE=".into())));
-        assert_eq!(text_or_base64(b"\x1b[0m"), (None, Some("G1swbQ==".into())));
+        let fields = |bytes: &[u8]| serde_json::to_string(&text_or_base64(bytes)).unwrap();
+        assert_eq!(fields("gr\u{fc}n\n".as_bytes()), "[\"gr\u{fc}n\\n\",null]");
+        assert_eq!(fields(b"\xff\x01"), r#"[null,"/wE="]"#);
+        assert_eq!(fields(b"\x1b[0m"), r#"[null,"G1swbQ=="]"#);
     }
 
     #[test]
