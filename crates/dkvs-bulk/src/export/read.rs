@@ -27,8 +27,8 @@ enum FirstRead {
     Register(u8, Bytes, Versioned),
     /// The register was deleted since its page was read.
     Gone,
-    /// A collection above 1 MiB, a string above 8 MiB, or a value for which the window had no room. To bound the memory,
-    /// these are read one at a time. `len` is 0 if the read has not shown it.
+    /// A collection above 1 MiB, a string above 8 MiB, or a value for which the window had no room. To bound the
+    /// memory, these are read one at a time. `len` is 0 if the read has not shown it.
     Large {
         key: Bytes,
         len: usize,

@@ -1,7 +1,8 @@
 //! Reads a file of lines, compressed or not, in blocks of whole lines.
 //!
 //! A thread reads the file, because stdin may block indefinitely. It reads ahead by two blocks, but a [long
-//! line](super::long_line) only once the caller has asked for it. So a caller that is busy with a long value holds no second.
+//! line](super::long_line) only once the caller has asked for it. So a caller that is busy with a long value
+//! holds no second one.
 
 use std::cell::Cell;
 use std::fs::File;

@@ -59,17 +59,12 @@ impl ClientCore {
         self.with_protocol(LONG_VALUES_PROTOCOL, "strings above 8 MiB and elements above 1 MiB").await
     }
 
-    /// Fails unless the cluster speaks `protocol`. Unlike the functions above, it does not wait for the protocol to
-    /// rise.
+    /// Fails unless the cluster speaks `protocol`. Unlike the functions above, it refreshes the ring only once and does
+    /// not wait.
     pub(crate) async fn with_protocol(&self, protocol: u16, features: &str) -> Result<(), Error> {
         let is_spoken = || self.snapshot().ring.features().speaks(protocol);
         if !is_spoken() {
             self.refresh().await?;
-        }
-        if !is_spoken() && self.snapshot().epoch == 0 {
-            // An empty server may have answered, which knows only its `servers.txt`. So the others are asked too.
-            let deadline = Instant::now() + self.silence(self.timeout());
-            let _is_checked_below = self.speaking(protocol, features, deadline).await;
         }
         let advice = "need all servers to have met, and to run this release: start or upgrade the others";
         if is_spoken() { Ok(()) } else { Err(Error::Usage(format!("{features} {advice}"))) }
