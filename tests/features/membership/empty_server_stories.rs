@@ -70,6 +70,17 @@ fn the_largest_collections_are_listed_while_an_empty_server_learns_the_membershi
 }
 
 #[test]
+fn a_register_changes_also_if_its_proposer_is_the_empty_server() {
+    for (server, others) in [('A', "BC"), ('B', "AC"), ('C', "AB")] {
+        play(layout(3, "ABC"), async |stage, client| {
+            client.register(1, "key").set("value").await.unwrap();
+            empty(stage, server, others).await;
+            let _guard = stage.register_client().register(1, "lock").lock().await.unwrap();
+        });
+    }
+}
+
+#[test]
 fn no_message_calls_a_ring_another_than_itself() {
     let error = Error::WrongRing { server: name('A'), theirs: "1".into(), ours: "1".into() };
     assert!(!error.to_string().contains("another ring"), "{error}");

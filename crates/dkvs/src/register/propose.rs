@@ -169,7 +169,7 @@ impl Operation for Submission<'_> {
                 break;
             }
             pause(ROUND_PAUSE, attempts).await;
-            self.restart(self.register.client.snapshot(), attempts);
+            self.route = self.register.route(self.register.client.snapshot(), None);
         }
         None
     }
@@ -203,7 +203,11 @@ impl Operation for Submission<'_> {
     }
 
     fn restart(&mut self, snapshot: Arc<Snapshot>, _: &Attempts) {
-        self.route = self.register.route(snapshot, None);
+        // On the same ring, the owner that has refused it is behind. It stays passed over, because the next owner would
+        // otherwise redirect the command to it.
+        if !Arc::ptr_eq(&snapshot, &self.route.snapshot) {
+            self.route = self.register.route(snapshot, None);
+        }
     }
 }
 
@@ -339,6 +343,7 @@ impl Submission<'_> {
         let (reply, error) = self.route.snapshot.failed(owner, QuorumKind::Write, Failure::Refused(refusal));
         self.report(owner, OwnerReport::Failed(error.clone().reason()), attempts);
         if matches!(error, Error::WrongRing { .. }) {
+            self.route.passed_over.push(owner);
             Attempt::Outdated(self.route.snapshot.clone(), error)
         } else if is_overloaded {
             // A second proposer would only add to an overload.
