@@ -48,7 +48,7 @@ fn long_values_come_back_from_a_backup() {
 fn peak_mib(cluster: &Cluster, arguments: &str) -> u64 {
     let mut client = client(cluster.directory.path());
     client.args(["--timeout", PATIENCE]).args(arguments.split(' '));
-    let child = client.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let child = client.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the client starts");
     let sample = || {
         let status = std::fs::read_to_string(format!("/proc/{}/status", child.id())).ok()?;
         status.split_once("VmHWM:")?.1.split_whitespace().next()?.parse::<u64>().ok()
@@ -59,7 +59,7 @@ fn peak_mib(cluster: &Cluster, arguments: &str) -> u64 {
         peak_kib = kib;
         std::thread::sleep(Duration::from_millis(10));
     }
-    let ran = Ran::of(child.wait_with_output().unwrap());
+    let ran = Ran::of(child.wait_with_output().expect("the client ends"));
     assert!(ran.code == 0 && peak_kib > 0, "{arguments}: {ran:?}");
     peak_kib / 1_024
 }

@@ -74,7 +74,7 @@ pub(super) async fn read_all(
         match read {
             FirstRead::Lines(lines) => take(lines)?,
             FirstRead::QuorumKey(key, got) => {
-                KeyLine::of_key(&key, &got).map_or(Ok(()), |line| line.pass_to(take))?
+                KeyLine::of_key(&key, &got).map_or(Ok(()), |line| line.pass_to(take))?;
             }
             FirstRead::Register(db, key, got) => KeyLine::of_register(db, &key, &got)?.pass_to(take)?,
             FirstRead::Gone => {}

@@ -84,8 +84,10 @@ impl Loading {
             return None;
         }
         let under_way = self.long_bytes_under_way;
-        let fits = |(_, len): &mut (CacheKey, usize)| under_way == 0 || under_way + *len <= LONG_BYTES_MAX;
-        let read = if let Some((target, len)) = self.long.pop_front_if(fits) {
+        let fits = |(_, len): &(CacheKey, usize)| under_way == 0 || under_way + len <= LONG_BYTES_MAX;
+        let read = if self.long.front().is_some_and(fits)
+            && let Some((target, len)) = self.long.pop_front()
+        {
             self.long_bytes_under_way += len;
             Read { targets: vec![target], long_len: Some(len) }
         } else if self.next.is_empty() {

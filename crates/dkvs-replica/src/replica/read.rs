@@ -202,7 +202,7 @@ impl<T: Store> Replica<T> {
         match loaded {
             Ok(Loaded::Long(len)) => return self.state.borrow_mut().loading.long.push_back((target, len)),
             Ok(Loaded::Entry(bytes)) => {
-                self.state.borrow_mut().cache(target.cache).insert(&target.key, bytes)
+                self.state.borrow_mut().cache(target.cache).insert(&target.key, bytes);
             }
             Ok(Loaded::Corrupt(corrupt)) => self.list_for_repair(&target.key, corrupt),
             Err(_) => {}

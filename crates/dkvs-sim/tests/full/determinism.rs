@@ -102,7 +102,7 @@ fn order_of_ends(skipped_ids: usize) -> Vec<usize> {
             let mut stream = TcpStream::connect("server:1").await?;
             let ended = ended.clone();
             tokio::task::spawn_local(async move {
-                stream.read_u8().await.unwrap_err();
+                stream.read_u8().await.expect_err("the server sends nothing");
                 ended.borrow_mut().push(number);
             });
             *connected.borrow_mut() += 1;
@@ -110,11 +110,11 @@ fn order_of_ends(skipped_ids: usize) -> Vec<usize> {
         pending().await
     });
     while *streams.borrow() < CONNECTIONS {
-        sim.step().unwrap();
+        sim.step().expect("no program fails");
     }
     in_fixed_order(|| sim.crash("server"));
     while ends.borrow().len() < CONNECTIONS {
-        sim.step().unwrap();
+        sim.step().expect("no program fails");
     }
     ends.take()
 }

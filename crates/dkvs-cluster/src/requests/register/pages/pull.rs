@@ -7,6 +7,7 @@
 //! A pull first gathers as many inner pages as its memory allows, and then requests their children in their order on
 //! the disk, several batches at a time. They arrive while the previous pages are being committed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -38,6 +39,8 @@ impl Registers {
             self.group(pin.name()).owners.iter().copied().filter(|owner| *owner != peers.me).collect();
         sources.sort_by_key(|&owner| (!peers.is_up(owner), peers.is_distant(owner)));
         let mut walk = Walk::new(pin.root());
+        // An answer has only some of the requested pages. The others come up again, and need no second lookup.
+        let mut left_out = BTreeSet::<PageId>::new();
         let mut commit = 0;
         let mut began = Instant::now();
         while let Some(action) = walk.step() {
@@ -47,10 +50,15 @@ impl Registers {
                     began = Instant::now();
                     walk.gather(self.catch_ups.gathered_len_max());
                     walk.fetch_more(&mut ids, BATCHES_AT_ONCE * BATCH_IDS);
-                    ids.sort_unstable();
-                    let lacking = replica.lacking_pages(pin, ids).await?;
+                    let mut lacking = Vec::from_iter(ids.extract_if(.., |id| left_out.remove(id)));
+                    lacking.extend(replica.lacking_pages(pin, ids).await?);
+                    lacking.sort_unstable();
                     if !lacking.is_empty() {
                         let pages = self.fetch_batches(pin, &lacking, &mut sources).await?;
+                        left_out.extend(&lacking);
+                        for page in &pages {
+                            left_out.remove(&page.id());
+                        }
                         walk.fetched(lacking, pages);
                     }
                 }
