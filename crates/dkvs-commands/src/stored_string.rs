@@ -282,7 +282,7 @@ pub(crate) fn paginate_string(value: &mut Value, pager: &Pager<'_>) -> Result<()
     }
     WorkBudget(Some(pager)).spend_bytes(value.bytes.len())?;
     let chunk_len = pager.limits.flat_len_max.saturating_mul(2).clamp(CHUNK_LEN_MIN, CHUNK_LEN_MAX);
-    let root = build(value.bytes.chunks(chunk_len).map(<[u8]>::to_vec), pager);
+    let root = build(value.bytes.chunks(chunk_len), pager);
     value.bytes = Descriptor::for_string(root.ok_or(CommandError::Malformed)?, chunk_len).encode();
     value.kind = Kind::PAGED_STRING;
     Ok(())

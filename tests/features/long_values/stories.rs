@@ -4,6 +4,7 @@ use bytes::Bytes;
 use dkvs::register::{Collection, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_cluster::ServerConfig;
 use dkvs_core::membership::features::LONG_VALUES_PROTOCOL;
+use dkvs_storage::Keyspace;
 use futures::TryStreamExt;
 use futures::future::join_all;
 use tokio::time::sleep;
@@ -119,6 +120,30 @@ fn short_puts_beside_long_siblings_wait_while_their_records_are_being_replicated
         assert!(puts.iter().all(Result::is_ok), "{puts:?}");
         let level =
             stage.server('A').levels().into_iter().find(|level| level.name == "sibling_bytes").unwrap();
-        assert!((100_000..150_000).contains(&level.peak), "{level:?}");
+        assert!((100_000..=150_000).contains(&level.peak), "{level:?}");
+    });
+}
+
+#[test]
+fn a_burst_of_writes_and_deletes_that_exceeds_the_budget_for_commits_takes_turns() {
+    let small = |config: &mut ServerConfig| config.change_bytes_max = 40_000;
+    play_with(layout(1, "A"), small, async |stage| {
+        let client = stage.register_client();
+        let value = Bytes::from(vec![b'v'; 15_000]);
+        let write = async |number: usize| {
+            let key = number.to_string();
+            client.put(key.clone(), value.clone()).await.unwrap();
+            client.delete(key.clone()).await.unwrap();
+            client.register(1, key).set(value.clone()).await.unwrap();
+        };
+        stage.disk('A').hold_commits(true);
+        let release = async {
+            sleep(A_MOMENT).await;
+            stage.disk('A').hold_commits(false);
+        };
+        tokio::join!(join_all((0..20).map(&write)), release);
+        let stored = [Keyspace::Tombstones, Keyspace::Registers]
+            .map(|keyspace| stage.disk('A').entries(keyspace).len());
+        assert_eq!(stored, [20, 20]);
     });
 }

@@ -56,19 +56,22 @@ impl Splice {
 }
 
 /// Makes a tree of entries. `None` if there are none.
-pub(crate) fn build(entries: impl Iterator<Item = Vec<u8>>, pager: &Pager<'_>) -> Option<Child> {
+pub(crate) fn build<'e>(
+    entries: impl Iterator<Item: Into<Cow<'e, [u8]>>>,
+    pager: &Pager<'_>,
+) -> Option<Child> {
     build_from(0, entries, pager)
 }
 
 /// Like [`build`], with leaves of this level. The level distinguishes a bundle's directory from a collection.
-pub(crate) fn build_from(
+pub(crate) fn build_from<'e>(
     level: u8,
-    mut entries: impl Iterator<Item = Vec<u8>>,
+    mut entries: impl Iterator<Item: Into<Cow<'e, [u8]>>>,
     pager: &Pager<'_>,
 ) -> Option<Child> {
     let mut leaves = Entries::new();
     loop {
-        let mut batch: Entries<'_> = entries.by_ref().take(BUILD_BATCH_LEN).map(Cow::Owned).collect();
+        let mut batch: Entries<'_> = entries.by_ref().take(BUILD_BATCH_LEN).map(Into::into).collect();
         if pager.is_stopped() {
             return None;
         } else if batch.is_empty() {

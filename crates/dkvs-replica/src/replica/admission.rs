@@ -37,7 +37,16 @@ impl<T: Store> Replica<T> {
     }
 
     pub(super) async fn until_bulk_may_write(&self) -> Result<(), ReplicaError> {
-        while !self.may_bulk_write() {
+        self.await_commits(|| self.may_bulk_write()).await
+    }
+
+    /// Waits until [`Replica::admit_client`] would succeed.
+    pub async fn until_client_may_write(&self) -> Result<(), ReplicaError> {
+        self.await_commits(|| self.admit_client().is_ok()).await
+    }
+
+    async fn await_commits(&self, is_enough: impl Fn() -> bool) -> Result<(), ReplicaError> {
+        while !is_enough() {
             let commit = self.state.borrow().newest_commit();
             self.done(commit).await?;
         }

@@ -21,7 +21,6 @@ use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::route::End;
 use dkvs_core::quorum::scope::Scoped;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_metrics::Permit;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, Expiry, Failure, Put, PutBody};
@@ -114,6 +113,10 @@ impl Coordinator {
             }
             return None;
         }
+        if !self.has_memory_for(&arrived.request.put) {
+            self.spawn(self.clone().put_alone(arrived));
+            return None;
+        }
         let in_use = replica.in_use().begin(&arrived.request.put.key);
         match self.write_locally(arrived.request, plan, in_use) {
             Ok(put) => Some(put.with_client(arrived.reply)),
@@ -190,6 +193,10 @@ impl Coordinator {
             self.await_witnesses(times.impatient).await;
         }
         let in_use = self.owners.replica.in_use().begin(&put.key);
+        if plan.hint_for.is_none() {
+            // Half of the time is left for the write, or for another server.
+            let _ = timeout_at(times.start + times.deadline.span() / 2, self.await_memory(put)).await;
+        }
         let Some(loaded) = times.deadline.run(lease, self.load(&put.key, plan.hint_for)).await else {
             return Err(self.too_late(w, *times));
         };
@@ -228,14 +235,15 @@ impl Coordinator {
         let PutRequest { put, scoped, lease, times } = request;
         let Owners { peers, replica, .. } = &*self.owners;
         peers.check()?;
+        if plan.hint_for.is_none() && !self.has_memory_for(&put) {
+            return Err(Refusal::Overloaded);
+        }
         let (body, cause) = self.checked_body(put.body)?;
         let contexts = peers.endpoint.keys().contexts();
         let context = put.context.map(|token| contexts.decode(&put.key, &token.0)).transpose();
         let context = context.map_err(|_| Refusal::BadContext)?;
 
         let is_blind = context.is_none();
-        let sibling_bytes =
-            if is_blind || plan.hint_for.is_some() { None } else { self.reserve_siblings(&put.key)? };
         let value_len = body.len();
         let write = ClientWrite { op: put.op, body, context, expires: put.expires, written: put.written };
         let options = WriteOptions { durability: put.durability, cause, copies: plan.quorums.extra() };
@@ -249,17 +257,39 @@ impl Coordinator {
             LocalWrite { key: put.key, event: Some(event), record, commit, options, is_blind, in_use };
         let asked = AskedWriteQuorum { n: put.n, w: put.w, scoped, is_sloppy: put.sloppy };
         let mut put = ActivePut::new(&self.owners, written, plan, asked, lease, times);
-        put.sibling_bytes = sibling_bytes.filter(|_| siblings_len > SHORT_RECORD_LEN);
+        if !is_blind && siblings_len > SHORT_RECORD_LEN {
+            // One record may be longer than the budget.
+            let left = self.sibling_bytes.limit() - self.sibling_bytes.taken();
+            put.sibling_bytes = Some(self.sibling_bytes.charge(siblings_len.min(left)));
+        }
         Ok(put)
     }
 
-    /// Takes the budget for a put that may keep a long record's values. However short the put is, it replicates them all.
-    fn reserve_siblings(&self, key: &[u8]) -> Result<Option<Permit>, Refusal> {
-        let len = self.owners.replica.newest(key).record_bytes().len();
-        if len <= SHORT_RECORD_LEN {
-            return Ok(None);
+    /// Whether the budgets allow a put of a cached key now.
+    fn has_memory_for(&self, put: &Put) -> bool {
+        let taken = self.sibling_bytes.taken();
+        let fits = || taken == 0 || taken + self.siblings_len(put) <= self.sibling_bytes.limit();
+        self.owners.replica.admit_client().is_ok() && fits()
+    }
+
+    /// The bytes of a long record that a put may keep as siblings. However short the put is, it replicates them all.
+    fn siblings_len(&self, put: &Put) -> usize {
+        let len =
+            if put.context.is_some() { self.owners.replica.newest(&put.key).record_bytes().len() } else { 0 };
+        if len > SHORT_RECORD_LEN { len } else { 0 }
+    }
+
+    /// Lets a burst of long writes take turns.
+    async fn await_memory(&self, put: &Put) -> Result<(), ReplicaError> {
+        let replica = &self.owners.replica;
+        loop {
+            replica.until_client_may_write().await?;
+            replica.load(&put.key).await?;
+            if self.has_memory_for(put) {
+                return Ok(());
+            }
+            drop(self.sibling_bytes.take(self.siblings_len(put)).await);
         }
-        self.sibling_bytes.try_take(len.min(self.sibling_bytes.limit())).map(Some).ok_or(Refusal::Overloaded)
     }
 
     /// Validates a put's body. A deletion frees space, so it is classed as background work, which a nearly full disk

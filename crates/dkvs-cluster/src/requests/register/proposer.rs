@@ -35,7 +35,7 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Outcome, Phase, Purpose, Settled, Vote, Voted};
 use dkvs_proto::page::PageId;
 use dkvs_proto::register::Accepted;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Registers;
 use super::apply::{AppliedBatch, purpose_of};
@@ -56,6 +56,8 @@ enum Failure {
     Outbid,
     /// The state has this many bytes, and needs a share of the budget for long proposals first.
     Long(usize),
+    /// Too many writes wait for this server's disk.
+    Backpressure,
     /// The newest state has this root, and this server lacks pages below it.
     Lacks(PageId),
     /// This server cannot propose.
@@ -105,6 +107,13 @@ impl Registers {
                     // This permit, a share of the budget for long proposals, serves all further attempts. So a retry
                     // does not queue for the budget again.
                     permit = Some(Box::pin(self.await_budget(name, len, &mut commands)).await?);
+                    continue;
+                }
+                Err(Failure::Backpressure) => {
+                    missed = Outcome::Refused(Refusal::Overloaded);
+                    // If a commit fails, the next attempt reports that.
+                    let _ =
+                        Box::pin(timeout_at(deadline, self.owners.replica.until_client_may_write())).await;
                     continue;
                 }
                 // An attempt ends at the earliest deadline of its commands. The others still have time.
@@ -381,7 +390,7 @@ impl Registers {
         proposal: &Accepted,
     ) -> Result<OwnVote, Failure> {
         let replica = &self.owners.replica;
-        replica.admit_client().map_err(|error| Failure::Refused(error.refusal()))?;
+        replica.admit_client().map_err(|_| Failure::Backpressure)?;
         let commit = replica
             .accept_with(batch.purpose, group.id, name, proposal, batch.delta.as_ref())
             .map_err(|voted| self.own_failure(group, voted))?;

@@ -92,10 +92,11 @@ impl<T: Store> Replica<T> {
         let mut is_visited = vec![false; keys.len()];
         for (Missing { storage_key, index }, entry) in self.scan_missing(kind, keys).await? {
             let key = &keys[index];
+            let may_write = self.may_bulk_write();
             let row = {
                 let state = &mut *self.state.borrow_mut();
                 // A read in flight could return after this write has left the cache, and bring the old entry back.
-                if state.loading.has(kind, key) {
+                if state.loading.has(kind, key) || !may_write {
                     continue;
                 }
                 state.of_mut(kind).cache.lend(key, partition_at(&storage_key), entry)

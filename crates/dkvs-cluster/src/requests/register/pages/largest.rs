@@ -42,7 +42,9 @@ impl Registers {
             }
             found.push(Largest { bundle: Some(db), ..Largest::of(db, key, len, bundle_len_max) });
         }
-        Ok(found.into_iter().max_by_key(|it| (it.nearly_full.is_some(), it.len)).unwrap_or_default())
+        // A nearly full bundle comes first, then a nearly full collection.
+        let urgency = |it: &Largest| (it.nearly_full.as_ref().map(|_| it.bundle.is_some()), it.len);
+        Ok(found.into_iter().max_by_key(urgency).unwrap_or_default())
     }
 
     /// Whether so many bytes may hold a collection that is nearly full, or soon will be.
