@@ -127,13 +127,13 @@ fn short_puts_beside_long_siblings_wait_while_their_records_are_being_replicated
 #[test]
 fn a_burst_of_writes_and_deletes_that_exceeds_the_budget_for_commits_takes_turns() {
     let small = |config: &mut ServerConfig| config.change_bytes_max = 40_000;
-    play_with(layout(1, "A"), small, async |stage| {
+    play_with(layout(3, "ABC"), small, async |stage| {
         let client = stage.register_client();
         let value = Bytes::from(vec![b'v'; 15_000]);
         let write = async |number: usize| {
             let key = number.to_string();
-            client.put(key.clone(), value.clone()).await.unwrap();
-            client.delete(key.clone()).await.unwrap();
+            client.put(key.clone(), value.clone()).w(3).await.unwrap();
+            client.delete(key.clone()).w(3).await.unwrap();
             client.register(1, key).set(value.clone()).await.unwrap();
         };
         stage.disk('A').hold_commits(true);
@@ -142,6 +142,7 @@ fn a_burst_of_writes_and_deletes_that_exceeds_the_budget_for_commits_takes_turns
             stage.disk('A').hold_commits(false);
         };
         tokio::join!(join_all((0..20).map(&write)), release);
+        sleep(A_MOMENT).await;
         let stored = [Keyspace::Tombstones, Keyspace::Registers]
             .map(|keyspace| stage.disk('A').entries(keyspace).len());
         assert_eq!(stored, [20, 20]);

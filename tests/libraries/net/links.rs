@@ -343,11 +343,11 @@ async fn a_local_call_sends_no_packet_and_copies_no_value() {
 }
 
 #[tokio::test]
-async fn short_local_calls_go_on_while_a_long_one_has_all_the_memory() {
+async fn local_calls_are_not_refused_for_memory_that_their_front_end_has_counted() {
     let service = Counting::new(0);
     let server = server(service.clone(), EndpointConfig { stream_bytes_max: 8, ..Default::default() }).await;
     let caller = local_caller(&server).await;
-    let requests = [put(1, value_of(1, 5_000)), put(2, "short"), get(10)];
+    let requests = [put(1, value_of(1, 5_000)), put(2, value_of(2, 5_000)), get(10)];
     let calls = requests.map(|request| tokio::spawn(caller.ask(server.local_addr(), &request, options())));
     timeout(PATIENCE, service.has_started(3)).await.expect("none is refused");
     service.permits.add_permits(1);

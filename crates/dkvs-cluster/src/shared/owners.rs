@@ -382,13 +382,13 @@ impl Owners {
             self.peers.check().map_err(ReplicaError::Refused)?;
             self.merge_at_hand(from, entries, options, lease)
         };
-        if self.replica.load_now(entries.iter().map(|entry| &entry.key)) {
+        if self.replica.may_merge() && self.replica.load_now(entries.iter().map(|entry| &entry.key)) {
             return merge_loaded(entries);
         }
         // Each record is merged as soon as its key is loaded, because the next load may evict it.
         let mut merges = stream::iter(entries)
             .map(|entry| async move {
-                self.replica.load(&entry.key).await?;
+                self.replica.load_to_merge(&entry.key, lease).await?;
                 merge_loaded(std::slice::from_ref(entry))
             })
             .buffer_unordered(LOADS_AT_ONCE);

@@ -33,8 +33,6 @@ pub(crate) struct LocalRequest {
     /// Whether the caller accepts only an answer that would fit a datagram.
     pub(crate) is_short_only: bool,
     pub(crate) request: Arc<Request>,
-    /// The length that the request would have if it were encoded.
-    pub(crate) len: usize,
 }
 
 /// An answer on its way back, or a *notice*: a reply of the transport itself, such as `Working` or `Overloaded`.

@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use dkvs_proto::page::{Descriptor, Page, PageId};
-use dkvs_storage::{Contents, KeyRange, Keyspace, StoreError};
+use dkvs_storage::{Contents, KeyRange, Keyspace, ScanLimit, StoreError};
 use sha2::{Digest, Sha256};
 
 use super::scan::{Corrupt, or_corrupt};
@@ -68,6 +68,15 @@ impl PageKeys {
         let found = or_corrupt(contents.get(Keyspace::Pages, &self.key(id)))?;
         let verify = |bytes| verified(id, bytes).ok_or_else(|| Corrupt("wrong checksum".into()));
         Ok(found.and_then(|bytes| bytes.map(verify).transpose()))
+    }
+
+    /// Whether one scan shows that no page is stored from the lowest of these ids to the highest.
+    pub(crate) fn has_none_around(self, contents: &dyn Contents, ids: &[PageId]) -> bool {
+        let Some((first, last)) = ids.iter().min().zip(ids.iter().max()) else { return true };
+        let range =
+            KeyRange { start: self.key(*first), end: self.after(Some(*last)).start, is_reverse: false };
+        let one = ScanLimit { entries_max: 1, bytes_max: 1 };
+        contents.scan_range(Keyspace::Pages, &range, one).is_ok_and(|found| found.is_empty())
     }
 
     /// Whether all pages of a tree can be read.

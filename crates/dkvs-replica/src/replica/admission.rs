@@ -27,10 +27,24 @@ impl<T: Store> Replica<T> {
     /// Loads an entry that bulk work is about to delete, once the earlier deletes are committed far enough. The caller
     /// must use it before its next await.
     pub async fn load_to_delete(self: &Rc<Self>, kind: RecordKind, key: &Bytes) -> Result<(), ReplicaError> {
+        self.load_when(kind, key, || self.may_bulk_write()).await
+    }
+
+    /// Loads a key's entry once the budget allows a peer's write. If `lease` ends first, the write will be refused.
+    pub async fn load_to_merge(self: &Rc<Self>, key: &Bytes, lease: &Lease) -> Result<(), ReplicaError> {
+        self.load_when(RecordKind::QuorumKey, key, || self.may_merge() || !lease.holds()).await
+    }
+
+    async fn load_when(
+        self: &Rc<Self>,
+        kind: RecordKind,
+        key: &Bytes,
+        may_write: impl Fn() -> bool,
+    ) -> Result<(), ReplicaError> {
         loop {
-            self.until_bulk_may_write().await?;
+            self.await_commits(&may_write).await?;
             self.load_kind(kind, key).await?;
-            if self.may_bulk_write() {
+            if may_write() {
                 return Ok(());
             }
         }
@@ -51,6 +65,11 @@ impl<T: Store> Replica<T> {
             self.done(commit).await?;
         }
         Ok(())
+    }
+
+    /// Whether the budget allows a peer's write now.
+    pub fn may_merge(&self) -> bool {
+        self.state.borrow().held_bytes() <= self.config.change_bytes_max
     }
 
     pub(super) fn may_bulk_write(&self) -> bool {
@@ -75,7 +94,7 @@ impl<T: Store> Replica<T> {
         if let Some(error) = state.commits.failure() {
             return Err(ReplicaError::Storage(error.for_later_writes()));
         }
-        let changes = state.uncommitted_bytes() + state.replaced_bytes();
+        let changes = state.held_bytes();
         if changes > self.config.change_bytes_max {
             self.change_bytes.was_full();
             return Err(ReplicaError::Refused(Refusal::Overloaded));
@@ -92,7 +111,7 @@ impl<T: Store> Replica<T> {
     /// Refuses a client's write when the clients' share of the budget is spent.
     pub fn admit_client(&self) -> Result<(), ReplicaError> {
         let state = self.state.borrow();
-        let changes = state.uncommitted_bytes() + state.replaced_bytes();
+        let changes = state.held_bytes();
         if changes > self.config.change_bytes_max / CLIENTS_SHARE {
             self.change_bytes.was_full();
             return Err(ReplicaError::Refused(Refusal::Overloaded));

@@ -188,6 +188,11 @@ impl ReplicaState {
         RecordKind::ALL.into_iter().map(|kind| self.of(kind).cache.replaced_len()).sum()
     }
 
+    /// Bytes that count against the budget for commits.
+    fn held_bytes(&self) -> usize {
+        self.uncommitted_bytes() + self.replaced_bytes()
+    }
+
     /// Chooses the next page of the scan that serves the Merkle rebuild and the *census*, which counts the registers of
     /// each database. Registers come first, because their listings are slow without the census.
     fn begin_tree_page(&mut self) -> Option<(RecordKind, Bytes)> {

@@ -36,7 +36,11 @@ impl Dispatcher {
             self.owners.replica.pieces.client_asked();
         }
         // Only background work sends `PIECE_LEN` entries or more. Such a batch is throttled, so it needs a task.
-        if entries.len() < PIECE_LEN && self.owners.replica.load_now(entries.iter().map(|entry| &entry.key)) {
+        let replica = &self.owners.replica;
+        if entries.len() < PIECE_LEN
+            && replica.may_merge()
+            && replica.load_now(entries.iter().map(|entry| &entry.key))
+        {
             return self.merged(
                 self.owners.merge_at_hand(from, &entries, options, &lease),
                 client_since,

@@ -56,9 +56,7 @@ impl Shared {
     ) -> Poll<Result<(), Gone>> {
         while let Some(leaving) = self.with(|Datagrams { peers, .. }| peers.next_record(id, true, cx))? {
             let local = |Leaving { id, until, is_short_only, body, .. }| match body {
-                Body::Message { request, len } => {
-                    Some(LocalRequest { id, until, is_short_only, request, len })
-                }
+                Body::Message { request, .. } => Some(LocalRequest { id, until, is_short_only, request }),
                 Body::Encoded(_) => None,
             };
             requests.send(leaving.into_iter().filter_map(local).collect()).map_err(|_| Gone)?;

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use dkvs_proto::limits::DATAGRAM_LEN_DEFAULT;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::Instant;
 
@@ -42,14 +41,12 @@ async fn serve<V: Service>(caller: LocalCaller, serving: Rc<Serving>, service: R
             }
             let Some(arrived) = ready!(requests.poll_recv(cx)) else { return Poll::Ready(()) };
             let now = Instant::now();
-            for LocalRequest { id, until, is_short_only, request, len } in arrived {
+            for LocalRequest { id, until, is_short_only, request } in arrived {
                 let expires = serving.clock.expiry(until, now);
                 let request = Arc::unwrap_or_clone(request);
-                // A request that would fit a datagram is not charged to the budget, so that other callers' long values
-                // cannot crowd it out. Nor is an idempotent one.
-                let len = if request.is_idempotent() || len <= DATAGRAM_LEN_DEFAULT { 0 } else { len };
                 let caller = Caller::Link(OnLink::new(&served.link, is_short_only));
-                serving.take(now, Taken { from, sender, id, expires, request, len }, caller, &service);
+                // The front end has a budget for these bytes, and waits for it. A second one could only refuse them.
+                serving.take(now, Taken { from, sender, id, expires, request, len: 0 }, caller, &service);
             }
             serving.wake_for_queue();
         }

@@ -29,6 +29,9 @@ const LINGER: Duration = Duration::from_secs(10);
 /// Most pins of a server.
 const PINS_MAX: usize = 65_536;
 
+/// Fewer pages than this are looked up one by one, without trying a scan.
+const SCANNED_IDS_MIN: usize = 64;
+
 /// Protects the stored parts of one tree from the sweep.
 #[derive(Debug)]
 pub struct Pin {
@@ -154,6 +157,10 @@ impl<T: Store> Replica<T> {
         self.done(commit).await?;
         let keys = PageKeys::of(&pin.name);
         let lookups = self.read(move |contents| {
+            // A refill asks for pages in their order, so one scan usually spares all lookups.
+            if ids.len() >= SCANNED_IDS_MIN && keys.has_none_around(contents, &ids) {
+                return Ok(ids.into_iter().map(|id| (id, false)).collect());
+            }
             ids.into_iter().map(|id| Ok((id, matches!(keys.read(contents, id)?, Ok(Some(_)))))).collect()
         });
         let lookups: Vec<_> = lookups.await?;
