@@ -197,7 +197,12 @@ impl ValueDecoder<'_> {
             Encoding::Text => self.values.extend_from_slice(text.as_bytes()),
             Encoding::Base64 => {
                 self.base64.extend_from_slice(text.as_bytes());
-                let len = if is_last { self.base64.len() } else { self.base64.len() / 4 * 4 };
+                // The last group stays until the value ends, because only that one may have padding.
+                let len =
+                    if is_last { self.base64.len() } else { self.base64.len().saturating_sub(1) / 4 * 4 };
+                if !is_last && self.base64[..len].ends_with(b"=") {
+                    return None;
+                }
                 BASE64_STANDARD.decode_vec(&self.base64[..len], self.values).ok()?;
                 self.base64.drain(..len);
             }
@@ -245,6 +250,11 @@ mod tests {
             for rest in ["", &long] {
                 assert!(read(&format!(r#"{{"key":"k",{value}{rest}"}}"#)).is_err(), "{value}");
             }
+        }
+        for len in (PIECE_LEN - 8..=PIECE_LEN).step_by(4) {
+            let padded = "A".repeat(len) + "AA==";
+            assert!(read(&format!(r#"{{"key":"k","value_base64":"{padded}"}}"#)).is_ok(), "{len}");
+            assert!(read(&format!(r#"{{"key":"k","value_base64":"{padded}{long}"}}"#)).is_err(), "{len}");
         }
         let mut lines = &b"{\"value\":\"cut\nnext"[..];
         LongLine::read(&mut lines).unwrap();

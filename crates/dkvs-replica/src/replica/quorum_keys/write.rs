@@ -158,7 +158,9 @@ impl<T: Store> Replica<T> {
         let made = entry.put(Wanted { op, body, context, expires }, self.config.siblings.max, hlc, next_dot);
         let event = made.map_err(|refused| refusal(refused, key, entry, &self.config))?;
         let len = entry.record.value_len();
-        if len > self.config.siblings.len_max.max(len_before).max(event.write.body.len()) {
+        let len_max = self.config.siblings.len_max.max(len_before).max(event.write.body.len());
+        // A restore or a change of the expiry rewrites siblings one by one, and must not stop halfway.
+        if len > len_max && written.is_none() {
             return Err(refusal(Refused::TooLong { len }, key, entry, &self.config));
         }
         Ok(event)

@@ -92,8 +92,14 @@ fn siblings_grow_only_to_what_the_memory_allows_and_can_always_be_resolved() {
 
         life.has_merged(&from_elsewhere(9, long_value())).await;
         assert_eq!(life.shown().await.len(), 3, "a merge is never refused");
+        let written = Some(life.record().await.siblings()[0].write.hlc);
+        let restored =
+            ClientWrite { context: Some(VersionVector::new()), written, ..client_write(5, long_value()) };
+        life.load(&KEY).await.unwrap();
+        life.done(life.put(&KEY, restored, PUT, &Lease::unlimited()).unwrap().commit).await.unwrap();
+        assert_eq!(life.shown().await.len(), 4, "nor is a value that was written before");
         let longer = Body::Value(vec![b'v'; 4 * LEN].into());
-        put(4, longer, life.record().await.vv().clone()).await.unwrap();
+        put(6, longer, life.record().await.vv().clone()).await.unwrap();
         assert_eq!(life.shown().await.len(), 1);
     });
 }
