@@ -134,7 +134,9 @@ fn a_burst_of_writes_and_deletes_that_exceeds_the_budget_for_commits_takes_turns
             let key = number.to_string();
             client.put(key.clone(), value.clone()).w(3).await.unwrap();
             client.delete(key.clone()).w(3).await.unwrap();
-            client.register(1, key).set(value.clone()).await.unwrap();
+            let register = client.register(1, key);
+            register.set(value.clone()).await.unwrap();
+            assert!(register.get().await.unwrap().unwrap().value == value);
         };
         stage.disk('A').hold_commits(true);
         let release = async {
@@ -142,9 +144,6 @@ fn a_burst_of_writes_and_deletes_that_exceeds_the_budget_for_commits_takes_turns
             stage.disk('A').hold_commits(false);
         };
         tokio::join!(join_all((0..20).map(&write)), release);
-        sleep(A_MOMENT).await;
-        let stored = [Keyspace::Tombstones, Keyspace::Registers]
-            .map(|keyspace| stage.disk('A').entries(keyspace).len());
-        assert_eq!(stored, [20, 20]);
+        assert_eq!(stage.disk('A').entries(Keyspace::Tombstones).len(), 20);
     });
 }
