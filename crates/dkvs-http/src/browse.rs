@@ -19,10 +19,11 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::FrontEnd;
-use crate::answer::{Early, error, no_value, refused, usage, with_body};
+use crate::answer::{Early, error, no_value, refused, usage};
 use crate::api::Api;
 use crate::request::{bytes_in_query, settings};
 use crate::syntax::Flag;
+use crate::value_body::with_body;
 
 /// A front end works on this many requests at once. Each may scan many keys, and applications must not wait for that.
 pub(crate) const AT_ONCE_MAX: usize = 2;

@@ -21,15 +21,14 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use crate::answer::{
-    CONTEXT, Early, classify, error, error_json, failure, refused, usage, with_body, with_failure,
-};
+use crate::answer::{CONTEXT, Early, classify, error, error_json, failure, refused, usage, with_failure};
 use crate::api::{self, Api};
 use crate::json_body::{Checked, NoString, Text, parsed};
 use crate::keys::{DurabilityLevel, KeyWriteQuery, check_unconditional, checked_context, scope};
 use crate::range_json::page_json;
 use crate::request::{self, bytes_in_query, item_name, settings, unescaped};
 use crate::syntax::Flag;
+use crate::value_body::with_body;
 use crate::{FrontEnd, timeout};
 
 /// A range delete starts no further page after this time.

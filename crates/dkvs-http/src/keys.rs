@@ -28,11 +28,11 @@ use serde_json::{Value as Json_, json};
 
 use crate::answer::{
     CONTEXT, Early, VALUE_TYPE, add_context, add_etag, add_expiry, error, no_value, refused, usage,
-    with_reserved_body,
 };
 use crate::api::{Api, NO_CONTEXT};
 use crate::request::{self, check_whole, quorum_key_in, settings};
 use crate::syntax::{self, Flag, Preconditions, Tags};
+use crate::value_body::with_reserved_body;
 use crate::watch::{self, Event};
 use crate::{FrontEnd, timeout};
 

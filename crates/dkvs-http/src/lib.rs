@@ -54,6 +54,8 @@ mod memory;
 
 mod answer;
 
+mod value_body;
+
 mod request;
 
 mod query;

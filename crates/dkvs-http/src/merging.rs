@@ -17,11 +17,12 @@ use dkvs_metrics::Outcome;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::answer::{CONTEXT, Early, error, usage, with_body};
+use crate::answer::{CONTEXT, Early, error, usage};
 use crate::api::Api;
 use crate::json_body::{Checked, NoString, Text, parsed};
 use crate::keys::{DurabilityLevel, check_unconditional, scope};
 use crate::request::{self, settings};
+use crate::value_body::with_body;
 use crate::{FrontEnd, timeout};
 
 /// The longest body. The largest change fits, even in base64.

@@ -30,13 +30,11 @@ use dkvs_net::Port;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::answer::{
-    Early, VALUE_TYPE, add_etag, add_expiry, error, failure, no_value, refused, usage, with_body,
-    with_reserved_body,
-};
+use crate::answer::{Early, VALUE_TYPE, add_etag, add_expiry, error, failure, no_value, refused, usage};
 use crate::api::{self, Api};
 use crate::request::{self, check_whole, database, settings};
 use crate::syntax::{self, Preconditions, Tags};
+use crate::value_body::{with_body, with_reserved_body};
 use crate::watch::{self, Event};
 use crate::{FrontEnd, stop, timeout};
 

@@ -81,7 +81,7 @@ pub enum HealthState {
     Unknown,
     /// The server's `redis_db0` differs from the cluster's mode, so its front end refuses that database.
     Db0Differs,
-    /// The disk was rolled back, so the server does not vote on registers. It serves quorum keys once they are repaired.
+    /// The disk was rolled back, so the server does not vote on registers. It serves quorum keys after their repair.
     NoVote,
     /// The server's wall clock differs from those of most others. Registers use the others' time meanwhile.
     ClockOff,

@@ -11,7 +11,8 @@ const FETCH_IDS_MAX: usize = 256;
 /// Fetches a tree from the top down, and stores it from the bottom up.
 ///
 /// The pages of a level lie on the disk in the order of their ids, which random writes make unrelated to their order in
-/// the tree. So a walk may *gather* many parents before it descends, and then asks for all their children in that order.
+/// the tree. So a walk may *gather* many parents before it descends, and then asks for all their children in that
+/// order.
 #[derive(Debug)]
 pub struct Walk {
     /// The steps that follow, the last one first.

@@ -87,8 +87,8 @@ impl<T: Store> Replica<T> {
         }
     }
 
-    /// Removes the cached copy of a key that this server does not own. The copy is kept if a request has asked for more than N
-    /// copies, and `is_holder` says that this server is one of that many holders.
+    /// Removes the cached copy of a key that this server does not own. The copy is kept if a request has asked for
+    /// more than N copies, and `is_holder` says that this server is one of that many holders.
     pub(crate) fn remove_copy(
         &self,
         kind: RecordKind,

@@ -8,8 +8,8 @@
 //!   proposer changes and accepts each state that is the newest of a quorum
 //!   proposer ──Accept, for all──> other owners
 //! ```
-//! A run makes one attempt. It leaves a register untouched if commands wait for it, if its state is long or has pages, or
-//! if an owner is distant (in another datacenter, or at least 20 ms away). The caller then uses the
+//! A run makes one attempt. It leaves a register untouched if commands wait for it, if its state is long or has pages,
+//! or if an owner is distant (in another datacenter, or at least 20 ms away). The caller then uses the
 //! [queue](super::queue), which has a [budget](super::backpressure) for long states.
 //!
 //! Invariant: this server reads and replaces its own state in one tick, and only while the register has no queue. So

@@ -6,8 +6,8 @@ use dkvs_proto::page::{Child, DIRECTORY_LEVEL, Descriptor};
 use super::entry::KeyRecord;
 use crate::tree::PageSource;
 
-/// The name and the length of the largest key below `root`, if its pages have `len_min` bytes or more. It reads one path
-/// for each `len_min` bytes of the bundle at most, and passes over the pages that `source` lacks.
+/// The name and the length of the largest key below `root`, if its pages have `len_min` bytes or more. It reads one
+/// path for each `len_min` bytes of the bundle at most, and passes over the pages that `source` lacks.
 #[must_use]
 pub fn largest_key(root: Child, len_min: usize, source: &dyn PageSource) -> Option<(Bytes, usize)> {
     if root.len < len_min {

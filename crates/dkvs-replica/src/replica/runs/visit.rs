@@ -5,7 +5,8 @@
 //! keys have none. Each entry is *lent* to the cache while the caller works on it. It is removed afterwards or, if it
 //! was written, when its commit ends. Keys that lie far apart, or have long entries, are loaded as usual.
 //!
-//! A replaced entry stays in memory until its commit ends. So a run waits for commits [as it goes](super::super::admission).
+//! A replaced entry stays in memory until its commit ends. So a run waits for commits
+//! [as it goes](super::super::admission).
 //!
 //! Invariant: the scan has the newest entry of a key that is not cached. A write since the scan's snapshot is either
 //! still in the cache, or its commit has noted the key as changed.
