@@ -49,6 +49,8 @@ pub struct Plan {
     /// Whether servers are named by their real addresses and have the real time, as programs outside the kit need.
     /// Otherwise they keep the names in `servers`, and their clocks stand still.
     pub is_real: bool,
+    /// How far all servers' wall clocks are ahead from the start, in milliseconds.
+    pub advanced_ms: i64,
     /// How many servers, at the end of the list, never answer.
     pub silent: usize,
     /// Is called on each server's configuration last, to change any other setting.
@@ -96,6 +98,7 @@ impl Plan {
             timeout_max: Duration::from_secs(60),
             ping_interval: Duration::from_millis(100),
             is_real: false,
+            advanced_ms: 0,
             silent: 0,
             configure: |_| {},
         }

@@ -2,6 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
+use dkvs_tests::Plan;
 use serde_json::Value;
 
 use crate::helpers::cluster::{Cluster, client, ran};
@@ -16,11 +17,9 @@ fn local_time() -> i64 {
     i64::try_from(UNIX_EPOCH.elapsed().expect("a time").as_millis()).expect("a time")
 }
 
-/// A cluster whose clocks show this time.
+/// A cluster whose clocks show this time from its start. After a later jump, it would go by the old time for a moment.
 fn cluster_at(now: i64) -> Cluster {
-    let cluster = Cluster::start();
-    cluster.advance_clocks(now - local_time());
-    cluster
+    Cluster::start_by(Plan { advanced_ms: now - local_time(), ..Plan::from(3) })
 }
 
 /// A cluster that has imported a session as a quorum key, as a register and in a bundle.

@@ -53,7 +53,10 @@ impl Cluster {
         initial: Vec<(Bytes, Bytes)>,
         configure: fn(&mut ServerConfig),
     ) -> Self {
-        let mut plan = Plan { initial, silent: (count - up).into(), configure, ..Plan::from(count) };
+        Self::start_by(Plan { initial, silent: (count - up).into(), configure, ..Plan::from(count) })
+    }
+
+    pub(crate) fn start_by(mut plan: Plan) -> Self {
         plan.servers.iter_mut().for_each(|entry| entry.nodes = 4);
         let servers = runtime().block_on(dkvs_tests::Cluster::start(plan));
         let (ring, directory) =

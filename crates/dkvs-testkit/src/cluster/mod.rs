@@ -130,7 +130,7 @@ impl<H: Host> Cluster<H> {
         };
         let members = (0..ports.len()).map(member).collect();
         let silent = ports.split_off(ports.len() - plan.silent);
-        let (advanced_ms, client_skew_ms) = Default::default();
+        let advanced_ms = Arc::new(plan.advanced_ms.into());
         let mut cluster = Self {
             host,
             plan,
@@ -141,7 +141,7 @@ impl<H: Host> Cluster<H> {
             members,
             silent,
             advanced_ms,
-            client_skew_ms,
+            client_skew_ms: Arc::default(),
         };
         for (server, port) in cluster.servers().into_iter().zip(ports) {
             cluster.run(server, port, Start::New).await;
