@@ -25,7 +25,7 @@ impl Connection {
             self.confirm(spec, kind, Reply::Bulk(name.clone()));
             Ok(())
         });
-        self.session.front_end().peers.announce().await;
+        self.session.front_end().peers.announce(self.session.client.id).await;
         self.log_if_slow(spec, arguments, begun.elapsed());
         if let Err(failure) = subscribed {
             return self.answer(Err(failure)).await;

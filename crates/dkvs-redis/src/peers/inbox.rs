@@ -140,13 +140,8 @@ impl Inbox {
                 .tell_interest(&server)
                 .map_or(FrontEndAnswer::Counts(Vec::new()), FrontEndAnswer::Topics),
             FrontEndAsk::Subscribed(server) => {
-                if let Some(outbox) = peers.outbox(&server) {
-                    outbox.interest().forget();
-                    // That server may have restarted. The first request to a restarted server is lost, so a probe is
-                    // sent before any message.
-                    outbox.request_probe();
-                }
-                FrontEndAnswer::Counts(Vec::new())
+                let filtered_ms_ago = peers.outbox(&server).and_then(|outbox| outbox.stop_filtering());
+                FrontEndAnswer::Counts(Vec::from_iter(filtered_ms_ago))
             }
         })
     }

@@ -10,6 +10,9 @@
 //! Invariant: once a subscription is confirmed, no front end that seems up filters it out. A publisher may filter for
 //! the length of a *lease* after it has asked. If the publisher seems down, `Subscribed` is resent until that lease
 //! ends. A front end that starts assumes that all others hold a lease from its previous process.
+//!
+//! A publisher that was frozen or cut off may thus filter out a confirmed subscription. So its answer to `Subscribed`
+//! tells when it has last filtered, and the subscribers that were confirmed before then are disconnected.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -37,6 +40,8 @@ pub(super) struct Interest {
     ask_after: Option<Instant>,
     /// When the pending request for topics was sent. `None` if news of a subscription has overtaken it.
     asked: Option<Instant>,
+    /// When a message was last filtered out.
+    pub(super) filtered: Option<Instant>,
 }
 
 /// What another front end may know of this one's subscriptions.
@@ -50,14 +55,18 @@ pub(super) struct Told {
 }
 
 impl Interest {
-    pub(super) fn may_want(&self, channel: &Topic, now: Instant) -> bool {
+    pub(super) fn may_want(&mut self, channel: &Topic, now: Instant) -> bool {
         let matches = |pattern: &Bytes| {
             channel.kind == TopicKind::Channel && try_match(pattern, &channel.name) != Some(false)
         };
-        self.until.is_none_or(|until| now >= until)
+        let is_wanted = self.until.is_none_or(|until| now >= until)
             || Gap::is_topic(channel)
             || self.topics.contains(channel)
-            || self.patterns.iter().any(matches)
+            || self.patterns.iter().any(matches);
+        if !is_wanted {
+            self.filtered = Some(now);
+        }
+        is_wanted
     }
 
     /// Returns whether it is time to request the topics, and if so records that a request is pending.
@@ -81,7 +90,7 @@ impl Interest {
     }
 
     pub(super) fn forget(&mut self) {
-        *self = Self { ask_after: self.ask_after, ..Self::default() };
+        *self = Self { ask_after: self.ask_after, filtered: self.filtered, ..Self::default() };
     }
 }
 

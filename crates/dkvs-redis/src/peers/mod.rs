@@ -234,11 +234,13 @@ impl Peers {
         probes::after_change(&self.follow_ring(), is_up);
     }
 
-    /// Waits until the other front ends no longer filter out messages for any current subscription.
-    pub(crate) async fn announce(self: &Arc<Self>) {
+    /// Waits until the other front ends no longer filter out messages for any current subscription, such as the
+    /// new ones of `client`.
+    pub(crate) async fn announce(self: &Arc<Self>, client: u64) {
         let outboxes = self.follow_ring();
         let version = self.subscriptions.version();
         let _ = timeout(ANNOUNCE_MAX, join_all(outboxes.iter().map(|outbox| outbox.announce(version)))).await;
+        outboxes.iter().for_each(|outbox| outbox.note_confirmation(client, version));
     }
 
     /// Answers a request for this front end's topics. `None` if they are too many, or if the front end of `server`

@@ -70,13 +70,22 @@ impl Losses {
 
     pub(crate) fn add(&mut self, channel: &[u8], published: Instant) {
         self.published = published;
+        if self.prefixes.iter().any(|prefix| channel.starts_with(prefix)) {
+            return;
+        }
         self.prefixes.insert(Bytes::copy_from_slice(&channel[..channel.len().min(PREFIX_LEN_MAX)]));
-        if self.prefixes.len() > PREFIXES_MAX
-            && let (Some(first), Some(last)) = (self.prefixes.first(), self.prefixes.last())
+        if self.prefixes.len() <= PREFIXES_MAX {
+            return;
+        }
+        // The most similar channels are merged, so that a flood of keyspace events concerns no other subscriber.
+        let shared = |(one, next): (&Bytes, &Bytes)| {
+            one.slice(..one.iter().zip(next).take_while(|(one, other)| one == other).count())
+        };
+        if let Some(longest) =
+            self.prefixes.iter().zip(self.prefixes.iter().skip(1)).map(shared).max_by_key(Bytes::len)
         {
-            // The set is sorted, so what these two share, all share.
-            let len = first.iter().zip(last).take_while(|(one, other)| one == other).count();
-            self.prefixes = BTreeSet::from([first.slice(..len)]);
+            self.prefixes.retain(|prefix| !prefix.starts_with(&longest));
+            self.prefixes.insert(longest);
         }
     }
 

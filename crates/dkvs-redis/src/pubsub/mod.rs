@@ -140,7 +140,9 @@ impl Subscriptions {
     /// Queues a message for its subscribers here, and counts them. A [`Gap`] disconnects its subscribers instead.
     pub(crate) fn deliver(&self, message: Published) -> usize {
         if let Some(gap) = Gap::of(&message) {
-            self.disconnect(&gap);
+            self.disconnect(|kind, name, mailbox| {
+                gap.concerns(kind, name) && mailbox.since.elapsed() >= gap.age
+            });
             return 0;
         }
         let receivers = self.receivers(&message.topic);
@@ -157,15 +159,15 @@ impl Subscriptions {
         count
     }
 
-    fn disconnect(&self, gap: &Gap) {
+    /// Disconnects the subscribers that may have missed a message on one of their topics.
+    pub(crate) fn disconnect(&self, has_missed: impl Fn(TopicKind, &[u8], &Mailbox) -> bool) {
         let tables = lock(&self.tables);
         for kind in [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard] {
-            let concerned = tables[kind as usize].iter().filter(|(name, _)| gap.concerns(kind, name));
-            for mailbox in concerned.flat_map(|(_, mailboxes)| mailboxes.values()) {
-                if mailbox.since.elapsed() >= gap.age {
+            for (name, mailboxes) in &tables[kind as usize] {
+                for mailbox in mailboxes.values().filter(|mailbox| has_missed(kind, name, mailbox)) {
                     mailbox.close(
-                        "messages for it are lost, because one step had more keyspace events than a server has memory \
-                         for, or another server could not reach this one",
+                        "messages for it may be lost, because one step had more keyspace events than a server has \
+                         memory for, or another server could not reach this one",
                     );
                 }
             }

@@ -25,8 +25,8 @@ pub(crate) struct Subscriber {
     names: [BTreeMap<Bytes, Permit>; 3],
 }
 
-pub(super) struct Mailbox {
-    pub(super) client: Arc<Client>,
+pub(crate) struct Mailbox {
+    pub(crate) client: Arc<Client>,
     /// The time of its first subscription.
     pub(super) since: Instant,
     metrics: Arc<Metrics>,

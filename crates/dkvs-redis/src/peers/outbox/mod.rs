@@ -6,7 +6,9 @@
 //! message is sent twice. Messages are also sent to a server that seems down, since it may just have returned, but no
 //! publisher waits for it. Once it answers again, it gets a [`Gap`] for the messages that it may have missed.
 
-use std::collections::VecDeque;
+mod topics;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -15,22 +17,19 @@ use dkvs::{Client, ServerName};
 use dkvs_core::membership::features::GAPS_PROTOCOL;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_net::pacer::Pacer;
-use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
+use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published};
 use futures::future::{join, join4};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep};
 
+use super::Peers;
 use super::interest::{Interest, Told};
-use super::{Nameless, Peers};
 use crate::address::Address;
 use crate::lock;
 use crate::pubsub::{Gap, Losses, message_len};
 
 /// Pause after a failed request, because one to a closed port fails at once.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-
-/// The pause after a failed announcement of a new topic, which is retried for up to a minute.
-const NEWS_PAUSE: Duration = Duration::from_millis(250);
 
 /// No further message joins a request of this many bytes.
 const REQUEST_LEN: usize = 128 << 10;
@@ -45,6 +44,8 @@ pub(crate) struct Outbox {
     pub(super) is_neighbor: AtomicBool,
     interest: Mutex<Interest>,
     told: Mutex<Told>,
+    /// The clients whose subscriptions were confirmed before the server knew of them, each with that time.
+    unannounced: Mutex<BTreeMap<u64, Instant>>,
     /// Signals that there may be a new topic to announce.
     has_news: Notify,
     /// Signals that an attempt to announce new topics has ended.
@@ -136,6 +137,7 @@ impl Outbox {
             is_neighbor: AtomicBool::new(false),
             interest: Mutex::default(),
             told: Mutex::new(Told::unknown(Instant::now())),
+            unannounced: Mutex::default(),
             has_news: Notify::new(),
             has_told: Notify::new(),
             may_lack_interest: Notify::new(),
@@ -185,28 +187,6 @@ impl Outbox {
 
     pub(super) fn told(&self) -> MutexGuard<'_, Told> {
         lock(&self.told)
-    }
-
-    /// Waits until the server's front end filters out no topic of `version`, or is down.
-    pub(super) async fn announce(&self, version: u64) {
-        loop {
-            let has_told = self.has_told.notified();
-            if !self.told().is_before(version, Instant::now()) {
-                return;
-            }
-            self.has_news.notify_one();
-            if !self.peer().is_up() {
-                return;
-            }
-            has_told.await;
-        }
-    }
-
-    /// Assumes that the server's front end may hold any filter, because new topics could not be announced to it until
-    /// now.
-    pub(super) fn tell_anew(&self) {
-        *self.told() = Told::unknown(Instant::now());
-        self.has_news.notify_one();
     }
 
     /// Ends all waits for the server, because it has left the ring.
@@ -275,31 +255,6 @@ impl Outbox {
         }
     }
 
-    async fn tell_news(&self, cluster: &Client, peers: &Weak<Peers>) -> Option<()> {
-        loop {
-            let before = *self.told();
-            let version = peers.upgrade()?.subscriptions.version();
-            if !before.is_before(version, Instant::now()) {
-                self.has_told.notify_waiters();
-                self.has_news.notified().await;
-                continue;
-            }
-            let own = peers.upgrade()?.own_name().await;
-            let is_announced = match own {
-                Ok(own) => cluster.ask_front_end(&self.server, FrontEndAsk::Subscribed(own)).await.is_some(),
-                // No other front end can have asked an unreachable one for its topics, so none filters.
-                Err(nameless) => nameless == Nameless::Unreachable,
-            };
-            if is_announced {
-                self.told().note_forgotten(before, version);
-                self.has_told.notify_waiters();
-            } else {
-                self.queue_probe();
-                sleep(NEWS_PAUSE).await;
-            }
-        }
-    }
-
     async fn send_and_probe(&self, cluster: &Client, peers: &Weak<Peers>) -> Option<()> {
         let mut failures = 0_u32;
         loop {
@@ -334,6 +289,7 @@ impl Outbox {
             }
             if before.is_up() != (failures == 0) {
                 peers.upgrade()?.probe_after_change(failures == 0);
+                self.has_news.notify_one();
             }
             if failures == 1 {
                 self.queue_probe();
@@ -413,27 +369,6 @@ impl Outbox {
             Way::Carrier => peers.upgrade().iter().for_each(|peers| peers.doubt_interest(&self.server)),
         }
         answer.is_some()
-    }
-
-    async fn ask_interest(&self, cluster: &Client, peers: &Weak<Peers>) {
-        if self.interest().begin_asking(Instant::now())
-            && let Some(topics) = self.topics(cluster, peers).await
-        {
-            self.interest().learn(topics);
-        }
-    }
-
-    async fn topics(&self, cluster: &Client, peers: &Weak<Peers>) -> Option<Vec<Topic>> {
-        let own = peers.upgrade()?.own_name().await.ok()?;
-        match cluster.ask_front_end(&self.server, FrontEndAsk::Interest(own)).await? {
-            FrontEndAnswer::Topics(topics) => Some(topics),
-            FrontEndAnswer::Absent => Some(Vec::new()),
-            FrontEndAnswer::Address { .. }
-            | FrontEndAnswer::Counts(_)
-            | FrontEndAnswer::Activity(_)
-            | FrontEndAnswer::LongSteps(_)
-            | FrontEndAnswer::Killed(_) => None,
-        }
     }
 
     fn take(&self) -> Option<(Way, Vec<QueuedMessage>)> {
