@@ -80,8 +80,17 @@ impl LongLine {
 }
 
 impl Line {
-    /// Completes a line that was read from an outline.
-    pub(crate) fn fill_in(&mut self, values: &Bytes) -> Result<(), String> {
+    /// Parses an outline, and puts its values back.
+    pub(crate) fn read_outline(outline: &[u8], values: &Bytes) -> Result<Self, String> {
+        // A column of the outline is not that of the line.
+        let without_column =
+            |error: String| error.rsplit_once(" at column ").map_or(&*error, |it| it.0).to_owned();
+        let mut line = Self::read(outline).map_err(without_column)?;
+        line.fill_in(values)?;
+        Ok(line)
+    }
+
+    fn fill_in(&mut self, values: &Bytes) -> Result<(), String> {
         let fill_in = |value: &mut Bytes| -> Result<(), String> {
             *value = value_at(value, values)
                 .ok_or(r#"a "value" is no valid text, or a "value_base64" no base64"#)?;
@@ -221,8 +230,7 @@ mod tests {
 
     fn read(text: &str) -> Result<Line, String> {
         let LongLine { outline, values } = LongLine::read(text.as_bytes()).unwrap();
-        let mut line = Line::read(&outline)?;
-        line.fill_in(&values).map(|()| line)
+        Line::read_outline(&outline, &values)
     }
 
     #[test]
@@ -256,6 +264,7 @@ mod tests {
             assert!(read(&format!(r#"{{"key":"k","value_base64":"{padded}"}}"#)).is_ok(), "{len}");
             assert!(read(&format!(r#"{{"key":"k","value_base64":"{padded}{long}"}}"#)).is_err(), "{len}");
         }
+        assert_eq!(read(&format!(r#"{{"value":"{long}" "key":"k"}}"#)).unwrap_err(), "expected `,` or `}`");
         let mut lines = &b"{\"value\":\"cut\nnext"[..];
         LongLine::read(&mut lines).unwrap();
         assert_eq!(lines, b"next");

@@ -63,10 +63,10 @@ impl Joiner {
     /// Parses a line. Returns `None` for a part that is not the last, and for a header in the middle of the file, which
     /// only announces a newer format. If the line is an outline, `values` has its values.
     pub(crate) fn read(&mut self, line: &[u8], values: Option<Bytes>) -> Result<Option<Line>, InputError> {
-        let mut line = Line::read(line)?;
-        if let Some(values) = values {
-            line.fill_in(&values)?;
-        }
+        let line = match values {
+            Some(values) => Line::read_outline(line, &values)?,
+            None => Line::read(line)?,
+        };
         match line {
             Line::Key { key, holds: Holds::Register(register @ RegisterLine { part: Some(part), .. }) } => {
                 self.add(key, register, part)
