@@ -347,6 +347,9 @@ impl fmt::Display for Seconds {
 /// The prefix of the reason that a full disk is reported with.
 const DISK_FULL: &str = "disk full";
 
+/// The report of a proposer that has settled a change as refused.
+pub(crate) const NO_SPACE: &str = "disk full: too few owners have space; see 'dkvs-client status'";
+
 const CORRUPT: &str = "its copy of the key is corrupt or outdated, and being repaired from the other owners";
 
 /// The reason that a proposer gives while a long script or transaction has reserved the register.

@@ -161,6 +161,43 @@ async fn a_step_for_which_only_one_owner_had_space_is_completed_like_a_repair() 
 }
 
 #[tokio::test]
+async fn producers_are_refused_and_workers_go_on_whichever_owner_still_has_space() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut clients = [front_end.select(1).await, front_end.select(16).await];
+    for client in &mut clients {
+        client.check(&[("RPUSH jobs a a a a a a z", "7")]).await;
+    }
+    for roomy in cluster.servers() {
+        for server in cluster.servers() {
+            cluster.set_free_bytes(server, if server == roomy { u64::MAX } else { NO_PUTS });
+        }
+        sleep(SPACE_KNOWN_FOR).await;
+        for client in &mut clients {
+            let table = [("RPUSH jobs new", REFUSED), ("LPOP jobs", "a"), ("SET other 1", REFUSED)];
+            client.check(&[table, table].concat()).await;
+        }
+    }
+    for client in &mut clients {
+        client.check(&[("LRANGE jobs 0 -1", "[z]"), ("GET other", "nil")]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_producer_is_refused_at_once_after_the_owners_have_restarted() {
+    let mut cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let mut client = front_end.select(16).await;
+    client.check(&[("RPUSH jobs a b", "2")]).await;
+    for server in cluster.servers() {
+        cluster.kill(server);
+        cluster.restart(server).await;
+    }
+    fill(&cluster, NO_PUTS).await;
+    client.check(&[("RPUSH jobs new", REFUSED), ("LPOP jobs", "a"), ("LRANGE jobs 0 -1", "[b]")]).await;
+}
+
+#[tokio::test]
 async fn a_producer_does_not_take_the_space_that_a_worker_frees_in_the_same_commit() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;

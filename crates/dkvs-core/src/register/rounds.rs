@@ -93,6 +93,11 @@ impl Rounds {
         true
     }
 
+    /// Ends the present round, so that the next attempt begins a higher one.
+    pub fn end(&mut self, group: GroupId) {
+        self.groups.entry(group).or_default().round = None;
+    }
+
     /// Resets the backoff, because this server has decided a proposal. Collecting promises is not enough, since two
     /// rivals may outbid each other for ever.
     pub fn won(&mut self, group: GroupId) {

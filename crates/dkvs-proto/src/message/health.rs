@@ -190,7 +190,8 @@ impl HealthState {
                  copies 3'. Give servers that share a machine one zone ('dkvs-client cluster zone IP PORT NAME')"
             }
             Self::KeyNearlyFull => {
-                "Remove elements, or spread them over several keys or bundles. 'dkvs-client largest' lists such keys"
+                "Remove elements, or spread them over several keys or bundles. 'dkvs-client largest' lists such keys, \
+                 and with --db those in a bundle"
             }
             Self::LongStep => {
                 "Wait for it. If it is a script that will not end, send SCRIPT KILL to any server"

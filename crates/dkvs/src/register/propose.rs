@@ -24,13 +24,13 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallError;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::Failure;
-use dkvs_proto::message::register::{Action, Order, Outcome};
+use dkvs_proto::message::register::{Action, NO_SPACE_REPLY, Order, Outcome};
 use tokio::time::{Instant, sleep_until};
 
 use super::shared::{Destination, ProposerAnswer, ProposerHint};
 use super::{Decided, RegisterCore, nonsense};
 use crate::client::core::{NONSENSE, silent};
-use crate::error::{Error, ErrorKind, HELD, OVERLOADED, OwnerReport, QuorumKind, in_words};
+use crate::error::{Error, ErrorKind, HELD, NO_SPACE, OVERLOADED, OwnerReport, QuorumKind, in_words};
 use crate::lock;
 use crate::read::order::Owners;
 use crate::routing::failover::{Attempt, Attempts, Operation};
@@ -193,6 +193,13 @@ impl Operation for Submission<'_> {
             outcomes.map(|mut outcomes| outcomes.pop().unwrap_or(Outcome::Interrupted))
         };
         match answer {
+            Ok(Outcome::Done { reply, .. }) if reply == NO_SPACE_REPLY => {
+                attempts.maybe_done = false;
+                if attempts.error().kind() != ErrorKind::DiskFull {
+                    self.report(owner, OwnerReport::Failed(NO_SPACE.into()), attempts);
+                }
+                Attempt::Failed(attempts.error())
+            }
             Ok(outcome @ (Outcome::Done { .. } | Outcome::Reserved { .. })) => {
                 snapshot.trust(owner);
                 Attempt::Done(Executed { outcome, proposer: to(), passed_over: passed_over.clone() })

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use dkvs_commands::transaction::Runner;
 use dkvs_commands::tree::PageSource;
-use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
+use dkvs_commands::{Command, Reply, Slot, StringCommand};
 use dkvs_core::register::state::{
     Answer, Applied, COMMANDS_MAX, NO_TIMEKEEPER, Now, Proposal, Ran, Reading, State,
 };
@@ -241,7 +241,7 @@ fn declared_effect(job: &Job) -> Option<Effect> {
     if let Job::Change(change) = job { change.effect } else { None }
 }
 
-fn is_of_worker(job: &Job) -> bool {
+pub(super) fn is_of_worker(job: &Job) -> bool {
     declared_effect(job).is_some_and(|effect| effect != Effect::Put)
 }
 
@@ -279,9 +279,8 @@ fn apply(
             let timekeeper = if change.has_own_time { timekeeper } else { NO_TIMEKEEPER };
             let mut is_crowded_out = false;
             let run = |value| {
-                if change.lacks_upload {
-                    let reply = Reply::Error(CommandError::Malformed).encode()[..].into();
-                    return Ran { value, is_changed: false, reply };
+                if let Some(reply) = &change.refusal {
+                    return Ran { value, is_changed: false, reply: reply[..].into() };
                 }
                 let ran = run(&change.command, Slot::at(value, clock), runner);
                 is_crowded_out = runner.is_some_and(Runner::is_crowded_out);

@@ -28,6 +28,8 @@ mod proposer;
 
 mod backpressure;
 
+mod full_disk;
+
 mod overtime;
 
 mod apply;

@@ -32,15 +32,16 @@ use dkvs_core::register::{Ballot, Round};
 use dkvs_core::ring::groups::{Group, GroupId};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Outcome, Phase, Purpose, Settled, Vote, Voted};
+use dkvs_proto::message::register::{Outcome, Phase, Settled, Vote, Voted};
 use dkvs_proto::page::PageId;
 use dkvs_proto::register::Accepted;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Registers;
-use super::apply::{AppliedBatch, purpose_of};
+use super::apply::AppliedBatch;
 use super::backpressure::{SHORT_LEN, proposal_len};
 use super::ballot_box::BallotBox;
+use super::full_disk::has_full_disk;
 use super::queue::{Job, QueuedCommand};
 use super::reservation::Released;
 use super::votes::accept_phase;
@@ -51,7 +52,7 @@ use crate::shared::deadline::OVERTIME_INCREMENT;
 const CUT_OFF_MAX: Duration = Duration::from_millis(200);
 
 /// Why an attempt has decided nothing.
-enum Failure {
+pub(super) enum Failure {
     /// A rival has a higher round; see [`ProposerStep::Outbid`].
     Outbid,
     /// The state has this many bytes, and needs a share of the budget for long proposals first.
@@ -124,26 +125,16 @@ impl Registers {
                 Err(Failure::NoQuorum { outcome, is_final: true }) => outcome,
                 Err(Failure::Refused(refusal)) => Outcome::Refused(refusal),
             };
-            let is_full_here = matches!(outcome, Outcome::Refused(Refusal::DiskFull { .. }));
-            if is_full_here && commands.iter().filter(|command| command.is_change()).count() > 1 {
+            if has_full_disk(&outcome) && commands.iter().filter(|command| command.is_change()).count() > 1 {
                 // The disk may accept some of the changes on their own, such as a delete. Each takes its own permit, so
                 // release this one first. A call with a single change never reaches this branch, so the recursion ends.
                 permit = None;
                 for change in Vec::from_iter(commands.extract_if(.., |command| command.is_change())) {
                     Box::pin(self.decide(name, vec![change])).await;
                 }
-            } else {
+            } else if !self.settle_refused(name, &mut commands, &outcome) {
                 self.end_failed(&mut commands, &outcome);
             }
-        }
-    }
-
-    /// Ends the commands of an attempt that has failed permanently. If a full disk refused the changes, it may still
-    /// serve the reads in the same batch, so the reads are kept for one more attempt.
-    fn end_failed(&self, commands: &mut Vec<QueuedCommand>, outcome: &Outcome) {
-        let spares_reads = has_full_disk(outcome) && commands.iter().any(QueuedCommand::is_change);
-        for command in commands.extract_if(.., |command| !spares_reads || command.is_change()) {
-            self.end(command, outcome.clone());
         }
     }
 
@@ -167,10 +158,16 @@ impl Registers {
             // Boxed, so that this rare path does not enlarge every register's task.
             Box::pin(self.refuse_before_round(name, commands)).await?;
         }
+        // To take back a proposal that full disks have refused, this server leaves the first phase to the other owners.
+        // That needs a new round, in which they can no longer accept a late copy of that proposal.
+        let takes_back = commands.iter().any(QueuedCommand::is_taken_back);
+        if takes_back {
+            self.rounds.borrow_mut().end(group.id);
+        }
         let round = self.round(name, group).await?;
         // This runs even if the first phase is skipped: it reads the local state, and fails if a rival has outbid the
         // round.
-        let (promise, mut own_vote) = self.promise_here(group, name, round)?.unzip();
+        let (promise, mut own_vote) = self.promise_here(group, name, round)?.filter(|_| !takes_back).unzip();
         let len = promise
             .as_ref()
             .and_then(|own| own.state.as_ref())
@@ -256,41 +253,6 @@ impl Registers {
         }
     }
 
-    /// Fails early if the commands only add data that this server's full disk refuses. A refused client tries one owner
-    /// after another. If each of those started a new round for the group, the deletes and queue workers at the first
-    /// owner would hardly ever win one.
-    async fn refuse_before_round(&self, name: &Bytes, commands: &[QueuedCommand]) -> Result<(), Failure> {
-        let replica = &self.owners.replica;
-        let mut refusal = None;
-        for command in commands {
-            let Job::Change(change) = &command.job else { return Ok(()) };
-            // The first owner that a client tries proposes as usual, and a repeated change must learn its outcome.
-            if command.request.passed_over.is_empty() || change.stamp.is_repeated {
-                return Ok(());
-            }
-            let purpose = match change.effect {
-                Some(effect) => purpose_of(effect),
-                None => {
-                    // The local state is good enough to guess whether the command adds data, because a refusal changes
-                    // nothing.
-                    self.load(name).await?;
-                    let Some(Ok(held)) = replica.synced_register(name) else { return Ok(()) };
-                    let base = held.map_or(Base::Absent { floor: 0 }, Base::Held);
-                    match self.apply(name, base, std::slice::from_ref(command)).await {
-                        Ok(batch) if batch.must_write && batch.state.value.is_some() => batch.purpose,
-                        Ok(_) | Err(_) => return Ok(()),
-                    }
-                }
-            };
-            match replica.check_space_for(purpose) {
-                // A removal may use the last free space, so it is never refused here.
-                Err(error) if purpose != Some(Purpose::Background) => refusal = Some(error.refusal()),
-                Ok(()) | Err(_) => return Ok(()),
-            }
-        }
-        refusal.map_or(Ok(()), |refusal| Err(Failure::Refused(refusal)))
-    }
-
     /// Returns this server's round in the group, after any backoff that follows a refusal. Also loads the register, and
     /// reloads it after each pause, during which it may have been evicted from the cache.
     async fn round(&self, name: &Bytes, group: &Group) -> Result<Round, Failure> {
@@ -306,12 +268,12 @@ impl Registers {
         }
     }
 
-    async fn load(&self, name: &Bytes) -> Result<(), Failure> {
+    pub(super) async fn load(&self, name: &Bytes) -> Result<(), Failure> {
         self.owners.replica.load_register(name).await.map_err(|error| Failure::Refused(error.refusal()))?;
         self.check().map_err(Failure::Refused)
     }
 
-    async fn apply(
+    pub(super) async fn apply(
         &self,
         name: &Bytes,
         base: Base<Accepted>,
@@ -411,7 +373,7 @@ impl Registers {
         }
     }
 
-    /// Sends a phase to all owners. `own` is this server's vote; `None` means that its state is corrupt.
+    /// Sends a phase to all owners. `own` is this server's vote; `None` means that its state must not count.
     fn ask_owners(
         self: &Rc<Self>,
         group: &Group,
@@ -486,12 +448,6 @@ pub(super) fn report(
         Voted::TooLate(_) => proposer.outbid(),
         Voted::Refused(_) | Voted::Behind => proposer.failed(owner),
     }
-}
-
-fn has_full_disk(outcome: &Outcome) -> bool {
-    let is_full = |refusal: &Refusal| matches!(refusal, Refusal::DiskFull { .. });
-    matches!(outcome, Outcome::Refused(refusal) if is_full(refusal))
-        || matches!(outcome, Outcome::NoQuorum { refusals, .. } if refusals.iter().any(|(_, refusal)| is_full(refusal)))
 }
 
 /// Summarizes a new proposal. Its list of holders is still empty.

@@ -13,7 +13,7 @@ use std::collections::btree_map::Entry;
 use std::rc::{Rc, Weak};
 
 use bytes::Bytes;
-use dkvs_commands::{Class, Command};
+use dkvs_commands::{Class, Command, CommandError, Reply};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::bundle::is_bundle;
@@ -21,7 +21,7 @@ use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Action, Effect, Order, Outcome, Propose, batch_id};
+use dkvs_proto::message::register::{Action, Effect, NO_SPACE_REPLY, Order, Outcome, Propose, batch_id};
 use dkvs_proto::page::Descriptor;
 use dkvs_replica::registers::Pin;
 use tokio::sync::oneshot;
@@ -68,9 +68,9 @@ pub(super) struct Change {
     pub(super) has_own_time: bool,
     /// The change's effect on disk space, if its client has declared one.
     pub(super) effect: Option<Effect>,
-    /// Whether this server lacks the uploaded pages that the change stores. The change then cannot be applied, and only
-    /// reports the outcome of an earlier transmission.
-    pub(super) lacks_upload: bool,
+    /// The reply of a change that must not be applied, unless an earlier copy of it was. This server may lack its
+    /// uploaded pages, or the disks may be [full](super::full_disk).
+    pub(super) refusal: Option<Bytes>,
 }
 
 /// A command that has no outcome yet.
@@ -130,6 +130,12 @@ impl Queue {
 }
 
 impl QueuedCommand {
+    /// Whether this server has proposed the change, and now wants to refuse it.
+    pub(super) fn is_taken_back(&self) -> bool {
+        self.was_proposed
+            && matches!(&self.job, Job::Change(change) if change.refusal.as_deref() == Some(NO_SPACE_REPLY))
+    }
+
     pub(super) fn deadline(&self) -> Instant {
         self.request.due.get()
     }
@@ -271,20 +277,20 @@ impl Registers {
                 return Err(Outcome::Refused(Refusal::Invalid(reason)));
             }
             let command = decode(&command, Class::Short).map_err(Outcome::Refused)?;
-            let mut lacks_upload = false;
+            let mut refusal = None;
             if let Some(root) = Descriptor::root_of(command.stored_value()) {
                 match self.owners.replica.whole_pin(name, root) {
                     Some(pin) => request.uploads.borrow_mut().push(pin),
                     // The upload's pin has expired, for example during an outage. A long step that repeats its commit
                     // must still learn the outcome, so admit it.
                     None if stamp.is_repeated && matches!(condition, Condition::Unchanged(_)) => {
-                        lacks_upload = true;
+                        refusal = Some(Reply::Error(CommandError::Malformed).encode());
                     }
                     // This refusal makes the client move on to an owner that has received its whole upload.
                     None => return Err(Outcome::Refused(Refusal::NoVote)),
                 }
             }
-            Ok(Job::Change(Change { command, condition, stamp, has_own_time, effect, lacks_upload }))
+            Ok(Job::Change(Change { command, condition, stamp, has_own_time, effect, refusal }))
         };
         let fetch_stored = if is_bundle(name) { &Command::FetchClocked } else { &Command::FetchStored };
         Ok(match action {

@@ -221,6 +221,9 @@ impl Action {
     }
 }
 
+/// The reply of a change that is decided to have no effect, because the disks are full. No command has this reply.
+pub const NO_SPACE_REPLY: &[u8] = &[0xff];
+
 /// How an order has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
