@@ -11,10 +11,11 @@
 //!   disconnected.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs_metrics::memory::{self, Share};
-use dkvs_metrics::{Budget, Permit};
+use dkvs_metrics::{Budget, Outcome, Permit};
 use tokio::sync::Mutex;
 use tokio::task::yield_now;
 use tokio::time::timeout;
@@ -22,6 +23,9 @@ use tokio::time::timeout;
 use crate::answer::{Early, no_capacity};
 
 const SHORT_LEN: usize = 8 << 10;
+
+/// What is reserved for a value whose first read has failed.
+const UNKNOWN_LEN: usize = 8 << 20;
 
 /// A request that has waited this long for memory is refused.
 const WAIT_MAX: Duration = Duration::from_secs(10);
@@ -37,6 +41,8 @@ pub(crate) struct ValueMemory {
     overdraft: Budget,
     events: Budget,
     event_queue: Arc<Mutex<()>>,
+    /// How many reads have found a long value.
+    long_reads: Arc<AtomicU64>,
 }
 
 /// The memory for the body of a request or a response, released on drop.
@@ -61,6 +67,7 @@ impl ValueMemory {
             overdraft: Budget::new(1),
             events: Budget::new(limit),
             event_queue: Arc::default(),
+            long_reads: Arc::default(),
         }
     }
 
@@ -105,9 +112,23 @@ impl ValueMemory {
         len: fn(&A) -> usize,
     ) -> Result<(A, Reservation), Early> {
         let mut reserved = self.empty_reservation();
-        let needed = match read().await? {
-            found if self.try_grow(&mut reserved, len(&found)) => return Ok((found, reserved)),
-            found => len(&found),
+        let long_reads = self.long_reads.load(Ordering::Relaxed);
+        let needed = match read().await {
+            Ok(found) => {
+                let len = len(&found);
+                if len > SHORT_LEN {
+                    self.long_reads.fetch_add(1, Ordering::Relaxed);
+                }
+                if self.try_grow(&mut reserved, len) {
+                    return Ok((found, reserved));
+                }
+                len
+            }
+            // The read may only have timed out behind the long values of others.
+            Err((Outcome::Unavailable, _)) if self.long_reads.load(Ordering::Relaxed) != long_reads => {
+                UNKNOWN_LEN
+            }
+            Err(failure) => return Err(failure),
         };
         self.grow(&mut reserved, needed).await?;
         Ok((read().await?, reserved))
@@ -162,6 +183,24 @@ mod tests {
         let _other = try_take(&memory, BYTES_MAX).unwrap();
         drop(long);
         assert!(try_take(&memory, 2 * BYTES_MAX).is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_read_is_repeated_only_if_long_values_have_arrived_meanwhile() {
+        let memory = ValueMemory::new(0);
+        for (other_len, is_repeated) in [(SHORT_LEN, false), (SHORT_LEN + 1, true)] {
+            let has_failed = std::cell::Cell::new(false);
+            let fails_once = || async {
+                yield_now().await;
+                if has_failed.replace(true) { Ok(1) } else { Err((Outcome::Unavailable, no_capacity().1)) }
+            };
+            let (read, _) = futures::future::join(
+                memory.read(fails_once, |len| *len),
+                memory.read(async || Ok(other_len), |len| *len),
+            )
+            .await;
+            assert_eq!(read.is_ok(), is_repeated);
+        }
     }
 
     #[tokio::test(start_paused = true)]

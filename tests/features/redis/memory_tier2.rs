@@ -167,6 +167,26 @@ async fn long_requests_wait_for_memory_and_work_beyond_it_is_refused() {
 }
 
 #[tokio::test]
+async fn a_pipeline_that_deletes_long_values_keeps_none_of_them_for_its_replies() {
+    let Some(container) = Container::new(512) else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let (_fleet, redis) = container.start(directory.path(), "");
+    let mut client = RawClient::connect(redis).await;
+    let value = "v".repeat(7 << 20);
+    let keys = Vec::from_iter((0..24).map(|number| number.to_string()));
+    for key in &keys {
+        client.send(request(&["SET", key, &value])).await;
+        assert_eq!(client.reply().await, "OK");
+    }
+    for command in ["EXPIRE KEY 9999\r\n", "DEL KEY\r\n"] {
+        client.send(String::from_iter(keys.iter().map(|key| command.replace("KEY", key)))).await;
+        for key in &keys {
+            assert_eq!(client.reply().await, "1", "{command} {key}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn subscribers_that_read_nothing_are_disconnected_before_they_fill_the_memory() {
     const SUBSCRIBERS: usize = 40;
     let Some(container) = Container::new(256) else { return };

@@ -12,7 +12,7 @@ use super::recent_writes::RecentWrites;
 use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 use crate::keyspace::RegisterName;
-use crate::keyspace::quorum::{Fetched, UpdateAction, Updated};
+use crate::keyspace::quorum::{Fetched, Returns, UpdateAction, Updated};
 use crate::lock;
 use crate::machine::time;
 use crate::requests::{Change, QuorumChoice};
@@ -88,9 +88,11 @@ impl Caller {
     pub(crate) fn update(
         &self,
         key: Bytes,
+        returns: Returns,
         decide: impl Fn(Option<i64>) -> UpdateAction + Send + 'static,
     ) -> BoxFuture<'static, Result<Arc<Updated>, Failure>> {
-        let updating = self.front_end.writes.update(key.clone(), self.quorum_choice, Box::new(decide));
+        let updating =
+            self.front_end.writes.update(key.clone(), self.quorum_choice, returns, Box::new(decide));
         let recent_writes = self.recent_writes.clone();
         Box::pin(async move {
             let updated = updating.await?;

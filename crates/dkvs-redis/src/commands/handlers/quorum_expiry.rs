@@ -12,7 +12,7 @@ use dkvs_resp::Reply;
 
 use crate::commands::spec::Running;
 use crate::failure::Failure;
-use crate::keyspace::quorum::{UpdateAction, plain, shown};
+use crate::keyspace::quorum::{Returns, UpdateAction, plain, shown};
 use crate::machine::time;
 use crate::requests::Expiry;
 use crate::session::Caller;
@@ -47,7 +47,7 @@ pub(crate) fn getex(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fai
         Lifetime::Forever => Ok(UpdateAction::Expire(None)),
         Lifetime::Until(time) => action(time, caller.passed()),
     });
-    let updated = caller.update(arguments[1].clone(), move |end| match action {
+    let updated = caller.update(arguments[1].clone(), Returns::Value, move |end| match action {
         Ok(UpdateAction::Expire(None)) => remove_end(end),
         action => action.unwrap_or(UpdateAction::Keep),
     });
@@ -83,7 +83,7 @@ fn count_update(
     key: &Bytes,
     decide: impl Fn(Option<i64>) -> UpdateAction + Send + 'static,
 ) -> Result<Running, Failure> {
-    let updated = caller.update(key.clone(), decide);
+    let updated = caller.update(key.clone(), Returns::Count, decide);
     Ok(Box::pin(async move { Ok(Reply::Integer(updated.await?.acked.is_some().into())) }))
 }
 

@@ -13,7 +13,7 @@ use crate::commands::plan::Distinct;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, check_keys, each, start, start_holding};
 use crate::failure::Failure;
-use crate::keyspace::quorum::{UpdateAction, plain, shown};
+use crate::keyspace::quorum::{Returns, UpdateAction, plain, shown};
 use crate::reply_budget::ReplyValues;
 use crate::requests::Change;
 use crate::session::Caller;
@@ -61,7 +61,7 @@ pub(crate) fn del(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
             if caller.front_end.merges(&name) {
                 Ok(caller.edit(name, vec![Command::DELETE]).await? == [OperationReply::Integer(1)])
             } else {
-                Ok(caller.update(name, |_| UpdateAction::Delete).await?.found.is_some())
+                Ok(caller.update(name, Returns::Count, |_| UpdateAction::Delete).await?.existed)
             }
         };
         let deleted = all_written(each(names, delete).await)?;

@@ -24,5 +24,5 @@ mod client;
 pub(crate) use self::client::QuorumClient;
 pub(crate) use self::edits::Edits;
 pub(crate) use self::reads::{Fetched, Reads, plain, shown};
-pub(crate) use self::updates::{UpdateAction, Updated};
+pub(crate) use self::updates::{Returns, UpdateAction, Updated};
 pub(crate) use self::writes::Writes;

@@ -48,8 +48,18 @@ pub(crate) enum UpdateAction {
     Delete,
 }
 
+/// What a command's reply needs. A value counts against the reply budget until the earlier replies of its pipeline have
+/// been sent, and those may wait for that budget.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Returns {
+    Value,
+    Count,
+}
+
 pub(crate) struct Updated {
-    /// The read, if the key had a value when this command was applied.
+    /// Whether the key had a value when this command was applied.
+    pub(crate) existed: bool,
+    /// The read of that value, for a command that [returns](Returns) it.
     pub(crate) found: Option<Arc<Fetched>>,
     /// The number of owners that acknowledged the write. `None` if this command has changed nothing.
     pub(crate) acked: Option<usize>,
@@ -59,6 +69,7 @@ pub(crate) struct Updated {
 pub(super) struct Update {
     /// Maps the value's expiry, in Unix milliseconds, to an action.
     pub(super) decide: Box<dyn Fn(Option<i64>) -> UpdateAction + Send>,
+    pub(super) returns: Returns,
     pub(super) updater: oneshot::Sender<Outcome<Updated>>,
 }
 
@@ -103,8 +114,8 @@ pub(super) async fn run_some(
     for (update, AppliedUpdate { seen, action }) in updates.drain(..applied.len()).zip(applied) {
         let has_changed = action != UpdateAction::Keep;
         let result = match &written {
-            Ok(acked) if has_changed => Ok(Updated::new(&got, seen, *acked)),
-            Ok(_) => Ok(Updated::new(&got, seen, None)),
+            Ok(acked) if has_changed => Ok(update.result(&got, seen, *acked)),
+            Ok(_) => Ok(update.result(&got, seen, None)),
             // The write has failed, so the earlier updates have not happened. This update would change the key as it is
             // stored, so it fails too.
             Err(failure) if update.action_on(stored) != UpdateAction::Keep => Err(failure.clone()),
@@ -113,7 +124,7 @@ pub(super) async fn run_some(
                 Err(failure.clone())
             }
             // This update does not change the stored key, so the read is enough for its reply.
-            Err(_) => Ok(Updated::new(&got, stored, None)),
+            Err(_) => Ok(update.result(&got, stored, None)),
         };
         tell([update.updater], result);
     }
@@ -202,6 +213,11 @@ fn copies_of_siblings(key: &Bytes, got: &Got, expires: Option<Expiry>) -> Vec<Ch
 }
 
 impl Update {
+    fn result(&self, got: &Arc<Fetched>, seen: KeyState, acked: Option<usize>) -> Updated {
+        let existed = matches!(seen, KeyState::Present { .. });
+        Updated { existed, found: (existed && self.returns == Returns::Value).then(|| got.clone()), acked }
+    }
+
     fn action_on(&self, state: KeyState) -> UpdateAction {
         match state {
             KeyState::Present { expires } => (self.decide)(expires),
@@ -219,15 +235,5 @@ impl KeyState {
             UpdateAction::Expire(expiry) => Self::Present { expires: expiry.map(|expiry| expiry.time(now)) },
             UpdateAction::ExpireNow | UpdateAction::Delete => Self::Missing,
         }
-    }
-}
-
-impl Updated {
-    fn new(got: &Arc<Fetched>, seen: KeyState, acked: Option<usize>) -> Self {
-        let found = match seen {
-            KeyState::Present { .. } => Some(got.clone()),
-            KeyState::Missing | KeyState::MissingHere => None,
-        };
-        Self { found, acked }
     }
 }

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use super::client::QuorumClient;
 use super::reads::Reads;
-use super::updates::{self, Update, UpdateAction, Updated};
+use super::updates::{self, Returns, Update, UpdateAction, Updated};
 use super::waiting::{Outcome, QueueName, answered, tell};
 use crate::failure::Failure;
 use crate::lock;
@@ -85,10 +85,11 @@ impl Writes {
         self: &Arc<Self>,
         key: Bytes,
         choice: QuorumChoice,
+        returns: Returns,
         decide: Box<dyn Fn(Option<i64>) -> UpdateAction + Send>,
     ) -> impl Future<Output = Result<Arc<Updated>, Failure>> + use<> {
         let (updater, updated) = oneshot::channel();
-        self.add(key, choice, WriteOrUpdate::Update(Update { decide, updater }));
+        self.add(key, choice, WriteOrUpdate::Update(Update { decide, returns, updater }));
         answered(updated)
     }
 
