@@ -167,7 +167,7 @@ async fn long_requests_wait_for_memory_and_work_beyond_it_is_refused() {
 }
 
 #[tokio::test]
-async fn a_pipeline_that_deletes_long_values_keeps_none_of_them_for_its_replies() {
+async fn no_command_of_a_pipeline_waits_for_the_memory_of_later_long_values() {
     let Some(container) = Container::new(512) else { return };
     let directory = tempfile::tempdir().unwrap();
     let (_fleet, redis) = container.start(directory.path(), "");
@@ -178,10 +178,12 @@ async fn a_pipeline_that_deletes_long_values_keeps_none_of_them_for_its_replies(
         client.send(request(&["SET", key, &value])).await;
         assert_eq!(client.reply().await, "OK");
     }
-    for command in ["EXPIRE KEY 9999\r\n", "DEL KEY\r\n"] {
+    let get = ("GET KEY\r\n", &*value);
+    for (command, expected) in [get, get, ("EXPIRE KEY 9999\r\n", "1"), ("DEL KEY\r\n", "1")] {
         client.send(String::from_iter(keys.iter().map(|key| command.replace("KEY", key)))).await;
         for key in &keys {
-            assert_eq!(client.reply().await, "1", "{command} {key}");
+            let reply = client.reply().await;
+            assert!(reply == expected, "{command} {key}: {reply:.200}");
         }
     }
 }

@@ -14,6 +14,7 @@ use dkvs_commands::Command;
 use dkvs_metrics::{Budget, LenEstimate};
 use tokio::time::{Instant, sleep};
 
+use super::read_order::ReadOrder;
 use crate::failure::Failure;
 use crate::keyspace::backpressure::{BYTES_MAX, Backpressure, SHORT_LEN};
 use crate::lock;
@@ -35,7 +36,7 @@ pub(crate) struct QuorumClient {
     batches: Budget,
     /// The mean length of the values in recent batches.
     batched_len: LenEstimate,
-    read_queue: tokio::sync::Mutex<()>,
+    read_order: ReadOrder,
     recent_len: LenEstimate,
     /// When the last value beyond [`SHORT_LEN`] arrived.
     long_at: Mutex<Option<Instant>>,
@@ -48,7 +49,7 @@ impl QuorumClient {
             backpressure,
             batches: Budget::new(BYTES_MAX),
             batched_len: LenEstimate::new(0),
-            read_queue: tokio::sync::Mutex::default(),
+            read_order: ReadOrder::default(),
             recent_len: LenEstimate::new(0),
             long_at: Mutex::default(),
         }
@@ -62,7 +63,10 @@ impl QuorumClient {
     pub(crate) async fn get(self: Arc<Self>, key: Bytes, choice: QuorumChoice) -> Result<Got, Failure> {
         let began = Instant::now();
         let get = || choice.get(&self.cluster, key.clone());
-        let first = match self.backpressure.try_admit_read() {
+        let mut place = Some(self.read_order.enter());
+        let permit =
+            self.backpressure.try_admit_read().filter(|_| place.take_if(|it| it.is_first()).is_some());
+        let first = match permit {
             Some(_permit) => get().await.inspect(|got| self.saw(got)).map(Some),
             None => get().if_short().await,
         };
@@ -73,15 +77,19 @@ impl QuorumClient {
             Err(Error::Unavailable(_)) if self.has_long_since(began) => {}
             Err(error) => return Err(error.into()),
         }
-        let send = || async {
-            let admitted = {
-                // Estimate the length at the head of the queue, when the earlier reads have refined the estimate.
-                let _head = self.read_queue.lock().await;
-                self.backpressure.admit_read(self.recent_len.get()).await
-            };
-            match admitted {
-                Ok(permit) => get().timeout(permit.timeout).await.inspect(|got| self.saw(got)).map(Ok),
-                Err(failure) => Ok(Err(failure)),
+        let send = || {
+            let place = place.take().unwrap_or_else(|| self.read_order.enter());
+            async {
+                let admitted = {
+                    // Estimate the length at the head of the queue, when the earlier reads have refined the estimate.
+                    let place = place;
+                    place.until_first().await;
+                    self.backpressure.admit_read(self.recent_len.get()).await
+                };
+                match admitted {
+                    Ok(permit) => get().timeout(permit.timeout).await.inspect(|got| self.saw(got)).map(Ok),
+                    Err(failure) => Ok(Err(failure)),
+                }
             }
         };
         // Boxed, to keep the future of a short read small.
@@ -166,7 +174,7 @@ pub(super) fn len(got: &Got) -> usize {
 }
 
 /// Retries an operation as long as it has certainly had no effect.
-async fn retry<A, F: Future<Output = Result<A, Error>>>(send: impl Fn() -> F) -> Result<A, Error> {
+async fn retry<A, F: Future<Output = Result<A, Error>>>(mut send: impl FnMut() -> F) -> Result<A, Error> {
     for _ in 1..TRIES {
         match send().await {
             Err(Error::Unavailable(report)) if !report.has_full_disk() => sleep(PAUSE).await,

@@ -21,6 +21,8 @@ mod waiting;
 
 mod client;
 
+mod read_order;
+
 pub(crate) use self::client::QuorumClient;
 pub(crate) use self::edits::Edits;
 pub(crate) use self::reads::{Fetched, Reads, plain, shown};
