@@ -5,6 +5,7 @@ use std::time::Duration;
 use dkvs_core::membership::features::EFFECTS_PROTOCOL;
 use dkvs_tests::redis::RedisFrontEnd;
 use dkvs_tests::{Cluster, Plan};
+use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 
 /// Free space at which a server refuses puts, and then each further kind of write.
@@ -181,6 +182,22 @@ async fn producers_are_refused_and_workers_go_on_whichever_owner_still_has_space
     for client in &mut clients {
         client.check(&[("LRANGE jobs 0 -1", "[z]"), ("GET other", "nil")]).await;
     }
+}
+
+#[tokio::test]
+async fn concurrent_producers_are_refused_by_most_owners_without_a_duel_of_rounds() {
+    let cluster = Cluster::start(Plan::of(3)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    front_end.select(1).await.check(&[("SET ready yes", "OK")]).await;
+    cluster.servers()[1..].iter().for_each(|&server| cluster.set_free_bytes(server, NO_PUTS));
+    sleep(SPACE_KNOWN_FOR).await;
+    let produce = async |producer: usize| {
+        let mut client = front_end.select(1).await;
+        for job in 0..10 {
+            client.check(&[(&format!("RPUSH jobs:{producer}:{job} new"), REFUSED)]).await;
+        }
+    };
+    join_all((0..12).map(produce)).await;
 }
 
 #[tokio::test]

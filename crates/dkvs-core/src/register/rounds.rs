@@ -93,9 +93,9 @@ impl Rounds {
         true
     }
 
-    /// Ends the present round, so that the next attempt begins a higher one.
-    pub fn end(&mut self, group: GroupId) {
-        self.groups.entry(group).or_default().round = None;
+    /// Ends `round` if it is still the present one, so that the next attempt begins a higher one.
+    pub fn end(&mut self, group: GroupId, round: Round) {
+        self.groups.entry(group).or_default().round.take_if(|present| *present == round);
     }
 
     /// Resets the backoff, because this server has decided a proposal. Collecting promises is not enough, since two

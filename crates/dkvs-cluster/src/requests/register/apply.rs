@@ -8,7 +8,7 @@ use dkvs_commands::{Command, Reply, Slot, StringCommand};
 use dkvs_core::register::state::{
     Answer, Applied, COMMANDS_MAX, NO_TIMEKEEPER, Now, Proposal, Ran, Reading, State,
 };
-use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
+use dkvs_core::register::{Kind, Round, VALUE_LEN_MAX, Value};
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::Delta;
@@ -205,15 +205,20 @@ impl AppliedBatch {
 
     /// Marks the commands in the state as proposed. They may take effect from now on, so another attempt treats them as
     /// repeated.
-    pub(super) fn mark_proposed(&self, commands: &mut [QueuedCommand]) {
+    pub(super) fn mark_proposed(&self, commands: &mut [QueuedCommand], round: Round) {
         for (command, entry) in commands.iter_mut().zip(&self.entries) {
             if let Job::Change(change) = &mut command.job
                 && entry.is_listed
             {
                 change.stamp.is_repeated = true;
-                command.was_proposed = true;
+                command.proposed_in = Some(round);
             }
         }
+    }
+
+    /// Whether the batch stores a client's new value, which a filling disk refuses first.
+    pub(super) fn is_put(&self) -> bool {
+        self.must_write && self.purpose.is_none() && self.state.value.is_some()
     }
 
     pub(super) fn into_outcomes(self) -> impl Iterator<Item = Outcome> {

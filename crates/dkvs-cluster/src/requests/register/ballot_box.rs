@@ -14,9 +14,12 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
+use dkvs_core::register::proposer::{Promise, Proposer};
 use dkvs_core::ring::groups::{Group, GroupId};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::register::{Vote, Voted};
+use dkvs_proto::page::PageId;
+use dkvs_proto::register::Accepted;
 use tokio::time::Instant;
 
 /// The request of one phase, and the votes that the proposer has not consumed yet.
@@ -62,5 +65,25 @@ impl BallotBox {
             self.proposer.set(Some(cx.waker().clone()));
             Poll::Pending
         })
+    }
+}
+
+/// Passes a vote on to its proposer. An owner whose state has one of the `lost_roots` counts as failed.
+pub(super) fn report(
+    proposer: &mut Proposer<'_, Accepted>,
+    owner: ServerIndex,
+    voted: Voted,
+    lost_roots: &[PageId],
+) {
+    match voted {
+        Voted::Promised { ballot, state, floor } => {
+            let state = Accepted::read(state).ok().filter(|state| Some(state.head().ballot) == ballot);
+            let is_lost =
+                |state: &Accepted| state.descriptor().is_some_and(|it| lost_roots.contains(&it.root.id));
+            proposer.promised(owner, Promise { ballot, state: state.filter(|state| !is_lost(state)), floor });
+        }
+        Voted::Accepted => proposer.accepted(owner),
+        Voted::TooLate(_) => proposer.outbid(),
+        Voted::Refused(_) | Voted::Behind => proposer.failed(owner),
     }
 }

@@ -3,55 +3,37 @@
 //! A refusal alone does not tell the outcome of a repeated change, because a minority may have accepted an earlier copy.
 //! So the proposer *settles* it: it proposes a state with the same value, which lists the change as refused. A full disk
 //! accepts that like a repair, and no copy of the change can take effect afterwards.
+//!
+//! If only the proposer had space, its own state has the change. It *takes that back* by leaving the first phase to the
+//! other owners, in a new round, in which they can no longer accept a late copy of the proposal. A new round interrupts
+//! all registers of the group, so further puts are refused for a while without a proposal.
+
+use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::register::proposer::Base;
+use dkvs_core::ring::groups::GroupId;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Effect, NO_SPACE_REPLY, Outcome, Purpose};
+use dkvs_proto::message::register::{Effect, NO_SPACE_REPLY, Outcome};
 
 use super::Registers;
-use super::apply::{is_of_worker, purpose_of};
-use super::proposer::Failure;
+use super::apply::{AppliedBatch, is_of_worker};
 use super::queue::{Job, QueuedCommand};
 
+/// How long the refusal of a put by most owners also stands for the group's next puts.
+const REFUSAL_LASTS: Duration = Duration::from_secs(1);
+
 impl Registers {
-    /// Fails early if the commands only add data that this server's full disk refuses. A refused client tries one owner
-    /// after another. If each of those started a new round for the group, the deletes and queue workers at the first
-    /// owner would hardly ever win one.
-    pub(super) async fn refuse_before_round(
+    /// The outcome of a put that full disks have just refused in this group, if this batch would end the same way.
+    pub(super) fn recent_refusal(
         &self,
-        name: &Bytes,
+        group: GroupId,
+        batch: &AppliedBatch,
         commands: &[QueuedCommand],
-    ) -> Result<(), Failure> {
-        let replica = &self.owners.replica;
-        let mut refusal = None;
-        for command in commands {
-            let Job::Change(change) = &command.job else { return Ok(()) };
-            // The first owner that a client tries proposes as usual, and a repeated change must learn its outcome.
-            if command.request.passed_over.is_empty() || change.stamp.is_repeated {
-                return Ok(());
-            }
-            let purpose = match change.effect {
-                Some(effect) => purpose_of(effect),
-                None => {
-                    // The local state is good enough to guess whether the command adds data, because a refusal changes
-                    // nothing.
-                    self.load(name).await?;
-                    let Some(Ok(held)) = replica.synced_register(name) else { return Ok(()) };
-                    let base = held.map_or(Base::Absent { floor: 0 }, Base::Held);
-                    match self.apply(name, base, std::slice::from_ref(command)).await {
-                        Ok(batch) if batch.must_write && batch.state.value.is_some() => batch.purpose,
-                        Ok(_) | Err(_) => return Ok(()),
-                    }
-                }
-            };
-            match replica.check_space_for(purpose) {
-                // A removal may use the last free space, so it is never refused here.
-                Err(error) if purpose != Some(Purpose::Background) => refusal = Some(error.refusal()),
-                Ok(()) | Err(_) => return Ok(()),
-            }
-        }
-        refusal.map_or(Ok(()), |refusal| Err(Failure::Refused(refusal)))
+    ) -> Option<Outcome> {
+        let full_groups = self.full_groups.borrow();
+        let (refused, outcome) = full_groups.get(&group)?;
+        let is_settling = commands.iter().any(|command| is_of_worker(&command.job));
+        (refused.elapsed() < REFUSAL_LASTS && batch.is_put() && !is_settling).then(|| outcome.clone())
     }
 
     /// Marks the repeated changes as refused, if this outcome shows that no quorum has space for them. Returns whether

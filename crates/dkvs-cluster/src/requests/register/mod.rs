@@ -75,10 +75,10 @@ use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::clocks::Time;
 use dkvs_core::register::proposer::Rounds;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
-use dkvs_core::ring::groups::Group;
+use dkvs_core::ring::groups::{Group, GroupId};
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::VoteCount;
+use dkvs_proto::message::register::{Outcome, VoteCount};
 use dkvs_replica::membership::Views;
 use futures::FutureExt;
 use tokio::time::Instant;
@@ -111,6 +111,8 @@ pub(crate) struct Registers {
     tasks: TaskTracker,
     stopping: CancellationToken,
     rounds: RefCell<Rounds>,
+    /// When and how the full disks of other owners have last refused a put, by group.
+    full_groups: RefCell<BTreeMap<GroupId, (Instant, Outcome)>>,
     /// The registers that have a task.
     queues: RefCell<BTreeMap<Bytes, Rc<RefCell<Queue>>>>,
     /// The unanswered requests that carry several changes, by batch id. Their clients may ask for the outcomes so far.
@@ -152,6 +154,7 @@ impl Registers {
             tasks,
             stopping,
             rounds: RefCell::default(),
+            full_groups: RefCell::default(),
             queues: RefCell::default(),
             batches: RefCell::default(),
             crossing: RefCell::default(),

@@ -30,17 +30,16 @@ use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep};
 use dkvs_core::register::state::State;
 use dkvs_core::register::{Ballot, Round};
 use dkvs_core::ring::groups::{Group, GroupId};
-use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::register::{Outcome, Phase, Settled, Vote, Voted};
+use dkvs_proto::message::register::{Outcome, Phase, Purpose, Settled, Vote, Voted};
 use dkvs_proto::page::PageId;
 use dkvs_proto::register::Accepted;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::Registers;
-use super::apply::AppliedBatch;
+use super::apply::{AppliedBatch, purpose_of};
 use super::backpressure::{SHORT_LEN, proposal_len};
-use super::ballot_box::BallotBox;
+use super::ballot_box::{BallotBox, report};
 use super::full_disk::has_full_disk;
 use super::queue::{Job, QueuedCommand};
 use super::reservation::Released;
@@ -52,7 +51,7 @@ use crate::shared::deadline::OVERTIME_INCREMENT;
 const CUT_OFF_MAX: Duration = Duration::from_millis(200);
 
 /// Why an attempt has decided nothing.
-pub(super) enum Failure {
+enum Failure {
     /// A rival has a higher round; see [`ProposerStep::Outbid`].
     Outbid,
     /// The state has this many bytes, and needs a share of the budget for long proposals first.
@@ -158,16 +157,15 @@ impl Registers {
             // Boxed, so that this rare path does not enlarge every register's task.
             Box::pin(self.refuse_before_round(name, commands)).await?;
         }
-        // To take back a proposal that full disks have refused, this server leaves the first phase to the other owners.
-        // That needs a new round, in which they can no longer accept a late copy of that proposal.
-        let takes_back = commands.iter().any(QueuedCommand::is_taken_back);
-        if takes_back {
-            self.rounds.borrow_mut().end(group.id);
+        let taken_back = commands.iter().filter_map(QueuedCommand::taken_back).max();
+        if let Some(round) = taken_back {
+            self.rounds.borrow_mut().end(group.id, round);
         }
         let round = self.round(name, group).await?;
         // This runs even if the first phase is skipped: it reads the local state, and fails if a rival has outbid the
         // round.
-        let (promise, mut own_vote) = self.promise_here(group, name, round)?.filter(|_| !takes_back).unzip();
+        let (promise, mut own_vote) =
+            self.promise_here(group, name, round)?.filter(|_| taken_back.is_none()).unzip();
         let len = promise
             .as_ref()
             .and_then(|own| own.state.as_ref())
@@ -200,10 +198,13 @@ impl Registers {
                     proposer.applied(batch.must_write);
                 }
                 ProposerStep::Accept(ballot) => {
+                    if let Some(outcome) = self.recent_refusal(group.id, &batch, commands) {
+                        return Err(Failure::NoQuorum { outcome, is_final: true });
+                    }
                     let proposal = Accepted::new(ballot, &batch.state);
                     let own_vote = self.accept_here(&batch, group, name, &proposal)?;
                     // The local disk now has the proposal, so it may be decided even if no message is sent.
-                    batch.mark_proposed(commands);
+                    batch.mark_proposed(commands, round);
                     settled = Some(summary(ballot, &batch.state, &proposal));
                     refusals.clear();
                     if is_cut_off {
@@ -247,10 +248,48 @@ impl Registers {
                 ProposerStep::NoQuorum { is_final } => {
                     let voters = proposer.tally().voters().collect();
                     let outcome = Outcome::NoQuorum { was_proposed: false, voters, refusals };
+                    if is_final && has_full_disk(&outcome) && batch.is_put() {
+                        self.full_groups.borrow_mut().insert(group.id, (Instant::now(), outcome.clone()));
+                    }
                     return Err(Failure::NoQuorum { outcome, is_final });
                 }
             }
         }
+    }
+
+    /// Fails early if the commands only add data that this server's full disk refuses. A refused client tries one owner
+    /// after another. If each of those started a new round for the group, the deletes and queue workers at the first
+    /// owner would hardly ever win one.
+    async fn refuse_before_round(&self, name: &Bytes, commands: &[QueuedCommand]) -> Result<(), Failure> {
+        let replica = &self.owners.replica;
+        let mut refusal = None;
+        for command in commands {
+            let Job::Change(change) = &command.job else { return Ok(()) };
+            // The first owner that a client tries proposes as usual, and a repeated change must learn its outcome.
+            if command.request.passed_over.is_empty() || change.stamp.is_repeated {
+                return Ok(());
+            }
+            let purpose = match change.effect {
+                Some(effect) => purpose_of(effect),
+                None => {
+                    // The local state is good enough to guess whether the command adds data, because a refusal changes
+                    // nothing.
+                    self.load(name).await?;
+                    let Some(Ok(held)) = replica.synced_register(name) else { return Ok(()) };
+                    let base = held.map_or(Base::Absent { floor: 0 }, Base::Held);
+                    match self.apply(name, base, std::slice::from_ref(command)).await {
+                        Ok(batch) if batch.must_write && batch.state.value.is_some() => batch.purpose,
+                        Ok(_) | Err(_) => return Ok(()),
+                    }
+                }
+            };
+            match replica.check_space_for(purpose) {
+                // A removal may use the last free space, so it is never refused here.
+                Err(error) if purpose != Some(Purpose::Background) => refusal = Some(error.refusal()),
+                Ok(()) | Err(_) => return Ok(()),
+            }
+        }
+        refusal.map_or(Ok(()), |refusal| Err(Failure::Refused(refusal)))
     }
 
     /// Returns this server's round in the group, after any backoff that follows a refusal. Also loads the register, and
@@ -268,12 +307,12 @@ impl Registers {
         }
     }
 
-    pub(super) async fn load(&self, name: &Bytes) -> Result<(), Failure> {
+    async fn load(&self, name: &Bytes) -> Result<(), Failure> {
         self.owners.replica.load_register(name).await.map_err(|error| Failure::Refused(error.refusal()))?;
         self.check().map_err(Failure::Refused)
     }
 
-    pub(super) async fn apply(
+    async fn apply(
         &self,
         name: &Bytes,
         base: Base<Accepted>,
@@ -428,25 +467,6 @@ impl Registers {
             if command.is_reproposal() { reproposals.push(command) } else { self.end(command, outcome) }
         }
         (released, reproposals)
-    }
-}
-
-pub(super) fn report(
-    proposer: &mut Proposer<'_, Accepted>,
-    owner: ServerIndex,
-    voted: Voted,
-    lost_roots: &[PageId],
-) {
-    match voted {
-        Voted::Promised { ballot, state, floor } => {
-            let state = Accepted::read(state).ok().filter(|state| Some(state.head().ballot) == ballot);
-            let is_lost =
-                |state: &Accepted| state.descriptor().is_some_and(|it| lost_roots.contains(&it.root.id));
-            proposer.promised(owner, Promise { ballot, state: state.filter(|state| !is_lost(state)), floor });
-        }
-        Voted::Accepted => proposer.accepted(owner),
-        Voted::TooLate(_) => proposer.outbid(),
-        Voted::Refused(_) | Voted::Behind => proposer.failed(owner),
     }
 }
 

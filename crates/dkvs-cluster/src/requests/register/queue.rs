@@ -16,6 +16,7 @@ use bytes::Bytes;
 use dkvs_commands::{Class, Command, CommandError, Reply};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
+use dkvs_core::register::Round;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::{COMMANDS_MAX, Condition, EXPIRY_GRACE_MS, Stamp};
 use dkvs_core::ring::servers::ServerIndex;
@@ -76,8 +77,8 @@ pub(super) struct Change {
 /// A command that has no outcome yet.
 pub(super) struct QueuedCommand {
     pub(super) job: Job,
-    /// Whether the command was in a proposal, which may yet be decided.
-    pub(super) was_proposed: bool,
+    /// The round of the last proposal with this command, which may yet be decided.
+    pub(super) proposed_in: Option<Round>,
     pub(super) request: Rc<Request>,
     index: usize,
 }
@@ -130,10 +131,10 @@ impl Queue {
 }
 
 impl QueuedCommand {
-    /// Whether this server has proposed the change, and now wants to refuse it.
-    pub(super) fn is_taken_back(&self) -> bool {
-        self.was_proposed
-            && matches!(&self.job, Job::Change(change) if change.refusal.as_deref() == Some(NO_SPACE_REPLY))
+    /// The round in which this server has proposed the change, if it now [takes it back](super::full_disk).
+    pub(super) fn taken_back(&self) -> Option<Round> {
+        let Job::Change(change) = &self.job else { return None };
+        self.proposed_in.filter(|_| change.refusal.as_deref() == Some(NO_SPACE_REPLY))
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -224,7 +225,7 @@ impl Registers {
         for (index, Order { name, action }) in orders.into_iter().enumerate() {
             match self.admit(&name, action, &request, now) {
                 Ok(job) => {
-                    let command = QueuedCommand { job, was_proposed: false, request: request.clone(), index };
+                    let command = QueuedCommand { job, proposed_in: None, request: request.clone(), index };
                     waits |= self.enqueue(name, command);
                 }
                 Err(outcome) => request.outcomes.borrow_mut()[index] = outcome,
@@ -426,8 +427,8 @@ impl Registers {
     /// A change that was proposed may still take effect, so its client must not be told that nothing was done.
     pub(super) fn end(&self, command: QueuedCommand, mut outcome: Outcome) {
         if let Outcome::NoQuorum { was_proposed, .. } = &mut outcome {
-            *was_proposed = command.was_proposed;
-        } else if command.was_proposed && matches!(outcome, Outcome::Refused(_) | Outcome::Late) {
+            *was_proposed = command.proposed_in.is_some();
+        } else if command.proposed_in.is_some() && matches!(outcome, Outcome::Refused(_) | Outcome::Late) {
             outcome = Outcome::Interrupted;
         }
         if matches!(command.job, Job::Read(_) | Job::Change(..)) {

@@ -38,7 +38,8 @@ use dkvs_replica::{Pacing, RecordKind, ReplicaError};
 use futures::future::{join, join_all};
 
 use super::backpressure::SHORT_LEN;
-use super::proposer::{report, summary};
+use super::ballot_box::report;
+use super::proposer::summary;
 use super::votes::accept_phase;
 use super::{Registers, check_name};
 use crate::shared::runs::{call_deadline, shares};
