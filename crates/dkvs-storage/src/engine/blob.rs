@@ -8,10 +8,11 @@
 //! A file is written once. A value's checksum is in its [`Pointer`]. Only [garbage collection](super::blob_gc) reads
 //! the directory, which has each value's key. Looking that key up in its tree shows whether the value is still live.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
@@ -29,6 +30,10 @@ const FILE_LEN_MAX: u64 = 32 << 20;
 /// Longer values bypass the buffer.
 const BUFFER_LEN: usize = 64 << 10;
 
+/// The most files that stay open. Opening a file costs as much as reading a page, and pages are mostly read in the order
+/// of their files.
+const OPEN_FILES_MAX: usize = 4;
+
 const ENDING: &str = ".blob";
 
 /// The bytes that a value takes in its file, including its directory entry.
@@ -43,10 +48,13 @@ pub(crate) struct ListedBlob {
     pub(crate) key: Bytes,
 }
 
-/// The blob files of a store. Each read opens its file, so that idle files hold no descriptors.
-#[derive(Debug)]
+/// The files of the latest reads, each with its number. The newest is last.
+type OpenFiles = VecDeque<(u64, Arc<BlobReader>)>;
+
+/// The blob files of a store.
 pub(crate) struct Blobs {
     dir: Dir,
+    open_files: Mutex<OpenFiles>,
     next_id: AtomicU64,
 }
 
@@ -54,7 +62,7 @@ impl Blobs {
     /// Checks that all `listed` files are there, and have their lengths.
     pub(crate) fn open(dir: Dir, listed: &BTreeMap<u64, BlobFile>) -> Result<Self, StoreError> {
         let next_id = listed.last_key_value().map_or(1, |(id, _)| id + 1);
-        let blobs = Self { dir, next_id: next_id.into() };
+        let blobs = Self { dir, open_files: Mutex::default(), next_id: next_id.into() };
         listed
             .iter()
             .try_for_each(|(&id, file)| files::check_len(&*blobs.dir.fs, &blobs.path(id), file.len))?;
@@ -70,6 +78,7 @@ impl Blobs {
     }
 
     pub(crate) fn remove(&self, id: u64) -> Result<(), StoreError> {
+        self.close(id);
         let path = self.path(id);
         self.dir.fs.remove_file(&path).map_err(|e| StoreError::io("delete", path, e))
     }
@@ -79,8 +88,29 @@ impl Blobs {
         let mut value = vec![0; head.len() + pointer.len as usize];
         let (start, rest) = value.split_at_mut(head.len());
         start.copy_from_slice(head);
-        self.open_file(pointer.file)?.read_value(pointer, rest)?;
+        self.kept_open(pointer.file)?.read_value(pointer, rest).inspect_err(|_| self.close(pointer.file))?;
         Ok(value.into())
+    }
+
+    fn kept_open(&self, id: u64) -> Result<Arc<BlobReader>, StoreError> {
+        if let Some((_, file)) = self.open_files().iter().find(|(other, _)| *other == id) {
+            return Ok(file.clone());
+        }
+        let file = Arc::new(self.open_file(id)?);
+        let mut open_files = self.open_files();
+        if open_files.len() == OPEN_FILES_MAX {
+            open_files.pop_front();
+        }
+        open_files.push_back((id, file.clone()));
+        Ok(file)
+    }
+
+    fn open_files(&self) -> MutexGuard<'_, OpenFiles> {
+        self.open_files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn close(&self, id: u64) {
+        self.open_files().retain(|(other, _)| *other != id);
     }
 
     pub(crate) fn open_file(&self, id: u64) -> Result<BlobReader, StoreError> {
