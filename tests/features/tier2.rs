@@ -141,6 +141,7 @@ mod registers {
 
 mod releases {
     pub(crate) mod helpers;
+    mod rolling_tier2;
     mod tier2;
     mod versions_tier2;
 }

@@ -95,6 +95,11 @@ impl Fleet {
         fs::write(path, format!("{text}{line}\n")).expect("the configuration can be written");
     }
 
+    /// Sets the program with which servers start from now on.
+    pub fn set_binary(&mut self, binary: &Path) {
+        self.binary = binary.into();
+    }
+
     /// Lets a server run in another group, by which a firewall tells its packets. Only root can do that.
     pub fn mark(&mut self, server: usize, group: u32) {
         self.marked = Some((server, group));
