@@ -19,7 +19,6 @@ use tokio::time::Instant;
 use super::{Credential, Role, Secrets, is_client_name};
 
 /// The most names that a cluster can revoke. All of them travel in one message.
-#[doc(hidden)]
 pub const REVOKED_NAMES_MAX: usize = 10_000;
 
 /// The name under which servers call each other.
@@ -53,7 +52,6 @@ struct Shared {
 }
 
 /// Keeps clients out until it is dropped. See [`Keys::hold_clients`].
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct ClientHold(Keys);
 
@@ -66,7 +64,6 @@ impl Drop for ClientHold {
 }
 
 /// More names would exceed [`REVOKED_NAMES_MAX`], so none of them was revoked.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a cluster can revoke at most {REVOKED_NAMES_MAX} names: take the new ones out of the setting revoked, and end \

@@ -55,7 +55,6 @@ const CHECKSUM_LEN: usize = 4;
 const PREFIX: &str = "dkvs1";
 
 /// A secret key, or one derived from it.
-#[doc(hidden)]
 pub type Key = Zeroizing<[u8; KEY_LEN]>;
 
 /// The rights of a caller. Each role includes those before it.

@@ -1,8 +1,8 @@
 //! Moves all data of a DKVS cluster: export and backup, import from a file or from Redis, and restore.
 //!
-//! This crate serves `dkvs-cli` only. Its items are hidden, and any release may change them. It does not know the
-//! command line: the caller opens the cluster, passes plain options, prompts the user, and prints the result. This
-//! crate prints only notes and progress, to stderr, through `terminal`.
+//! This crate serves `dkvs-cli` only. It does not know the command line: the caller opens the cluster, passes plain
+//! options, prompts the user, and prints the result. This crate prints only notes and progress, to stderr, through
+//! `terminal`.
 //!
 //! ```text
 //!   export    sorted runs, and gets of the keys that differ ──> lines ──> file
@@ -36,12 +36,10 @@ mod cluster;
 mod error;
 mod format;
 mod large;
-#[doc(hidden)]
 pub mod terminal;
 
 use std::time::SystemTime;
 
-#[doc(hidden)]
 pub use self::{
     cluster::{Cluster, PARTITIONS},
     error::Error,
@@ -57,7 +55,6 @@ const DB0_IS_QUORUM: &str =
     "--db 0 means registers, but in this cluster Redis database 0 has the keys of put and get";
 
 /// The result of an operation, as text and as JSON.
-#[doc(hidden)]
 pub struct Report<J> {
     pub words: String,
     pub json: J,
@@ -66,7 +63,6 @@ pub struct Report<J> {
 }
 
 /// Milliseconds since the Unix epoch, by this machine's clock. That may be wrong, so it must not judge an expiry.
-#[doc(hidden)]
 pub fn local_time_ms() -> u64 {
     let since = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)

@@ -82,11 +82,9 @@ pub struct ServerConfig {
     /// The sizes of large collections and of their pages. Only tests change them.
     pub page_limits: PageLimits,
     /// How many changes a read barrier can list. Only tests change it.
-    #[doc(hidden)]
     pub change_log_len_max: usize,
     /// Caps the bytes of one sorted run in anti-entropy, which the peer's send window also limits. Only tests change
     /// it.
-    #[doc(hidden)]
     pub run_len_max: usize,
     /// The mode of Redis database 0 that this server's settings request; `None` follows the cluster.
     pub redis_db0: Option<Db0>,

@@ -43,14 +43,12 @@ struct Span {
 
 impl BitCommand {
     /// The command that merges a HyperLogLog into the key's. It replies `OK`.
-    #[doc(hidden)]
     #[must_use]
     pub fn merge(union: &HyperLogLog) -> Self {
         Self(Operation::Raise(Box::new(Raise::of_union(union))))
     }
 
     /// Whether it changes a HyperLogLog.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_for_hyperloglog(&self) -> bool {
         matches!(self.0, Operation::Raise(_))

@@ -183,7 +183,6 @@ impl Command {
     }
 
     /// Whether it is a command for streams, which need protocol 15.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_for_streams(&self) -> bool {
         matches!(self, Self::Collection(command) if command.for_stream().is_some())
@@ -224,7 +223,6 @@ impl Command {
 
     /// Whether the command carries a string that is too long for a message. A client must then upload its pages, or run
     /// the command as a *long step*: a transaction with higher limits.
-    #[doc(hidden)]
     #[must_use]
     pub fn carries_long_string(&self) -> bool {
         self.carries_string() && self.carried_len() > SHORT_STRING_LEN_MAX

@@ -323,7 +323,6 @@ impl StreamError {
 
 impl ParseError {
     /// Like [`CommandError::refusal`]: the reason if Redis would have succeeded.
-    #[doc(hidden)]
     #[must_use]
     pub fn refusal(&self) -> Option<RefusalReason> {
         match self {

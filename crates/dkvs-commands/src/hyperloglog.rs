@@ -52,7 +52,6 @@ const SHORT_ZEROS_MAX: usize = 64;
 const ENCODED_LEN_MAX: usize = HEADER_LEN + 2 * CELLS;
 
 /// A decoded HyperLogLog. The default is an empty one.
-#[doc(hidden)]
 pub struct HyperLogLog {
     ranks: Box<[u8; CELLS]>,
     is_dense: bool,

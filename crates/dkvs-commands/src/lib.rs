@@ -34,9 +34,7 @@ mod events;
 
 mod merging;
 
-#[doc(hidden)]
 pub mod transaction;
-#[doc(hidden)]
 pub mod tree;
 
 pub mod pages;
@@ -56,30 +54,23 @@ mod work;
 
 pub use bits::BitCommand;
 pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys};
-#[doc(hidden)]
 pub use collections::{
     Element, EntryId, EntryOrder, InvalidStream, StreamDecoder, StreamElement, StreamEncoder, StreamRead,
 };
 pub use command::Command;
 pub use double::{Double, double_text};
-#[doc(hidden)]
 pub use error::SEVERAL_KEYS_CURE;
 pub use error::{CommandError, ParseError, StreamError, TimedCommand};
-#[doc(hidden)]
 pub use events::{Event, EventFlags};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
-#[doc(hidden)]
 pub use hyperloglog::HyperLogLog;
 pub use items::{Item, Items};
 pub use keys::KeyCommand;
-#[doc(hidden)]
 pub use lock::Contender;
 pub use lock::{LockCommand, LockStanding};
 pub use merging::{MergingRun, merged_value};
-#[doc(hidden)]
 pub use readable::ReadableBuf;
 pub use readable::{Readable, ReadableBytes, plain_text};
-#[doc(hidden)]
 pub use reply::ClockedValue;
 pub use reply::{Class, Reply, Shape};
 pub use slot::Slot;

@@ -82,7 +82,6 @@ pub enum Shape {
 
 impl Reply {
     /// The reply to `FetchClocked`.
-    #[doc(hidden)]
     #[must_use]
     pub fn clocked(value: Option<Value>, clock: Reading) -> Self {
         Self::Clocked(Box::new(ClockedValue { value, clock }))

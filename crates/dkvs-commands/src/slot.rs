@@ -18,7 +18,6 @@ pub struct Slot {
     /// The proposer's time.
     pub now: WallMs,
     /// How much earlier it may really be, while two clocks disagree.
-    #[doc(hidden)]
     pub doubt_ms: u64,
 }
 
@@ -30,7 +29,6 @@ impl Slot {
     }
 
     /// An unchanged slot, at a time that may be uncertain.
-    #[doc(hidden)]
     #[must_use]
     pub fn at(value: Option<Value>, clock: Reading) -> Self {
         Self { doubt_ms: clock.now.saturating_sub(clock.earliest), ..Self::new(value, clock.now) }

@@ -27,7 +27,6 @@ const LACKING: &str = "no step reaches two databases: move";
 
 impl Support {
     /// The label of this level in `support.txt`.
-    #[doc(hidden)]
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {

@@ -30,7 +30,6 @@ pub struct Eviction {
 /// How far a bundle has to shrink. Its keys are evicted in the order of their expiry, until either bound is reached.
 ///
 /// Both bounds are absolute, so a goal evicts no more if several front ends pursue it, or one does so late.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvictionGoal {
     /// The bytes that the bundle may keep.
@@ -55,7 +54,6 @@ impl Eviction {
     /// Like [`resolved`](Self::resolved), for a server whose `redis_db0` is `setting`, while the cluster's mode is
     /// `db0`. If the two differ, a new setting is being rolled out. Then database 0 is left out, because it still holds
     /// keys that the operator did not mean as a cache.
-    #[doc(hidden)]
     #[must_use]
     pub fn in_effect(&self, db0: Db0, setting: Option<Db0>) -> Vec<Cache> {
         let is_rolled_out = setting.is_none_or(|setting| setting == db0);

@@ -53,5 +53,4 @@ pub mod utc;
 
 #[doc(hidden)]
 mod deprecated;
-#[doc(hidden)]
 pub use deprecated::*;

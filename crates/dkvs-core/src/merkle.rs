@@ -205,7 +205,6 @@ impl Leaves {
     /// Marks the leaves between `after` and `next` as empty, because a scan found no entry there. Without `next`, the
     /// range extends to the last partition. Marking stops at the first known leaf. Returns whether it reached `next`,
     /// and the leaf of `next` is unknown.
-    #[doc(hidden)]
     pub fn set_empty_between(&mut self, after: Partition, next: Option<Partition>) -> bool {
         let Some(first) = after.number().checked_add(1) else { return false };
         let known = self.unknown.first_missing(&(first..=next.map_or(u16::MAX, Partition::number)));

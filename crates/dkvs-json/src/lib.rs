@@ -12,9 +12,7 @@ mod server;
 
 use std::time::Duration;
 
-#[doc(hidden)]
 pub use activity::activity_json;
-#[doc(hidden)]
 pub use browse::{Cuts, SummaryJson, contents_json};
 pub use datacenter::DatacenterJson;
 pub use key::{Copies, CopiesJson, KeyCopy};
@@ -54,7 +52,6 @@ pub fn down(server: &dkvs::ServerName, error: String) -> impl Serialize + use<> 
 }
 
 /// The text of a field whose name ends in `_hex`.
-#[doc(hidden)]
 #[must_use]
 pub fn hex(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";

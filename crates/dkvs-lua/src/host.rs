@@ -25,33 +25,28 @@ pub trait Host {
     /// Whether a command has had a *page miss*: it needed a page of a large collection or a bundle that is not cached.
     /// The host has then returned a placeholder reply, and will discard the run, including any error. A placeholder may
     /// keep the script in a loop, so the run's work limit is lowered.
-    #[doc(hidden)]
     fn has_page_miss(&self) -> bool {
         false
     }
 
     /// The flag that another thread sets to cancel the script. `None` if the script cannot be cancelled.
-    #[doc(hidden)]
     fn cancellation(&self) -> Option<Arc<AtomicBool>> {
         None
     }
 
     /// Whether the script is a *long step*, one that works on too much data for the usual limits. Each command on data
     /// then resets the script's work and CPU time, and its limits grow with [its data](Self::data_len).
-    #[doc(hidden)]
     fn renews_limits(&self) -> bool {
         false
     }
 
     /// The size of the script's arguments and of the replies to its commands on data, in bytes. Each such command
     /// increases it.
-    #[doc(hidden)]
     fn data_len(&self) -> usize {
         0
     }
 
     /// The most memory that the host allows the script. The sandbox's own limits apply too.
-    #[doc(hidden)]
     fn memory_bytes_max(&self) -> usize {
         usize::MAX
     }

@@ -40,7 +40,6 @@ use dkvs_resp::{Reply, Version};
 
 pub use self::cache::{SHA_LEN, ScriptCache};
 pub use self::host::Host;
-#[doc(hidden)]
 pub use self::meter::DATA_LEN_PER_ALLOWANCE;
 use self::meter::{CPU_TIME_MAX, Meter};
 pub use self::script::Script;
@@ -77,7 +76,6 @@ impl Sandbox {
 
     /// Like [`compile`](Self::compile). The outer error is a limit of the sandbox, and the inner one a mistake in the
     /// script.
-    #[doc(hidden)]
     pub fn try_compile(&mut self, script: &Script) -> Result<Result<(), String>, String> {
         self.with_vm(|vm| vm.compile(script))
     }

@@ -34,7 +34,6 @@ impl Script {
     }
 
     /// The source, with its shebang.
-    #[doc(hidden)]
     pub fn source(&self) -> &[u8] {
         &self.source
     }

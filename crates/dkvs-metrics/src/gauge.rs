@@ -76,9 +76,9 @@ impl Gauge {
     }
 }
 
-#[doc(hidden)]
 #[expect(deprecated, reason = "these return a deprecated type")]
 impl Gauge {
+    #[doc(hidden)]
     #[deprecated(note = "use `Budget`")]
     pub fn hold<G: Deref<Target = Self>>(gauge: G, amount: usize) -> Held<G> {
         let amount = to_u64(amount);
@@ -87,6 +87,7 @@ impl Gauge {
         Held { gauge, amount }
     }
 
+    #[doc(hidden)]
     #[deprecated(note = "use `Budget`")]
     pub fn try_hold<G: Deref<Target = Self>>(gauge: G, amount: usize) -> Option<Held<G>> {
         let amount = to_u64(amount);

@@ -15,15 +15,11 @@
 
 mod backoff;
 mod budget;
-#[doc(hidden)]
 pub mod build_info;
-#[doc(hidden)]
 pub mod busy_keys;
 mod estimate;
 mod gauge;
-#[doc(hidden)]
 pub mod log_filter;
-#[doc(hidden)]
 pub mod memory;
 
 use std::fmt::Debug;
@@ -33,11 +29,9 @@ use std::time::Duration;
 use dkvs_proto::message::admin::{Operation, RequestsReport};
 use dkvs_proto::message::health::Health;
 
-#[doc(hidden)]
 pub use self::backoff::Backoff;
 pub use self::budget::{Budget, Permit};
 pub use self::estimate::LenEstimate;
-#[doc(hidden)]
 #[expect(deprecated, reason = "programs may still hold one")]
 pub use self::gauge::Held;
 pub use self::gauge::{Gauge, Level};
@@ -163,36 +157,30 @@ pub trait Source: Debug + Send + Sync {
     }
 
     /// A server's summary of busy keys, to which the HTTP front end of its process adds.
-    #[doc(hidden)]
     fn busy_keys(&self) -> Option<&busy_keys::BusyKeys> {
         None
     }
 
     /// A server's counts of requests, to which the Redis front end of its process adds the commands on bundles.
-    #[doc(hidden)]
     fn requests(&self) -> Option<&Requests> {
         None
     }
 
     /// The server's figures for the `INFO` command of the Redis front end.
-    #[doc(hidden)]
     fn key_figures(&self) -> KeyFigures {
         KeyFigures::default()
     }
 
     /// Adds keys that the Redis front end has evicted from a bundle to the server's count.
-    #[doc(hidden)]
     fn count_evicted(&self, _keys: u64) {}
 
     /// Whether the server is back after an absence, and has yet to learn what it has missed.
-    #[doc(hidden)]
     fn is_unsure(&self) -> bool {
         false
     }
 }
 
 /// A server's figures on expiry and eviction.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyFigures {
     /// The number of expired keys that the server has removed. Each key is counted by only one of its owners.
@@ -268,7 +256,6 @@ impl Requests {
     }
 
     /// Counts successful requests with negligible latency. They go into the lowest bucket.
-    #[doc(hidden)]
     pub fn answered_at_once(&self, operation: Operation, count: u64) {
         let tally = &self.tallies[operation as usize];
         tally.outcomes[Outcome::Ok as usize].fetch_add(count, Ordering::Relaxed);
@@ -276,7 +263,6 @@ impl Requests {
     }
 
     /// Counts requests without recording their latency, which would distort that of the others.
-    #[doc(hidden)]
     pub fn count_untimed(&self, operation: Operation, outcome: Outcome, count: u64) {
         self.tallies[operation as usize].outcomes[outcome as usize].fetch_add(count, Ordering::Relaxed);
     }

@@ -54,7 +54,6 @@ pub struct EndpointConfig {
 
 /// How long, and for how many bytes, a connection may use one pair of keys.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct KeyLimits {
     /// The longest time. Calls that are in flight at that age get another third of it to finish.
     pub age_max: Duration,
@@ -128,7 +127,6 @@ pub(crate) fn client_stream_bytes(stream_bytes_max: usize) -> usize {
 }
 
 /// The `stream_bytes_max` at which the three budgets, for servers, for answers and for clients, add up to `bytes`.
-#[doc(hidden)]
 #[must_use]
 pub fn stream_bytes_within(bytes: usize) -> usize {
     // With a result `x`, the budgets add up to `3x` while `x` is below 32 MiB, then to `2x` + 32 MiB, and to `17x / 8`

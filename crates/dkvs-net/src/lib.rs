@@ -44,7 +44,6 @@ pub mod pacer;
 
 pub mod threads;
 
-#[doc(hidden)]
 pub mod join;
 
 mod event_loop;
@@ -87,7 +86,6 @@ pub use socket::Socket;
 
 #[doc(hidden)]
 mod deprecated;
-#[doc(hidden)]
 pub use deprecated::*;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -3,7 +3,6 @@
 //! Processes on different rings place keys differently. So each request that depends on placement carries a ring id,
 //! and servers refuse requests for another ring.
 
-#[doc(hidden)]
 pub mod activity;
 pub mod admin;
 pub mod barrier;
@@ -20,7 +19,6 @@ pub mod refused;
 pub mod register;
 pub mod repair;
 pub mod replica;
-#[doc(hidden)]
 pub mod run;
 mod value;
 pub mod view;
@@ -85,7 +83,6 @@ impl Request {
     }
 
     /// Appends the byte range `part` of the encoded body.
-    #[doc(hidden)]
     pub fn encode_part(&self, part: std::ops::Range<usize>, into: &mut Vec<u8>) {
         match self {
             Self::Client(request) => codec::encode_part(request, part, into),

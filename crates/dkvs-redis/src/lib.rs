@@ -38,7 +38,6 @@ mod requests;
 mod scripts;
 mod session;
 mod slow_log;
-#[doc(hidden)]
 pub mod testing;
 mod tracking;
 

@@ -42,7 +42,6 @@ impl Clock {
     }
 
     /// Like [`Clock::new`], for a time that lies between two readings.
-    #[doc(hidden)]
     pub fn between(earliest: WallClock, latest: WallClock, skew_ms_max: u64) -> Self {
         Self {
             earliest,
@@ -74,7 +73,6 @@ impl Clock {
     }
 
     /// The time at which a new TTL starts. It is not before [`Clock::now`].
-    #[doc(hidden)]
     pub fn latest(&self) -> WallMs {
         (self.latest)()
     }

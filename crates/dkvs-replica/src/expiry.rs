@@ -58,7 +58,6 @@ pub async fn run_with<T: Store, F: Future<Output = Option<WallMs>>>(
 
 /// Like [`run_with`], but avoids counting a key twice. Each owner drops its own copy, so a key is counted as expired
 /// only where `is_first_owner` holds.
-#[doc(hidden)]
 pub async fn run_counting<T: Store, F: Future<Output = Option<WallMs>>>(
     replica: Rc<Replica<T>>,
     clock: Rc<Clock>,

@@ -42,7 +42,6 @@ pub mod registers {
     pub use crate::disk::collection::PageKeys;
     pub use crate::disk::register::{Due, Trust, VoteNote, storage_key_of};
     pub use crate::replica::registers::acceptor::Promised;
-    #[doc(hidden)]
     pub use crate::replica::registers::pages::permits::PagePermit;
     pub use crate::replica::registers::pages::pins::Pin;
     pub use crate::replica::registers::pages::source::PagesRead;
@@ -94,9 +93,7 @@ pub use replica::quorum_keys::edit::Edited;
 pub use replica::quorum_keys::merge::{Merged, read_record};
 pub use replica::quorum_keys::write::{ClientWrite, Made, TOO_MANY_VERSIONS};
 pub use replica::runs::read::Run;
-#[doc(hidden)]
 pub use replica::runs::read::{RegisterRun, ScannedRegister};
-#[doc(hidden)]
 pub use replica::runs::visit::Pacing;
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;
@@ -109,5 +106,4 @@ pub fn place_of(key: &[u8]) -> bytes::Bytes {
 
 #[doc(hidden)]
 mod deprecated;
-#[doc(hidden)]
 pub use deprecated::*;

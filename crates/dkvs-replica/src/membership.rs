@@ -51,7 +51,6 @@ pub struct Notes {
     /// For each other datacenter, a time before which it has all writes of this server.
     pub reached: Vec<(String, WallMs)>,
     /// The names of revoked clients.
-    #[doc(hidden)]
     pub revoked: Vec<String>,
     votes: Option<(u64, Votes)>,
     disk: Option<DiskId>,
@@ -171,7 +170,6 @@ impl<T: Store> Views<T> {
     // ---------------------------------------------------------------------------------- rollback detection
 
     /// Gives this disk a new ID, which no view names. So it never serves again, not even after a restart.
-    #[doc(hidden)]
     pub fn retire_disk(&self) -> Result<(), ReplicaError> {
         self.replica.note(DISK, &DiskId::from_bits(self.random())).map(drop)
     }
@@ -218,7 +216,6 @@ impl<T: Store> Views<T> {
     }
 
     /// Persists the names of revoked clients.
-    #[doc(hidden)]
     pub async fn note_revoked(&self, names: &[String]) -> Result<(), ReplicaError> {
         let commit = self.replica.note(REVOKED, &names)?;
         Ok(self.replica.done(commit).await?)

@@ -10,7 +10,6 @@ mod reply;
 mod version;
 
 pub use decoder::{BULK_LEN_MAX, Decoder, ProtocolError, REQUEST_LEN_MAX};
-#[doc(hidden)]
 pub use packed::{Grouping, Packed};
 pub use reply::Reply;
 pub use version::Version;

@@ -46,7 +46,6 @@ pub enum Reply {
     /// A message that answers no request. An array in version 2.
     Push(Vec<Reply>),
     /// A list, a set or pairs with many elements.
-    #[doc(hidden)]
     Packed(Box<Packed>),
     /// A map. In version 2 it is a list of pairs.
     NestedMap(Vec<(Reply, Reply)>),
@@ -68,7 +67,6 @@ impl Reply {
     }
 
     /// Converts the elements that a command has packed to replies.
-    #[doc(hidden)]
     pub fn unpack(items: &Items) -> impl Iterator<Item = Self> {
         let mut rest = items.iter();
         iter::from_fn(move || unpack_next(&mut rest, items.bytes(), NESTING_MAX))
@@ -117,7 +115,6 @@ impl Reply {
 
     /// Appends the reply without its elements, and returns the elements, so that the caller can encode them a few at a
     /// time.
-    #[doc(hidden)]
     pub fn begin(
         &mut self,
         version: Version,

@@ -92,7 +92,6 @@ impl CollectionCommand {
     }
 
     /// If this is a scan, the same scan without its `COUNT`. Servers below protocol 12 cannot decode a scan with one.
-    #[doc(hidden)]
     #[must_use]
     pub fn uncounted_scan(&self) -> Option<Command> {
         let operation = match &*self.operation {

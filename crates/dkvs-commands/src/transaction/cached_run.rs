@@ -70,7 +70,6 @@ pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageC
 /// neither counts positions nor keeps its path, and so takes 1,800 instructions, where `Directory::look_up` takes
 /// 6,900. Those are callgrind's means for one lookup of each of 10,000 keys with values of 100 bytes, in a release
 /// build.
-#[doc(hidden)]
 #[must_use]
 pub fn find_cached(name: &[u8], bundle: Option<&Value>, pages: &PageCache) -> Option<Option<Value>> {
     if name.len() > KEY_LEN_MAX {

@@ -92,10 +92,8 @@ mod comparison;
 
 pub use self::across::SortAcross;
 pub use self::bundle_prefetch::younger_pages;
-#[doc(hidden)]
 pub use self::cached_run::find_cached;
 pub use self::cached_run::{CachedRun, pages_to_cache, run_cached};
-#[doc(hidden)]
 pub use self::comparison::BundleComparer;
 pub use self::miss::Miss;
 pub use self::owner_prefetch::prefetch;
@@ -104,12 +102,9 @@ pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};
 pub use self::tree_transaction::{Changes, TreeTransaction};
 pub use self::working_copy::WorkingCopy;
-#[doc(hidden)]
 pub use self::working_copy::{Evicted, Note, ProcedureLimits, Rewrite, Sighting};
 pub use crate::collections::bundle::describe_bundle;
 pub use crate::collections::bundle::entry::KeyRecord;
-#[doc(hidden)]
 pub use crate::collections::bundle::entry::order as key_order;
-#[doc(hidden)]
 pub use crate::collections::bundle::eviction::{ExpiryRun, chunks_added, expiry_runs};
 pub use crate::collections::bundle::largest::largest_key;

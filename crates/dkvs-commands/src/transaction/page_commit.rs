@@ -80,7 +80,6 @@ impl PageCommit {
     }
 
     /// Frees the pages of an already encoded commit if they are too many for a cache. Returns whether it did.
-    #[doc(hidden)]
     pub fn free_if_huge(&mut self) -> bool {
         let is_huge = self.carried_len() > CHANGE_LEN_MAX;
         if is_huge {

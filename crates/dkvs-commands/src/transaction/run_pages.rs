@@ -95,14 +95,12 @@ impl RunPages {
     }
 
     /// Lets a bundle grow as large as the cluster allows.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_bundle_len_max(self, len_max: u64) -> Self {
         Self { bundle_len_max: self.limits.bundle_len_max(len_max), ..self }
     }
 
     /// Allows strings above 8 MiB and elements above 1 MiB, if all servers support them.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_long_values(self, are_known: bool) -> Self {
         Self { has_long_values: are_known, ..self }
@@ -116,7 +114,6 @@ impl RunPages {
 
     /// Fails a transaction as too large once all its runs together have had about `count` commands. Its caller then
     /// runs it again as a long step, without that limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_commands_max(self, count: usize) -> Self {
         let commands_max = count / (self.fetched.missed_runs as usize + 1);
@@ -124,7 +121,6 @@ impl RunPages {
     }
 
     /// Makes this a long run, with the limits and the page source of `long_run`.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_long_run(self, mut long_run: LongRun) -> Self {
         long_run.shared.clone_from(&self.cache);

@@ -46,7 +46,6 @@ impl<'a> Runner<'a> {
     }
 
     /// Lets long strings get pages, if all servers support paged strings.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_paged_strings(mut self, are_known: bool) -> Self {
         self.pager.flat_string_len_max = are_known.then(|| flat_string_len_max(self.pager.limits, false));
@@ -54,7 +53,6 @@ impl<'a> Runner<'a> {
     }
 
     /// Lets a bundle grow as large as the cluster allows.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_bundle_len_max(mut self, len_max: u64) -> Self {
         self.pager.bundle_len_max = self.pager.limits.bundle_len_max(len_max);
@@ -62,7 +60,6 @@ impl<'a> Runner<'a> {
     }
 
     /// Lets strings grow beyond 8 MiB, if all servers support that.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_long_values(mut self, are_known: bool) -> Self {
         self.pager.has_long_values = are_known;
@@ -70,7 +67,6 @@ impl<'a> Runner<'a> {
     }
 
     /// Lowers the bytes of stored pages that a command may read, for a server with little memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_read_len_max(mut self, len_max: usize) -> Self {
         let limits = &mut self.pager.run_limits;

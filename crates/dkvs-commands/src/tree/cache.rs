@@ -44,7 +44,6 @@ impl PageCache {
     }
 
     /// Finds a page without marking it as used.
-    #[doc(hidden)]
     #[must_use]
     pub fn peek(&self, id: PageId) -> Option<Page> {
         self.lock().peek(&id).cloned()

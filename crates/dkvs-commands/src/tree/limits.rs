@@ -52,7 +52,6 @@ impl Default for PageLimits {
 impl PageLimits {
     /// The size limit of a bundle, in a cluster that allows `cluster_len_max`. A lowered limit for collections applies
     /// to bundles too.
-    #[doc(hidden)]
     #[must_use]
     pub fn bundle_len_max(self, cluster_len_max: u64) -> usize {
         if self.collection_len_max < COLLECTION_LEN_MAX {

@@ -92,7 +92,6 @@ impl Default for StepLimits {
 
 impl StepLimits {
     /// The limits of a long step that has `len` bytes of memory for its pages and keys.
-    #[doc(hidden)]
     #[must_use]
     pub fn within(len: usize) -> Self {
         /// The approximate memory of a touched key until it is in the directory.
@@ -136,7 +135,6 @@ impl LongRun {
     }
 
     /// Lowers the bytes that a command holds in one piece, for a server with little memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_value_len_max(self, len_max: usize) -> Self {
         Self { value_len_max: self.value_len_max.min(len_max), ..self }

@@ -39,12 +39,10 @@ pub use self::limits::PageLimits;
 pub(crate) use self::limits::{
     CHANGE_LEN_MAX, READ_LEN_MAX, RunLimits, SHRINKING_LEN_MAX, SOURCES_LEN_MAX, UNPAGED_LEN_MAX,
 };
-#[doc(hidden)]
 pub use self::long_run::{AskOwners, LongRun, PageRequest, StepLimits};
 pub(crate) use self::pager::{Fault, Pager, fits_proposal};
 pub(crate) use self::pass::Route;
 pub(crate) use self::read::{FILL_MAX, Tree};
-#[doc(hidden)]
 pub use self::source::PageLookup;
 pub use self::source::{PageMap, PageSource};
 pub(crate) use self::splice::{Splice, append, build, build_from, copy};

@@ -32,7 +32,6 @@ pub(crate) enum Fault {
 
 /// Lets a command return early with `?` after a fault. The pager keeps the fault itself, so a caller that can fetch
 /// pages ignores this error after a miss. For any other caller, a tree that lacks a page is malformed.
-#[doc(hidden)]
 impl From<Fault> for CommandError {
     fn from(fault: Fault) -> Self {
         match fault {

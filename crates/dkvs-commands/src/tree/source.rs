@@ -16,23 +16,21 @@ pub trait PageSource {
     }
 
     /// Finds a page for a descent. A source that fetches can use the parent to read ahead.
-    #[doc(hidden)]
     fn look_up(&self, id: PageId, _parent: Option<&Page>) -> PageLookup {
         self.page(id).map_or(PageLookup::Missing, PageLookup::Found)
     }
 
     /// Offers the run's new pages, which have `len` bytes. Returns whether the source has taken them all. They are
     /// stored pages from then on.
-    #[doc(hidden)]
     fn take_new_pages(&self, _pages: &mut PageMap, _len: usize) -> bool {
         false
     }
 }
 
 /// What a [`PageSource`] answers when a run asks it for a page.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum PageLookup {
+    /// The page that was asked for.
     Found(Page),
     /// The page is not available. The run's caller may fetch it, and repeat the run.
     Missing,

@@ -81,43 +81,33 @@ pub const LONG_STEPS_PROTOCOL: u16 = 17;
 pub const PAGED_STRINGS_PROTOCOL: u16 = 17;
 
 /// The protocol in which a front end asks the others to end their long scripts.
-#[doc(hidden)]
 pub const SCRIPT_KILL_PROTOCOL: u16 = 18;
 
 /// The protocol in which front ends tell each other where the writes of departed clients wait.
-#[doc(hidden)]
 pub const HELD_UP_PROTOCOL: u16 = 19;
 
 /// The protocol in which front ends tell each other of lost pub/sub messages.
-#[doc(hidden)]
 pub const GAPS_PROTOCOL: u16 = 19;
 
 /// The protocol in which servers report the limit and the use of their memory.
-#[doc(hidden)]
 pub const MEMORY_PROTOCOL: u16 = 18;
 
 /// The protocol that adds sorted runs, for backups and for filling a server.
-#[doc(hidden)]
 pub const RUNS_PROTOCOL: u16 = 18;
 
 /// The protocol in which a bundle may be larger than a collection.
-#[doc(hidden)]
 pub const LARGE_BUNDLES_PROTOCOL: u16 = 18;
 
 /// The protocol in which front ends ask the owners of a bundle how much of it to evict.
-#[doc(hidden)]
 pub const BUNDLE_EVICTION_PROTOCOL: u16 = 18;
 
 /// The protocol with strings above 8 MiB, and elements above 1 MiB.
-#[doc(hidden)]
 pub const LONG_VALUES_PROTOCOL: u16 = 18;
 
 /// The protocol in which owners run `PFADD`, and a bundle's descriptor has the flags of keyspace notifications.
-#[doc(hidden)]
 pub const NOTIFICATIONS_PROTOCOL: u16 = 18;
 
 /// The protocol in which servers share the names of revoked clients.
-#[doc(hidden)]
 pub const REVOCATIONS_PROTOCOL: u16 = 19;
 
 /// The former name of [`REGISTER_CLOCKS_PROTOCOL`].

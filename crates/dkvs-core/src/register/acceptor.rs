@@ -102,7 +102,6 @@ impl Promises {
     ///
     /// # Errors
     /// When the key's tombstone may have been collected since.
-    #[doc(hidden)]
     pub fn copy(&mut self, group: GroupId, ballot: Ballot) -> Result<(), TooLate> {
         let promise = self.group(group);
         if ballot <= promise.fence {

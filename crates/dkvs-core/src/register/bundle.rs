@@ -13,7 +13,6 @@ pub const BUNDLES: Range<u8> = DATABASES..2 * DATABASES;
 pub const BUNDLE_LEN_MAX: u64 = 32 << 30;
 
 /// The largest bundle that all servers of a cluster can hold.
-#[doc(hidden)]
 #[must_use]
 pub fn bundle_len_max(features: Features) -> u64 {
     if features.speaks(LARGE_BUNDLES_PROTOCOL) { BUNDLE_LEN_MAX } else { COLLECTION_LEN_MAX as u64 }

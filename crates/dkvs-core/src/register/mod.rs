@@ -66,12 +66,10 @@ pub const VALUE_LEN_MAX: usize = 1 << 20;
 pub const STRING_LEN_MAX: usize = 64 << 20;
 
 /// Longest string that travels in one message, in bytes. Clients upload and fetch the pages of a longer one.
-#[doc(hidden)]
 pub const SHORT_STRING_LEN_MAX: usize = 8 << 20;
 
 /// Longest element of a collection with its field, or entry of a stream, in bytes. Below protocol 18 it is
 /// [`VALUE_LEN_MAX`].
-#[doc(hidden)]
 pub const ELEMENT_LEN_MAX: usize = 8 << 20;
 
 impl Features {

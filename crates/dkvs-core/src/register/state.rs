@@ -39,7 +39,6 @@ pub const CHANGES_MAX: usize = 64;
 pub const COMMANDS_MAX: usize = CHANGES_MAX / 2;
 
 /// The bit that marks a sequence number as that of a transaction's commit.
-#[doc(hidden)]
 pub const COMMIT_FLAG: u64 = 1 << 62;
 
 /// A proposer waits this much longer for an expiry that another server's clock has set. So a lock ends late, not early.
@@ -211,7 +210,6 @@ pub struct Now {
 
 /// A reading of a server's clock, for setting and checking expiries. Unlike [`Now`], it is a range, because the clock
 /// may be uncertain.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reading {
     /// The time from which new expiries are computed.
@@ -315,7 +313,6 @@ impl Proposal {
     }
 
     /// Sets or deletes the value, with a version above `above`. Nothing is listed, so the change must not be retried.
-    #[doc(hidden)]
     pub fn replace(&mut self, value: Option<Value>, above: u64) {
         self.state.version = self.tick(above.div_ceil(1_000));
         self.state.timekeeper = self.now.timekeeper;

@@ -8,7 +8,6 @@ use super::{Partition, Ring, ServerIndex};
 use crate::membership::view::Layout;
 
 /// The copies of one key that a machine holds, where they are enough to acknowledge a write.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Exposure {
     /// The key's copies on the machine.

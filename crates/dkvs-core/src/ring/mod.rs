@@ -65,7 +65,6 @@
 pub mod datacenters;
 pub mod groups;
 mod id;
-#[doc(hidden)]
 pub mod machines;
 pub mod placement;
 pub mod position;

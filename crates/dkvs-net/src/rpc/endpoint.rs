@@ -115,7 +115,6 @@ impl<S: Socket> Endpoint<S> {
 
     /// A lower bound on a server's monotonic clock now, in microseconds. `None` without a channel to that server. Each
     /// process starts that clock at a random value.
-    #[doc(hidden)]
     #[must_use]
     pub fn clock_of(&self, server: SocketAddr) -> Option<u64> {
         let now = Instant::now();

@@ -80,7 +80,6 @@ pub enum AdminRequest {
     /// The memory of the server's process. Needs protocol 18.
     Memory,
     /// How far the bundle of this database has to shrink to fit the server's eviction budget. Needs protocol 18.
-    #[doc(hidden)]
     EvictionGoal(u8),
 }
 
@@ -203,7 +202,6 @@ pub enum AdminAnswer {
     /// The memory of the server's process; `None` if the program is not `dkvs-server`.
     Memory(Option<MemoryReport>),
     /// The server's eviction goal for a bundle; `None` if no key of the bundle has to be evicted.
-    #[doc(hidden)]
     EvictionGoal(Option<EvictionGoal>),
 }
 

@@ -85,10 +85,8 @@ pub enum ClientRequest {
     /// the pages. Needs protocol 17.
     WritePagesFor(WritePages, Effect),
     /// Read one owner's copies of a range of partitions, or the XOR of their digests. Needs protocol 18.
-    #[doc(hidden)]
     ReadRun(ReadRun),
     /// Write many keys. Needs protocol 18.
-    #[doc(hidden)]
     WriteRun(WriteRun),
 }
 
@@ -241,13 +239,10 @@ pub enum ClientAnswer {
     /// The keys that one owner has changed.
     Changes(ChangesSince),
     /// One owner's keys with their values.
-    #[doc(hidden)]
     Run(OwnRun),
     /// The XOR of one owner's digests. `None` if the owner cannot determine all of them.
-    #[doc(hidden)]
     RunSum(Option<EntryHash>),
     /// The outcome of each write of a `WriteRun`.
-    #[doc(hidden)]
     RunWritten(#[serde(with = "wire::list")] Vec<RunOutcome>),
 }
 

@@ -76,7 +76,6 @@ pub enum FrontEndAnswer {
 }
 
 /// A long step: a script or transaction that blocks other commands on its key or bundle.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LongStepReport {
     /// The step's id at its front end.
@@ -111,7 +110,6 @@ impl LongStepReport {
 
 /// The databases in which writes wait at one front end, although their clients have timed out and left. It replaces the
 /// sender's earlier notices, and holds for three seconds.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldUpNotice {
     /// A random number that the front end draws when it starts.
@@ -124,7 +122,6 @@ pub struct HeldUpNotice {
 }
 
 /// A database in a [`HeldUpNotice`].
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldUpDatabase {
     /// The number that the clients had selected.
@@ -134,7 +131,6 @@ pub struct HeldUpDatabase {
 }
 
 /// An entry of [`FrontEndAsk::Abandoned`]: news of a write whose client has timed out, called the *original*.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbandonedWrite {
     /// A hash of the write's database and arguments, and of those of the writes that were sent with it.
@@ -144,7 +140,6 @@ pub struct AbandonedWrite {
 }
 
 /// What happens to an abandoned write.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AbandonedEvent {
     /// The client has timed out, on the original or on a resend.

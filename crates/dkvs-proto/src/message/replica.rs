@@ -175,11 +175,9 @@ pub enum Ask {
     Digests(#[serde(with = "wire::keys")] Vec<Bytes>),
     /// Anti-entropy: merge this sorted run. Its records are in storage order, and mostly new to the receiver. Needs
     /// protocol 18.
-    #[doc(hidden)]
     MergeRun(#[serde(with = "wire::list")] Vec<DigestedEntry>),
     /// Like `Digests`, for the keys of a client's *run* (a bulk write), but reads from the disk if necessary. This
     /// request and the next need protocol 18.
-    #[doc(hidden)]
     DigestRun {
         /// The keys.
         #[serde(with = "wire::keys")]
@@ -188,7 +186,6 @@ pub enum Ask {
         removes: bool,
     },
     /// Like `MergeRun`, for the records of a client's run.
-    #[doc(hidden)]
     ReplicateRun {
         /// The records.
         #[serde(with = "wire::list")]
@@ -200,7 +197,6 @@ pub enum Ask {
     },
     /// Offers the sender's revoked names, and asks for the receiver's. Servers on another ring answer it too. Needs
     /// protocol 19.
-    #[doc(hidden)]
     Revoked(Revoked),
 }
 
@@ -220,7 +216,6 @@ impl Ask {
 }
 
 /// The names of the clients that a server knows to be revoked.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revoked {
     /// The server's disk, which shows whether it is a member of the receiver's cluster.
@@ -231,7 +226,6 @@ pub struct Revoked {
 }
 
 /// The name of a revoked client.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevokedName(#[serde(with = "wire::text")] pub String);
 
@@ -284,8 +278,8 @@ pub enum Cause {
     CatchUp,
 }
 
-#[doc(hidden)]
 impl Cause {
+    #[doc(hidden)]
     #[deprecated(note = "use `Background`")]
     #[expect(non_upper_case_globals, reason = "it stands for a variant")]
     pub const Upkeep: Self = Self::Background;
@@ -358,9 +352,7 @@ pub enum ReplicaAnswer {
     /// A digest for each key; `None` if its record is corrupt, or would have to come from the disk.
     Digests(#[serde(with = "wire::list")] Vec<Option<EntryHash>>),
     /// The answer to [`RegisterAsk::Holds`]: the indices of the digests that the server has not found.
-    #[doc(hidden)]
     Lacks(#[serde(with = "wire::list")] Vec<u32>),
     /// The answer to [`Ask::Revoked`].
-    #[doc(hidden)]
     Revoked(Revoked),
 }

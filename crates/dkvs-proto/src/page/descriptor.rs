@@ -44,42 +44,36 @@ pub struct Descriptor {
 
 impl Descriptor {
     /// The descriptor of a bundle whose directory has this root and `key_count` keys.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_bundle(root: Child, key_count: u64) -> Self {
         Self { root, flat_len: root.len, insertions: key_count, garbage: 0, generation: 0 }
     }
 
     /// The number of keys, if this describes a bundle. Some may have expired.
-    #[doc(hidden)]
     #[must_use]
     pub fn key_count(&self) -> u64 {
         self.insertions % (1 << KEY_COUNT_BITS)
     }
 
     /// The flags of `notify-keyspace-events`, if this describes a bundle.
-    #[doc(hidden)]
     #[must_use]
     pub fn event_bits(&self) -> u16 {
         u16::try_from(self.insertions >> KEY_COUNT_BITS).unwrap_or(0)
     }
 
     /// Sets a bundle's flags of `notify-keyspace-events`. Any value but 0 needs protocol 18.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_event_bits(self, bits: u16) -> Self {
         Self { insertions: u64::from(bits) << KEY_COUNT_BITS | self.key_count(), ..self }
     }
 
     /// The descriptor of a long string, whose tree has chunks of this length.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_string(root: Child, chunk_len: usize) -> Self {
         Self { root, flat_len: root.len, insertions: chunk_len as u64, garbage: 0, generation: 0 }
     }
 
     /// The length of all chunks but the last, if this describes a string.
-    #[doc(hidden)]
     #[must_use]
     pub fn chunk_len(&self) -> usize {
         usize::try_from(self.insertions).unwrap_or(0)

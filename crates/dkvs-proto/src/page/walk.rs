@@ -71,7 +71,6 @@ impl Walk {
 
     /// Moves the ids of the following fetches into `ids`, until it has about `count`, or the next action is not a
     /// fetch.
-    #[doc(hidden)]
     pub fn fetch_more(&mut self, ids: &mut Vec<PageId>, count: usize) {
         while ids.len() < count
             && let Some(WalkStep::Fetch(more)) =

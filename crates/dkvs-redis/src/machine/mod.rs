@@ -38,7 +38,6 @@ pub trait Machine: Send + Sync {
     }
 
     /// Picks the limits above which a transaction becomes a long step, which runs alone, and that step's memory limits.
-    #[doc(hidden)]
     fn step_limits(&self) -> StepLimits {
         StepLimits::default()
     }

@@ -237,7 +237,6 @@ pub struct Replica<T = DynStore> {
     /// Commit metrics.
     pub commit_times: Arc<CommitTimes>,
     /// The quorum keys and registers that this server has removed or replaced after they had expired.
-    #[doc(hidden)]
     pub expired_keys: Arc<AtomicU64>,
     /// Wakes the commit task.
     pub(crate) news: Notify,
@@ -445,7 +444,6 @@ impl<T: Store> Replica<T> {
     }
 
     /// Adds to [`Self::expired_keys`]. Only one owner of the key may do so.
-    #[doc(hidden)]
     pub fn count_expired_key(&self) {
         self.expired_keys.fetch_add(1, Ordering::Relaxed);
     }

@@ -221,7 +221,6 @@ impl<T: Store> Replica<T> {
     }
 
     /// The entry of a cached key that the next write builds on. It may not be committed yet.
-    #[doc(hidden)]
     pub fn newest(&self, key: &[u8]) -> Stored {
         self.state.borrow_mut().quorum_keys.newest(key)
     }
@@ -260,7 +259,6 @@ impl<T: Store> Replica<T> {
     }
 
     /// Sets how many changes the log for read barriers holds.
-    #[doc(hidden)]
     pub fn limit_change_log(&self, len_max: usize) {
         self.state.borrow_mut().change_log.limit(len_max);
     }
@@ -270,7 +268,6 @@ impl<T: Store> Replica<T> {
     ///
     /// # Errors
     /// When the store has failed.
-    #[doc(hidden)]
     pub fn changes_since(
         &self,
         cursor: Option<ChangeCursor>,

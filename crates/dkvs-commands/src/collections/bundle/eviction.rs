@@ -20,7 +20,6 @@ use crate::tree::{PageLimits, PageSource, Pager};
 const RUN_DIVISOR: usize = 16;
 
 /// Consecutive keys on a bundle's timeline.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExpiryRun {
     /// The expiry of its last key.
@@ -32,7 +31,6 @@ pub struct ExpiryRun {
 
 /// The first keys that expire in a bundle, until they have about `len` bytes, or all of them. `None`
 /// if a page is missing or malformed.
-#[doc(hidden)]
 #[must_use]
 pub fn expiry_runs(bundle: Descriptor, len: u64, source: &dyn PageSource) -> Option<Vec<ExpiryRun>> {
     let pager = Pager::new(source, PageLimits::default(), PageIds::default());
@@ -59,7 +57,6 @@ pub fn expiry_runs(bundle: Descriptor, len: u64, source: &dyn PageSource) -> Opt
 
 /// The number of *chunks*, bounded groups of keys, to evict in order to free what a commit has added to a bundle. The
 /// evicted keys may all be of average length, however long the commit's own keys are.
-#[doc(hidden)]
 #[must_use]
 pub fn chunks_added(before: Option<Descriptor>, after: Descriptor, limits: PageLimits) -> usize {
     let len = after.root.len.saturating_sub(before.map_or(0, |before| before.root.len));

@@ -15,7 +15,6 @@ impl WorkingCopy<'_> {
     ///
     /// # Errors
     /// If the write exceeds a limit.
-    #[doc(hidden)]
     pub fn set_event_flags(&mut self, flags: EventFlags) -> Result<(), CommandError> {
         if flags == self.totals.event_flags {
             return Ok(());

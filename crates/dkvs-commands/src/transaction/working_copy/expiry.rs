@@ -22,7 +22,6 @@ const FRESH_MS: u64 = 3 * EXPIRY_GRACE_MS;
 const DEBT_FACTOR: usize = 2;
 
 /// The result of [`WorkingCopy::evict`].
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Evicted {
     /// The deleted keys that had not expired yet.
@@ -69,7 +68,6 @@ impl WorkingCopy<'_> {
 
     /// Like [`purge`](Self::purge), for the given number of `chunks`. Returns whether another purge would probably
     /// delete more.
-    #[doc(hidden)]
     pub fn purge_chunks(&mut self, chunks: usize) -> Result<bool, CommandError> {
         let earliest = self.clock.earliest;
         let both = |directory: &Directory<'_>| {
@@ -93,7 +91,6 @@ impl WorkingCopy<'_> {
 
     /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most the given number of
     /// `chunks`. It reads only the directory, so nothing but a purge may precede it in a run.
-    #[doc(hidden)]
     pub fn evict(&mut self, goals: &[EvictionGoal], chunks: usize) -> Result<Evicted, CommandError> {
         let len = self.contents.root.map_or(0, |root| root.len) as u64;
         if goals.iter().all(|goal| len <= goal.len_max) {
@@ -112,7 +109,6 @@ impl WorkingCopy<'_> {
     }
 
     /// The number of chunks of expired keys to purge after this run, beside its own, to keep pace with its writes.
-    #[doc(hidden)]
     #[must_use]
     pub fn chunks_owed(&self) -> usize {
         let PurgeDebt { limits, count, len, is_caught_up } = self.purge_debt;
@@ -123,7 +119,6 @@ impl WorkingCopy<'_> {
     }
 
     /// How many keys the run has deleted because they had expired.
-    #[doc(hidden)]
     #[must_use]
     pub fn expired_count(&self) -> u64 {
         self.totals.expired_count

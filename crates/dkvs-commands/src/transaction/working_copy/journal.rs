@@ -11,7 +11,6 @@ use crate::error::CommandError;
 use crate::events::{Event, EventFlags};
 
 /// Something that a run has done. A run's notes are in the order of its actions.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
     /// The transaction with this index in its batch has read a key for a client that caches.
@@ -29,7 +28,6 @@ pub enum Note {
 }
 
 /// The state in which a read has found a key.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sighting {
     /// The key's revision, which each write changes. All absent keys have the same.
@@ -39,7 +37,6 @@ pub struct Sighting {
 }
 
 /// What a write has made of a key.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rewrite {
     /// The revision that it has replaced.
@@ -96,26 +93,22 @@ impl Journal {
 
 impl WorkingCopy<'_> {
     /// Makes the run record its writes, because some keys are tracked.
-    #[doc(hidden)]
     pub fn note_writes(&mut self) {
         self.journal.has_writes = self.is_bundle;
     }
 
     /// Sets the batch index under which the next transaction's reads are tracked. `None` turns that off.
-    #[doc(hidden)]
     pub fn track_reads(&mut self, index: Option<usize>) {
         self.journal.reader = index.filter(|_| self.is_bundle);
         self.journal.has_writes |= self.journal.reader.is_some();
     }
 
     /// Sets the batch index under which the next transaction's writes are noted as its own. `None` turns that off.
-    #[doc(hidden)]
     pub fn track_own_writes(&mut self, index: Option<usize>) {
         self.journal.writer = index;
     }
 
     /// Whether [`note_read`](Self::note_read) does anything.
-    #[doc(hidden)]
     #[must_use]
     pub fn tracks_reads(&self) -> bool {
         self.journal.reader.is_some()
@@ -125,7 +118,6 @@ impl WorkingCopy<'_> {
     ///
     /// # Errors
     /// If the run has noted too much.
-    #[doc(hidden)]
     pub fn note_read(&mut self, name: &Bytes) -> Result<(), CommandError> {
         let Some(index) = self.journal.reader else { return Ok(()) };
         let sighting = self.sight(name)?;
@@ -137,7 +129,6 @@ impl WorkingCopy<'_> {
     ///
     /// # Errors
     /// If its name is too long, or the directory is malformed.
-    #[doc(hidden)]
     pub fn sight(&mut self, name: &Bytes) -> Result<Sighting, CommandError> {
         let record = self.record(name)?;
         Ok(self.sighting_of(record.as_ref()))
@@ -153,14 +144,12 @@ impl WorkingCopy<'_> {
     }
 
     /// Whether the run has had more events than fit its memory.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_lost_events(&self) -> bool {
         self.journal.size.has_lost_events
     }
 
     /// Takes the notes of the whole run.
-    #[doc(hidden)]
     pub fn take_notes(&mut self) -> Vec<Note> {
         let Journal { mut notes, size, .. } = std::mem::take(&mut self.journal);
         if size.has_overflowed {

@@ -12,7 +12,6 @@ use crate::transaction::run_source::RunSource;
 use crate::tree::RunLimits;
 
 /// The limits of the front end's own work on a working copy, such as a script. The front end sets and applies them.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct ProcedureLimits {
     /// The keys in the reply to `KEYS`.
@@ -42,7 +41,6 @@ impl ProcedureLimits {
 
 impl<'a> WorkingCopy<'a> {
     /// The flag with which another thread ends the run, if one can.
-    #[doc(hidden)]
     #[must_use]
     pub fn cancellation(&self) -> Option<Arc<AtomicBool>> {
         self.tree.source()?.cancellation().cloned()

@@ -68,7 +68,7 @@ static ONLY_KEY: Bytes = Bytes::new();
 pub struct WorkingCopy<'a> {
     /// Whether all servers support streams. Otherwise stream commands are refused.
     pub has_streams: bool,
-    #[doc(hidden)]
+    /// The limits of scripts and of the front end's other work on this copy.
     pub procedure_limits: ProcedureLimits,
     is_bundle: bool,
     /// The register's value before the run.

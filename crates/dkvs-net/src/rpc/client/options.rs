@@ -54,7 +54,6 @@ impl Extension {
     /// The deadline of a call that begins at `now`, which gets at least an eighth of `step`. This process may have
     /// stalled since it chose `deadline`, which must not count against the server. A larger allowance would delay the
     /// report of an outage.
-    #[doc(hidden)]
     #[must_use]
     pub fn at_start(self, deadline: Instant, now: Instant) -> Instant {
         Self { step: self.step / 8, ..self }.apply(deadline, now)

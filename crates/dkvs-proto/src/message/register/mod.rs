@@ -22,7 +22,6 @@ use serde::{Deserialize, Serialize};
 pub use self::reports::{
     RefusedCommand, RegisterCounts, RegisterReport, RegistersReport, StateReport, Voting,
 };
-#[doc(hidden)]
 pub use self::votes::CopiedState;
 pub use self::votes::{Phase, Purpose, RegisterAsk, Tombstone, Vote, VoteCount, Voted};
 use super::Refusal;
@@ -93,7 +92,6 @@ pub struct Order {
 
 /// Identifies a message with several orders by the id of its earliest change that is not a retry. `None` for a single
 /// order, or without such a change.
-#[doc(hidden)]
 #[must_use]
 pub fn batch_id(orders: &[Order]) -> Option<OpId> {
     if orders.len() < 2 {

@@ -47,7 +47,6 @@ pub enum RegisterAsk {
     Pages(Box<ReadPages>),
     /// Ask which states of the sender's sorted run the receiver lacks, before a `Copy`. This request and the next two
     /// need protocol 18.
-    #[doc(hidden)]
     Holds {
         /// The storage key before the run.
         #[serde(with = "wire::bytes")]
@@ -59,10 +58,8 @@ pub enum RegisterAsk {
         digests: Vec<EntryHash>,
     },
     /// Store these decided states, which are in storage order. The answer has a vote on each.
-    #[doc(hidden)]
     Copy(#[serde(with = "wire::list")] Vec<CopiedState>),
     /// Like `Votes`, for a sorted run. It is background work, and may have any number of questions.
-    #[doc(hidden)]
     VoteRun {
         /// The sender's vote counter.
         count: VoteCount,
@@ -94,7 +91,6 @@ pub struct Tombstone {
 }
 
 /// A state that a majority has accepted under one ballot.
-#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedState {
     /// The register.

@@ -141,7 +141,6 @@ impl<T: Store> Replica<T> {
     ///
     /// # Errors
     /// The same errors as [`Replica::prepare`].
-    #[doc(hidden)]
     pub fn promise(&self, group: GroupId, round: Round) -> Result<u64, Voted> {
         self.check_voting().map_err(Voted::Refused)?;
         let state = &mut *self.state.borrow_mut();
@@ -202,7 +201,6 @@ impl<T: Store> Replica<T> {
     ///
     /// # Errors
     /// If this server accepts no copies now.
-    #[doc(hidden)]
     pub fn take_copy(&self, group: GroupId, name: &Bytes, decided: &Accepted) -> Result<Voted, ReplicaError> {
         self.check_voting().map_err(ReplicaError::Refused)?;
         self.admit(&Lease::unlimited(), Need::Repair)?;

@@ -64,7 +64,6 @@ impl<T: Store> Replica<T> {
 
     /// Fails while this disk may lack writes of quorum keys that it has acknowledged. A read quorum that counted it
     /// could miss them.
-    #[doc(hidden)]
     pub fn check_up_to_date(&self) -> Result<(), Refusal> {
         let registers = &self.state.borrow().registers;
         if registers.trust == Trust::Proven || registers.is_repaired {
@@ -75,7 +74,6 @@ impl<T: Store> Replica<T> {
     }
 
     /// Notes that this disk has received all quorum keys that the other owners have.
-    #[doc(hidden)]
     pub fn note_repaired(&self) {
         self.state.borrow_mut().registers.is_repaired = true;
     }
@@ -85,7 +83,6 @@ impl<T: Store> Replica<T> {
     /// the server has no witness, because a reverted machine could catch up while it is cut off.
     ///
     /// The rise needs a sync, which the durability `memory` is meant to avoid.
-    #[doc(hidden)]
     pub fn tick_counter(&self, tick: Duration, has_witness: bool) {
         let may_sync = self.config.durability != Durability::Memory && self.admit_reclaim().is_ok();
         let state = &mut *self.state.borrow_mut();

@@ -21,7 +21,6 @@ impl<T: Store> Replica<T> {
     ///
     /// # Errors
     /// When the next records cannot be read: another owner has to be asked.
-    #[doc(hidden)]
     pub async fn read_run(
         self: &Rc<Self>,
         list: List,
@@ -36,7 +35,6 @@ impl<T: Store> Replica<T> {
     ///
     /// # Errors
     /// The same errors as [`Replica::read_run`].
-    #[doc(hidden)]
     pub async fn sum_run(
         self: &Rc<Self>,
         list: List,

@@ -81,7 +81,6 @@ impl<T: Store> Replica<T> {
 
     /// Like [`Replica::run_after`], for registers. Tombstone GC need not wait for them, because an acceptor rejects a
     /// late copy whose ballot is not above those of the tombstones that it has removed.
-    #[doc(hidden)]
     pub async fn register_run_after(
         &self,
         after: Bytes,
@@ -99,7 +98,6 @@ impl<T: Store> Replica<T> {
 
     /// Returns the indices of the `digests` of a peer's run that this server does not find on its disk. It reads only a
     /// little more than the run has, so it may list some that it does hold.
-    #[doc(hidden)]
     pub async fn lacking_registers(
         &self,
         after: Bytes,

@@ -33,7 +33,6 @@ const ENTRIES_PER_KEY_MAX: usize = 8;
 const FOUND_LEN_MAX: usize = 4 << 20;
 
 /// How a run gives way to clients.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub enum Pacing {
     /// The run is throttled like all background work.
@@ -61,7 +60,6 @@ struct Missing {
 impl<T: Store> Replica<T> {
     /// Calls `visit` with the index of each key, at a moment when that key is cached. The calls have no fixed order.
     /// It is quick if the keys are neighbors on the disk. It ends at the first error.
-    #[doc(hidden)]
     pub async fn visit_run(
         self: &Rc<Self>,
         kind: RecordKind,

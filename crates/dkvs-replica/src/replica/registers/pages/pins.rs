@@ -130,7 +130,6 @@ impl<T: Store> Replica<T> {
     }
 
     /// Whether an upload or a pull has stored pages of this register within this time.
-    #[doc(hidden)]
     pub fn is_receiving(&self, name: &Bytes, within: Duration) -> bool {
         let is_recent = |pin: &Rc<Pin>| pin.stored.get().is_some_and(|stored| stored.elapsed() < within);
         self.state.borrow().registers.pages.pins_of(name).any(is_recent)

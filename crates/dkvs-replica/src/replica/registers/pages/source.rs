@@ -76,7 +76,6 @@ impl<T: Store> Replica<T> {
     ///
     /// `prepare` creates the work once a permit is held. It is called again if the work had to wait for a permit for
     /// more work. A caller whose result takes much memory keeps the permit along with it.
-    #[doc(hidden)]
     pub async fn with_pages_and_permit<A, W>(
         &self,
         name: &[u8],
@@ -101,7 +100,6 @@ impl<T: Store> Replica<T> {
 
     /// Reads a prefix of these pages for a pull or a download, up to `len_max` bytes. Pages that this server lacks are
     /// left out, and none is added to the cache.
-    #[doc(hidden)]
     pub async fn read_page_run(
         &self,
         name: &[u8],

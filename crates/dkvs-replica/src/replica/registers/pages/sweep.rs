@@ -87,14 +87,12 @@ enum Next {
 
 impl Sweep {
     /// Whether the register held a tree when the sweep began. Without a tree, no command adds garbage.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_tree(&self) -> bool {
         self.has_tree
     }
 
     /// Limits the marks for each level of the tree.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_marks_max(self, count: usize) -> Self {
         self.marks.borrow_mut().count_max = count.max(1);
