@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 use super::network::{CLIENTS, Place};
 use super::record::{Record, lock};
 use super::servers::Servers;
-use super::workload::{AddressedSocket, Workload, client};
+use super::workload::{Workload, client};
 
 const DATABASE: u8 = 1;
 /// Operations on the keys in use before the next ones begin. The checker is sharper on short histories.
@@ -56,7 +56,7 @@ pub(crate) struct Registers {
 
 /// A register as one client calls it.
 struct Target<'a> {
-    client: &'a Client<AddressedSocket>,
+    client: &'a Client,
     key: &'a str,
     timeout: Duration,
     /// Whether an increment of unknown outcome is sent once more.
@@ -229,11 +229,7 @@ impl Target<'_> {
     }
 
     /// Both attempts together are one operation: they must count once.
-    async fn add(
-        &self,
-        register: &Register<AddressedSocket>,
-        by: i64,
-    ) -> Result<Changed<i64>, RegisterError> {
+    async fn add(&self, register: &Register, by: i64) -> Result<Changed<i64>, RegisterError> {
         if !self.repeats {
             return register.add(by).await;
         }
@@ -253,7 +249,7 @@ async fn has_time(deadline: Instant) -> bool {
     Instant::now() < deadline
 }
 
-fn only<T>(when: Condition, change: Change<AddressedSocket, T>) -> Change<AddressedSocket, T> {
+fn only<T>(when: Condition, change: Change<T>) -> Change<T> {
     match when {
         Condition::Always => change,
         Condition::Absent => change.if_absent(),

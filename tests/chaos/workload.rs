@@ -106,7 +106,7 @@ impl Socket for AddressedSocket {
 }
 
 /// A client at an address of the sandbox.
-pub(crate) async fn client(ip: IpAddr) -> Client<AddressedSocket> {
+pub(crate) async fn client(ip: IpAddr) -> Client {
     let servers = Servers::list();
     let address = |entry: &dkvs_core::ring::servers::ServerEntry| {
         SocketAddr::new(entry.name.host().to_string().parse().expect("an address"), PORT)
@@ -243,7 +243,7 @@ impl Workload {
 
 /// One task of a client.
 struct Worker {
-    client: Client<AddressedSocket>,
+    client: Client,
     number: u32,
     work: Arc<Workload>,
     ip: IpAddr,

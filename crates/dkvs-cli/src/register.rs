@@ -16,7 +16,7 @@ use dkvs::register::{
     Change, Changed, Collection, CommandError, Kind, Register, RegisterError, STRING_LEN_MAX, Versioned,
     Voting,
 };
-use dkvs::{Bytes, Client, Socket};
+use dkvs::{Bytes, Client};
 use dkvs_bulk::terminal::{counted, escaped, note};
 use dkvs_commands::{Readable, double_text};
 use serde::Serialize;
@@ -242,9 +242,9 @@ pub(crate) fn show(
 }
 
 /// Applies a change under an operation id, with which the user can safely repeat it.
-async fn apply<S: Socket, T: 'static>(
+async fn apply<T: 'static>(
     client: &Client,
-    mut change: Change<S, T>,
+    mut change: Change<T>,
     if_absent: bool,
     ttl: Option<Duration>,
     options: &ChangeOptions,

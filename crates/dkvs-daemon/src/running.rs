@@ -12,7 +12,7 @@ use bytes::Bytes;
 use dkvs_cluster::{HostError, Hosted, ReplicaError, ServerConfig};
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::servers::ServerName;
-use dkvs_net::{Addresses, Bound, Port};
+use dkvs_net::{Addresses, Bound};
 use dkvs_storage::{AnyStore, DataDir, DiskConfig, DiskStore, MemoryStore, Start, Store};
 use tokio::task::{JoinSet, spawn_blocking};
 
@@ -108,7 +108,7 @@ pub(crate) fn directory_name(name: &ServerName) -> String {
 
 /// A running server, with its data directory.
 pub(crate) struct Running {
-    server: Hosted<Port, AnyStore>,
+    server: Hosted,
     /// Holds the directory's lock. `None` in memory.
     dir: Option<DataDir>,
     addresses: Addresses,

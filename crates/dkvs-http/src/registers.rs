@@ -26,7 +26,6 @@ use dkvs::register::{
 use dkvs::{KeyPage, Operation, Partition};
 use dkvs_commands::Readable;
 use dkvs_metrics::Outcome;
-use dkvs_net::Port;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -298,11 +297,7 @@ impl<'a> RegisterWrite<'a> {
         Ok(Self { front_end, register, preconditions: Preconditions::parse(headers)?, repeated })
     }
 
-    async fn send<T: 'static>(
-        &self,
-        change: Change<Port, T>,
-        ttl: Option<Duration>,
-    ) -> Result<Changed<T>, Early> {
+    async fn send<T: 'static>(&self, change: Change<T>, ttl: Option<Duration>) -> Result<Changed<T>, Early> {
         let mut change = match (&self.preconditions.if_match, &self.preconditions.if_none_match) {
             (None, None) => change,
             (None, Some(Tags::Any)) => change.if_absent(),

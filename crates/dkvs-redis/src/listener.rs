@@ -6,7 +6,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::{Client, Socket};
+use dkvs::Client;
 use dkvs_net::threads::{Thread, Threads};
 use dkvs_proto::message::refused::RefusalReason;
 use futures::FutureExt;
@@ -47,26 +47,21 @@ const STOP_GRACE: Duration = Duration::from_secs(2);
 /// Serves Redis clients on `listener` until `stop` is cancelled. Then it answers the requests that have arrived.
 ///
 /// Run it on a current-thread runtime: the order of a pipeline's reads relies on tasks never running in parallel.
-pub async fn serve<S: Socket>(
-    listener: TcpListener,
-    client: Client<S>,
-    config: Config,
-    stop: CancellationToken,
-) {
+pub async fn serve(listener: TcpListener, client: Client, config: Config, stop: CancellationToken) {
     serve_on(listener, client, Vec::new(), config, stop).await;
 }
 
 /// Like [`serve`], but shares the connections with other `threads`. Each has a current-thread runtime, which must run
 /// until this returns, and a client that was made on it.
-pub async fn serve_on<S: Socket>(
+pub async fn serve_on(
     listener: TcpListener,
-    client: Client<S>,
-    threads: Vec<(Handle, Client<S>)>,
+    client: Client,
+    threads: Vec<(Handle, Client)>,
     config: Config,
     stop: CancellationToken,
 ) {
-    let threads = threads.into_iter().map(|(runtime, client)| (runtime, client.without_socket_type()));
-    serve_tcp(listener, client.without_socket_type(), threads.collect(), config, stop).await;
+    let threads = threads.into_iter().map(|(runtime, client)| (runtime, client));
+    serve_tcp(listener, client, threads.collect(), config, stop).await;
 }
 
 fn serve_tcp(

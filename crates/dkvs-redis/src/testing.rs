@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs::{Client, Socket};
+use dkvs::Client;
 use dkvs_commands::Slot;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_lua::Script;
@@ -35,11 +35,11 @@ pub const STACK_LEN: usize = dkvs_lua::STACK_LEN;
 
 /// Like [`serve`](crate::serve), on a simulated machine. `connections` arrive at `local`, each with its client's
 /// address.
-pub async fn serve<S: Socket>(
+pub async fn serve(
     machine: Arc<dyn Machine>,
     local: SocketAddr,
     connections: BoxStream<'static, io::Result<(Box<dyn ByteStream>, SocketAddr)>>,
-    client: Client<S>,
+    client: Client,
     config: Config,
     stop: CancellationToken,
 ) {
@@ -47,7 +47,7 @@ pub async fn serve<S: Socket>(
     let accepted = connections.map(move |accepted| {
         accepted.map(|(stream, address)| Accepted { stream: Transport::Right(stream), address, local })
     });
-    let front_end = FrontEnd::new(client.without_socket_type(), config, CommandStats::new(table::names()));
+    let front_end = FrontEnd::new(client, config, CommandStats::new(table::names()));
     serve_all(accepted.boxed(), Some(local), front_end, Vec::new(), stop).await;
 }
 

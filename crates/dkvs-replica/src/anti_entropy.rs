@@ -23,7 +23,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::ring::{Ring, placement};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
-use dkvs_storage::{Keyspace, Store};
+use dkvs_storage::Keyspace;
 use tokio::time::Instant;
 
 use crate::kind::RecordKind;
@@ -137,9 +137,9 @@ impl AntiEntropy {
     }
 
     /// Answers one request of a peer's Merkle exchange.
-    pub async fn answer<T: Store>(
+    pub async fn answer(
         &self,
-        replica: &Replica<T>,
+        replica: &Replica,
         from: ServerIndex,
         compare: Compare,
     ) -> Result<RepairAnswer, ReplicaError> {

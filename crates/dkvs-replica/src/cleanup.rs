@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::ring::{Ring, placement};
-use dkvs_storage::Store;
 use tokio::time::sleep;
 
 use crate::kind::RecordKind;
@@ -24,7 +23,7 @@ const PAGE_PAUSE: Duration = Duration::from_millis(5);
 const RETRY: Duration = Duration::from_secs(5);
 
 /// Makes one pass over the partitions that `me` does not own. The ring must have a single layout.
-pub async fn run<T: Store>(replica: Rc<Replica<T>>, ring: Arc<Ring>, me: ServerIndex) {
+pub async fn run(replica: Rc<Replica>, ring: Arc<Ring>, me: ServerIndex) {
     let others = placement::partitions_of_others(&ring, me);
     let remove = |kind, key: &Bytes| {
         let is_holder = |copies: u16| ring.holders(key, copies.into()).any(|holder| holder == me);

@@ -9,7 +9,7 @@ use dkvs_core::ring::Ring;
 use dkvs_core::ring::groups::GroupId;
 use dkvs_proto::message::register::{Purpose, Voted};
 use dkvs_proto::register::Accepted;
-use dkvs_storage::{Store, StoreError};
+use dkvs_storage::StoreError;
 
 use crate::membership::{Seat, Views};
 use crate::{Replica, ReplicaError, WriteOptions};
@@ -32,7 +32,7 @@ impl WriteOptions {
 }
 
 #[doc(hidden)]
-impl<T: Store> Replica<T> {
+impl Replica {
     #[deprecated(note = "use `repair`")]
     pub fn mend(&self, key: &Bytes, theirs: &Record, again: u64) -> Result<(), ReplicaError> {
         self.repair(key, theirs, again)
@@ -44,7 +44,7 @@ impl<T: Store> Replica<T> {
     }
 }
 
-impl<T: Store> Views<T> {
+impl Views {
     /// This server's standing in a view.
     #[deprecated(note = "use `seat`")]
     pub fn place(&self, view: &View, ring: &Ring) -> Seat {
@@ -52,7 +52,7 @@ impl<T: Store> Views<T> {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Reads a record of the repair list again, and takes it off the list if it is whole.
     #[deprecated(note = "use `delist_if_whole`")]
     pub async fn is_whole_again(self: &Rc<Self>, key: &Bytes) -> Result<bool, ReplicaError> {

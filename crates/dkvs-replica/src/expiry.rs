@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_storage::{Keyspace, ScanLimit, Store};
+use dkvs_storage::{Keyspace, ScanLimit};
 use futures::future::try_join_all;
 use tokio::time::sleep;
 
@@ -37,8 +37,8 @@ const PIECE_BYTES_MAX: usize = 4 << 20;
 const REMOVED_LEN_MIN: usize = 1 << 10;
 
 /// Like [`run_with`], but for a server that leaves all expired parts to tombstone GC.
-pub async fn run<T: Store, F: Future<Output = Option<WallMs>>>(
-    replica: Rc<Replica<T>>,
+pub async fn run<F: Future<Output = Option<WallMs>>>(
+    replica: Rc<Replica>,
     clock: Rc<Clock>,
     witness: impl Fn() -> F,
 ) {
@@ -47,8 +47,8 @@ pub async fn run<T: Store, F: Future<Output = Option<WallMs>>>(
 
 /// Drops expired values, until this future is dropped. `witness` asks a peer for its time. `remove_parts` is called for
 /// each long, expired key that merges, because no server may drop the bytes of such a key on its own.
-pub async fn run_with<T: Store, F: Future<Output = Option<WallMs>>>(
-    replica: Rc<Replica<T>>,
+pub async fn run_with<F: Future<Output = Option<WallMs>>>(
+    replica: Rc<Replica>,
     clock: Rc<Clock>,
     witness: impl Fn() -> F,
     remove_parts: impl AsyncFn(&Bytes),
@@ -58,8 +58,8 @@ pub async fn run_with<T: Store, F: Future<Output = Option<WallMs>>>(
 
 /// Like [`run_with`], but avoids counting a key twice. Each owner drops its own copy, so a key is counted as expired
 /// only where `is_first_owner` holds.
-pub async fn run_counting<T: Store, F: Future<Output = Option<WallMs>>>(
-    replica: Rc<Replica<T>>,
+pub async fn run_counting<F: Future<Output = Option<WallMs>>>(
+    replica: Rc<Replica>,
     clock: Rc<Clock>,
     witness: impl Fn() -> F,
     remove_parts: impl AsyncFn(&Bytes),
@@ -93,8 +93,8 @@ pub async fn run_counting<T: Store, F: Future<Output = Option<WallMs>>>(
 }
 
 /// Drops the values whose expiry is at or after `from` and before `until`. Returns the time of the next expiry.
-async fn drop_values<T: Store>(
-    replica: &Rc<Replica<T>>,
+async fn drop_values(
+    replica: &Rc<Replica>,
     from: WallMs,
     until: WallMs,
     remove_parts: &impl AsyncFn(&Bytes),

@@ -25,7 +25,7 @@ use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_core::ring::{Ring, RingId};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::view::{ViewReport, VoteAnswer};
-use dkvs_storage::{Contents, DynStore, Store, StoreError};
+use dkvs_storage::{Contents, Store, StoreError};
 use rand::Rng;
 use rand::rngs::StdRng;
 use tokio::sync::Notify;
@@ -103,8 +103,8 @@ pub enum Seat {
 }
 
 /// One server's membership state.
-pub struct Views<T = DynStore> {
-    replica: Rc<Replica<T>>,
+pub struct Views {
+    replica: Rc<Replica>,
     /// The server's name.
     pub name: ServerName,
     random: RefCell<StdRng>,
@@ -126,9 +126,9 @@ struct ViewState {
     counts: BTreeMap<DiskId, u64>,
 }
 
-impl<T: Store> Views<T> {
+impl Views {
     /// Creates the state of a server that starts in `view`.
-    pub fn new(replica: Rc<Replica<T>>, name: ServerName, view: View, kept: Notes, random: StdRng) -> Self {
+    pub fn new(replica: Rc<Replica>, name: ServerName, view: View, kept: Notes, random: StdRng) -> Self {
         let votes = kept.votes.filter(|(epoch, _)| *epoch == view.epoch).map(|(_, votes)| votes);
         let state = ViewState {
             written: (view.epoch, 0),
@@ -325,7 +325,7 @@ impl<T: Store> Views<T> {
 mod tests {
     use dkvs_core::membership::view::Layout;
     use dkvs_core::ring::servers;
-    use dkvs_fake_disk::{Disk, FakeStore};
+    use dkvs_fake_disk::Disk;
     use futures::FutureExt;
     use rand::SeedableRng;
 
@@ -337,7 +337,7 @@ mod tests {
         View { epoch, ..View::first(Layout { copies: 3, servers }) }
     }
 
-    async fn start(disk: &Disk) -> (Life, Views<FakeStore>) {
+    async fn start(disk: &Disk) -> (Life, Views) {
         let life = open(disk).await;
         let notes = life.read(Notes::read).await.unwrap();
         let (name, view) = (ServerName::new("a", 1).unwrap(), notes.view.clone().unwrap_or(view(0)));

@@ -5,7 +5,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use dkvs_storage::Store;
 use futures::future::join;
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +19,7 @@ const PAGE_ENTRIES: u64 = 256;
 const ERROR_PAUSE: Duration = Duration::from_secs(1);
 
 /// Reads records whenever a leaf is not known, until dropped.
-pub async fn run<T: Store>(replica: Rc<Replica<T>>) {
+pub async fn run(replica: Rc<Replica>) {
     loop {
         let began = Instant::now();
         match replica.read_tree_page().await {

@@ -18,7 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::position::Partition;
-use dkvs_storage::{Contents, ScanLimit, Store, StoreError};
+use dkvs_storage::{Contents, ScanLimit, StoreError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
@@ -104,8 +104,8 @@ impl ScrubbedPage {
 }
 
 /// Scans all entries at `bytes_per_s` (0 disables it), counts the pass in `passes`, and repeats after `pause`.
-pub async fn run<T: Store>(
-    replica: Rc<Replica<T>>,
+pub async fn run(
+    replica: Rc<Replica>,
     clock: Rc<Clock>,
     bytes_per_s: u64,
     pause: Duration,
@@ -131,12 +131,7 @@ pub async fn run<T: Store>(
 }
 
 /// Scans the remaining entries of one kind.
-async fn pass<T: Store>(
-    replica: &Rc<Replica<T>>,
-    mut position: ScrubPosition,
-    clock: &Clock,
-    bytes_per_s: u64,
-) {
+async fn pass(replica: &Rc<Replica>, mut position: ScrubPosition, clock: &Clock, bytes_per_s: u64) {
     let Some(&kind) = RecordKind::ALL.get(usize::from(position.kind)) else { return };
     let pace = Pace::new(bytes_per_s);
     let entry_len_min =
@@ -190,8 +185,8 @@ async fn pass<T: Store>(
 }
 
 /// Reads a page, and retries with pauses while the disk's reads fail.
-async fn read_page<T: Store>(
-    replica: &Replica<T>,
+async fn read_page(
+    replica: &Replica,
     kind: RecordKind,
     after: Option<&[u8]>,
     clock: &Clock,
@@ -211,7 +206,7 @@ async fn read_page<T: Store>(
     }
 }
 
-async fn reclaim<T: Store>(replica: &Rc<Replica<T>>, storage_keys: &[Bytes]) {
+async fn reclaim(replica: &Rc<Replica>, storage_keys: &[Bytes]) {
     for key in storage_keys.iter().filter_map(key_at) {
         if let Err(error) = replica.load(&key).await.and_then(|()| replica.reclaim(&key)) {
             tracing::debug!(%error, "cannot free the space of an expired value now");

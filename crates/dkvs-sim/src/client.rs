@@ -51,7 +51,7 @@ impl NewValue {
 
 /// A client that several workers share.
 pub(crate) struct Recorded {
-    client: Client<SimSocket>,
+    client: Client,
     host: Host,
     /// Number of writes so far. It is the sequence number of the next write.
     writes: AtomicU64,
@@ -121,7 +121,7 @@ impl Recorded {
 
 impl Recorded {
     /// The client itself, for requests that are not about quorum keys.
-    pub(crate) fn client(&self) -> &Client<SimSocket> {
+    pub(crate) fn client(&self) -> &Client {
         &self.client
     }
 
@@ -302,7 +302,7 @@ impl Worker {
         key: &KeyPlan,
         quorum: QuorumPlan,
         write: ValueId,
-        put: Put<SimSocket>,
+        put: Put,
     ) -> Result<Written, Error> {
         let Recorded { client, shared, .. } = &*self.recorded;
         let home = self.recorded.home();

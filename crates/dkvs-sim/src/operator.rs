@@ -34,7 +34,6 @@ use crate::plan::{COPIES, DATACENTERS, DatacenterPlan, NODES};
 use crate::registers::losses;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
-use crate::socket::SimSocket;
 use crate::trace::now;
 
 /// Commands during the faults, if all succeed at once.
@@ -268,7 +267,7 @@ pub(crate) async fn run(shared: Arc<Shared>, host: Host) -> turmoil::Result {
 }
 
 /// Goes on without several servers: by a vote, if they are one datacenter and enough others are left.
-async fn give_up(client: &Client<SimSocket>, view: &View, lost: &BTreeSet<ServerName>) -> Result<u64, Error> {
+async fn give_up(client: &Client, view: &View, lost: &BTreeSet<ServerName>) -> Result<u64, Error> {
     let datacenter =
         view.old.servers.iter().find(|entry| lost.contains(&entry.name)).and_then(ServerEntry::datacenter);
     match (view.recovered(lost, view.disks.clone()), datacenter) {

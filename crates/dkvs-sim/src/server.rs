@@ -75,7 +75,7 @@ fn ring_for(shared: &Shared, me: ServerIndex) -> Result<(Arc<Ring>, Vec<SocketAd
 
 /// A running server. When it ends for any reason, its gauges are read.
 struct Life {
-    server: Server<SimSocket, FakeStore>,
+    server: Server,
     me: ServerIndex,
     shared: Arc<Shared>,
 }

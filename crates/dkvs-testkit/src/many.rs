@@ -4,8 +4,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use dkvs::{Client, ClientConfig, Error, ErrorKind};
-use dkvs_net::Socket;
-use dkvs_net::faults::FaultySocket;
 use futures::{StreamExt, stream};
 
 use crate::cluster::host::Host;
@@ -22,7 +20,7 @@ pub fn key(number: usize) -> String {
 
 /// A client with a timeout that a busy machine rarely exceeds. After that timeout, coordinators write hints for owners
 /// that are down.
-pub async fn client<H: Host>(cluster: &Cluster<H>) -> Client<FaultySocket<H::Socket>> {
+pub async fn client<H: Host>(cluster: &Cluster<H>) -> Client {
     let timeout = Duration::from_secs(5);
     let config = ClientConfig { timeout, silence_max: SILENCE_MAX, ..ClientConfig::default() };
     cluster.client_with(config).await
@@ -32,7 +30,7 @@ pub async fn client<H: Host>(cluster: &Cluster<H>) -> Client<FaultySocket<H::Soc
 ///
 /// # Panics
 /// If a write is not acknowledged by two owners.
-pub async fn put_all(client: &Client<impl Socket>, numbers: Range<usize>, value: &str) {
+pub async fn put_all(client: &Client, numbers: Range<usize>, value: &str) {
     write_all(numbers, |number| client.put(key(number), format!("{value} {number}")).w(2)).await;
 }
 
@@ -40,7 +38,7 @@ pub async fn put_all(client: &Client<impl Socket>, numbers: Range<usize>, value:
 ///
 /// # Panics
 /// If a delete is not acknowledged by two owners.
-pub async fn delete_all(client: &Client<impl Socket>, numbers: Range<usize>) {
+pub async fn delete_all(client: &Client, numbers: Range<usize>) {
     write_all(numbers, |number| client.delete(key(number)).w(2)).await;
 }
 

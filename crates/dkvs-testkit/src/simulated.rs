@@ -19,7 +19,7 @@ use crate::network::{Network, Port};
 use crate::plan::Plan;
 
 pub type SimCluster = Cluster<Tasks>;
-pub type SimClient = Client<FaultySocket<Port>>;
+pub type SimClient = Client;
 
 /// Starts the servers of a plan, and waits until they have agreed on a view.
 pub async fn simulate(plan: Plan) -> SimCluster {
@@ -44,7 +44,7 @@ impl Tasks {
 impl Host for Tasks {
     type Socket = Port;
     type Bound = Port;
-    type Running = TestServer<Port>;
+    type Running = TestServer;
 
     fn bind_free(&self) -> Port {
         self.network.port(SocketAddr::from(([127, 0, 0, 1], self.take_number())))
@@ -76,7 +76,7 @@ impl Host for Tasks {
 
     async fn with<A: Send + 'static, F: Future<Output = A> + 'static>(
         running: &Self::Running,
-        work: impl FnOnce(TestServer<Port>) -> F + Send + 'static,
+        work: impl FnOnce(TestServer) -> F + Send + 'static,
     ) -> A {
         work(running.clone()).await
     }

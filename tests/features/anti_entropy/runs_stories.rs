@@ -12,7 +12,7 @@ use dkvs_proto::message::register::{CopiedState, RegisterAsk, Voted};
 use dkvs_proto::message::replica::{Ask, DigestedEntry, ReplicaAnswer};
 use dkvs_storage::Keyspace;
 use dkvs_testkit::eventually_within;
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 
@@ -35,7 +35,7 @@ fn value(number: usize) -> Bytes {
 }
 
 /// Writes each key as a quorum key and as a register of database 1, to all its owners.
-async fn fill(client: &Client<Port>) {
+async fn fill(client: &Client) {
     let write = async |number| {
         client.put(key(number), value(number)).await.unwrap();
         client.register(1, key(number)).set(value(number)).await.unwrap();
@@ -49,11 +49,7 @@ fn counts(stage: &Stage, server: char) -> [usize; 2] {
 }
 
 /// The values that the pages have settled, and the keys that they have left to single reads.
-async fn read_all(
-    client: &Client<Port>,
-    listing: Listing,
-    lane: usize,
-) -> (BTreeMap<Bytes, Bytes>, Vec<Bytes>) {
+async fn read_all(client: &Client, listing: Listing, lane: usize) -> (BTreeMap<Bytes, Bytes>, Vec<Bytes>) {
     let mut reader = client.run_reader(listing, lane);
     let mut settled = BTreeMap::new();
     let mut unsettled = Vec::new();

@@ -10,12 +10,12 @@ use std::time::Duration;
 use dkvs_auth::Keys;
 use dkvs_core::merkle::{EntryHash, Node, PartitionSet};
 use dkvs_replica::{Clock, Replica, ReplicaConfig, SiblingLimits, merkle_rebuild};
-use dkvs_storage::{DiskConfig, DiskStore, Durability, Keyspace, Start};
+use dkvs_storage::{DiskConfig, DiskStore, Durability, DynStore, Keyspace, Start};
 use dkvs_tests::{GOLDEN, eventually};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-async fn open(store: &Arc<DiskStore>, is_original: bool) -> Rc<Replica<DiskStore>> {
+async fn open(store: &Arc<DiskStore>, is_original: bool) -> Rc<Replica> {
     let config = ReplicaConfig {
         durability: Durability::Memory,
         table_bytes_max: 1 << 20,
@@ -31,10 +31,12 @@ async fn open(store: &Arc<DiskStore>, is_original: bool) -> Rc<Replica<DiskStore
         is_original,
     };
     let clock = Rc::new(Clock::new(Arc::new(|| 1_000), 1_000));
-    Replica::open(store.clone(), Start::Unclean, config, clock, StdRng::seed_from_u64(1)).await.unwrap()
+    Replica::open(DynStore::new(store.clone()), Start::Unclean, config, clock, StdRng::seed_from_u64(1))
+        .await
+        .unwrap()
 }
 
-fn roots(replica: &Replica<DiskStore>) -> Option<[EntryHash; 2]> {
+fn roots(replica: &Replica) -> Option<[EntryHash; 2]> {
     let root = |keyspace| replica.tree_sum(keyspace, Node::ROOT, &PartitionSet::of(|_| true));
     Some([root(Keyspace::Records)?, root(Keyspace::Registers)?])
 }

@@ -11,7 +11,6 @@ use dkvs_proto::message::register::Voted;
 use dkvs_proto::message::replica::{Ask, DigestedEntry};
 use dkvs_storage::{Keyspace, Start};
 use dkvs_testkit::eventually_within;
-use dkvs_testkit::network::Port;
 use futures::future::{join, join_all};
 use tokio::time::{Instant, sleep};
 
@@ -30,17 +29,12 @@ fn new_value() -> NewValue {
     NewValue { kind: Kind::STRING, bytes: "run".into(), expires: None, written: None, above: 0 }
 }
 
-async fn run(
-    client: &Client<Port>,
-    db: Option<u8>,
-    count: usize,
-    value: Option<NewValue>,
-) -> Vec<RunOutcome> {
+async fn run(client: &Client, db: Option<u8>, count: usize, value: Option<NewValue>) -> Vec<RunOutcome> {
     let change = |number| RunChange { key: key(number), value: value.clone(), name: None };
     client.write_run(db, (0..count).map(change).collect(), Durability::Fsync).await
 }
 
-async fn values(client: &Client<Port>, db: Option<u8>, number: usize) -> Vec<Bytes> {
+async fn values(client: &Client, db: Option<u8>, number: usize) -> Vec<Bytes> {
     match db {
         None => client.get(key(number)).await.unwrap().siblings().iter().flatten().cloned().collect(),
         Some(db) => {
@@ -49,7 +43,7 @@ async fn values(client: &Client<Port>, db: Option<u8>, number: usize) -> Vec<Byt
     }
 }
 
-async fn set(client: &Client<Port>, db: Option<u8>, number: usize) {
+async fn set(client: &Client, db: Option<u8>, number: usize) {
     match db {
         None => drop(client.put(key(number), "alone").await.unwrap()),
         Some(db) => drop(client.register(db, key(number)).set("alone").await.unwrap()),
@@ -62,7 +56,7 @@ fn copies(stage: &Stage, servers: &str, db: Option<u8>) -> usize {
 }
 
 /// Lets the client fetch the view, and the servers compare their clocks.
-async fn warm_up(client: &Client<Port>) {
+async fn warm_up(client: &Client) {
     client.register(2, "warm").get().await.unwrap();
     sleep(A_MOMENT).await;
 }

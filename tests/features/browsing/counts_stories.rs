@@ -11,10 +11,9 @@ use crate::browsing::listings_stories::{keys, list, set_all};
 use crate::helpers::redis_stage::Redis;
 use crate::helpers::register_stage::play;
 use crate::helpers::stage::{A_MOMENT, Stage, layout};
-use dkvs_testkit::network::Port;
 
 /// Fills databases 1 and 15. The first needs two pages of a scan.
-async fn fill(client: &Client<Port>) {
+async fn fill(client: &Client) {
     set_all(client, 1, &keys(300)).await;
     set_all(client, 1, &keys(5)).await;
     set_all(client, 15, &keys(3)).await;

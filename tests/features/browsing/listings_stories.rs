@@ -11,19 +11,18 @@ use tokio::time::sleep;
 
 use crate::helpers::register_stage::play;
 use crate::helpers::stage::{A_MOMENT, layout};
-use dkvs_testkit::network::Port;
 
 /// Some keys begin with the byte at which a seek does.
 pub(crate) fn keys(count: u16) -> BTreeSet<Bytes> {
     (0..count).map(|number| Bytes::copy_from_slice(&(!number).to_le_bytes())).chain([Bytes::new()]).collect()
 }
 
-pub(crate) async fn set_all(client: &Client<Port>, db: u8, keys: &BTreeSet<Bytes>) {
+pub(crate) async fn set_all(client: &Client, db: u8, keys: &BTreeSet<Bytes>) {
     try_join_all(keys.iter().map(|key| client.register(db, key).set("v").into_future())).await.unwrap();
 }
 
 /// All keys of a database, and the number of pages.
-pub(crate) async fn list(client: &Client<Port>, db: u8, records: usize) -> (BTreeSet<Bytes>, usize) {
+pub(crate) async fn list(client: &Client, db: u8, records: usize) -> (BTreeSet<Bytes>, usize) {
     let mut found = BTreeSet::new();
     let mut pages = 0;
     let mut next = Some(Partition::new(0));

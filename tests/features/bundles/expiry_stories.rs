@@ -5,7 +5,7 @@ use std::time::Duration;
 use dkvs::Client;
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::PageLimits;
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::{Redis, bundle_owners, give_inbox};
@@ -18,7 +18,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const BUNDLE_LEN_MAX: usize = 128 << 10;
 const FULL: &str = "-OOM this database is full";
 
-async fn open_bundle(client: &Client<Port>) -> Redis {
+async fn open_bundle(client: &Client) -> Redis {
     let limits = PageLimits { collection_len_max: BUNDLE_LEN_MAX, ..PageLimits::default() };
     let mut redis = Redis::with_page_limits(client, limits).await;
     assert_eq!(redis.ask("SELECT 16").await, "+OK");
@@ -32,7 +32,7 @@ fn set_keys(prefix: &str, count: usize, len: usize, ttl_ms: u64) -> String {
 }
 
 /// Also the keys that have expired. Asking for them purges none.
-async fn stored_keys(client: &Client<Port>) -> u64 {
+async fn stored_keys(client: &Client) -> u64 {
     client.bundle_key_count(client.bundle_owners(16)[0], 16).await.unwrap()
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dkvs::Client;
 use dkvs_commands::tree::StepLimits;
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::collections::sweeps_stories::count_whole_pages;
@@ -31,19 +31,19 @@ const BEFORE: &str = "*3 :301 :300 $-1";
 const AFTER: &str = "*3 :102 :100 $3 200";
 
 /// All front ends of a story take the work time of the latest.
-async fn connect(client: &Client<Port>, db: u8, work_time: Duration) -> Redis {
+async fn connect(client: &Client, db: u8, work_time: Duration) -> Redis {
     let mut redis = Redis::with_step_limits(client, work_time, LIMITS).await;
     redis.ask(&format!("SELECT {db}")).await;
     redis
 }
 
 /// Asks through a new front end.
-async fn ask(client: &Client<Port>, command: &str) -> String {
+async fn ask(client: &Client, command: &str) -> String {
     connect(client, 16, Duration::ZERO).await.ask(command).await
 }
 
 /// Adds the jobs, and returns a slow front end.
-async fn with_jobs(client: &Client<Port>) -> Redis {
+async fn with_jobs(client: &Client) -> Redis {
     assert_eq!(ask(client, ADD_JOBS).await, ":1");
     sleep(LONG).await;
     connect(client, 16, A_MOMENT).await

@@ -8,7 +8,6 @@ use dkvs_cluster::ServerConfig;
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_metrics::Source;
 use dkvs_storage::Keyspace;
-use dkvs_testkit::network::Port;
 use tokio::time::sleep;
 
 use crate::browsing::listings_stories::{list, set_all};
@@ -17,7 +16,7 @@ use crate::helpers::register_stage::play;
 use crate::helpers::stage::{A_MOMENT, LONG, layout, play_with};
 
 /// Gives a bundle a string, and a list of 48 kB.
-async fn fill(client: &Client<Port>, db: u8) -> Redis {
+async fn fill(client: &Client, db: u8) -> Redis {
     let mut redis = Redis::start(client).await;
     let push = format!("RPUSH list{}", format!(" {:096}", 0).repeat(500));
     assert_eq!(
@@ -27,7 +26,7 @@ async fn fill(client: &Client<Port>, db: u8) -> Redis {
     redis
 }
 
-async fn assert_filled(client: &Client<Port>) {
+async fn assert_filled(client: &Client) {
     let commands = ["SELECT 16", "EXISTS k", "LPOS list none", "LLEN list"].map(String::from);
     assert_eq!(Redis::start(client).await.ask_each(&commands).await, ["+OK", ":1", "$-1", ":500"]);
 }

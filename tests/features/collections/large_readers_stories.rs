@@ -4,14 +4,13 @@ use dkvs::Register;
 use dkvs::register::{Collection, PageMemory, PageReader};
 use dkvs_commands::pages::{Miss, PageLimits};
 use dkvs_proto::page::{Descriptor, Page};
-use dkvs_testkit::network::Port;
 use tokio::time::timeout;
 
 use crate::helpers::register_stage::play;
 use crate::helpers::stage::{LONG, layout};
 
 /// Fetches a tree level by level. The reader keeps the pages, and its share of the memory, until it is dropped.
-async fn read_all(register: &Register<Port>) -> PageReader {
+async fn read_all(register: &Register) -> PageReader {
     let mut opened = register.open().await.unwrap();
     let mut ids = vec![Descriptor::root_of(opened.slot.value.as_ref()).unwrap()];
     while !ids.is_empty() {

@@ -16,7 +16,7 @@ use dkvs_proto::message::register::{Phase, Voted, Voting};
 use dkvs_proto::page::{PageIds, reachable};
 use dkvs_proto::register::Accepted;
 use dkvs_storage::Keyspace;
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use crate::helpers::register_stage::{play, round, wall_ms};
@@ -33,11 +33,11 @@ fn command(line: &str) -> Command {
     Command::parse(&words[0], &words[1..]).unwrap()
 }
 
-async fn run(register: &Register<Port>, line: &str) -> Reply {
+async fn run(register: &Register, line: &str) -> Reply {
     register.run(&command(line)).await.unwrap().result
 }
 
-async fn elements(register: &Register<Port>) -> Option<Collection> {
+async fn elements(register: &Register) -> Option<Collection> {
     register.get_large().await.unwrap()?.collection()
 }
 

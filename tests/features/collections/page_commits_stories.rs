@@ -4,7 +4,6 @@ use dkvs::Client;
 use dkvs::register::Collection;
 use dkvs_cluster::ServerConfig;
 use dkvs_core::membership::features::FOLDING_PROTOCOL;
-use dkvs_testkit::network::Port;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::Redis;
@@ -20,7 +19,7 @@ fn list(len: usize) -> Collection {
     Collection::List((0..len).map(|number| format!("{number:096}").into()).collect())
 }
 
-async fn front_end_with_list(client: &Client<Port>, len: usize) -> Redis {
+async fn front_end_with_list(client: &Client, len: usize) -> Redis {
     client.register(1, "k").set_collection(&list(len)).await.unwrap();
     let mut redis = Redis::start(client).await;
     redis.ask("SELECT 1").await;

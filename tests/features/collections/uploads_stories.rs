@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::register::{Collection, Command, Kind, Value};
 use dkvs::{Error, Register};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep};
 
 use crate::helpers::register_stage::play;
@@ -24,7 +24,7 @@ fn elements() -> Vec<Bytes> {
 /// Uploads a list, while the `silent` owners are cut off for some `time`. Returns its descriptor, and the time taken.
 async fn upload(
     stage: &Stage,
-    register: &Register<Port>,
+    register: &Register,
     silent: &str,
     time: Duration,
 ) -> Result<(Bytes, Duration), Error> {

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use crate::helpers::register_stage::{ARE_COPIES, play, value};
 use crate::helpers::stage::{A_MOMENT, LONG, Stage, index, key_of, layout};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 
 async fn voting(stage: &Stage, server: char) -> Voting {
     let answer = stage.call(server, Request::Admin(AdminRequest::Registers)).await;
@@ -27,7 +27,7 @@ async fn start_on_copy(stage: &Stage, server: char, copy: TestDisk) {
 }
 
 /// Has a server vote on a register, and returns its disk from before that.
-async fn copy_before_a_vote(stage: &Stage, client: &Client<Port>, server: char, owners: &str) -> TestDisk {
+async fn copy_before_a_vote(stage: &Stage, client: &Client, server: char, owners: &str) -> TestDisk {
     sleep(20 * A_MOMENT).await;
     let copy = stage.disk(server).copy().await;
     client.register(1, key_of(owners)).set("new").await.unwrap();
@@ -38,7 +38,7 @@ async fn copy_before_a_vote(stage: &Stage, client: &Client<Port>, server: char, 
 // ------------------------------------------------------------------------------------------------- witnesses
 
 /// Returns a snapshot of C that lacks a vote of which only A knows. B is up, and C is down.
-async fn snapshot_that_only_a_exposes(stage: &Stage, client: &Client<Port>) -> TestDisk {
+async fn snapshot_that_only_a_exposes(stage: &Stage, client: &Client) -> TestDisk {
     client.register(1, key_of("ABC")).set("old").await.unwrap();
     sleep(20 * A_MOMENT).await;
     stage.kill('B');

@@ -8,7 +8,7 @@ use dkvs_proto::message::register::{RegisterAsk, VoteCount};
 use dkvs_proto::message::replica::{Ask, ReplicaAnswer};
 use dkvs_storage::Start;
 use dkvs_testkit::TestDisk;
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use tokio::time::sleep;
 
 use crate::helpers::register_stage::ARE_COPIES;
@@ -18,7 +18,7 @@ use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, Stage, key_of, layout, name,
 const FAR_AHEAD: u64 = 1 << 40;
 
 /// Plays a story on three servers, in which no tombstone GC can expose a rollback.
-fn play(story: impl AsyncFnOnce(&Stage, Client<Port>)) {
+fn play(story: impl AsyncFnOnce(&Stage, Client)) {
     let settings = |config: &mut ServerConfig| {
         config.reap_interval = std::time::Duration::ZERO;
         config.is_original = !ARE_COPIES.get();
@@ -29,12 +29,12 @@ fn play(story: impl AsyncFnOnce(&Stage, Client<Port>)) {
     });
 }
 
-async fn value(client: &Client<Port>, key: &Bytes) -> Option<Bytes> {
+async fn value(client: &Client, key: &Bytes) -> Option<Bytes> {
     client.get(key.clone()).await.ok()?.value().unwrap().cloned()
 }
 
 /// Returns a disk of C with the old password. Only A and the present disk of C have the new one. A and C are down.
-async fn disk_with_old_password(stage: &Stage, client: &Client<Port>, key: &Bytes) -> (TestDisk, TestDisk) {
+async fn disk_with_old_password(stage: &Stage, client: &Client, key: &Bytes) -> (TestDisk, TestDisk) {
     client.put(key.clone(), "old").w(3).await.unwrap();
     sleep(30 * A_MOMENT).await;
     let older = stage.disk('C').copy().await;

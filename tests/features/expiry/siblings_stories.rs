@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Client, Hlc};
-use dkvs_testkit::network::Port;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::Redis;
@@ -14,7 +13,7 @@ use crate::helpers::stage::layout;
 const TTL: Duration = Duration::from_secs(10);
 
 /// Three siblings with one timestamp, so that nothing but care keeps their order. Returns them, latest first.
-async fn fill_cart(client: &Client<Port>) -> Vec<Option<Bytes>> {
+async fn fill_cart(client: &Client) -> Vec<Option<Bytes>> {
     let absent = client.get("cart").await.unwrap();
     let written = Hlc::from_bits(wall_ms() << 16);
     for item in ["milk", "tea", "bread"] {
@@ -23,7 +22,7 @@ async fn fill_cart(client: &Client<Port>) -> Vec<Option<Bytes>> {
     client.get("cart").await.unwrap().siblings().to_vec()
 }
 
-async fn assert_cart_is(client: &Client<Port>, before: &[Option<Bytes>]) {
+async fn assert_cart_is(client: &Client, before: &[Option<Bytes>]) {
     let got = client.get("cart").r(3).await.unwrap();
     assert_eq!(got.siblings().len(), 3, "{got:?}");
     assert!(before.iter().all(|item| got.siblings().contains(item)), "{got:?}");

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dkvs::register::{Command, Reply};
-use dkvs::{Bytes, Client, Socket};
+use dkvs::{Bytes, Client};
 use dkvs_tests::eventually;
 use dkvs_tests::redis::RawClient;
 use futures::future::{LocalBoxFuture, join_all};
@@ -49,7 +49,7 @@ impl<'a> Load<'a> {
     }
 
     /// Adds a worker for each kind of key. Their keys begin with `name`.
-    pub(crate) fn add_library<S: Socket>(&mut self, name: &str, client: &'a Client<S>) {
+    pub(crate) fn add_library(&mut self, name: &str, client: &'a Client) {
         self.add(format!("{name}-plain"), async |Step { key, visit }| {
             client.put(key.clone(), visit.to_string()).await.unwrap();
             assert_eq!(client.get(key).await.unwrap().latest().unwrap(), &visit.to_string());

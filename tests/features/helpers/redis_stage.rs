@@ -22,7 +22,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::helpers::register_stage::wall_ms;
 use crate::helpers::stage::{CALLER, CLIENT, Stage, address, index, name};
-use dkvs_testkit::network::Port;
 
 const REPLY_LEN_MAX: usize = 1 << 16;
 const PAGE_CACHE_LEN: usize = 1 << 20;
@@ -46,41 +45,41 @@ struct StoryMachine {
 }
 
 impl Redis {
-    pub(crate) async fn start(client: &Client<Port>) -> Self {
+    pub(crate) async fn start(client: &Client) -> Self {
         Self::with_work_time(client, Duration::ZERO).await
     }
 
     /// Each script takes so long.
-    pub(crate) async fn with_work_time(client: &Client<Port>, work_time: Duration) -> Self {
+    pub(crate) async fn with_work_time(client: &Client, work_time: Duration) -> Self {
         Self::with_step_limits(client, work_time, StepLimits::default()).await
     }
 
     /// A long step takes `work_time` before each of its requests.
     pub(crate) async fn with_step_limits(
-        client: &Client<Port>,
+        client: &Client,
         work_time: Duration,
         step_limits: StepLimits,
     ) -> Self {
         Self::on(client, StoryMachine { work_time, step_limits, ..StoryMachine::default() }).await
     }
 
-    pub(crate) async fn with_page_limits(client: &Client<Port>, limits: PageLimits) -> Self {
+    pub(crate) async fn with_page_limits(client: &Client, limits: PageLimits) -> Self {
         let page_memory = Some(PageMemory::new(PAGE_CACHE_LEN, limits));
         Self::on(client, StoryMachine { page_memory, ..StoryMachine::default() }).await
     }
 
     /// Each page that it looks at shows as traffic.
-    pub(crate) async fn without_page_cache(client: &Client<Port>) -> Self {
+    pub(crate) async fn without_page_cache(client: &Client) -> Self {
         let page_memory = Some(PageMemory::new(0, PageLimits::default()));
         Self::on(client, StoryMachine { page_memory, ..StoryMachine::default() }).await
     }
 
-    pub(crate) async fn with_connections_max(client: &Client<Port>, work_time: Duration, max: usize) -> Self {
+    pub(crate) async fn with_connections_max(client: &Client, work_time: Duration, max: usize) -> Self {
         Self::on(client, StoryMachine { work_time, connections_max: Some(max), ..StoryMachine::default() })
             .await
     }
 
-    pub(crate) async fn with_reply_bytes_max(client: &Client<Port>, reply_bytes_max: usize) -> Self {
+    pub(crate) async fn with_reply_bytes_max(client: &Client, reply_bytes_max: usize) -> Self {
         Self::with_config(client, StoryMachine::default(), Config { reply_bytes_max, ..Config::default() })
             .await
     }
@@ -107,11 +106,11 @@ impl Redis {
         Self::with_config(&client, machine, config).await
     }
 
-    async fn on(client: &Client<Port>, machine: StoryMachine) -> Self {
+    async fn on(client: &Client, machine: StoryMachine) -> Self {
         Self::with_config(client, machine, Config { flush: true, ..Config::default() }).await
     }
 
-    async fn with_config(client: &Client<Port>, machine: StoryMachine, mut config: Config) -> Self {
+    async fn with_config(client: &Client, machine: StoryMachine, mut config: Config) -> Self {
         client.refresh().await.unwrap();
         let (listener, mut accepted) = unbounded_channel();
         let connections = stream::poll_fn(move |cx| accepted.poll_recv(cx))
@@ -176,7 +175,7 @@ pub(crate) fn give_inbox(config: &mut ServerConfig) {
 }
 
 /// Their letters, with the proposer first.
-pub(crate) fn bundle_owners(client: &Client<Port>, db: u8) -> String {
+pub(crate) fn bundle_owners(client: &Client, db: u8) -> String {
     let ring = client.ring();
     let group = ring.group(partition_of(&name_of(db, &bundle_key(db))));
     let letter = |owner: &_| ('A'..).find(|server| index(&ring, *server) == *owner).unwrap();

@@ -26,7 +26,6 @@ use dkvs_storage::{Contents, Durability, Keyspace};
 use tokio::time::Instant;
 
 use crate::helpers::stage::{Stage, index, name, play_with};
-use dkvs_testkit::network::Port;
 
 thread_local! {
     static START: Cell<Option<Instant>> = const { Cell::new(None) };
@@ -54,7 +53,7 @@ fn wall_ms_of(server: &ServerName) -> u64 {
 }
 
 /// Plays a story in which only votes are synced.
-pub(crate) fn play(first: Layout, story: impl AsyncFnOnce(&Stage, Client<Port>)) {
+pub(crate) fn play(first: Layout, story: impl AsyncFnOnce(&Stage, Client)) {
     let settings = |config: &mut ServerConfig| {
         let server = config.ring.servers()[config.me].name.clone();
         config.wall_clock = Arc::new(move || wall_ms_of(&server));
@@ -80,7 +79,7 @@ pub(crate) fn accept(number: u64, value: &'static str) -> Phase {
 }
 
 /// The value, "-" for none, or "?" without an answer.
-pub(crate) async fn value(register: &Register<Port>) -> String {
+pub(crate) async fn value(register: &Register) -> String {
     match register.get().await {
         Ok(Some(found)) => String::from_utf8_lossy(&found.value).into(),
         Ok(None) => "-".into(),
@@ -90,7 +89,7 @@ pub(crate) async fn value(register: &Register<Port>) -> String {
 
 impl Stage {
     /// A client whose clock agrees with those of the servers. It replaces any earlier client.
-    pub(crate) fn register_client(&self) -> Client<Port> {
+    pub(crate) fn register_client(&self) -> Client {
         let client =
             self.client_with(ClientConfig { timeout: Duration::from_secs(2), ..ClientConfig::default() });
         client.set_wall_clock(Arc::new(wall_ms));

@@ -42,7 +42,7 @@ pub(crate) const LONG: Duration = Duration::from_secs(30);
 pub(crate) const CLIENT: char = 'Y';
 pub(crate) const CALLER: char = 'Z';
 
-type Running = Rc<Server<Port, Arc<TestDisk>>>;
+type Running = Rc<Server>;
 
 pub(crate) struct Stage {
     pub(crate) network: Arc<Network>,
@@ -144,16 +144,16 @@ impl Stage {
     }
 
     /// A client that knows the first layout. It replaces any earlier client.
-    pub(crate) fn client(&self) -> Client<Port> {
+    pub(crate) fn client(&self) -> Client {
         self.client_with(ClientConfig::default())
     }
 
-    pub(crate) fn client_with(&self, config: ClientConfig) -> Client<Port> {
+    pub(crate) fn client_with(&self, config: ClientConfig) -> Client {
         self.client_at(CLIENT, config)
     }
 
     /// A client with links of its own.
-    pub(crate) fn client_at(&self, letter: char, config: ClientConfig) -> Client<Port> {
+    pub(crate) fn client_at(&self, letter: char, config: ClientConfig) -> Client {
         let ring = Ring::of_layout(self.first.clone());
         let (port, addresses, quorum) = (self.network.port(address(letter)), addresses(&ring), quorum(&ring));
         let config = ClientConfig { endpoint: endpoint(), seed: Some(self.number()), ..config };

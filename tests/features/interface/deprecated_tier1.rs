@@ -69,7 +69,7 @@ fn old_names_mean_what_the_new_ones_do() {
     assert_eq!(Record::from_parts(Record::new().vv().clone(), []), Some(Record::new()));
     assert!(dkvs_net::Validity::unlimited().holds());
     let _ = (dkvs_net::Addresses::is_at, dkvs_net::Addresses::is_not_at);
-    let _ = (Replica::<dkvs_storage::MemoryStore>::mend, Replica::<dkvs_storage::MemoryStore>::room);
+    let _ = (Replica::mend, Replica::room);
     let _ = (dkvs_core::entry::Entry::mend, dkvs_net::Endpoint::<dkvs_net::Port>::ask_encoded);
     let _ = dkvs_net::credential::Changes::has_come;
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs::{Client, Error, Items};
 use dkvs_cluster::ServerConfig;
 use dkvs_storage::Keyspace;
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use futures::TryStreamExt;
 use tokio::time::sleep;
 
@@ -17,12 +17,12 @@ fn sort_keys(numbers: Range<u32>) -> Vec<Bytes> {
     numbers.map(|number| format!("{number:05}").into()).collect()
 }
 
-async fn fill(items: &Items<Port>, numbers: Range<u32>) {
+async fn fill(items: &Items, numbers: Range<u32>) {
     let written = items.put_many(sort_keys(numbers).into_iter().map(|key| (key, "v"))).await;
     assert!(written.iter().all(Result::is_ok));
 }
 
-async fn read(range: dkvs::items::Range<Port>) -> Vec<Bytes> {
+async fn read(range: dkvs::items::Range) -> Vec<Bytes> {
     range.stream().map_ok(|item| item.sort_key).try_collect().await.unwrap()
 }
 
@@ -148,7 +148,7 @@ fn both_sides_of_a_cut_add_and_delete_items_and_agree_afterwards() {
 fn a_listing_of_plain_keys_seeks_past_items() {
     play(layout(3, "ABC"), async |stage| {
         let client = stage.client();
-        let keys = async |client: &Client<Port>| {
+        let keys = async |client: &Client| {
             let before: usize = "ABC".chars().map(|server| stage.disk(server).records_read()).sum();
             let keys: Vec<Bytes> = client.key_stream().try_collect().await.unwrap();
             (keys, "ABC".chars().map(|server| stage.disk(server).records_read()).sum::<usize>() - before)

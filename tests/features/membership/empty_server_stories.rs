@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dkvs::{Client, Error, ErrorKind, Listing, Partition, RunCursor};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use tokio::time::{sleep, timeout};
 
 use crate::helpers::register_stage::play;
@@ -15,7 +15,7 @@ async fn empty(stage: &Stage, server: char, others: &str) {
     stage.start(server, None).await;
 }
 
-async fn saved_keys(client: &Client<Port>, lane: usize) -> usize {
+async fn saved_keys(client: &Client, lane: usize) -> usize {
     let mut reader = client.run_reader(Listing::Keys, lane);
     let mut next = Some(RunCursor::at(Partition::new(0)));
     let mut keys = 0;

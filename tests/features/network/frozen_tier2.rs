@@ -63,7 +63,7 @@ fn long_value() -> Bytes {
 }
 
 /// Gives these keys a long value on all servers. Then runs `requests` with a client that freezes a server.
-async fn freezing(keys: &[&str], requests: impl AsyncFnOnce(Client<FreezingPort>)) {
+async fn freezing(keys: &[&str], requests: impl AsyncFnOnce(Client)) {
     let directory = RunDirectory::new("frozen", rand::random());
     let mut fleet = Fleet::new(&binary("dkvs-server"), directory.path(), 3, "durability = \"memory\"");
     fleet.start(&fleet.all());

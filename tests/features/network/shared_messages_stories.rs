@@ -11,7 +11,6 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::register::{Action, ReadRegisters};
 use dkvs_proto::message::{Answer, Request};
 use dkvs_storage::Keyspace;
-use dkvs_testkit::network::Port;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -23,9 +22,9 @@ const HELD_MS: u16 = 200;
 const HELD: Duration = Duration::from_millis(HELD_MS as u64);
 
 /// Begins the commands at once. Returns each reply, and whether it was held up. A client's first command travels alone.
-async fn run_together(commands: &[(&Register<Port>, &'static str)]) -> Vec<(i64, bool)> {
+async fn run_together(commands: &[(&Register, &'static str)]) -> Vec<(i64, bool)> {
     let start = Instant::now();
-    let run = async |(register, line): &(&Register<Port>, &'static str)| {
+    let run = async |(register, line): &(&Register, &'static str)| {
         let words = Vec::from_iter(line.split(' ').map(Bytes::from));
         let reply = register.run(&Command::parse(&words[0], &words[1..]).unwrap()).await.unwrap().result;
         let Reply::Integer(number) = reply else { panic!("{reply:?}") };
@@ -35,7 +34,7 @@ async fn run_together(commands: &[(&Register<Port>, &'static str)]) -> Vec<(i64,
 }
 
 /// A list of 1,000 elements that ends with "last". Its pages are not cached.
-async fn cold_list(stage: &Stage, client: &Client<Port>) -> Register<Port> {
+async fn cold_list(stage: &Stage, client: &Client) -> Register {
     let list = client.register(1, "list");
     let elements = (1..1_000).map(|number| format!("{number:096}").into()).chain(["last".into()]);
     list.set_collection(&Collection::List(elements.collect())).await.unwrap();

@@ -13,7 +13,7 @@ use tokio::time::{Instant, advance, sleep};
 
 use crate::helpers::register_stage::{value, wall_ms};
 use crate::helpers::stage::{A_MOMENT, CLIENT, Stage, key_of, layout, play_with};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const STALL: Duration = Duration::from_secs(3);
@@ -22,12 +22,12 @@ const OPERATION_MAX: Duration = Duration::from_secs(8);
 /// Values that go in a datagram, on a link, and on a connection of their own.
 const LENS: [usize; 3] = [1, 4_000, 400_000];
 
-fn play(story: impl AsyncFnOnce(&Stage, Client<Port>)) {
+fn play(story: impl AsyncFnOnce(&Stage, Client)) {
     let settings = |config: &mut ServerConfig| config.timeout_max = 2 * OPERATION_MAX;
     play_with(layout(3, "ABC"), settings, async |stage| story(stage, client(stage, 512).await).await);
 }
 
-async fn client(stage: &Stage, operations_max: usize) -> Client<Port> {
+async fn client(stage: &Stage, operations_max: usize) -> Client {
     let client = stage.client_with(ClientConfig { operations_max, ..ClientConfig::default() });
     client.set_wall_clock(Arc::new(wall_ms));
     client.wait_for_progress(OPERATION_MAX);
@@ -50,7 +50,7 @@ async fn stalled<A>(stage: &Stage, work: impl IntoFuture<Output = A>) -> A {
 }
 
 /// Whether a put and an increment succeed, both at A.
-async fn write_both(client: &Client<Port>) -> [bool; 2] {
+async fn write_both(client: &Client) -> [bool; 2] {
     let (put, add) = (client.put(key_of("ABC"), "v"), client.register(1, key_of("ABC")).add(1));
     let (put, add) = join!(put.into_future(), add.into_future());
     [put.is_ok(), add.is_ok()]

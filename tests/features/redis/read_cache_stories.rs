@@ -7,7 +7,7 @@ use dkvs::register::Collection;
 use dkvs::{Client, Operation, ReadCacheConfig};
 use dkvs_cluster::ServerConfig;
 use dkvs_core::membership::features::BARRIERS_PROTOCOL;
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::helpers::redis_stage::Redis;
@@ -15,7 +15,7 @@ use crate::helpers::register_stage::play;
 use crate::helpers::stage::{CLIENT, Stage, layout, name, play_with};
 
 /// Asks until the cache has answered more often than a new connection needs to trust the length of its replies.
-async fn warm(redis: &mut Redis, client: &Client<Port>, command: &str, reply: &str) {
+async fn warm(redis: &mut Redis, client: &Client, command: &str, reply: &str) {
     let before = client.read_cache_hits();
     for _ in 0..60 {
         assert_eq!(redis.ask(command).await, reply, "{command}");
@@ -24,12 +24,12 @@ async fn warm(redis: &mut Redis, client: &Client<Port>, command: &str, reply: &s
 }
 
 /// Plays a story with a quorum key, with a register and in a bundle.
-fn play_all(story: impl AsyncFn(&Stage, &Client<Port>, &mut Redis)) {
+fn play_all(story: impl AsyncFn(&Stage, &Client, &mut Redis)) {
     play_in(&[0, 1, 16], story);
 }
 
 /// In each of these databases, `k` is cached with one byte.
-fn play_in(databases: &[u8], story: impl AsyncFn(&Stage, &Client<Port>, &mut Redis)) {
+fn play_in(databases: &[u8], story: impl AsyncFn(&Stage, &Client, &mut Redis)) {
     for db in databases {
         play(layout(3, "ABC"), async |stage, client| {
             let mut redis = Redis::start(&client).await;

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::Register;
 use dkvs::register::{Collection, Command};
-use dkvs_testkit::network::Port;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::Redis;
@@ -17,7 +16,7 @@ fn element(number: usize) -> Bytes {
     format!("{number:096}").into()
 }
 
-async fn elements(register: &Register<Port>) -> Vec<Bytes> {
+async fn elements(register: &Register) -> Vec<Bytes> {
     let found = register.get_large().await.unwrap().and_then(|found| found.collection());
     if let Some(Collection::List(elements)) = found { elements } else { Vec::new() }
 }

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::helpers::register_stage::{play, set_clock_error, value};
 use crate::helpers::stage::{A_MOMENT, LONG, key_of, layout};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 
 const INCR: Command = Command::Add { by: 1, ttl_ms: None };
 const LOCK: Command = Command::Add { by: 1, ttl_ms: Some(3_000) };
@@ -25,7 +25,7 @@ async fn end_with(
 }
 
 /// Runs a command until it counts. Returns the values that it has seen, guesses with a question mark.
-async fn run(register: &Register<Port>, forecast: &mut Forecast, command: &Command) -> String {
+async fn run(register: &Register, forecast: &mut Forecast, command: &Command) -> String {
     let mut transaction = register.transaction(std::mem::take(forecast));
     let mut seen = Vec::new();
     loop {

@@ -9,13 +9,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::helpers::register_stage::{play, set_clock_error, value, wall_ms};
 use crate::helpers::stage::{A_MOMENT, LONG, key_of, layout, play_with};
-use dkvs_testkit::network::Port;
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const HOURS_MS: i64 = 7_200_000;
 
 /// How long a lock for 3 s lasts, if `meanwhile` happens after it was taken.
-async fn life_of_lock(client: &Client<Port>, owners: &str, meanwhile: impl FnOnce()) -> Duration {
+async fn life_of_lock(client: &Client, owners: &str, meanwhile: impl FnOnce()) -> Duration {
     let lock = client.register(2, key_of(owners));
     let asked = Instant::now();
     lock.set("first").ttl(Duration::from_secs(3)).await.unwrap();

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::helpers::register_stage::{ARE_COPIES, CACHE_BYTES, accept, play, prepare, round, value};
 use crate::helpers::stage::{A_MOMENT, LONG, Stage, key_of, layout, name};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 
 async fn spoil(stage: &Stage, server: char, keyspace: Keyspace, place: Bytes) {
     let mut garbage = Batch::new();
@@ -26,12 +26,12 @@ pub(crate) async fn damage(stage: &Stage, server: char, keyspace: Keyspace, plac
     stage.restart(server).await;
 }
 
-async fn health(client: &Client<Port>, server: char) -> HealthState {
+async fn health(client: &Client, server: char) -> HealthState {
     let (ring, mut all) = client.health(10 * A_MOMENT).await;
     all.remove(ring.servers().position(&name(server)).unwrap().as_usize()).health.unwrap().state
 }
 
-async fn recover(stage: &Stage, client: &Client<Port>) {
+async fn recover(stage: &Stage, client: &Client) {
     client.recover_registers(stage.view('B').await.epoch).await.unwrap();
     sleep(20 * A_MOMENT).await;
 }

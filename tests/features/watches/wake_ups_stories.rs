@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs::{Client, ClientConfig};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use tokio::time::{sleep, timeout};
 
 use crate::helpers::redis_stage::{Redis, bundle_owners};
@@ -22,14 +22,14 @@ const MANY_SERVERS: &str = "ABCDEFG";
 
 const CONSUME: &str = "XREADGROUP GROUP group me BLOCK 0 STREAMS stream >";
 
-fn waiting_client(stage: &Stage) -> Client<Port> {
+fn waiting_client(stage: &Stage) -> Client {
     let client = stage.client_at(WAITING, ClientConfig::default());
     client.set_wall_clock(Arc::new(wall_ms));
     client
 }
 
 /// Starts the rest of [`MANY_SERVERS`], and returns the owners of database 16.
-async fn start_all(stage: &Stage, client: &Client<Port>) -> String {
+async fn start_all(stage: &Stage, client: &Client) -> String {
     for server in 'E'..='G' {
         stage.start(server, None).await;
     }

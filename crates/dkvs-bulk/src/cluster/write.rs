@@ -4,7 +4,7 @@
 //! by default is a hash of its key and value. Puts with the same name collapse into one.
 
 use dkvs::register::{self, Change, Kind, Register};
-use dkvs::{Bytes, Got, NewValue, Position, Put, RunChange, Socket, WallMs};
+use dkvs::{Bytes, Got, NewValue, Position, Put, RunChange, WallMs};
 use dkvs_commands::{Command, Reply};
 
 use super::Cluster;
@@ -101,12 +101,12 @@ async fn edit(cluster: &Cluster, key: &Bytes, command: Command) -> Result<Reply,
 }
 
 /// The change that stores a value. It uploads a large collection, so each retry must call it again.
-pub(crate) async fn set<S: Socket>(
-    register: &Register<S>,
+pub(crate) async fn set(
+    register: &Register,
     kind: Kind,
     value: &Payload,
     expires: Option<WallMs>,
-) -> Result<Change<S, ()>, Error> {
+) -> Result<Change<()>, Error> {
     let set = register.set_encoded(kind, value.prepare(register).await?);
     Ok(match expires {
         Some(expires) => set.expires_at(expires),

@@ -3,7 +3,7 @@
 use std::io;
 
 use dkvs::register::{Collection, Kind, Register, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
-use dkvs::{Bytes, Socket, WallMs};
+use dkvs::{Bytes, WallMs};
 use dkvs_commands::{Element, EntryOrder, StreamEncoder};
 
 use super::Pacer;
@@ -114,7 +114,7 @@ impl Payload {
 
     /// Returns the bytes to store, in a change that must follow at once. A large collection is uploaded first, and the
     /// bytes are its descriptor.
-    pub(crate) async fn prepare(&self, register: &Register<impl Socket>) -> Result<Bytes, Error> {
+    pub(crate) async fn prepare(&self, register: &Register) -> Result<Bytes, Error> {
         match self {
             Self::Flat(bytes) => Ok(bytes.clone()),
             Self::Large(large) => Box::pin(large.upload(register)).await,
@@ -225,7 +225,7 @@ impl Incoming {
         [&self.ordered, &self.hashed]
     }
 
-    async fn upload(&self, register: &Register<impl Socket>) -> Result<Bytes, Error> {
+    async fn upload(&self, register: &Register) -> Result<Bytes, Error> {
         let mut upload = register.begin_upload().await?;
         for entries in self.tree_entries() {
             let mut reader = entries.reader()?;

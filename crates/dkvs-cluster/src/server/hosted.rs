@@ -16,22 +16,22 @@ use tokio::task::{LocalSet, spawn_local};
 
 use crate::config::ServerConfig;
 use crate::observation::metrics::Metrics;
-use crate::server::Server;
+use crate::server::life_cycle::Server;
 
-type Work<S, T> = Box<dyn FnOnce(Rc<Server<S, T>>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
+type Work = Box<dyn FnOnce(Rc<Server>) -> Pin<Box<dyn Future<Output = ()>>> + Send>;
 
 /// A server on a dedicated thread. Dropping it without [`Hosted::stop`] is equivalent to a crash.
 ///
 /// A program should exit if that thread panics, as `dkvs-server` does with [`std::panic::set_hook`]. Tokio catches
 /// panics in tasks, so the server would otherwise continue with half-updated state. A restart loses nothing.
-pub struct Hosted<S: Socket, T: Store> {
-    work: mpsc::UnboundedSender<Work<S, T>>,
+pub struct Hosted {
+    work: mpsc::UnboundedSender<Work>,
     local_addr: SocketAddr,
     local: LocalServer,
     metrics: Arc<Metrics>,
 }
 
-impl<S: Socket, T: Store> std::fmt::Debug for Hosted<S, T> {
+impl std::fmt::Debug for Hosted {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Hosted({})", self.local_addr)
     }
@@ -48,19 +48,19 @@ pub enum HostError {
     Replica(#[from] ReplicaError),
 }
 
-impl<S: Socket, T: Store> Hosted<S, T> {
+impl Hosted {
     /// Runs [`Server::start`] on a new thread. `open` runs there too, as a socket belongs to the runtime that made it.
     ///
     /// # Errors
     /// When the thread or the socket cannot be created, or the server cannot start on its data.
-    pub async fn start(
+    pub async fn start<S: Socket>(
         open: impl FnOnce() -> io::Result<S> + Send + 'static,
-        store: T,
+        store: impl Store,
         start: Start,
         initial: Vec<(Bytes, Bytes)>,
         config: ServerConfig,
     ) -> Result<Self, HostError> {
-        let (work, mut to_do) = mpsc::unbounded_channel::<Work<S, T>>();
+        let (work, mut to_do) = mpsc::unbounded_channel::<Work>();
         let (started, starting) =
             oneshot::channel::<Result<(SocketAddr, LocalServer, Arc<Metrics>), HostError>>();
         let name = format!("dkvs-{}", config.ring.servers()[config.me].name.port());
@@ -129,10 +129,10 @@ impl<S: Socket, T: Store> Hosted<S, T> {
     /// Runs `work` with the server, on its thread. `None` when that thread has ended.
     pub async fn with<A: Send + 'static, F: Future<Output = A> + 'static>(
         &self,
-        work: impl FnOnce(Rc<Server<S, T>>) -> F + Send + 'static,
+        work: impl FnOnce(Rc<Server>) -> F + Send + 'static,
     ) -> Option<A> {
         let (done, result) = oneshot::channel();
-        let work: Work<S, T> = Box::new(move |server| {
+        let work: Work = Box::new(move |server| {
             // The caller may have stopped waiting.
             Box::pin(async move { drop(done.send(work(server).await)) })
         });

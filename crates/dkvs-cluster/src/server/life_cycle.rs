@@ -10,10 +10,10 @@ use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::membership::view::View;
 use dkvs_metrics::Level;
-use dkvs_net::DynSocket;
+use dkvs_net::{DynSocket, Socket};
 use dkvs_proto::message::register::Voting;
 use dkvs_replica::membership::{Notes, Views};
-use dkvs_replica::{Replica, ReplicaError};
+use dkvs_replica::{Replica, ReplicaError, WallClock};
 use dkvs_storage::{DynStore, Start, Store, StoreError};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
@@ -40,9 +40,8 @@ use crate::shared::datacenters::lag::Lags;
 const SETTLE_MAX: Duration = Duration::from_secs(3);
 const SETTLE_POLL: Duration = Duration::from_millis(5);
 
-/// A running server, on any socket and store. [`Server`](super::Server) documents its methods. Their futures are
-/// boxed, because an `async fn` is compiled again in each crate that awaits it.
-pub(super) struct ServerCore {
+/// A running server. Dropping it without [`Server::stop`] is equivalent to a crash.
+pub struct Server {
     net: dkvs_net::Server<DynSocket, CurrentDispatcher>,
     parts: Rc<ServerParts>,
     tasks: LifelongTasks,
@@ -60,15 +59,28 @@ struct LifelongTasks {
     revocations: AbortHandle,
 }
 
-impl ServerCore {
-    pub(super) fn start(
-        socket: DynSocket,
-        store: DynStore,
+impl std::fmt::Debug for Server {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Server({})", self.local_addr())
+    }
+}
+
+impl Server {
+    /// Starts serving on `socket` from `store`, in the current `LocalSet`. `start` says how the store's last run ended.
+    /// The `initial` pairs are stored before the first request, and any put supersedes them.
+    ///
+    /// The configured ring applies until all its servers have met. From then on the stored view applies.
+    ///
+    /// # Errors
+    /// When the store cannot be read or written, or its view is invalid or needs a newer protocol.
+    pub fn start(
+        socket: impl Socket,
+        store: impl Store,
         start: Start,
         initial: Vec<(Bytes, Bytes)>,
         config: ServerConfig,
     ) -> LocalBoxFuture<'static, Result<Self, ReplicaError>> {
-        Box::pin(Self::assemble(socket, store, start, initial, config))
+        Box::pin(Self::assemble(DynSocket::new(socket), DynStore::new(store), start, initial, config))
     }
 
     async fn assemble(
@@ -81,7 +93,6 @@ impl ServerCore {
         let mut random = StdRng::seed_from_u64(config.seed);
         let cluster_clock = ClusterClock::new(&config);
         let clock = Rc::new(cluster_clock.for_replica(config.clock_skew_ms_max));
-        let store = Arc::new(store);
         let kept = store.read(Notes::read).await?;
         let name = config.ring.servers()[config.me].name.clone();
         let view = kept.view.clone().unwrap_or_else(|| first_view(&config));
@@ -159,7 +170,9 @@ impl ServerCore {
         Self { net, parts, tasks, background, knows_revoked }
     }
 
-    pub(super) async fn settle_alone(&self) {
+    /// Waits until a *lone* server, a cluster of one, accepts commands on registers. It first waits for a cluster that
+    /// may claim it as a member. Any other server waits until it has asked its peers for the revoked clients.
+    pub(crate) async fn settle_alone(&self) {
         self.knows_revoked.cancelled().await;
         let waits = || {
             let dispatcher = self.net.service().dispatcher();
@@ -171,37 +184,67 @@ impl ServerCore {
         }
     }
 
-    pub(super) fn local_addr(&self) -> SocketAddr {
+    /// The address that the server listens on.
+    #[must_use]
+    pub fn local_addr(&self) -> SocketAddr {
         self.net.service().dispatcher().owners.peers.endpoint.local_addr()
     }
 
-    pub(super) fn local(&self) -> dkvs_net::LocalServer {
+    /// The in-process connection to this server, for clients in the same process.
+    #[must_use]
+    pub fn local(&self) -> dkvs_net::LocalServer {
         self.net.local()
     }
 
-    pub(super) fn metrics(&self) -> Arc<Metrics> {
+    /// The server's metrics. Any thread may read them.
+    #[must_use]
+    pub fn metrics(&self) -> Arc<Metrics> {
         self.net.service().dispatcher().metrics.clone()
     }
 
-    pub(super) fn standing(&self) -> (View, bool) {
+    /// The time that this server uses for registers, for the clients of its front ends. Any thread may read it.
+    #[must_use]
+    pub fn cluster_clock(&self) -> WallClock {
+        self.metrics().clock.as_wall_clock()
+    }
+
+    /// Like [`Self::cluster_clock`], but the earlier time if two clocks disagree.
+    #[must_use]
+    pub fn earliest_clock(&self) -> WallClock {
+        self.metrics().clock.as_earliest_clock()
+    }
+
+    /// The newest view that this server knows, and whether it serves in it.
+    #[must_use]
+    pub fn standing(&self) -> (View, bool) {
         let view = self.parts.views.view();
         let dispatcher = self.net.service().dispatcher();
         let peers = &dispatcher.owners.peers;
         ((*view).clone(), peers.check().is_ok() && peers.ring.epoch() == view.epoch)
     }
 
-    pub(super) fn join<'a>(&'a self, view: &'a View) -> LocalBoxFuture<'a, Result<(), ReplicaError>> {
+    /// Gives a joining server its cluster's view, as a member would.
+    ///
+    /// # Errors
+    /// When the view does not list this server, or the store failed.
+    pub fn join<'a>(&'a self, view: &'a View) -> LocalBoxFuture<'a, Result<(), ReplicaError>> {
         Box::pin(async move { self.net.service().dispatcher().membership.join(&view.into()).await.map(drop) })
     }
 
-    pub(super) fn fetch<'a>(&'a self, key: &'a Bytes) -> LocalBoxFuture<'a, Result<Record, ReplicaError>> {
+    /// This server's committed record of a key.
+    ///
+    /// # Errors
+    /// When the record is corrupt, or the store failed.
+    pub fn fetch<'a>(&'a self, key: &'a Bytes) -> LocalBoxFuture<'a, Result<Record, ReplicaError>> {
         Box::pin(async move {
             let stored = self.parts.replica.fetch(key).await?;
             if stored.is_incomplete() { Err(ReplicaError::Damaged) } else { Ok(stored.entry().record) }
         })
     }
 
-    pub(super) fn levels(&self) -> Vec<Level> {
+    /// The current and peak level of each bounded queue, cache and budget.
+    #[must_use]
+    pub fn levels(&self) -> Vec<Level> {
         let coordinator = &self.net.service().dispatcher().coordinator;
         let mut levels = self.net.levels();
         levels.extend(self.parts.replica.levels());
@@ -218,7 +261,13 @@ impl ServerCore {
         levels
     }
 
-    pub(super) fn stop(&self, grace: Duration) -> LocalBoxFuture<'_, Result<(), StoreError>> {
+    /// Shuts down gracefully. Within `grace`, requests in flight finish, and clients that have written in the last
+    /// second are sent to other servers. Owners that have not replied get hints. Then the store is synced and closed.
+    /// After `Ok` the data directory may be marked clean.
+    ///
+    /// # Errors
+    /// When the store cannot guarantee that everything is on disk.
+    pub fn stop(&self, grace: Duration) -> LocalBoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             self.net.service().dispatcher().watches.close();
             self.drain(Instant::now() + grace).await;
@@ -249,9 +298,11 @@ impl ServerCore {
             self.net.finish(deadline).await;
         }
     }
+}
 
+impl Drop for Server {
     /// Stops all tasks at once, as a crash would.
-    pub(super) fn abort(&self) {
+    fn drop(&mut self) {
         drop(self.background.take());
         self.tasks.group_commit.abort();
         self.tasks.event_loop.abort();

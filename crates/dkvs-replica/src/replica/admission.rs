@@ -9,7 +9,6 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
-use dkvs_storage::Store;
 
 use super::free_space::Need;
 use super::{Replica, ReplicaError};
@@ -23,7 +22,7 @@ const CLIENTS_SHARE: usize = 2;
 /// most of the clients' share to them.
 const BULK_SHARE: usize = 8;
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Loads an entry that bulk work is about to delete, once the earlier deletes are committed far enough. The caller
     /// must use it before its next await.
     pub async fn load_to_delete(self: &Rc<Self>, kind: RecordKind, key: &Bytes) -> Result<(), ReplicaError> {

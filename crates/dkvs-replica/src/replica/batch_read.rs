@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs_core::merkle::{EntryHash, PartitionSet};
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::replica;
-use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
+use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 use futures::stream::{self, StreamExt, TryStreamExt};
 
 use super::{Replica, ReplicaError};
@@ -62,7 +62,7 @@ pub struct KeyPage {
     pub end: Option<Bytes>,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Reads a page of the keys, or the names of registers, in `partitions`. An empty `after` starts at the beginning.
     pub async fn keys_in(
         &self,

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_net::Lease;
 use dkvs_proto::message::replica::Cause;
-use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, Store, StoreError};
+use dkvs_storage::{Batch, Contents, Keyspace, ScanLimit, StoreError};
 
 use super::cache::CacheKey;
 use super::merkle::LeafChange;
@@ -193,7 +193,7 @@ impl ReplicaState {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Caches a placeholder for a corrupt record, and lists the record for repair.
     pub(super) fn lose_record(
         &self,

@@ -2,7 +2,7 @@
 
 use dkvs_proto::message;
 use dkvs_proto::message::replica::Cause;
-use dkvs_storage::{Durability, Store};
+use dkvs_storage::Durability;
 
 use super::{Replica, ReplicaError, ReplicaState};
 
@@ -32,7 +32,7 @@ pub(crate) fn level(asked: message::Durability) -> Durability {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Returns the commit that a reply must wait for, if its write is in commit `newest`. Asks for another commit if
     /// the write needs more than the server's own durability.
     pub(super) fn require_commit(&self, state: &mut ReplicaState, newest: u64, options: WriteOptions) -> u64 {

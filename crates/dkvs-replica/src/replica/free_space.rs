@@ -96,7 +96,7 @@ impl From<Cause> for Need {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Bytes that can be stored before puts are refused.
     pub fn usable_bytes(&self) -> Option<u64> {
         Some(self.free_space()?.saturating_sub(self.free_space_needed()))

@@ -7,7 +7,6 @@
 use std::cell::Cell;
 
 use dkvs_core::causal::entry::Entry;
-use dkvs_storage::Store;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
@@ -53,7 +52,7 @@ impl Credit {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Runs some units of work, after yielding to other tasks. Without credit the work is throttled, but begins no
     /// later than `latest`.
     pub(crate) async fn keep_up<A>(

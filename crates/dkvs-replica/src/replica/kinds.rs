@@ -6,7 +6,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_storage::{Contents, Store, StoreError};
+use dkvs_storage::{Contents, StoreError};
 
 use super::cache::{Cache, CacheId};
 use super::corruption::CorruptRecord;
@@ -64,7 +64,7 @@ impl ReplicaState {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// The committed key and byte counts of one kind.
     pub fn totals_of(&self, kind: RecordKind) -> Totals {
         self.state.borrow().of(kind).totals

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs_core::merkle::EntryHash;
 use dkvs_proto::message::client::{Listed, ListedKey, Token};
 use dkvs_proto::message::run::{OwnRun, RunContent};
-use dkvs_storage::{Contents, Head, ScanLimit, Store, StoreError};
+use dkvs_storage::{Contents, Head, ScanLimit, StoreError};
 
 use super::Replica;
 use crate::disk::key_at;
@@ -136,7 +136,7 @@ impl Listing {
     }
 
     /// Returns the page, which is complete up to the key `reached`, and triggers the repair of corrupt entries.
-    pub(super) fn finish<T: Store>(self, replica: &Rc<Replica<T>>, reached: Option<Token>) -> OwnRun {
+    pub(super) fn finish(self, replica: &Rc<Replica>, reached: Option<Token>) -> OwnRun {
         for storage_key in &self.corrupt {
             replica.handle_corrupt(self.kind, storage_key);
         }

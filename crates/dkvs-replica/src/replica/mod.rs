@@ -210,9 +210,9 @@ impl ReplicaState {
     }
 }
 
-/// This server's records and hints. A server always uses a [`DynStore`], so it compiles this type once.
-pub struct Replica<T = DynStore> {
-    store: Arc<T>,
+/// This server's records and hints.
+pub struct Replica {
+    store: DynStore,
     config: ReplicaConfig,
     clock: Rc<Clock>,
     state: RefCell<ReplicaState>,
@@ -274,14 +274,14 @@ impl SavedMetadata {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Opens the records in `store`. `start` says how the last process ended. Changes are committed only while
     /// [`Replica::commit_changes`] runs.
     ///
     /// # Errors
     /// When the store cannot be read or written.
     pub async fn open(
-        store: Arc<T>,
+        store: DynStore,
         start: Start,
         config: ReplicaConfig,
         clock: Rc<Clock>,

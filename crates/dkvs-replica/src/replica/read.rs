@@ -44,7 +44,7 @@ impl Drop for Hold<'_> {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Whether a key's entry is cached.
     pub fn is_at_hand(&self, key: &[u8]) -> bool {
         self.state.borrow().quorum_keys.common.cache.has(key)
@@ -231,7 +231,7 @@ impl<T: Store> Replica<T> {
     }
 
     /// Like [`Replica::committed_at_hand`], but for many keys. It is faster than asking for each.
-    pub fn all_committed_at_hand(&self, keys: &[Bytes]) -> impl Iterator<Item = Option<Stored>> + use<T> {
+    pub fn all_committed_at_hand(&self, keys: &[Bytes]) -> impl Iterator<Item = Option<Stored>> + use<> {
         let found = self.state.borrow_mut().quorum_keys.common.cache.all_committed_if_here(keys);
         found.into_iter().map(|bytes| bytes.map(Stored::trusted))
     }

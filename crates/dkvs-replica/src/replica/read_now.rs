@@ -11,7 +11,7 @@ use crate::disk::entry::Stored;
 use crate::disk::storage_key_in;
 use crate::kind::RecordKind;
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Loads the entries of these keys, if that needs no wait. Returns whether all of them are cached now.
     pub fn load_now<'a>(&self, keys: impl IntoIterator<Item = &'a Bytes> + Clone) -> bool {
         self.load_all_now(RecordKind::QuorumKey, keys)

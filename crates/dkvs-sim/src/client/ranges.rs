@@ -14,10 +14,9 @@ use crate::history::{Action, Outcome, RecordedPage};
 use crate::names::split;
 use crate::plan::{KeyPlan, Plan, QuorumPlan, SORT_KEYS};
 use crate::seed::pick;
-use crate::socket::SimSocket;
 use crate::trace::now;
 
-type Narrow = fn(Range<SimSocket>, &'static str) -> Range<SimSocket>;
+type Narrow = fn(Range, &'static str) -> Range;
 
 /// Each kind of bound, with the sort keys that it keeps.
 type Bound = (Narrow, fn(&str, &str) -> bool);
@@ -68,7 +67,7 @@ impl<'a> RangePlan<'a> {
         Self { keys, partition_key, bounds, is_reverse, limit, quorum, timeout: plan.timeout }
     }
 
-    fn range(&self, worker: &Worker, cursor: Option<RangeCursor>) -> Range<SimSocket> {
+    fn range(&self, worker: &Worker, cursor: Option<RangeCursor>) -> Range {
         let all = worker.recorded.client.items(self.partition_key.to_owned()).range();
         let range = self.bounds.iter().fold(all, |range, (narrow, key)| narrow(range, key));
         let range = if self.is_reverse { range.reverse() } else { range };

@@ -19,7 +19,7 @@ use dkvs_core::ring::servers::{ServerEntry, ServerList, ServerName, Zone};
 use dkvs_net::EndpointConfig;
 use dkvs_redis::testing::{self, ByteStream, Machine};
 use dkvs_storage::Start;
-use dkvs_testkit::network::{Link, Network, Port};
+use dkvs_testkit::network::{Link, Network};
 use dkvs_testkit::{TestDisk, WALL_MS};
 use futures::StreamExt;
 use futures::channel::mpsc;
@@ -53,11 +53,11 @@ pub struct Fleet {
 }
 
 struct Process {
-    server: Server<Port, Arc<TestDisk>>,
+    server: Server,
     disk: Arc<TestDisk>,
     /// How far the server's clock is ahead.
     ahead_ms: Arc<AtomicU64>,
-    client: Client<Port>,
+    client: Client,
     connections: mpsc::UnboundedSender<DuplexStream>,
     _front_end: DropGuard,
 }
@@ -206,7 +206,7 @@ impl Fleet {
 
     /// The client of a running server's front end.
     #[must_use]
-    pub fn client(&self, server: u16) -> &Client<Port> {
+    pub fn client(&self, server: u16) -> &Client {
         &self.running[&server].client
     }
 

@@ -10,7 +10,6 @@ use dkvs_cluster::{AskFrontEnd, Server};
 use dkvs_commands::tree::StepLimits;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_fake_disk::FakeStore;
 use dkvs_redis::testing::{self, ByteStream, Machine};
 use dkvs_redis::{Config, Inbox};
 use dkvs_replica::WallClock;
@@ -27,7 +26,6 @@ use crate::client::Recorded;
 use crate::clock::wall_clock;
 use crate::seed;
 use crate::shared::Shared;
-use crate::socket::SimSocket;
 use crate::tcp::Tcp;
 use crate::trace::now;
 
@@ -89,7 +87,7 @@ impl Machine for SimMachine {
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     me: ServerIndex,
-    server: &Server<SimSocket, FakeStore>,
+    server: &Server,
     inbox: &PresentInbox,
     stop: &CancellationToken,
 ) -> turmoil::Result {

@@ -10,7 +10,6 @@ use crate::checkers::registers::{Condition, Operation, Outcome, Request, Value};
 use crate::client::{RUN_TIMEOUTS, Recorded, value, value_id};
 use crate::history::registers::{Call, Name};
 use crate::shared::Shared;
-use crate::socket::SimSocket;
 use crate::trace::{micros, now};
 
 /// The distance between the numbers that sets write. All increments of a run add up to less.
@@ -45,7 +44,7 @@ impl Order {
         }
     }
 
-    fn prepare<T>(&self, mut change: Change<SimSocket, T>, when: Condition) -> Change<SimSocket, T> {
+    fn prepare<T>(&self, mut change: Change<T>, when: Condition) -> Change<T> {
         change = match when {
             Condition::Always | Condition::Holds(_) => change,
             Condition::Absent => change.if_absent(),
@@ -141,7 +140,7 @@ pub(super) async fn call(client: &Recorded, order: &Order) -> Outcome {
 
 /// Makes a set or a delete in a transaction. Each attempt is told as a request whose condition is what it saw.
 async fn update(
-    register: &Register<SimSocket>,
+    register: &Register,
     request: Request,
     attempts: impl Fn(Request) + Send + Sync,
 ) -> Result<Outcome, RegisterError> {

@@ -13,7 +13,6 @@ use crate::names::key_of;
 use crate::plan::KeyPlan;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
-use crate::socket::SimSocket;
 use crate::trace::now;
 
 const READ_PAUSE_MAX: Duration = Duration::from_millis(600);
@@ -67,7 +66,7 @@ pub(super) async fn read_after_puts(station: &Station) {
     }
 }
 
-fn get(client: &Client<SimSocket>, key: &KeyPlan) -> Get<SimSocket> {
+fn get(client: &Client, key: &KeyPlan) -> Get {
     let get = client.get(key_of(&key.name)).sloppy(false);
     match key.quorums[0].scoped {
         Some(scoped) => scoped.n.into_iter().fold(get, Get::n).scope(scoped.scope),

@@ -7,7 +7,6 @@ use super::station::Station;
 use crate::history::registers::Name;
 use crate::history::watches::Watched;
 use crate::shared::Shared;
-use crate::socket::SimSocket;
 use crate::trace::now;
 
 pub(super) async fn watch(station: &Station, name: &Name) {
@@ -16,7 +15,7 @@ pub(super) async fn watch(station: &Station, name: &Name) {
         history.watches.registers.push(Watched { key: name.clone(), states: Vec::new(), last: None });
         history.watches.registers.len() - 1
     });
-    let register = |client: &Client<SimSocket>| client.register(name.db, name.key.clone());
+    let register = |client: &Client| client.register(name.db, name.key.clone());
     let version = |found: &Option<Versioned>| found.as_ref().map(|found| found.version);
     let resume = |client: &_, last: Option<&_>| match last {
         Some(last) => register(client).watch_after(version(last).unwrap_or(0)),

@@ -15,7 +15,6 @@ use crate::host::Host;
 use crate::plan::DATACENTERS;
 use crate::seed::{self, pick};
 use crate::shared::Shared;
-use crate::socket::SimSocket;
 use crate::trace::now;
 
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
@@ -44,7 +43,7 @@ impl Station {
         Ok(Self { shared, host, client, auditor: first.into(), audits: Default::default() })
     }
 
-    pub(super) fn client(&self) -> (Client<SimSocket>, CancellationToken) {
+    pub(super) fn client(&self) -> (Client, CancellationToken) {
         let (recorded, replaced) = &*self.client.borrow();
         (recorded.client().clone(), replaced.clone())
     }
@@ -77,7 +76,7 @@ impl Station {
     /// Watches for ever. `resume` gets the last state, and `seen` each one.
     pub(super) async fn follow<T: Send + 'static>(
         &self,
-        resume: impl Fn(&Client<SimSocket>, Option<&T>) -> Watch<T>,
+        resume: impl Fn(&Client, Option<&T>) -> Watch<T>,
         seen: impl Fn(&T),
     ) {
         let mut last = None;
@@ -99,11 +98,7 @@ impl Station {
 
     /// Once that audit has begun, repeats `is_level` until the watcher has the final state, or has had its time.
     /// `None` is a failed read.
-    pub(super) async fn audit(
-        &self,
-        number: usize,
-        is_level: impl AsyncFn(Client<SimSocket>) -> Option<bool>,
-    ) {
+    pub(super) async fn audit(&self, number: usize, is_level: impl AsyncFn(Client) -> Option<bool>) {
         self.audits[number].cancelled().await;
         let end = Instant::now() + self.shared.plan.wait_max(CATCH_UP);
         let client = self.auditor.borrow().client().clone();

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use dkvs::Client;
 use dkvs_sim::fleet::{Fleet, name, run};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep};
 
 const ROUND_TRIP: Duration = Duration::from_millis(120);
@@ -32,7 +32,7 @@ fn slow(times: &[Duration]) -> usize {
     times.iter().filter(|&&time| time >= ROUND_TRIP).count()
 }
 
-async fn read(client: &Client<Port>, key: String, is_register: bool) -> Result<()> {
+async fn read(client: &Client, key: String, is_register: bool) -> Result<()> {
     if is_register {
         client.register(1, key).get().await?;
     } else {
@@ -42,7 +42,7 @@ async fn read(client: &Client<Port>, key: String, is_register: bool) -> Result<(
 }
 
 /// Whether some gets ask the last server.
-async fn asks_last(client: &Client<Port>) -> Result<bool> {
+async fn asks_last(client: &Client) -> Result<bool> {
     let mut asks = false;
     for key in 0..KEYS {
         asks |= client.get(format!("key-{key}")).await?.answered().contains(&name(2));

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::Client;
-use dkvs_net::Socket;
 use dkvs_storage::Keyspace;
 
 use crate::cluster::host::Host;
@@ -37,6 +36,6 @@ pub async fn reaped(cluster: &Cluster<impl Host>, keys: usize) {
     .await;
 }
 
-pub async fn value(client: &Client<impl Socket>, key: &str) -> Option<Bytes> {
+pub async fn value(client: &Client, key: &str) -> Option<Bytes> {
     client.get(key.to_owned()).r(2).await.expect("two owners are up").value().expect("no siblings").cloned()
 }

@@ -13,7 +13,7 @@ use dkvs_storage::Start;
 use crate::disk::TestDisk;
 use crate::free_ports;
 
-pub(crate) type TestServer<S> = Rc<Server<FaultySocket<S>, Arc<TestDisk>>>;
+pub(crate) type TestServer = Rc<Server>;
 
 /// Gives out ports, and runs servers on them.
 #[allow(async_fn_in_trait, reason = "only the futures of some hosts are `Send`")]
@@ -46,7 +46,7 @@ pub trait Host: Default {
     /// Runs `work` on the server's thread.
     async fn with<A: Send + 'static, F: Future<Output = A> + 'static>(
         running: &Self::Running,
-        work: impl FnOnce(TestServer<Self::Socket>) -> F + Send + 'static,
+        work: impl FnOnce(TestServer) -> F + Send + 'static,
     ) -> A;
 }
 
@@ -67,7 +67,7 @@ pub struct Threads;
 impl Host for Threads {
     type Socket = Port;
     type Bound = Bound;
-    type Running = Hosted<FaultySocket<Port>, Arc<TestDisk>>;
+    type Running = Hosted;
 
     fn bind_free(&self) -> Bound {
         let port = || SocketAddr::from(([127, 0, 0, 1], free_ports(1)[0]));
@@ -100,7 +100,7 @@ impl Host for Threads {
 
     async fn with<A: Send + 'static, F: Future<Output = A> + 'static>(
         running: &Self::Running,
-        work: impl FnOnce(TestServer<Port>) -> F + Send + 'static,
+        work: impl FnOnce(TestServer) -> F + Send + 'static,
     ) -> A {
         running.with(work).await.expect("the server runs")
     }

@@ -14,7 +14,7 @@ use dkvs::{Client, ClientConfig, Ring, ServerIndex, ServerList, ServerName};
 use dkvs_cluster::{AskFrontEnd, HostError, ServerConfig};
 use dkvs_core::membership::view::View;
 use dkvs_net::faults::FaultySocket;
-use dkvs_net::{Addresses, CallOptions, Endpoint, EndpointConfig, LocalServer, Port};
+use dkvs_net::{Addresses, CallOptions, Endpoint, EndpointConfig, LocalServer};
 use dkvs_proto::PROTOCOL;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::FrontEndAnswer;
@@ -30,11 +30,8 @@ use crate::disk::TestDisk;
 use crate::plan::{Plan, name};
 use crate::{PATIENCE, POLL, SILENCE_MAX, eventually};
 
-/// A socket of a test: real, with faults.
-pub type TestSocket = FaultySocket<Port>;
-
 /// A client of a test cluster.
-pub type TestClient = Client<TestSocket>;
+pub type TestClient = Client;
 
 /// The time at which the clocks of servers stand still, in milliseconds since 1970.
 pub const WALL_MS: i64 = 1_700_000_000_000;
@@ -388,7 +385,7 @@ impl<H: Host> Cluster<H> {
     }
 
     /// A client whose socket has the faults of the plan. Its timeouts are long, so that a busy machine fails no test.
-    pub async fn client(&self) -> Client<FaultySocket<H::Socket>> {
+    pub async fn client(&self) -> Client {
         self.client_with(ClientConfig {
             timeout: PATIENCE,
             silence_max: SILENCE_MAX,
@@ -398,7 +395,7 @@ impl<H: Host> Cluster<H> {
     }
 
     /// A client with this configuration.
-    pub async fn client_with(&self, mut config: ClientConfig) -> Client<FaultySocket<H::Socket>> {
+    pub async fn client_with(&self, mut config: ClientConfig) -> Client {
         config.seed = config.seed.or(self.host.prepare_client(&mut config.endpoint));
         let socket = self.socket().await;
         let client = Client::with_socket(socket, (*self.ring).clone(), self.looked_up().await, None, config);

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use dkvs_core::item::ItemName;
 use dkvs_core::membership::features::ACTIVITY_PROTOCOL;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::Socket;
 use dkvs_net::join::join_all;
 use dkvs_proto::message::activity::{ActivityReport, KeyTraffic};
 pub use dkvs_proto::message::activity::{KeySpace, SlowCommand};
@@ -16,7 +15,6 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use tokio::time::timeout;
 
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::routing::snapshot::Snapshot;
 
 /// The length of each list.
@@ -82,16 +80,10 @@ pub fn counted_key(key: &[u8]) -> (KeySpace, &[u8]) {
     }
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Fetches the activity of all servers concurrently, waiting up to `time_max` for each. Needs the role `admin`.
     #[doc(hidden)]
     pub async fn activity(&self, time_max: Duration) -> Activity {
-        self.core.activity(time_max).await
-    }
-}
-
-impl ClientCore {
-    async fn activity(&self, time_max: Duration) -> Activity {
         // The ring is refreshed first, because servers answer this request on any ring and would not report a newer
         // view.
         let _is_latest = timeout(time_max, self.refresh()).await;

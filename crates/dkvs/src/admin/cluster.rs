@@ -27,7 +27,7 @@ use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::{PARTITIONS, Partition};
 pub use dkvs_core::ring::servers::{ServerEntry, Zone};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::{CallError, CallOptions, Socket};
+use dkvs_net::{CallError, CallOptions};
 pub use dkvs_proto::message::admin::MemberState;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change, ClusterReport};
 use dkvs_proto::message::view::{LayoutReport, NameReport};
@@ -36,8 +36,7 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::admin::request::call_admin_at;
-use crate::client::Client;
-use crate::client::core::{ClientCore, NONSENSE, silent};
+use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::routing::follow::first_answer;
 use crate::routing::snapshot::Snapshot;
@@ -132,13 +131,29 @@ fn names(layout: &Layout) -> impl Iterator<Item = &ServerName> {
     layout.servers.iter().map(|entry| &entry.name)
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Fetches the cluster's members and the progress of any membership change.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no server answers.
-    pub async fn cluster(&self) -> Result<ClusterStatus, Error> {
-        self.core.cluster().await
+    pub fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, Error>> {
+        Box::pin(async move {
+            loop {
+                self.refresh().await?;
+                let snapshot = self.snapshot();
+                let elsewhere = Mutex::default();
+                let error = match self.cluster_on(&snapshot, &elsewhere).await {
+                    Ok(status) => return Ok(status),
+                    Err(error) => error,
+                };
+                // The client's ring may be stale: the server that confirmed it may have missed the change in which the
+                // servers in `elsewhere` left.
+                self.follow_any(&snapshot, elsewhere.into_inner().unwrap_or_default()).await;
+                if self.snapshot().epoch <= snapshot.epoch {
+                    return Err(error);
+                }
+            }
+        })
     }
 
     /// Starts a membership change to `goal`; `None` aborts the change in progress. `epoch` is the number of the view
@@ -159,13 +174,13 @@ impl<S: Socket> Client<S> {
     ) -> Result<u64, Error> {
         if goal.as_ref().is_some_and(|goal| !goal.datacenters().is_empty()) {
             // An older server would drop the zones that it cannot read.
-            self.core.with_protocol(DATACENTERS_PROTOCOL, "datacenters").await?;
+            self.with_protocol(DATACENTERS_PROTOCOL, "datacenters").await?;
         }
         let change = Change { epoch, goal: goal.as_ref().map(LayoutReport::from), lost: reports(lost) };
         let is_done = |view: &View| {
             goal.as_ref() == Some(view.goal()) && (lost.is_subset(&view.lost) || view.new.is_none())
         };
-        self.core.command(AdminRequest::Change(change), epoch, is_done).await
+        self.command(AdminRequest::Change(change), epoch, is_done).await
     }
 
     /// Forces the surviving servers to continue alone, when too few remain to agree on a change. `lost` names the
@@ -175,29 +190,7 @@ impl<S: Socket> Client<S> {
     /// The same as for [`Client::change`].
     pub async fn recover(&self, epoch: u64, lost: &BTreeSet<ServerName>) -> Result<u64, Error> {
         let is_done = |view: &View| lost.iter().all(|name| view.goal().servers.position(name).is_none());
-        self.core.command(AdminRequest::Recover { epoch, lost: reports(lost) }, epoch, is_done).await
-    }
-}
-
-impl ClientCore {
-    pub(crate) fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, Error>> {
-        Box::pin(async move {
-            loop {
-                self.refresh().await?;
-                let snapshot = self.snapshot();
-                let elsewhere = Mutex::default();
-                let error = match self.cluster_on(&snapshot, &elsewhere).await {
-                    Ok(status) => return Ok(status),
-                    Err(error) => error,
-                };
-                // The client's ring may be stale: the server that confirmed it may have missed the change in which the
-                // servers in `elsewhere` left.
-                self.follow_any(&snapshot, elsewhere.into_inner().unwrap_or_default()).await;
-                if self.snapshot().epoch <= snapshot.epoch {
-                    return Err(error);
-                }
-            }
-        })
+        self.command(AdminRequest::Recover { epoch, lost: reports(lost) }, epoch, is_done).await
     }
 
     /// Requests the cluster's status from the servers of one ring. Adds those that are on another ring to `elsewhere`.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use dkvs_core::membership::failure_detector::Reason;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::CallOptions;
 use dkvs_net::join::join_all;
-use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 pub use dkvs_proto::message::admin::{MemoryReport, MemorySource};
 pub use dkvs_proto::message::health::{Health, HealthState};
@@ -20,8 +20,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::inspect::{Lag, Status};
 use crate::admin::request::has_met_another;
-use crate::client::Client;
-use crate::client::core::{ClientCore, NONSENSE};
+use crate::client::{Client, NONSENSE};
 use crate::error::Error;
 use crate::routing::snapshot::Snapshot;
 
@@ -51,15 +50,15 @@ pub struct ServerHealth {
     pub memory: Option<MemoryReport>,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Like [`Client::statuses`], but adds the health of each server.
     pub async fn health(&self, timeout: Duration) -> (Arc<Ring>, Vec<ServerHealth>) {
         // If a server is on another ring, it or the client may only be behind. So the client refreshes its ring and
         // checks again: first at once, and then after a new view has had time to spread.
         let mut pauses = [Duration::ZERO, VIEW_SPREADS].into_iter();
         loop {
-            let snapshot = self.core.snapshot();
-            let servers = self.core.health_on(&snapshot, timeout).await;
+            let snapshot = self.snapshot();
+            let servers = self.health_on(&snapshot, timeout).await;
             let is_elsewhere = |server: &ServerHealth| {
                 server.health.as_ref().is_ok_and(|health| health.state == HealthState::OtherRing)
             };
@@ -67,7 +66,7 @@ impl<S: Socket> Client<S> {
                 Some(pause) if servers.iter().any(is_elsewhere) => sleep(pause).await,
                 Some(_) | None => return (snapshot.ring.clone(), servers),
             }
-            self.core.newer_than(&snapshot, timeout).await;
+            self.newer_than(&snapshot, timeout).await;
         }
     }
 }
@@ -82,7 +81,7 @@ async fn await_addresses(snapshot: &Snapshot) {
     }
 }
 
-impl ClientCore {
+impl Client {
     async fn health_on(&self, snapshot: &Snapshot, timeout: Duration) -> Vec<ServerHealth> {
         await_addresses(snapshot).await;
         let deadline = Instant::now() + timeout.min(self.timeout());

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use dkvs_core::membership::features::{ACTIVITY_PROTOCOL, MEMORY_PROTOCOL};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::Socket;
 use dkvs_net::join::join_all;
 use dkvs_proto::message::admin::MemoryReport;
 use dkvs_proto::message::admin::{
@@ -20,7 +19,6 @@ use dkvs_proto::message::client::Token;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 use crate::routing::snapshot::Snapshot;
@@ -172,18 +170,18 @@ pub struct Page {
     pub next: Option<Bytes>,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Fetches a server's status. If the server has a newer ring, the client adopts it, as the peers' indices refer to
     /// it.
     ///
     /// # Errors
     /// [`Error::Connect`] when it does not answer, or is not in the cluster.
     pub async fn status(&self, server: impl Into<ServerRef>) -> Result<Status, Error> {
-        let (snapshot, server) = self.core.find(server.into()).await?;
-        let (status, _) = self.core.status_on(&snapshot, server).await?;
+        let (snapshot, server) = self.find(server.into()).await?;
+        let (status, _) = self.status_on(&snapshot, server).await?;
         if status.ring != snapshot.ring.id().to_string() {
-            let deadline = Instant::now() + self.core.config().silence_max;
-            let _ = timeout_at(deadline, self.core.outcome(&snapshot, server, deadline)).await;
+            let deadline = Instant::now() + self.config().silence_max;
+            let _ = timeout_at(deadline, self.outcome(&snapshot, server, deadline)).await;
         }
         Ok(status)
     }
@@ -191,14 +189,14 @@ impl<S: Socket> Client<S> {
     /// Fetches the status of all servers concurrently, in the order of the returned ring. A server that takes longer
     /// than `time_max` counts as down. If a server has a newer ring, the client adopts it and asks again.
     pub async fn statuses(&self, time_max: Duration) -> (Arc<Ring>, Vec<Result<Status, Error>>) {
-        let snapshot = self.core.snapshot();
-        let statuses = self.core.statuses_on(&snapshot, time_max).await;
+        let snapshot = self.snapshot();
+        let statuses = self.statuses_on(&snapshot, time_max).await;
         let id = snapshot.ring.id().to_string();
         let is_elsewhere = |status: &Result<Status, _>| status.as_ref().is_ok_and(|status| status.ring != id);
         if statuses.iter().any(is_elsewhere)
-            && let Some(newer) = self.core.newer_than(&snapshot, time_max).await
+            && let Some(newer) = self.newer_than(&snapshot, time_max).await
         {
-            return (newer.ring.clone(), self.core.statuses_on(&newer, time_max).await);
+            return (newer.ring.clone(), self.statuses_on(&newer, time_max).await);
         }
         (snapshot.ring.clone(), statuses)
     }
@@ -208,8 +206,8 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Connect`] when the server does not answer, or is not in the cluster.
     pub async fn lags(&self, server: impl Into<ServerRef>) -> Result<Vec<Lag>, Error> {
-        let (snapshot, server) = self.core.find(server.into()).await?;
-        self.core.lags_on(&snapshot, server).await
+        let (snapshot, server) = self.find(server.into()).await?;
+        self.lags_on(&snapshot, server).await
     }
 
     /// Reads one page of the keys that a server stores, including keys that it does not own. Start with `None`, and
@@ -219,8 +217,8 @@ impl<S: Socket> Client<S> {
     /// [`Error::Connect`] when it does not answer.
     pub async fn page(&self, server: impl Into<ServerRef>, after: Option<Bytes>) -> Result<Page, Error> {
         let request = AdminRequest::Scan { after: after.map(Token), len_max: PAGE_LEN };
-        let (snapshot, server) = self.core.find(server.into()).await?;
-        let answer = self.core.ask_admin(&snapshot, server, request).await?;
+        let (snapshot, server) = self.find(server.into()).await?;
+        let answer = self.ask_admin(&snapshot, server, request).await?;
         let AdminAnswer::Page(page) = answer else { return Err(nonsense(&snapshot, server)) };
         Ok(read_page(page))
     }
@@ -236,22 +234,20 @@ impl<S: Socket> Client<S> {
         key: impl IntoBytes<K>,
     ) -> Result<KeyReport, Error> {
         let key = key.into_bytes();
-        self.core.check_key(&key)?;
-        let deadline = Instant::now() + self.core.timeout();
-        let (mut snapshot, mut server) = self.core.find(server.into()).await?;
+        self.check_key(&key)?;
+        let deadline = Instant::now() + self.timeout();
+        let (mut snapshot, mut server) = self.find(server.into()).await?;
         loop {
             let request = AdminRequest::Explain { ring: snapshot.ring.id(), key: key.clone() };
-            match self.core.ask_admin(&snapshot, server, request).await {
+            match self.ask_admin(&snapshot, server, request).await {
                 Ok(AdminAnswer::Key(report)) => return Ok(report),
                 Ok(_) => return Err(nonsense(&snapshot, server)),
-                Err(error) => self.core.follow(&snapshot, error, deadline).await?,
+                Err(error) => self.follow(&snapshot, error, deadline).await?,
             }
-            (snapshot, server) = self.core.find(ServerRef::Name(snapshot.name(server))).await?;
+            (snapshot, server) = self.find(ServerRef::Name(snapshot.name(server))).await?;
         }
     }
-}
 
-impl ClientCore {
     /// Refreshes the ring within `time_max`, and returns the new snapshot if the ring has changed.
     pub(crate) async fn newer_than(&self, snapshot: &Snapshot, time_max: Duration) -> Option<Arc<Snapshot>> {
         timeout(time_max, self.refresh()).await.ok()?.ok()?;

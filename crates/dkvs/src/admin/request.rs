@@ -14,7 +14,7 @@ use dkvs_proto::message::{Answer, Refusal, Request};
 use futures::future::{BoxFuture, join};
 use tokio::time::Instant;
 
-use crate::client::core::{ClientCore, NONSENSE};
+use crate::client::{Client, NONSENSE};
 use crate::error::{Error, QuorumKind, in_words};
 use crate::routing::snapshot::Snapshot;
 
@@ -41,7 +41,7 @@ pub(crate) async fn call_admin_at(
     endpoint.call(to, &Request::Admin(request.aware()), options).await
 }
 
-impl ClientCore {
+impl Client {
     /// Sends an admin request to one server. A scan goes over TCP.
     pub(crate) fn ask_admin<'a>(
         &'a self,

@@ -110,7 +110,7 @@ impl Browser {
         list: &mut PartialList<'_>,
         cursor: Option<&str>,
     ) -> Result<Option<String>, Error> {
-        let client = &self.client.core;
+        let client = &self.client;
         let listing = self.listing();
         let mut cursor: RingCursor = parse_cursor(cursor)?;
         if !cursor.fits(listing) {
@@ -219,7 +219,7 @@ async fn retry_scan(client: &Client, db: u8, cursor: u64) -> Result<DirectoryPar
             RegisterVersion::read(client, db, &Bytes::new()).await?.scan(cursor, BUNDLE_SCAN_COUNT).await
         };
         match scan.await {
-            Err(error) if client.core.may_retry(&error, false, cursor > 0, &mut first_failure) => {
+            Err(error) if client.may_retry(&error, false, cursor > 0, &mut first_failure) => {
                 sleep(RETRY_PAUSE).await;
             }
             part => return part,

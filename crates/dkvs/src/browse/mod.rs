@@ -35,7 +35,6 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 use dkvs_core::register::bundle::BUNDLES;
-use dkvs_net::Socket;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
@@ -85,12 +84,12 @@ pub struct Paging<'a> {
     pub element: Option<&'a Bytes>,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Creates a browser. This sends no request.
     #[doc(hidden)]
     #[must_use]
     pub fn browse(&self, space: Space) -> Browser {
-        Browser { client: self.clone().without_socket_type(), space }
+        Browser { client: self.clone(), space }
     }
 }
 

@@ -14,9 +14,8 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::admin::request::call_admin_at;
-use crate::client::Client;
 use crate::client::config::ClientConfig;
-use crate::client::core::{ClientCore, SILENCE_SHARE, endpoint};
+use crate::client::{Client, SILENCE_SHARE, endpoint};
 use crate::error::{Error, OwnerReport, no_server};
 use crate::routing::follow::{first_answer, ring_in};
 use crate::routing::snapshot::{Reported, Snapshot};
@@ -36,23 +35,7 @@ impl Client {
     ///
     /// # Errors
     /// The same as for [`Client::connect`].
-    pub async fn connect_with(servers: &str, config: ClientConfig) -> Result<Self, Error> {
-        ClientCore::connect(servers, config).await.map(Self::of)
-    }
-
-    /// Creates a client from the list in a `servers.txt`, without contacting any server. A server whose name does not
-    /// resolve counts as down, and the client resolves it again later.
-    ///
-    /// # Errors
-    /// [`Error::Connect`] if no local port can be bound.
-    pub async fn with_servers(servers: ServerList, config: ClientConfig) -> Result<Self, Error> {
-        let (addresses, port) = reach(&servers).await?;
-        Self::with_socket(port, Ring::new(servers), addresses, None, config)
-    }
-}
-
-impl ClientCore {
-    fn connect(servers: &str, config: ClientConfig) -> BoxFuture<'_, Result<Self, Error>> {
+    pub fn connect_with(servers: &str, config: ClientConfig) -> BoxFuture<'_, Result<Self, Error>> {
         Box::pin(async move {
             let names: Vec<ServerName> =
                 servers.split(',').map(|name| name.trim().parse()).collect::<Result<_, _>>()?;
@@ -72,6 +55,16 @@ impl ClientCore {
             let _ = client.find_home(&names, Instant::now() + client.timeout()).await;
             Ok(client)
         })
+    }
+
+    /// Creates a client from the list in a `servers.txt`, without contacting any server. A server whose name does not
+    /// resolve counts as down, and the client resolves it again later.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] if no local port can be bound.
+    pub async fn with_servers(servers: ServerList, config: ClientConfig) -> Result<Self, Error> {
+        let (addresses, port) = reach(&servers).await?;
+        Self::with_socket(port, Ring::new(servers), addresses, None, config)
     }
 }
 

@@ -1,45 +1,120 @@
-//! The client's public type. Each operation adds its methods in its own file.
+//! The client, and the state that its clones share. Each operation adds its methods in its own file.
+//!
+//! An `async fn` is compiled again in each crate that awaits it, so the larger operations return boxed futures.
+//!
+//! Two terms recur. A *snapshot* is the cluster as the client knows it: ring, addresses and defaults. A *window* limits
+//! the operations in flight.
 
 pub(crate) mod config;
 mod connect;
-pub(crate) mod core;
 
-use std::marker::PhantomData;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
+use dkvs_core::causal::record::OpId;
+use dkvs_core::item::ItemName;
 use dkvs_core::quorum::Quorum;
 use dkvs_core::quorum::scope::Scope;
+use dkvs_core::register::Kind;
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Level;
-use dkvs_net::{Addresses, DynSocket, Port, Socket};
+use dkvs_net::{
+    Addresses, Answered, CallError, CallOptions, Calling, DynSocket, Endpoint, Extension, Socket,
+};
+use dkvs_proto::message::Request;
+use dkvs_proto::message::client::ClientRequest;
+use futures::FutureExt;
+use futures::future::{Either, ready};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use smallvec::SmallVec;
+use tokio::time::Instant;
 
-use crate::client::config::ClientConfig;
-use crate::client::core::ClientCore;
-use crate::error::Error;
-use crate::routing::snapshot::Snapshot;
+use crate::client::config::{ClientConfig, TIMEOUT_DEFAULT};
+use crate::error::{Error, OwnerReport, QuorumKind};
+use crate::key_rules::check_key;
+use crate::lock;
+use crate::read::batching::Batching;
+use crate::read::cache::{ReadCache, ReadCacheConfig};
+use crate::read::hedge_budget::HedgeBudget;
+use crate::read::options::WaitingGets;
+use crate::register::shared::Shared;
+use crate::routing::progress::ProgressLimits;
+use crate::routing::snapshot::{Chosen, RingFetch, Snapshot};
+use crate::routing::window::Window;
+use crate::watch::shared::Watching;
+
+/// The default timeout spans at least this many round trips: enough for a handshake, a new connection, and the two
+/// phases of Paxos.
+const TIMEOUT_ROUND_TRIPS: u32 = 8;
+
+/// The assumed round trip to another datacenter until one is measured. It matches the farthest continents.
+const DISTANCE_ASSUMED: Duration = Duration::from_millis(400);
+
+/// A silent server gets `1 / SILENCE_SHARE` of an operation's timeout before the client fails over.
+pub(crate) const SILENCE_SHARE: u32 = 4;
+
+/// The error text for an answer of the wrong type.
+pub(crate) const NONSENSE: &str = "it answered another question; is it of another release?";
 
 /// A client of a cluster. Clones are cheap, share one port, and can be used concurrently.
-pub struct Client<S: Socket = Port> {
-    pub(crate) core: ClientCore,
-    socket: PhantomData<fn() -> S>,
+#[derive(Clone)]
+pub struct Client {
+    inner: Arc<Inner>,
+    scope: Option<Scope>,
+    /// Whether a key may be the *name* of an item: its partition key and sort key, encoded as one key.
+    takes_item_names: bool,
+    /// Whether a get may return the set or hash of a key that merges.
+    takes_collections: bool,
 }
 
-impl<S: Socket> Clone for Client<S> {
-    fn clone(&self) -> Self {
-        Self::of(self.core.clone())
-    }
-}
-
-impl<S: Socket> std::fmt::Debug for Client<S> {
+impl std::fmt::Debug for Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.core.fmt(f)
+        write!(f, "Client of {:?}", self.ring())
     }
 }
 
-impl<S: Socket> Client<S> {
+struct Inner {
+    /// The latest snapshot. Once operations may run, only the holder of `asked` replaces it.
+    snapshot: RwLock<Arc<Snapshot>>,
+    /// The last fetch of the ring. The lock is held during a fetch, so that concurrent failures share one.
+    asked: tokio::sync::Mutex<Option<RingFetch>>,
+    endpoint: Endpoint,
+    config: ClientConfig,
+    /// Separate windows, so that reads do not queue behind writes.
+    read_window: Arc<Window>,
+    write_window: Arc<Window>,
+    client_id: u64,
+    operations: AtomicU64,
+    /// Counts direct reads, to spread them over a key's owners round robin.
+    reads: AtomicUsize,
+    batching: Batching,
+    hedges: HedgeBudget,
+    waiting_gets: WaitingGets,
+    /// The read cache. Only front ends enable it.
+    read_cache: OnceLock<Arc<Mutex<ReadCache>>>,
+    read_cache_seed: u64,
+    registers: Shared,
+    watching: Watching,
+    /// The servers of this process.
+    local: OnceLock<Vec<ServerName>>,
+    /// Whether some put has preferred a server of this process as its coordinator.
+    puts_locally: AtomicBool,
+    /// Set if signs of life from a slow server may extend an operation's deadline.
+    progress_limits: OnceLock<ProgressLimits>,
+}
+
+pub(crate) fn endpoint(socket: DynSocket, config: &ClientConfig) -> Result<(Endpoint, StdRng), Error> {
+    let mut random = StdRng::seed_from_u64(config.seed.unwrap_or_else(rand::random));
+    let transport = config.endpoint.clone().validated()?;
+    let endpoint = Endpoint::start(socket, transport, random.next_u64());
+    Ok((endpoint, random))
+}
+
+impl Client {
     /// Creates a client on a custom socket, for simulations or for servers whose addresses differ from their names.
     /// `addresses` follows the order of the ring's servers: a vector of fixed addresses, or [`Addresses`] that may
     /// change.
@@ -47,7 +122,7 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Usage`] if the numbers of addresses and servers differ, or a setting is out of range.
     pub fn with_socket(
-        socket: S,
+        socket: impl Socket,
         ring: Ring,
         addresses: impl Into<Addresses>,
         defaults: Option<Quorum>,
@@ -60,63 +135,21 @@ impl<S: Socket> Client<S> {
             return Err(Error::Usage(format!("{given} addresses for a ring of {servers} servers")));
         }
         let snapshot = Snapshot::new(ring, addresses, defaults);
-        ClientCore::new(DynSocket::new(socket), snapshot, config).map(Self::of)
-    }
-
-    pub(crate) fn of(core: ClientCore) -> Self {
-        Self { core, socket: PhantomData }
-    }
-
-    /// The same client on the same socket, as the plain `Client` type that non-generic code accepts.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn without_socket_type(self) -> Client {
-        Client::of(self.core)
+        Self::new(DynSocket::new(socket), snapshot, config)
     }
 
     /// A clone whose requests and listings have this scope, unless they choose one.
     #[must_use]
     pub fn in_scope(&self, scope: Scope) -> Self {
         let mut client = self.clone();
-        client.core.set_scope(scope);
+        client.set_scope(scope);
         client
-    }
-
-    /// The scope of requests that do not choose one: this clone's scope if it has one, and otherwise the cluster's.
-    #[must_use]
-    pub fn scope(&self) -> Scope {
-        self.core.scope()
-    }
-
-    /// This client's id in the records that it writes. Each record also carries a sequence number, which starts at 0
-    /// with the client's first put or delete.
-    #[must_use]
-    pub fn id(&self) -> u64 {
-        self.core.id()
-    }
-
-    /// The default timeout of an operation.
-    #[must_use]
-    pub fn timeout(&self) -> Duration {
-        self.core.timeout()
-    }
-
-    /// The current use and the high-water mark of each bounded resource, such as a queue.
-    #[must_use]
-    pub fn levels(&self) -> Vec<Level> {
-        self.core.levels()
-    }
-
-    /// The current ring. A membership change replaces it, and a [`ServerIndex`] is valid in one ring only.
-    #[must_use]
-    pub fn ring(&self) -> Arc<Ring> {
-        self.core.ring()
     }
 
     /// The address of a server of the ring; `None` while its name does not resolve.
     #[must_use]
     pub fn address(&self, server: ServerIndex) -> Option<SocketAddr> {
-        let snapshot = self.core.snapshot();
+        let snapshot = self.snapshot();
         if snapshot.knows(server) { snapshot.address_of(server).ok() } else { None }
     }
 
@@ -127,12 +160,314 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Usage`] if the numbers are impossible on this ring.
     pub fn quorum(&self, n: Option<usize>, r: Option<usize>, w: Option<usize>) -> Result<Quorum, Error> {
-        Ok(self.core.snapshot().quorum(self.core.chosen(n, r, w))?)
+        Ok(self.snapshot().quorum(self.chosen(n, r, w))?)
     }
 
     /// The longest value that this client writes, in bytes.
     #[must_use]
     pub fn value_len_max(&self) -> usize {
-        self.core.config().value_len_max
+        self.config().value_len_max
+    }
+
+    pub(crate) fn new(
+        socket: DynSocket,
+        mut snapshot: Snapshot,
+        config: ClientConfig,
+    ) -> Result<Self, Error> {
+        snapshot.home.follow(&snapshot.ring, &[]);
+        let (endpoint, mut random) = endpoint(socket, &config)?;
+        let inner = Inner {
+            snapshot: RwLock::new(Arc::new(snapshot)),
+            asked: tokio::sync::Mutex::default(),
+            endpoint,
+            read_window: Window::new(config.operations_max)?,
+            write_window: Window::new(config.operations_max)?,
+            config,
+            client_id: random.next_u64(),
+            operations: AtomicU64::new(0),
+            reads: AtomicUsize::new(0),
+            batching: Batching::new(),
+            hedges: HedgeBudget::default(),
+            waiting_gets: WaitingGets::default(),
+            read_cache: OnceLock::new(),
+            read_cache_seed: random.next_u64(),
+            registers: Shared::default(),
+            watching: Watching::default(),
+            local: OnceLock::new(),
+            puts_locally: AtomicBool::new(false),
+            progress_limits: OnceLock::new(),
+        };
+        Ok(Self { inner: Arc::new(inner), scope: None, takes_item_names: false, takes_collections: false })
+    }
+
+    /// The scope of requests that do not choose one: this clone's scope if it has one, and otherwise the cluster's.
+    #[must_use]
+    pub fn scope(&self) -> Scope {
+        self.scope.unwrap_or_else(|| self.snapshot().scope)
+    }
+
+    pub(crate) fn set_scope(&mut self, scope: Scope) {
+        self.scope = Some(scope);
+    }
+
+    /// A clone that takes the encoded name of an item wherever it takes a key.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_item_names(&self) -> Self {
+        Self { takes_item_names: true, ..self.clone() }
+    }
+
+    /// A clone whose gets also accept sets and hashes that merge. They return them encoded like the collections of
+    /// registers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_collections(&self) -> Self {
+        Self { takes_collections: true, ..self.clone() }
+    }
+
+    /// Refuses a collection, unless this clone accepts collections. Its encoded bytes would mean nothing to the caller.
+    #[inline]
+    pub(crate) fn check_kind(&self, kind: Kind) -> Result<(), Error> {
+        if kind == Kind::STRING || self.takes_collections {
+            return Ok(());
+        }
+        Err(Error::Usage(format!("the key holds a {0}, and no plain value: read it as a {0}", kind.name())))
+    }
+
+    /// Checks a plain key, or the name of an item if this clone accepts item names.
+    pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), Error> {
+        match ItemName::of(key) {
+            Some(item) if self.takes_item_names => Ok(item.check()?),
+            Some(_) | None => check_key(key),
+        }
+    }
+
+    /// This client's id in the records that it writes. Each record also carries a sequence number, which starts at 0
+    /// with the client's first put or delete.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.inner.client_id
+    }
+
+    /// The default timeout of an operation.
+    #[must_use]
+    pub fn timeout(&self) -> Duration {
+        self.timeout_at_distance(self.endpoint().farthest())
+    }
+
+    /// The timeout of a register's operation. Its proposer may have to reach another datacenter before this client has
+    /// measured the distance.
+    pub(crate) fn register_timeout(&self) -> Duration {
+        let snapshot = self.snapshot();
+        let is_measured_abroad = |server| {
+            snapshot.ring.servers()[server].datacenter() != snapshot.home.name()
+                && snapshot.address_of(server).is_ok_and(|to| !self.endpoint().distance(to).is_zero())
+        };
+        if snapshot.ring.datacenters().len() > 1 && !snapshot.ring.servers().indices().any(is_measured_abroad)
+        {
+            return self.timeout_at_distance(DISTANCE_ASSUMED);
+        }
+        self.timeout()
+    }
+
+    fn timeout_at_distance(&self, round_trip: Duration) -> Duration {
+        match self.inner.config.timeout {
+            TIMEOUT_DEFAULT => TIMEOUT_DEFAULT.max(round_trip * TIMEOUT_ROUND_TRIPS),
+            chosen => chosen,
+        }
+    }
+
+    /// The current use and the high-water mark of each bounded resource, such as a queue.
+    #[must_use]
+    pub fn levels(&self) -> Vec<Level> {
+        let mut levels = self.inner.endpoint.levels();
+        levels.push(self.snapshot().suspects_level());
+        levels.extend(self.inner.read_window.levels(["reads", "waiting_reads"]));
+        levels.extend(self.inner.write_window.levels(["writes", "waiting_writes"]));
+        levels.push(self.inner.watching.watchers.level("watchers"));
+        levels.extend(self.read_cache().map(|cache| lock(cache).level()));
+        levels
+    }
+
+    /// The current ring. A membership change replaces it, and a [`ServerIndex`] is valid in one ring only.
+    #[must_use]
+    pub fn ring(&self) -> Arc<Ring> {
+        self.snapshot().ring.clone()
+    }
+
+    /// Fills in a request's missing N, R and W from the client's configuration.
+    pub(crate) fn chosen(&self, n: Option<usize>, r: Option<usize>, w: Option<usize>) -> Chosen {
+        let config = &self.inner.config;
+        Chosen { n: n.or(config.n), r: r.or(config.r), w: w.or(config.w), scope: self.scope }
+    }
+
+    /// The request's choice wins, then the client's configuration, then the cluster's. The default is strict.
+    pub(crate) fn is_sloppy(&self, asked: Option<bool>, snapshot: &Snapshot) -> bool {
+        asked.or(self.inner.config.sloppy).unwrap_or(snapshot.is_sloppy)
+    }
+
+    /// The latest snapshot. An operation takes a fresh one for each attempt.
+    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+        self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn replace_snapshot(&self, mut next: Snapshot) {
+        next.home.follow(&next.ring, &self.local_servers(&next));
+        let mut snapshot = self.inner.snapshot.write().unwrap_or_else(PoisonError::into_inner);
+        *snapshot = Arc::new(next);
+        if let Some(cache) = self.read_cache() {
+            lock(cache).follow(snapshot.clone());
+        }
+    }
+
+    /// Gives this client and its clones a read cache, unless they have one.
+    #[doc(hidden)]
+    pub fn enable_read_cache(&self, config: ReadCacheConfig) {
+        // The read lock is held until the cache exists, so that the cache misses no replacement of the snapshot.
+        let snapshot = self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner);
+        let cache = || ReadCache::new(config, self.inner.read_cache_seed, snapshot.clone());
+        self.inner.read_cache.get_or_init(|| Arc::new(Mutex::new(cache())));
+    }
+
+    pub(crate) fn read_cache(&self) -> Option<&Arc<Mutex<ReadCache>>> {
+        self.inner.read_cache.get()
+    }
+
+    pub(crate) fn asked(&self) -> &tokio::sync::Mutex<Option<RingFetch>> {
+        &self.inner.asked
+    }
+
+    pub(crate) fn config(&self) -> &ClientConfig {
+        &self.inner.config
+    }
+
+    pub(crate) fn endpoint(&self) -> &Endpoint {
+        &self.inner.endpoint
+    }
+
+    pub(crate) fn window(&self, kind: QuorumKind) -> &Arc<Window> {
+        if kind == QuorumKind::Write { &self.inner.write_window } else { &self.inner.read_window }
+    }
+
+    pub(crate) fn reads(&self) -> &AtomicUsize {
+        &self.inner.reads
+    }
+
+    pub(crate) fn local(&self) -> &OnceLock<Vec<ServerName>> {
+        &self.inner.local
+    }
+
+    /// The servers of this process that are in the snapshot's ring.
+    pub(crate) fn local_servers(&self, snapshot: &Snapshot) -> SmallVec<[ServerIndex; 8]> {
+        let names = self.local().get().into_iter().flatten();
+        names.filter_map(|name| snapshot.ring.servers().position(name)).collect()
+    }
+
+    pub(crate) fn puts_locally(&self) -> &AtomicBool {
+        &self.inner.puts_locally
+    }
+
+    /// Lets each operation on a key take up to `operation_max` at servers that are slow, but not silent. It applies to
+    /// all clones. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn wait_for_progress(&self, operation_max: Duration) {
+        self.inner.progress_limits.get_or_init(|| ProgressLimits::new(operation_max));
+        self.window(QuorumKind::Read).wait_for_progress();
+        self.window(QuorumKind::Write).wait_for_progress();
+    }
+
+    pub(crate) fn waits_for_progress(&self) -> bool {
+        self.inner.progress_limits.get().is_some()
+    }
+
+    pub(crate) fn extension(&self, start: Instant, timeout: Duration) -> Option<Extension> {
+        self.inner.progress_limits.get().map(|limits| limits.extension(start, timeout))
+    }
+
+    /// Returns `deadline`, or a later time while a front end's servers may still be starting.
+    pub(crate) fn allow_for_start(&self, deadline: Instant) -> Instant {
+        self.inner.progress_limits.get().map_or(deadline, |limits| limits.allow_for_start(deadline))
+    }
+
+    pub(crate) fn batching(&self) -> &Batching {
+        &self.inner.batching
+    }
+
+    pub(crate) fn hedges(&self) -> &HedgeBudget {
+        &self.inner.hedges
+    }
+
+    pub(crate) fn waiting_gets(&self) -> &WaitingGets {
+        &self.inner.waiting_gets
+    }
+
+    pub(crate) fn registers(&self) -> &Shared {
+        &self.inner.registers
+    }
+
+    pub(crate) fn watching(&self) -> &Watching {
+        &self.inner.watching
+    }
+
+    /// Runs a task on the client's own runtime.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        // With a box, Tokio's code for tasks is compiled once for all callers.
+        self.inner.read_window.runtime.spawn(task.boxed());
+    }
+
+    pub(crate) fn next_op(&self) -> OpId {
+        let sequence = self.inner.operations.fetch_add(1, Ordering::Relaxed);
+        OpId { client: self.inner.client_id, sequence }
+    }
+
+    /// How long a server may be silent, out of the `time` of an operation.
+    pub(crate) fn silence(&self, time: Duration) -> Duration {
+        (time / SILENCE_SHARE).min(self.inner.config.silence_max)
+    }
+
+    /// Calls a server of the ring. `has_failover` says that the operation can use another server if this one fails.
+    pub(crate) fn call(
+        &self,
+        snapshot: &Snapshot,
+        server: ServerIndex,
+        request: ClientRequest,
+        options: CallOptions,
+        has_failover: bool,
+    ) -> Result<Calling, CallError> {
+        let to = snapshot.address_of(server).map_err(CallError::NoAddress)?;
+        Ok(self.inner.endpoint.ask_owned(to, Request::Client(request), options).with_failover(has_failover))
+    }
+
+    /// Like [`Client::call`], but signs of life from the server may extend the deadline.
+    pub(crate) fn call_extended(
+        &self,
+        snapshot: &Snapshot,
+        server: ServerIndex,
+        request: ClientRequest,
+        options: CallOptions,
+        has_failover: bool,
+        extension: Option<Extension>,
+    ) -> impl Future<Output = Result<Answered, CallError>> + use<> {
+        match self.call(snapshot, server, request, options, has_failover) {
+            Ok(call) => Either::Left(call.with_extension(extension)),
+            Err(error) => Either::Right(ready(Err(error))),
+        }
+    }
+}
+
+/// The report for a server whose call has ended without an answer.
+pub(crate) fn silent(error: &CallError) -> OwnerReport {
+    match error {
+        CallError::Silent(_) | CallError::Absent(_) | CallError::TimedOut => OwnerReport::TimedOut,
+        CallError::NoStream { port, .. } => OwnerReport::NoStream { port: *port },
+        CallError::Broken(_) | CallError::Ended => OwnerReport::Closed,
+        CallError::NoAddress(_)
+        | CallError::Full
+        | CallError::Overloaded { .. }
+        | CallError::TooLong { .. }
+        | CallError::LongAnswer
+        | CallError::Closed
+        | CallError::Restarted
+        | CallError::Malformed(_) => OwnerReport::Failed(error.to_string()),
     }
 }

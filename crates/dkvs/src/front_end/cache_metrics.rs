@@ -15,7 +15,7 @@ pub struct ReadCacheMetrics(Mutex<Vec<Weak<Mutex<ReadCache>>>>);
 impl ReadCacheMetrics {
     /// Includes this client's cache in the sums.
     pub fn add(&self, client: &Client) {
-        lock(&self.0).extend(client.core.read_cache().map(Arc::downgrade));
+        lock(&self.0).extend(client.read_cache().map(Arc::downgrade));
     }
 
     /// How many reads the caches have answered.

@@ -8,29 +8,29 @@ use dkvs_commands::transaction::{CachedRun, find_cached, run_cached};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_core::register::bundle::bundle_key;
-use dkvs_net::Socket;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::read::cache::entry::{CacheKey, Hit};
-use crate::register::RegisterCore;
+use crate::register::Register;
 use crate::register::read::FETCH_STATE;
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Looks a register up in the cache.
     #[doc(hidden)]
     #[must_use]
     pub fn find_register(&self, db: u8, key: &[u8]) -> Option<Hit> {
-        self.core.find_register(db, key)
+        let mut name = SmallVec::<[u8; 64]>::from_slice(&[db]);
+        name.extend_from_slice(key);
+        self.with_cache(|cache| cache.find(CacheKey::Register(&name)))?
     }
 
     /// Runs a read-only command that needs no clock on a cached register. `None` if the owners have to run it.
     #[doc(hidden)]
     #[must_use]
     pub fn run_on_hit(&self, hit: &Hit, command: &Command) -> Option<Reply> {
-        match self.core.run_on(hit.register_state()?, command) {
+        match self.run_on(hit.register_state()?, command) {
             CachedRun::Done(reply) => Some(reply),
             CachedRun::PageMiss | CachedRun::OverBudget => None,
         }
@@ -40,15 +40,9 @@ impl<S: Socket> Client<S> {
     #[doc(hidden)]
     #[must_use]
     pub fn run_in_cached_bundle(&self, db: u8, key: &[u8], command: &Command) -> Option<(Hit, Reply)> {
-        self.core.run_in_cached_bundle(db, key, command)
-    }
-}
-
-impl ClientCore {
-    fn run_in_cached_bundle(&self, db: u8, key: &[u8], command: &Command) -> Option<(Hit, Reply)> {
         let pages = &self.registers().page_memory.get()?.cache;
         let Some(mut hit) = self.find_register(db, &bundle_key(db)) else {
-            self.register(db, bundle_key(db).to_vec()).fill_for_later();
+            self.any_register(db, bundle_key(db).to_vec()).fill_for_later();
             return None;
         };
         let value = find_cached(key, hit.register_state()?.value.as_ref(), pages)?;
@@ -63,15 +57,9 @@ impl ClientCore {
             CachedRun::PageMiss | CachedRun::OverBudget => None,
         }
     }
-
-    fn find_register(&self, db: u8, key: &[u8]) -> Option<Hit> {
-        let mut name = SmallVec::<[u8; 64]>::from_slice(&[db]);
-        name.extend_from_slice(key);
-        self.with_cache(|cache| cache.find(CacheKey::Register(&name)))?
-    }
 }
 
-impl RegisterCore {
+impl Register {
     /// Counts a cache miss of a bundle's root. If the root is worth caching, reads it in the background.
     fn fill_for_later(self) {
         let client = self.client.clone();

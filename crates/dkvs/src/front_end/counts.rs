@@ -7,7 +7,6 @@ use dkvs_core::register::DATABASES;
 use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_net::join::join_all;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::register::RegisterCounts;
@@ -17,18 +16,18 @@ use crate::client::Client;
 
 const PARTITIONS: u32 = 1 << 16;
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Estimates the keys of each database, without reading any. `None` if the cluster's protocol is too old, or
     /// no server has counts within `time_max`. Needs the role admin.
     #[doc(hidden)]
     pub async fn register_counts(&self, time_max: Duration) -> Option<Vec<u64>> {
-        let snapshot = &self.core.snapshot();
+        let snapshot = &self.snapshot();
         if !snapshot.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL) {
             return None;
         }
         let ask = |server| async move {
             let answer =
-                timeout(time_max, self.core.ask_admin(snapshot, server, AdminRequest::RegisterCounts)).await;
+                timeout(time_max, self.ask_admin(snapshot, server, AdminRequest::RegisterCounts)).await;
             if let Ok(Ok(AdminAnswer::RegisterCounts(counts))) = answer { Some(counts) } else { None }
         };
         let servers = join_all(snapshot.ring.servers().indices().map(ask)).await;
@@ -46,8 +45,8 @@ impl<S: Socket> Client<S> {
     /// admin.
     #[doc(hidden)]
     pub async fn bundle_key_count(&self, server: ServerIndex, db: u8) -> Option<u64> {
-        let (snapshot, server) = self.core.find(server.into()).await.ok()?;
-        let answer = self.core.ask_admin(&snapshot, server, AdminRequest::RegisterCounts).await;
+        let (snapshot, server) = self.find(server.into()).await.ok()?;
+        let answer = self.ask_admin(&snapshot, server, AdminRequest::RegisterCounts).await;
         if let Ok(AdminAnswer::RegisterCounts(counts)) = answer { Some(count_of(&counts, db)) } else { None }
     }
 }

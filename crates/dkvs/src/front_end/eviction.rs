@@ -5,24 +5,23 @@ use std::time::Duration;
 
 use dkvs_core::eviction::EvictionGoal;
 use dkvs_core::membership::features::BUNDLE_EVICTION_PROTOCOL;
-use dkvs_net::Socket;
 use dkvs_net::join::join_all;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use tokio::time::timeout;
 
 use crate::client::Client;
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Fetches the eviction goals of a bundle's owners. Skips owners that have no goal, or do not answer within
     /// `time_max`. Needs the role admin.
     #[doc(hidden)]
     pub async fn eviction_goals(&self, db: u8, time_max: Duration) -> Vec<EvictionGoal> {
-        let snapshot = &self.core.snapshot();
+        let snapshot = &self.snapshot();
         if !snapshot.ring.features().speaks(BUNDLE_EVICTION_PROTOCOL) {
             return Vec::new();
         }
         let ask = |owner| async move {
-            let asking = self.core.ask_admin(snapshot, owner, AdminRequest::EvictionGoal(db));
+            let asking = self.ask_admin(snapshot, owner, AdminRequest::EvictionGoal(db));
             let answer = timeout(time_max, asking).await;
             if let Ok(Ok(AdminAnswer::EvictionGoal(goal))) = answer { goal } else { None }
         };

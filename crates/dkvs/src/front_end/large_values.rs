@@ -4,20 +4,19 @@
 use dkvs_commands::Slot;
 use dkvs_core::register::Value;
 use dkvs_core::register::state::Reading;
-use dkvs_net::Socket;
 use dkvs_proto::page::Descriptor;
 
 use crate::error::Error;
 use crate::register::pages::upload::UploadSource;
 use crate::register::{Opened, PageReader, Register};
 
-impl<S: Socket> Register<S> {
+impl Register {
     /// Like [`open`](Self::open), but sends no request: `value` is what a read or a watch has already returned. The
     /// result's version and time are 0.
     #[doc(hidden)]
     #[must_use]
     pub fn open_known(&self, value: Option<Value>) -> Opened {
-        let reader = PageReader::new(self.core.clone(), value.as_ref());
+        let reader = PageReader::new(self.clone(), value.as_ref());
         Opened { slot: Slot::new(value, 0), version: 0, reader, clock: Reading::anonymous(0) }
     }
 
@@ -29,6 +28,6 @@ impl<S: Socket> Register<S> {
     #[doc(hidden)]
     pub async fn copy_pages(&self, source: &mut Opened) -> Result<(), Error> {
         let Some(root) = Descriptor::root_of(source.slot.value.as_ref()) else { return Ok(()) };
-        self.core.upload(root, UploadSource::Owners(&mut source.reader)).await
+        self.upload(root, UploadSource::Owners(&mut source.reader)).await
     }
 }

@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 
 use dkvs_core::ring::servers::ServerName;
-use dkvs_net::{Addresses, LocalServer, Socket, resolve};
+use dkvs_net::{Addresses, LocalServer, resolve};
 
 use crate::client::Client;
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Shares the addresses that a server of this process learns. See [`Addresses::shared`]. Call it first.
     #[doc(hidden)]
     pub fn share_addresses(&self, server: &Addresses, own: &[(ServerName, SocketAddr)]) {
-        let snapshot = self.core.snapshot();
-        self.core.replace_snapshot(snapshot.at(server.shared(snapshot.ring.servers(), own)));
+        let snapshot = self.snapshot();
+        self.replace_snapshot(snapshot.at(server.shared(snapshot.ring.servers(), own)));
     }
 
     /// Links the client to these servers of its own process, bypassing the network. If one of them owns a key, a get
@@ -21,7 +21,7 @@ impl<S: Socket> Client<S> {
     ///
     /// Call it once, before the first operation. A server whose name does not resolve is left out.
     pub async fn link_locally(&self, servers: Vec<(ServerName, LocalServer)>) {
-        let snapshot = self.core.snapshot();
+        let snapshot = self.snapshot();
         let mut names = Vec::new();
         let mut links = Vec::new();
         for (name, server) in servers {
@@ -36,13 +36,13 @@ impl<S: Socket> Client<S> {
                 links.push((address, server));
             }
         }
-        if self.core.local().set(names).is_ok() {
-            self.core.endpoint().link_locally(links);
-            let _asked = self.core.asked().lock().await;
-            let snapshot = self.core.snapshot();
+        if self.local().set(names).is_ok() {
+            self.endpoint().link_locally(links);
+            let _asked = self.asked().lock().await;
+            let snapshot = self.snapshot();
             if snapshot.ring.has_datacenters() {
                 // Replacing the snapshot chooses the client's datacenter anew, now from its local servers.
-                self.core.replace_snapshot(snapshot.with_home(snapshot.home.clone()));
+                self.replace_snapshot(snapshot.with_home(snapshot.home.clone()));
             }
         }
     }
@@ -51,6 +51,6 @@ impl<S: Socket> Client<S> {
     /// owner as the coordinator of their puts, so that it has their writes.
     #[doc(hidden)]
     pub fn expect_local_puts(&self) {
-        self.core.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);
+        self.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 
 use dkvs_core::ring::servers::ServerName;
-use dkvs_net::{CallOptions, Socket};
+use dkvs_net::CallOptions;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use dkvs_proto::message::{Answer, Request};
@@ -12,15 +12,15 @@ use tokio::time::{Instant, timeout};
 use crate::client::Client;
 use crate::error::Error;
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Returns the servers of the ring that are not in this process, except those whose disks are declared lost. Also
     /// returns the number of servers in this process.
     #[doc(hidden)]
     #[must_use]
     pub fn remote_servers(&self) -> (Vec<ServerName>, usize) {
-        let snapshot = self.core.snapshot();
+        let snapshot = self.snapshot();
         let ring = &snapshot.ring;
-        let local = self.core.local_servers(&snapshot);
+        let local = self.local_servers(&snapshot);
         let counts = |server: &_| ring.layouts().iter().any(|layout| layout.has(*server));
         let remote = ring.servers().indices().filter(|server| counts(server) && !local.contains(server));
         (remote.map(|server| snapshot.name(server)).collect(), local.len())
@@ -30,8 +30,8 @@ impl<S: Socket> Client<S> {
     #[doc(hidden)]
     #[must_use]
     pub fn own_servers(&self) -> Vec<ServerName> {
-        let snapshot = self.core.snapshot();
-        self.core.local_servers(&snapshot).into_iter().map(|server| snapshot.name(server)).collect()
+        let snapshot = self.snapshot();
+        self.local_servers(&snapshot).into_iter().map(|server| snapshot.name(server)).collect()
     }
 
     /// Waits until all servers are known to understand [`Client::ask_front_end`].
@@ -40,21 +40,20 @@ impl<S: Socket> Client<S> {
     /// Fails with the reason if that is not known within the client's timeout.
     #[doc(hidden)]
     pub async fn await_protocol(&self) -> Result<(), Error> {
-        self.core.with_registers(Instant::now() + self.core.timeout()).await.map(drop)
+        self.with_registers(Instant::now() + self.timeout()).await.map(drop)
     }
 
     /// Sends a request to the front end of a server. `None` if there is no answer; the request may still have run.
     #[doc(hidden)]
     pub async fn ask_front_end(&self, server: &ServerName, ask: FrontEndAsk) -> Option<FrontEndAnswer> {
-        let snapshot = self.core.snapshot();
+        let snapshot = self.snapshot();
         let server = snapshot.ring.servers().position(server)?;
         // A publish must not run again at a restarted server, whose subscribers may have received it from the previous
         // process.
         let passed_on = ask.is_publish();
-        let options = CallOptions { passed_on, ..CallOptions::until(Instant::now() + self.core.timeout()) };
+        let options = CallOptions { passed_on, ..CallOptions::until(Instant::now() + self.timeout()) };
         let request = Request::Client(ClientRequest::FrontEnd(ask));
-        let answered =
-            self.core.endpoint().ask_owned(snapshot.address_of(server).ok()?, request, options).await;
+        let answered = self.endpoint().ask_owned(snapshot.address_of(server).ok()?, request, options).await;
         if let Ok(Answer::Client(ClientAnswer::FrontEnd(answer))) = answered.map(|answered| answered.answer) {
             return Some(answer);
         }
@@ -65,10 +64,10 @@ impl<S: Socket> Client<S> {
     /// Whether a server's machine refuses connections to its port, so that it is known not to run.
     #[doc(hidden)]
     pub async fn has_stopped(&self, server: &ServerName) -> bool {
-        let snapshot = self.core.snapshot();
+        let snapshot = self.snapshot();
         let address = snapshot.ring.servers().position(server).and_then(|at| snapshot.address_of(at).ok());
         let Some(address) = address else { return false };
-        let connected = timeout(self.core.timeout(), self.core.endpoint().probe_tcp(address)).await;
+        let connected = timeout(self.timeout(), self.endpoint().probe_tcp(address)).await;
         matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 }

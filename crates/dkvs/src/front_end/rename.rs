@@ -21,7 +21,6 @@ use std::time::Duration;
 use dkvs_commands::{Command, Reply};
 use dkvs_core::register::Value;
 use dkvs_core::register::state::{Condition, Stamp};
-use dkvs_net::Socket;
 use dkvs_proto::message::register::{Action, Outcome};
 use dkvs_proto::page::{Descriptor, PageId};
 use futures::future::BoxFuture;
@@ -30,7 +29,7 @@ use tokio::time::Instant;
 use crate::error::{Error, QuorumKind};
 use crate::register::pages::reader::PageReader;
 use crate::register::pages::upload::{Receivers, UploadSource};
-use crate::register::{Decided, Register, RegisterCore, Renamed, nonsense, unexpected};
+use crate::register::{Decided, Register, Renamed, nonsense, unexpected};
 
 /// A *pass* copies the B-tree pages that the target's owners lack. The copy has caught up with the writers once a pass
 /// takes at most this long.
@@ -45,8 +44,8 @@ const PASSES_IN_HOLD: u32 = 8;
 const ATTEMPTS_MAX: usize = 4;
 
 struct Rename<'a> {
-    source: &'a RegisterCore,
-    target: &'a RegisterCore,
+    source: &'a Register,
+    target: &'a Register,
     replaces: bool,
     /// The pages that the target's owners have received, and the root of the latest tree among them.
     copied: BTreeSet<PageId>,
@@ -70,19 +69,13 @@ enum Next {
     End(Renamed),
 }
 
-impl<S: Socket> Register<S> {
+impl Register {
     /// Moves the value to another register, with its expiry. `seen` is what [`open`](Self::open) has just found.
     ///
     /// # Errors
     /// [`Error::Unknown`] if the target may have got a copy. After other errors nothing was done.
     #[doc(hidden)]
-    pub async fn rename(&self, seen: &Value, target: &Self, replaces: bool) -> Result<Renamed, Error> {
-        self.core.rename(seen, &target.core, replaces).await
-    }
-}
-
-impl RegisterCore {
-    fn rename<'a>(
+    pub fn rename<'a>(
         &'a self,
         seen: &'a Value,
         target: &'a Self,

@@ -11,7 +11,7 @@ use dkvs_core::membership::features::RUNS_PROTOCOL;
 use dkvs_core::register::{name_of, partition_of};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::{CallError, CallOptions, Extension, Socket};
+use dkvs_net::{CallError, CallOptions, Extension};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::run::{NewValue, RunOutcome, RunWrite, WRITES_MAX, WriteRun};
 use dkvs_proto::message::{Answer, Durability};
@@ -19,7 +19,6 @@ use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep_until};
 
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::quorum_keys::put::named;
 use crate::routing::snapshot::Snapshot;
 
@@ -54,24 +53,13 @@ struct Message {
     len: usize,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Changes registers of the database `db`, or quorum keys and items if `db` is `None`. Returns an outcome for each
     /// change. It is fastest if the keys are in the order of a listing.
     ///
     /// No change begins after this has returned.
     #[doc(hidden)]
     pub async fn write_run(
-        &self,
-        db: Option<u8>,
-        changes: Vec<RunChange>,
-        durability: Durability,
-    ) -> Vec<RunOutcome> {
-        self.core.write_run(db, changes, durability).await
-    }
-}
-
-impl ClientCore {
-    async fn write_run(
         &self,
         db: Option<u8>,
         changes: Vec<RunChange>,

@@ -2,7 +2,6 @@
 //!
 //! So a concurrent put survives, and owners need no range tombstones. The cost is one write for each item.
 
-use dkvs_net::Socket;
 use dkvs_proto::message::Durability;
 use futures::future::join_all;
 
@@ -33,7 +32,7 @@ pub struct DeletedPage {
     pub next: Option<RangeCursor>,
 }
 
-impl<S: Socket> Range<S> {
+impl Range {
     /// Sets the number of acknowledgements that each delete waits for.
     pub fn w(mut self, w: usize) -> Self {
         self.settings.w = Some(w);
@@ -77,7 +76,7 @@ impl<S: Socket> Range<S> {
     #[doc(hidden)]
     pub async fn delete_page_by<F: Future<Output = Result<Written, Error>>>(
         &self,
-        send: impl Fn(&Item, Put<S>) -> F,
+        send: impl Fn(&Item, Put) -> F,
     ) -> Result<DeletedPage, DeleteError> {
         let ItemPage { items, next } =
             self.page().await.map_err(|error| DeleteError { deleted: 0, error })?;
@@ -94,7 +93,7 @@ impl<S: Socket> Range<S> {
         Ok(DeletedPage { deleted, next })
     }
 
-    fn delete_of(&self, item: &Item) -> Put<S> {
+    fn delete_of(&self, item: &Item) -> Put {
         let settings = &self.settings;
         let mut delete = self.items.delete(&item.sort_key).context(item.got.context());
         if let Some(n) = settings.n {

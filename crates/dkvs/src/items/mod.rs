@@ -33,7 +33,6 @@ use bytes::Bytes;
 use dkvs_core::item::ItemName;
 pub use dkvs_core::item::{PARTITION_KEY_LEN_MAX, SORT_KEY_LEN_MAX};
 use dkvs_core::membership::features::ITEMS_PROTOCOL;
-use dkvs_net::{Port, Socket};
 use futures::{StreamExt, stream};
 
 pub use self::cursor::{RangeCursor, RangeCursorParseError};
@@ -62,16 +61,16 @@ pub fn name_of(partition_key: &[u8], sort_key: &[u8]) -> Result<Bytes, Error> {
 }
 
 /// The items of one partition key.
-#[derive(Debug)]
-pub struct Items<S: Socket = Port> {
+#[derive(Clone, Debug)]
+pub struct Items {
     /// A client that accepts the names of items as keys.
-    client: Client<S>,
+    client: Client,
     partition_key: Bytes,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// The [items](crate::items) of a partition key. They have nothing to do with a plain key of the same name.
-    pub fn items<K>(&self, partition_key: impl IntoBytes<K>) -> Items<S> {
+    pub fn items<K>(&self, partition_key: impl IntoBytes<K>) -> Items {
         Items { client: self.with_item_names(), partition_key: partition_key.into_bytes() }
     }
 
@@ -79,30 +78,23 @@ impl<S: Socket> Client<S> {
     /// once. [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn has_items(&self) -> bool {
-        self.core.snapshot().ring.features().speaks(ITEMS_PROTOCOL)
-    }
-
-    /// A clone that takes the encoded name of an item wherever it takes a key.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_item_names(&self) -> Self {
-        Self::of(self.core.with_item_names())
+        self.snapshot().ring.features().speaks(ITEMS_PROTOCOL)
     }
 }
 
-impl<S: Socket> Items<S> {
+impl Items {
     /// Writes an item. Await the builder to send it.
-    pub fn put<K, V>(&self, sort_key: impl IntoBytes<K>, value: impl IntoBytes<V>) -> Put<S> {
+    pub fn put<K, V>(&self, sort_key: impl IntoBytes<K>, value: impl IntoBytes<V>) -> Put {
         self.client.put(self.name(sort_key), value)
     }
 
     /// Reads or [watches](Get::watch) an item. Await the builder to send it.
-    pub fn get<K>(&self, sort_key: impl IntoBytes<K>) -> Get<S> {
+    pub fn get<K>(&self, sort_key: impl IntoBytes<K>) -> Get {
         self.client.get(self.name(sort_key))
     }
 
     /// Deletes an item; deleting one that does not exist succeeds. Await the builder to send it.
-    pub fn delete<K>(&self, sort_key: impl IntoBytes<K>) -> Put<S> {
+    pub fn delete<K>(&self, sort_key: impl IntoBytes<K>) -> Put {
         self.client.delete(self.name(sort_key))
     }
 
@@ -117,12 +109,12 @@ impl<S: Socket> Items<S> {
     }
 
     /// Like [`Items::put_many`], for puts and deletes with settings of their own, such as a TTL or a context.
-    pub async fn send_all(&self, puts: Vec<Put<S>>) -> Vec<Result<Written, Error>> {
+    pub async fn send_all(&self, puts: Vec<Put>) -> Vec<Result<Written, Error>> {
         stream::iter(puts).map(Put::into_future).buffered(self.writes_at_once()).collect().await
     }
 
     /// All items, from the lowest sort key. The builder narrows that, and then reads or deletes them.
-    pub fn range(&self) -> Range<S> {
+    pub fn range(&self) -> Range {
         Range::new(self.clone())
     }
 
@@ -131,13 +123,6 @@ impl<S: Socket> Items<S> {
     }
 
     fn writes_at_once(&self) -> usize {
-        self.client.core.config().operations_max.min(WRITES_AT_ONCE)
-    }
-}
-
-// A derived `Clone` would require `S: Clone`.
-impl<S: Socket> Clone for Items<S> {
-    fn clone(&self) -> Self {
-        Self { client: self.client.clone(), partition_key: self.partition_key.clone() }
+        self.client.config().operations_max.min(WRITES_AT_ONCE)
     }
 }

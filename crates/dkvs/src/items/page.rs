@@ -25,7 +25,7 @@ use tokio::time::Instant;
 
 use super::cursor::RangeCursor;
 use super::merge::{ItemVerdict, MergedRanges, merge};
-use crate::client::core::{ClientCore, NONSENSE};
+use crate::client::{Client, NONSENSE};
 use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
 use crate::quorum_keys::got::Got;
 use crate::read::direct::Question;
@@ -60,7 +60,7 @@ pub struct ItemPage {
 
 /// The read of a page, with checked bounds.
 pub(super) struct PageRead {
-    pub(super) client: ClientCore,
+    pub(super) client: Client,
     pub(super) partition_key: Bytes,
     /// The sort keys that are not read yet.
     pub(super) rest: SortRange,

@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::item::{Direction, ItemError, SORT_KEY_LEN_MAX, SortRange, check_partition_key};
 use dkvs_core::quorum::scope::Scope;
-use dkvs_net::{Port, Socket};
 use dkvs_proto::message::Durability;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -13,7 +12,7 @@ use futures::{StreamExt, TryStreamExt};
 use super::Items;
 use super::cursor::RangeCursor;
 use super::page::{Item, ItemPage, PageRead};
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 
@@ -22,9 +21,9 @@ const PAGE_ITEMS_MAX: usize = 1_000;
 
 /// Some items of one partition key. All its bounds apply, whatever its direction.
 #[must_use = "a range does nothing until it is read or deleted"]
-#[derive(Debug)]
-pub struct Range<S: Socket = Port> {
-    pub(super) items: Items<S>,
+#[derive(Clone, Debug)]
+pub struct Range {
+    pub(super) items: Items,
     pub(super) settings: RangeSettings,
 }
 
@@ -49,8 +48,8 @@ pub(super) struct RangeSettings {
     pub(super) timeout: Option<Duration>,
 }
 
-impl<S: Socket> Range<S> {
-    pub(super) fn new(items: Items<S>) -> Self {
+impl Range {
+    pub(super) fn new(items: Items) -> Self {
         Self { items, settings: RangeSettings::default() }
     }
 
@@ -117,7 +116,7 @@ impl<S: Socket> Range<S> {
 
     /// Sets the datacenters in which N, R and W count.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.items.client.core.set_scope(scope);
+        self.items.client.set_scope(scope);
         self
     }
 
@@ -133,12 +132,12 @@ impl<S: Socket> Range<S> {
     /// # Errors
     /// [`Error::Usage`] for wrong bounds or a wrong cursor, and [`Error::Unavailable`] if too few owners answer.
     pub async fn page(&self) -> Result<ItemPage, Error> {
-        self.settings.page_read(&self.items.client.core, &self.items.partition_key)?.run().await
+        self.settings.page_read(&self.items.client, &self.items.partition_key)?.run().await
     }
 
     /// Reads the items a page at a time. The stream ends after its first error.
     pub fn stream(self) -> BoxStream<'static, Result<Item, Error>> {
-        self.settings.stream(self.items.client.core, self.items.partition_key)
+        self.settings.stream(self.items.client, self.items.partition_key)
     }
 
     fn lower(mut self, key: Bytes, bound: fn(SortRange, Bytes) -> SortRange) -> Self {
@@ -185,7 +184,7 @@ impl RangeSettings {
         Err(Error::Usage(format!("{fault}; nothing was deleted")))
     }
 
-    fn stream(self, client: ClientCore, partition_key: Bytes) -> BoxStream<'static, Result<Item, Error>> {
+    fn stream(self, client: Client, partition_key: Bytes) -> BoxStream<'static, Result<Item, Error>> {
         let pages = stream::try_unfold(Some(self), move |rest| {
             let read = rest.map(|rest| (rest.page_read(&client, &partition_key), rest));
             async move {
@@ -198,7 +197,7 @@ impl RangeSettings {
         pages.try_flatten().boxed()
     }
 
-    fn page_read(&self, client: &ClientCore, partition_key: &Bytes) -> Result<PageRead, Error> {
+    fn page_read(&self, client: &Client, partition_key: &Bytes) -> Result<PageRead, Error> {
         check_partition_key(partition_key)?;
         self.check_bounds()?;
         if self.limit == Some(0) {
@@ -236,12 +235,5 @@ impl RangeSettings {
                     .into(),
             )),
         }
-    }
-}
-
-// A derived `Clone` would require `S: Clone`.
-impl<S: Socket> Clone for Range<S> {
-    fn clone(&self) -> Self {
-        Self { items: self.items.clone(), settings: self.settings.clone() }
     }
 }

@@ -32,14 +32,12 @@ use dkvs_core::register::{name_of, partition_of};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest, Listed, Token};
 use futures::future::{BoxFuture, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 
-use crate::client::Client;
-use crate::client::core::{ClientCore, NONSENSE};
+use crate::client::{Client, NONSENSE};
 use crate::error::{Error, OwnerReport};
 use crate::listing::pace::{Pace, RECORDS_MAX};
 use crate::read::order::Owners;
@@ -128,7 +126,7 @@ struct MergedLists {
     reached: Option<ListCursor>,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Lists the keys of partition `from` and of some that follow. Start with partition 0, and continue with the page's
     /// `next`. A key that exists throughout is in exactly one page. `records` is roughly how many records each server
     /// scans per page, tombstones included.
@@ -138,7 +136,7 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] if too few owners answer.
     pub async fn keys(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.core.one_page(from, records, Listing::Keys).await
+        self.one_page(from, records, Listing::Keys).await
     }
 
     /// Like [`Client::keys`], for programs that see only the last write of a key. Omits a key whose last write is a
@@ -147,7 +145,7 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// The same as for [`Client::keys`].
     pub async fn keys_by_last_write(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.core.one_page(from, records, Listing::LastWrites).await
+        self.one_page(from, records, Listing::LastWrites).await
     }
 
     /// Like [`Client::keys`], but lists the registers of a database.
@@ -155,11 +153,9 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// [`Error::Unavailable`] without a majority of the owners.
     pub async fn register_keys(&self, db: u8, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.core.one_page(from, records, Listing::Registers(db)).await
+        self.one_page(from, records, Listing::Registers(db)).await
     }
-}
 
-impl ClientCore {
     async fn one_page(&self, from: Partition, records: usize, listing: Listing) -> Result<KeyPage, Error> {
         let mut pace = Pace::new(records, records, self.timeout());
         self.key_page(from, &mut Bytes::new(), &mut pace, listing).await
@@ -331,7 +327,7 @@ impl ClientCore {
             }
             Listing::LastWrites => get(self).await?.last_write().is_some(),
             Listing::Registers(db) => {
-                self.register(db, key.clone()).run(&Command::FetchShort(0)).await?.result
+                self.any_register(db, key.clone()).run(&Command::FetchShort(0)).await?.result
                     != Reply::Whole(None)
             }
         })

@@ -17,7 +17,6 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::Count;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, List, Listed, ListedKey, Token};
 use dkvs_proto::message::run::{OwnRun, ReadRun, RunContent, RunNames, RunPart};
 use futures::future::try_join_all;
@@ -27,7 +26,6 @@ use super::pace::{Pace, RECORDS_MAX};
 use super::walk::RETRY_PAUSE;
 use super::{ListCursor, Listing, MergedLists, is_agreed, last_with_owners_of, readers};
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::error::Error;
 use crate::quorum_keys::got::Got;
 use crate::register::Versioned;
@@ -36,7 +34,7 @@ use crate::routing::snapshot::Snapshot;
 /// Reads the pages of one listing. It learns which owner to ask, and how many records the owners' disks can read at a
 /// time.
 pub struct RunReader {
-    client: ClientCore,
+    client: Client,
     listing: Listing,
     pace: Pace,
     /// The offset in the list of owners at which the choice of readers begins.
@@ -76,14 +74,14 @@ struct PageRequest<'a> {
     last: Partition,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Creates a reader for a listing. Give concurrent readers different `lane` numbers, so that they prefer different
     /// owners.
     #[doc(hidden)]
     #[must_use]
     pub fn run_reader(&self, listing: Listing, lane: usize) -> RunReader {
-        let pace = Pace::new(RECORDS_MAX, RECORDS_MAX, self.core.timeout());
-        RunReader { client: self.core.clone(), listing, pace, rotation: lane }
+        let pace = Pace::new(RECORDS_MAX, RECORDS_MAX, self.timeout());
+        RunReader { client: self.clone(), listing, pace, rotation: lane }
     }
 }
 

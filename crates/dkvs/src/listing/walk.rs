@@ -6,13 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::ring::position::Partition;
-use dkvs_net::Socket;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::error::{Error, ErrorKind};
 use crate::listing::pace::{Pace, RECORDS_MAX};
 use crate::listing::{KeyPage, Listing};
@@ -46,7 +44,7 @@ impl KeyWalk {
     }
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Streams all keys, in no useful order, a page at a time. A key that exists throughout appears exactly once.
     ///
     /// A late page is retried for ten times the client's timeout. So is a missed quorum, except on the first page. The
@@ -67,19 +65,13 @@ impl<S: Socket> Client<S> {
     }
 
     pub(crate) fn stream(&self, listing: Listing) -> BoxStream<'static, Result<Bytes, Error>> {
-        let pages = self.core.walk_keys(KeyWalk { records: PAGE_RECORDS, ..KeyWalk::of(listing) });
+        let pages = self.walk_keys(KeyWalk { records: PAGE_RECORDS, ..KeyWalk::of(listing) });
         pages.map_ok(|page| stream::iter(page.keys).map(Ok)).try_flatten().boxed()
     }
 
     /// Streams the pages of a walk. It ends after its first error.
     #[doc(hidden)]
     pub fn walk_keys(&self, walk: KeyWalk) -> BoxStream<'static, Result<KeyPage, Error>> {
-        self.core.walk_keys(walk)
-    }
-}
-
-impl ClientCore {
-    fn walk_keys(&self, walk: KeyWalk) -> BoxStream<'static, Result<KeyPage, Error>> {
         let fetch = |(client, walk, mut after, mut pace): (Self, Option<KeyWalk>, Bytes, Pace)| async move {
             let Some(walk) = walk else { return Ok(None) };
             let page = client.retry_page(walk, &mut after, &mut pace).await?;

@@ -18,7 +18,7 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, ReadMany
 use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep};
 
-use crate::client::core::{ClientCore, NONSENSE, silent};
+use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, long_answer};
 use crate::routing::failover::{Attempt, Attempts, Operation};
 use crate::routing::progress::OVERLOAD_PAUSE;
@@ -54,7 +54,7 @@ pub(crate) struct Done<A> {
 
 /// A task under way. `request` builds the message of each attempt, and `read` extracts the result from its answer.
 struct Coordination<'a, Q, R> {
-    client: &'a ClientCore,
+    client: &'a Client,
     task: Task,
     request: Q,
     read: R,
@@ -75,7 +75,7 @@ struct Candidates {
     has_overloaded: bool,
 }
 
-impl ClientCore {
+impl Client {
     pub(crate) async fn coordinate<A>(
         &self,
         task: Task,

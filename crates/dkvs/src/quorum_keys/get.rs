@@ -3,13 +3,11 @@
 //! A get first tries the [quorum read](crate::read), in a batch if other gets are under way. If the owners differ, or
 //! the get is sloppy, a server coordinates it.
 
-use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::position::Partition;
-use dkvs_net::{Port, Socket};
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
@@ -17,7 +15,6 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::error::{Error, ErrorKind, LONG_ANSWER, QuorumKind};
 use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::context::Context;
@@ -32,16 +29,9 @@ use crate::watch::{Cursor, Watch};
 
 /// A get. Await it to send it.
 #[must_use = "an operation is sent when it is awaited"]
-#[derive(Debug)]
-pub struct Get<S: Socket = Port> {
-    core: GetCore,
-    socket: PhantomData<fn() -> S>,
-}
-
-/// The settings of a [`Get`].
 #[derive(Clone, Debug)]
-struct GetCore {
-    client: ClientCore,
+pub struct Get {
+    client: Client,
     key: Bytes,
     n: Option<usize>,
     r: Option<usize>,
@@ -50,10 +40,10 @@ struct GetCore {
     timeout: Duration,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Reads a key. Await the builder to send it. Gets that run at the same time share messages.
-    pub fn get<K>(&self, key: impl IntoBytes<K>) -> Get<S> {
-        Get { core: GetCore::new(self.core.clone(), key.into_bytes()), socket: PhantomData }
+    pub fn get<K>(&self, key: impl IntoBytes<K>) -> Get {
+        Get::new(self.clone(), key.into_bytes())
     }
 
     /// Reads any number of keys with few messages. Returns a result for each key, in their order. Each is what
@@ -61,7 +51,7 @@ impl<S: Socket> Client<S> {
     pub async fn get_many<K>(&self, keys: impl IntoIterator<Item: IntoBytes<K>>) -> Vec<Result<Got, Error>> {
         let gets: Vec<_> = keys.into_iter().map(|key| self.get(key)).collect();
         // More concurrent gets would queue in the client, and use up their timeouts there.
-        let at_once = self.core.config().operations_max.min(BATCH_KEYS_MAX);
+        let at_once = self.config().operations_max.min(BATCH_KEYS_MAX);
         stream::iter(gets).map(Get::into_future).buffered(at_once).collect().await
     }
 
@@ -88,33 +78,30 @@ impl<S: Socket> Client<S> {
         r: Option<usize>,
         mut found: impl FnMut(usize, Got),
     ) {
-        let snapshot = self.core.snapshot();
+        let snapshot = self.snapshot();
         let start = Instant::now();
-        let timeout = self.core.timeout();
-        let fits =
-            |(_, key): &(usize, Bytes)| key.len() <= BATCH_KEY_LEN_MAX && self.core.check_key(key).is_ok();
+        let timeout = self.timeout();
+        let fits = |(_, key): &(usize, Bytes)| key.len() <= BATCH_KEY_LEN_MAX && self.check_key(key).is_ok();
         let (indices, keys): (Vec<_>, Vec<_>) = keys.into_iter().enumerate().filter(fits).unzip();
         if keys.len() > 1
-            && !self.core.is_sloppy(None, &snapshot)
-            && let Ok(permit) = self.core.window(QuorumKind::Read).enter(start, timeout).await
+            && !self.is_sloppy(None, &snapshot)
+            && let Ok(permit) = self.window(QuorumKind::Read).enter(start, timeout).await
         {
-            let chosen = self.core.chosen(n, r, None);
+            let chosen = self.chosen(n, r, None);
             let start = permit.start;
             let deadline = permit.start + timeout;
             let done = |index: usize, outcome| {
                 if let ReadOutcome::Agreed(got) = outcome
-                    && self.core.check_kind(got.kind()).is_ok()
+                    && self.check_kind(got.kind()).is_ok()
                 {
                     found(indices[index], got);
                 }
             };
             let options = ReadOptions { chosen, start, deadline, is_short_only: false };
-            self.core.read_with_cache(&snapshot, &keys, options, done).await;
+            self.read_with_cache(&snapshot, &keys, options, done).await;
         }
     }
-}
 
-impl ClientCore {
     /// A get for the library's own use. Settings that `chosen` and `sloppy` leave open take the client's defaults.
     pub(crate) fn get_within(
         &self,
@@ -123,17 +110,12 @@ impl ClientCore {
         sloppy: Option<bool>,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Got, Error>> {
-        let mut get = GetCore {
-            n: chosen.n,
-            r: chosen.r,
-            sloppy,
-            timeout,
-            ..GetCore::new(self.with_collections(), key)
-        };
+        let mut get =
+            Get { n: chosen.n, r: chosen.r, sloppy, timeout, ..Get::new(self.with_collections(), key) };
         if let Some(scope) = chosen.scope {
             get.client.set_scope(scope);
         }
-        get.begin()
+        get.into_future()
     }
 
     async fn send_batch(self, Batch { keys, mut waiters, .. }: Batch<(Chosen, Duration), WaitingGet>) {
@@ -151,22 +133,22 @@ impl ClientCore {
     }
 }
 
-impl<S: Socket> Get<S> {
+impl Get {
     /// Sets the number of copies.
     pub fn n(mut self, n: usize) -> Self {
-        self.core.n = Some(n);
+        self.n = Some(n);
         self
     }
 
     /// Sets the number of copies that must agree.
     pub fn r(mut self, r: usize) -> Self {
-        self.core.r = Some(r);
+        self.r = Some(r);
         self
     }
 
     /// Sets the datacenters in which N and R count.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.core.client.set_scope(scope);
+        self.client.set_scope(scope);
         self
     }
 
@@ -174,13 +156,13 @@ impl<S: Socket> Get<S> {
     /// for them. Then a get may miss the latest write, even if R + W > N. See docs/reference/guarantees.md, *Sloppy
     /// quorums*.
     pub fn sloppy(mut self, sloppy: bool) -> Self {
-        self.core.sloppy = Some(sloppy);
+        self.sloppy = Some(sloppy);
         self
     }
 
     /// Sets the timeout of the request, including all retries.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.core.timeout = timeout;
+        self.timeout = timeout;
         self
     }
 
@@ -188,19 +170,19 @@ impl<S: Socket> Get<S> {
     /// even after W = 1 or in another datacenter. If the write does not arrive in time, the get fails as
     /// [unavailable](ErrorKind::Unavailable).
     pub fn after(mut self, context: &Context) -> Self {
-        self.core.after = Some(Box::new(context.clone()));
+        self.after = Some(Box::new(context.clone()));
         self
     }
 
     /// Watches the key: yields its current state, and then each later one. A watch uses this get's N and scope. Its
     /// quorum is strict, and at least a majority. To begin at a context, use [`Get::watch_after`].
     pub fn watch(self) -> Watch<Got> {
-        self.core.watched().watch(None)
+        self.watched().watch(None)
     }
 
     /// Watches the states that follow `seen`, which is a [`Got::cursor`], or the context of a get or put.
     pub fn watch_after(self, seen: impl Into<Cursor>) -> Watch<Got> {
-        self.core.watched().watch(Some(seen.into()))
+        self.watched().watch(Some(seen.into()))
     }
 
     /// Does nothing: every get returns all siblings.
@@ -214,22 +196,22 @@ impl<S: Socket> Get<S> {
     ///
     /// # Errors
     /// The same as for any get.
-    pub async fn if_short(self) -> Result<Option<Got>, Error> {
-        self.core.if_short().await
+    pub fn if_short(mut self) -> BoxFuture<'static, Result<Option<Got>, Error>> {
+        Box::pin(async move {
+            let got = match self.after.take() {
+                Some(context) => self.send_after(*context, true).await,
+                None => self.send(true).await,
+            };
+            match got {
+                Err(Error::Refused { reason, .. }) if reason == LONG_ANSWER => Ok(None),
+                got => got.map(Some),
+            }
+        })
     }
-}
 
-impl GetCore {
-    fn new(client: ClientCore, key: Bytes) -> Self {
+    fn new(client: Client, key: Bytes) -> Self {
         let timeout = client.timeout();
         Self { client, key, n: None, r: None, sloppy: None, after: None, timeout }
-    }
-
-    fn begin(mut self) -> BoxFuture<'static, Result<Got, Error>> {
-        match self.after.take() {
-            Some(context) => self.send_after(*context, false),
-            None => Box::pin(self.send(false)),
-        }
     }
 
     fn watched(&self) -> WatchedKey {
@@ -246,24 +228,11 @@ impl GetCore {
         Box::pin(watched.get_after(context, Box::pin(self.send(is_short_only)), timeout))
     }
 
-    fn if_short(mut self) -> BoxFuture<'static, Result<Option<Got>, Error>> {
-        Box::pin(async move {
-            let got = match self.after.take() {
-                Some(context) => self.send_after(*context, true).await,
-                None => self.send(true).await,
-            };
-            match got {
-                Err(Error::Refused { reason, .. }) if reason == LONG_ANSWER => Ok(None),
-                got => got.map(Some),
-            }
-        })
-    }
-
     fn join_batch(&self, options: ReadOptions) -> oneshot::Receiver<ReadOutcome> {
         let client = &self.client;
         let (get, outcome) = oneshot::channel();
         if client.waiting_gets().add(&self.key, (options.chosen, self.timeout), (options, get)) {
-            client.send_soon(QuorumKind::Read, |client| client.waiting_gets().take(), ClientCore::send_batch);
+            client.send_soon(QuorumKind::Read, |client| client.waiting_gets().take(), Client::send_batch);
         }
         outcome
     }
@@ -338,24 +307,21 @@ impl GetCore {
     }
 }
 
-// A derived `Clone` would require `S: Clone`.
-impl<S: Socket> Clone for Get<S> {
-    fn clone(&self) -> Self {
-        Self { core: self.core.clone(), socket: PhantomData }
-    }
-}
-
-impl<S: Socket> IntoFuture for Get<S> {
+impl IntoFuture for Get {
     type Output = Result<Got, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
-    fn into_future(self) -> Self::IntoFuture {
-        self.core.begin()
+    fn into_future(mut self) -> Self::IntoFuture {
+        match self.after.take() {
+            Some(context) => self.send_after(*context, false),
+            None => Box::pin(self.send(false)),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use dkvs_net::Port;
     use futures::FutureExt;
     use tokio::runtime::Builder;
     use tokio::time::timeout;

@@ -1,6 +1,5 @@
 //! Puts and deletes. A builder collects the settings, and `await` sends the request.
 
-use std::marker::PhantomData;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerName;
-use dkvs_net::{Port, Socket};
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{
     self as wire, ClientAnswer, ClientRequest, Expiry, PutBody, PutDone, Token,
@@ -22,7 +20,6 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::error::{Error, QuorumKind, StandIn};
 use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::context::Context;
@@ -34,16 +31,9 @@ pub const TTL_MAX: Duration = Duration::from_millis(TTL_MS_MAX);
 
 /// A put or a delete. Await it to send it.
 #[must_use = "an operation is sent when it is awaited"]
-#[derive(Debug)]
-pub struct Put<S: Socket = Port> {
-    core: PutCore,
-    socket: PhantomData<fn() -> S>,
-}
-
-/// The settings of a [`Put`].
 #[derive(Clone, Debug)]
-struct PutCore {
-    client: ClientCore,
+pub struct Put {
+    client: Client,
     key: Bytes,
     body: PutBody,
     context: Option<Context>,
@@ -96,58 +86,56 @@ impl Written {
     }
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Writes a value. Await the builder to send it.
-    pub fn put<K, V>(&self, key: impl IntoBytes<K>, value: impl IntoBytes<V>) -> Put<S> {
-        let core = PutCore::new(self.core.clone(), key.into_bytes(), PutBody::Value(value.into_bytes()));
-        Put { core, socket: PhantomData }
+    pub fn put<K, V>(&self, key: impl IntoBytes<K>, value: impl IntoBytes<V>) -> Put {
+        Put::new(self.clone(), key.into_bytes(), PutBody::Value(value.into_bytes()))
     }
 
     /// Deletes a key; deleting one that does not exist succeeds. Await the builder to send it.
-    pub fn delete<K>(&self, key: impl IntoBytes<K>) -> Put<S> {
-        let core = PutCore::new(self.core.clone(), key.into_bytes(), PutBody::Tombstone);
-        Put { core, socket: PhantomData }
+    pub fn delete<K>(&self, key: impl IntoBytes<K>) -> Put {
+        Put::new(self.clone(), key.into_bytes(), PutBody::Tombstone)
     }
 }
 
-impl<S: Socket> Put<S> {
+impl Put {
     /// Sets N, the number of replicas.
     pub fn n(mut self, n: usize) -> Self {
-        self.core.n = Some(n);
+        self.n = Some(n);
         self
     }
 
     /// Sets W, the number of acknowledgements that the write waits for.
     pub fn w(mut self, w: usize) -> Self {
-        self.core.w = Some(w);
+        self.w = Some(w);
         self
     }
 
     /// Sets the datacenters in which N and W count. All owners get the write, whatever the scope.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.core.client.set_scope(scope);
+        self.client.set_scope(scope);
         self
     }
 
     /// Sets how durable the write must be before a server acknowledges it. The server's own setting is the minimum.
     pub fn durability(mut self, durability: Durability) -> Self {
-        self.core.durability = durability;
+        self.durability = durability;
         self
     }
 
     /// Sets a time to live: whole milliseconds from 1 ms to [`TTL_MAX`]. After it, gets no longer find the value.
     /// A delete cannot expire.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.core.ttl = Some(ttl);
-        self.core.expires_at = None;
+        self.ttl = Some(ttl);
+        self.expires_at = None;
         self
     }
 
     /// Sets the expiry time, in milliseconds since the Unix epoch, up to [`EXPIRES_MAX`]. Gets never return an expired
     /// value. A delete cannot expire.
     pub fn expires_at(mut self, time: WallMs) -> Self {
-        self.core.ttl = None;
-        self.core.expires_at = Some(time);
+        self.ttl = None;
+        self.expires_at = Some(time);
         self
     }
 
@@ -155,7 +143,7 @@ impl<S: Socket> Put<S> {
     /// TTL. With a new timestamp it would look newer than a write made in between, and hide it. Gets collapse siblings
     /// with the same timestamp and value into one.
     pub fn written(mut self, time: Hlc) -> Self {
-        self.core.written = Some(time);
+        self.written = Some(time);
         self
     }
 
@@ -163,7 +151,7 @@ impl<S: Socket> Put<S> {
     /// a program can therefore retry a put with a context, even after a restart, without adding a sibling. Different
     /// values must never share a name; a hash of the value and its origin is a good choice.
     pub fn named(mut self, name: u128) -> Self {
-        self.core.name = Some(name);
+        self.name = Some(name);
         self
     }
 
@@ -171,19 +159,19 @@ impl<S: Socket> Put<S> {
     /// the owners are back, only sloppy gets can find the write, and even they may miss it. See
     /// docs/reference/guarantees.md, *Sloppy quorums*.
     pub fn sloppy(mut self, sloppy: bool) -> Self {
-        self.core.sloppy = Some(sloppy);
+        self.sloppy = Some(sloppy);
         self
     }
 
     /// Replaces exactly the values that `context` covers. Without one, the write replaces all acknowledged values.
     pub fn context(mut self, context: &Context) -> Self {
-        self.core.context = Some(context.clone());
+        self.context = Some(context.clone());
         self
     }
 
     /// Sets the timeout of the request, including all retries.
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.core.timeout = timeout;
+        self.timeout = timeout;
         self
     }
 
@@ -191,14 +179,12 @@ impl<S: Socket> Put<S> {
     /// key's first owner coordinates, which orders most concurrent writes without a context. With several coordinators,
     /// such writes become siblings more often.
     pub fn prefer_local(mut self) -> Self {
-        self.core.prefers_local = true;
-        self.core.client.puts_locally().store(true, Ordering::Relaxed);
+        self.prefers_local = true;
+        self.client.puts_locally().store(true, Ordering::Relaxed);
         self
     }
-}
 
-impl PutCore {
-    fn new(client: ClientCore, key: Bytes, body: PutBody) -> Self {
+    fn new(client: Client, key: Bytes, body: PutBody) -> Self {
         let timeout = client.timeout();
         Self {
             client,
@@ -216,10 +202,6 @@ impl PutCore {
             timeout,
             prefers_local: false,
         }
-    }
-
-    fn begin(self) -> BoxFuture<'static, Result<Written, Error>> {
-        Box::pin(self.send())
     }
 
     fn expiry(&self) -> Result<Option<Expiry>, Error> {
@@ -297,19 +279,12 @@ impl PutCore {
     }
 }
 
-// A derived `Clone` would require `S: Clone`.
-impl<S: Socket> Clone for Put<S> {
-    fn clone(&self) -> Self {
-        Self { core: self.core.clone(), socket: PhantomData }
-    }
-}
-
-impl<S: Socket> IntoFuture for Put<S> {
+impl IntoFuture for Put {
     type Output = Result<Written, Error>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.core.begin()
+        Box::pin(self.send())
     }
 }
 

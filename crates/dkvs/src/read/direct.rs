@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::hedging::{Event, next_event};
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::QuorumKind;
 use crate::routing::snapshot::Snapshot;
 
@@ -124,7 +124,7 @@ impl DirectRead<'_> {
     /// the read window, which limits the client's reads in flight.
     pub(crate) async fn run<R: Rules>(
         self,
-        client: &ClientCore,
+        client: &Client,
         mut rules: R,
         mut done: impl FnMut(usize, R::Outcome),
     ) {

@@ -11,7 +11,7 @@ use dkvs_net::{Answered, CallError, Calling};
 use futures::{FutureExt, Stream, StreamExt};
 use tokio::time::Instant;
 
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::QuorumKind;
 use crate::routing::snapshot::Snapshot;
 
@@ -39,7 +39,7 @@ pub(crate) async fn next_event(call: Result<Calling, CallError>, may_be_late: bo
     ended.await.map_or_else(|| Event::Late(call), Event::Ended)
 }
 
-impl ClientCore {
+impl Client {
     /// Lets the calls that a hedged read no longer needs finish in the background. While they are pending, other reads
     /// avoid their owners. Their outcomes also distinguish a silent owner from a distant one.
     pub(super) fn follow_stragglers(

@@ -9,7 +9,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use smallvec::SmallVec;
 
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::QuorumKind;
 use crate::routing::snapshot::Snapshot;
 
@@ -23,7 +23,7 @@ pub(crate) struct OwnerOrder {
     pub(super) puts_locally: bool,
     /// Where the round robin over the owners begins. It rises with each read of the client.
     pub(super) offset: usize,
-    /// Whether the offset is [the same for all reads](ClientCore::steady_offset) instead of rising.
+    /// Whether the offset is [the same for all reads](Client::steady_offset) instead of rising.
     pub(super) is_steady: bool,
     /// The servers whose answers to earlier calls are late. They are asked last.
     pub(super) overdue: Vec<SocketAddr>,
@@ -32,7 +32,7 @@ pub(crate) struct OwnerOrder {
 /// A key's owners in the order in which they are asked, and how many must agree.
 pub(crate) type Readers = (Owners, usize);
 
-impl ClientCore {
+impl Client {
     /// The preferences of the next read.
     pub(crate) fn owner_order(&self, snapshot: &Snapshot) -> OwnerOrder {
         OwnerOrder {

@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use super::direct::{Copies, DirectRead, KeyAnswer, Question, ReadAction, Rules};
 use super::options::{ReadOptions, ReadOutcome};
 use super::order::{OwnerOrder, Owners, Readers};
-use crate::client::core::{ClientCore, NONSENSE, silent};
+use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, long_answer, no_read_quorum};
 use crate::quorum_keys::got::Got;
 use crate::read::cache::ReadCache;
@@ -34,7 +34,7 @@ use crate::read::cache::entry::{CacheKey, Cached, Fill};
 use crate::routing::snapshot::Snapshot;
 
 struct QuorumRules<'a> {
-    client: &'a ClientCore,
+    client: &'a Client,
     snapshot: &'a Snapshot,
     options: ReadOptions,
     quorums: Result<Quorums, Error>,
@@ -78,7 +78,7 @@ enum OwnerFailure {
     Refused(Error),
 }
 
-impl ClientCore {
+impl Client {
     /// Reads quorum keys, as [`DirectRead::run`] does.
     pub(crate) fn read(
         &self,

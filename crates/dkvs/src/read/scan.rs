@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::direct::Question;
 use super::order::Owners;
-use crate::client::core::{ClientCore, NONSENSE, silent};
+use crate::client::{Client, NONSENSE, silent};
 use crate::error::{BEHIND, Error, OwnerReport, QuorumKind, no_read_quorum};
 use crate::routing::snapshot::{Outcome, Snapshot};
 
@@ -59,7 +59,7 @@ impl QuorumScan<'_> {
     /// `decode` rejects counts as failed.
     pub(crate) async fn run<T>(
         self,
-        client: &ClientCore,
+        client: &Client,
         request: impl Fn(Question) -> ClientRequest,
         decode: impl Fn(ClientAnswer) -> Result<T, OwnerReport>,
     ) -> Result<Vec<(ServerIndex, T)>, Error> {
@@ -170,7 +170,7 @@ impl<T> ScanProgress<T> {
     }
 }
 
-impl ClientCore {
+impl Client {
     /// Like [`ask_owner`](Self::ask_owner), for a caller that can do without this server. So one whose view is stale
     /// has simply failed.
     pub(crate) async fn ask_unless_behind(

@@ -4,7 +4,6 @@ use dkvs_core::membership::view::{Db0, Features};
 use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_net::Socket;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_proto::message::register::{RefusedCommand, RegisterReport, RegistersReport, Voting};
@@ -86,24 +85,24 @@ impl RegisterStatus {
     }
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Whether all servers are known to be new enough for registers, which requires that they have all been in contact
     /// once. [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn has_registers(&self) -> bool {
-        self.core.snapshot().ring.features().has_registers()
+        self.snapshot().ring.features().has_registers()
     }
 
     /// The kind of keys in Redis database 0, as far as the client knows. [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn redis_db0(&self) -> Db0 {
-        self.core.snapshot().ring.features().db0()
+        self.snapshot().ring.features().db0()
     }
 
     /// The acceptors of the registers with this key. The first one that is up proposes.
     #[must_use]
     pub fn register_owners(&self, key: &[u8]) -> Vec<ServerIndex> {
-        self.core.snapshot().ring.group(Partition::of_key(key)).owners.clone()
+        self.snapshot().ring.group(Partition::of_key(key)).owners.clone()
     }
 
     /// The acceptors of the bundle of database `db`.
@@ -121,10 +120,10 @@ impl<S: Socket> Client<S> {
         &self,
         server: impl Into<ServerRef>,
     ) -> Result<Option<RegisterStatus>, Error> {
-        let (known, server) = self.core.find(server.into()).await?;
+        let (known, server) = self.find(server.into()).await?;
         if !known.ring.features().has_registers() {
             // The client's view may be stale, so the server's own view decides whether it supports the request.
-            let answer = self.core.ask_admin(&known, server, AdminRequest::Ring).await?;
+            let answer = self.ask_admin(&known, server, AdminRequest::Ring).await?;
             let has_registers = matches!(
                 answer,
                 AdminAnswer::Ring(ring) | AdminAnswer::ScopedRing(ring, _)
@@ -134,7 +133,7 @@ impl<S: Socket> Client<S> {
                 return Ok(None);
             }
         }
-        let answer = self.core.ask_admin(&known, server, AdminRequest::Registers).await?;
+        let answer = self.ask_admin(&known, server, AdminRequest::Registers).await?;
         let AdminAnswer::Registers(report) = answer else { return Err(nonsense(&known, server)) };
         Ok(Some(RegisterStatus::of(report)))
     }
@@ -151,20 +150,20 @@ impl<S: Socket> Client<S> {
         db: u8,
         key: impl IntoBytes<K>,
     ) -> Result<RegisterReport, Error> {
-        let register = if BUNDLES.contains(&db) { self.bundle(db).core } else { self.core.register(db, key) };
-        let deadline = Instant::now() + self.core.timeout();
+        let register = if BUNDLES.contains(&db) { self.bundle(db) } else { self.any_register(db, key) };
+        let deadline = Instant::now() + self.timeout();
         register.check()?;
-        let (mut snapshot, mut server) = self.core.find(server.into()).await?;
-        self.core.with_registers(deadline).await?;
+        let (mut snapshot, mut server) = self.find(server.into()).await?;
+        self.with_registers(deadline).await?;
         loop {
             let request =
                 AdminRequest::ExplainRegister { ring: snapshot.ring.id(), name: register.name.clone() };
-            match self.core.ask_admin(&snapshot, server, request).await {
+            match self.ask_admin(&snapshot, server, request).await {
                 Ok(AdminAnswer::Register(report)) => return Ok(report),
                 Ok(_) => return Err(nonsense(&snapshot, server)),
-                Err(error) => self.core.follow(&snapshot, error, deadline).await?,
+                Err(error) => self.follow(&snapshot, error, deadline).await?,
             }
-            (snapshot, server) = self.core.find(ServerRef::Name(snapshot.name(server))).await?;
+            (snapshot, server) = self.find(ServerRef::Name(snapshot.name(server))).await?;
         }
     }
 
@@ -175,17 +174,10 @@ impl<S: Socket> Client<S> {
     /// # Errors
     /// The same as for [`Client::change`].
     pub async fn recover_registers(&self, epoch: u64) -> Result<u64, Error> {
-        let before = self
-            .core
-            .with_registers(Instant::now() + self.core.timeout())
-            .await?
-            .ring
-            .features()
-            .recoveries();
-        self.core
-            .command(AdminRequest::RecoverRegisters { epoch }, epoch, |view| {
-                view.features().recoveries() > before
-            })
-            .await
+        let before = self.with_registers(Instant::now() + self.timeout()).await?.ring.features().recoveries();
+        self.command(AdminRequest::RecoverRegisters { epoch }, epoch, |view| {
+            view.features().recoveries() > before
+        })
+        .await
     }
 }

@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::pages::reader::PageReader;
 use super::read::FETCH_STATE;
-use super::{Changed, RegisterCore};
-use crate::client::core::ClientCore;
+use super::{Changed, Register};
+use crate::client::Client;
 use crate::error::Error;
 use crate::read::cache::entry::{CacheKey, RegisterState};
 
@@ -20,14 +20,14 @@ use crate::read::cache::entry::{CacheKey, RegisterState};
 /// their next use.
 const FETCHED_TREE_LEN_MAX: usize = 32 << 20;
 
-impl ClientCore {
+impl Client {
     pub(crate) fn run_on(&self, state: &RegisterState, command: &Command) -> CachedRun {
         let pages = self.registers().page_memory.get().map(|memory| &memory.cache);
         run_cached(command, state.value.as_ref(), pages)
     }
 }
 
-impl RegisterCore {
+impl Register {
     /// Runs a read-only command: on the cached state if possible, otherwise on a state that is fetched to fill the
     /// cache, otherwise at the owners.
     pub(super) async fn read_with_cache(&self, command: &Command) -> Result<Changed<Reply>, Error> {

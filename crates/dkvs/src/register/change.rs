@@ -1,6 +1,5 @@
 //! Changes that the proposer runs: set, add and delete, with their conditions.
 
-use std::marker::PhantomData;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,27 +8,18 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_core::register::{Kind, STRING_LEN_MAX, VALUE_LEN_MAX, Value};
-use dkvs_net::Socket;
 use dkvs_proto::message::register::Action;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{Decided, OperationId, Register, RegisterCore, RegisterError, nonsense};
+use super::{Decided, OperationId, Register, RegisterError, nonsense};
 use crate::error::{Error, QuorumKind};
 use crate::into_bytes::IntoBytes;
 
 /// A change of a register. It begins when it is awaited, and gives a [`Changed`].
 #[must_use = "a change begins when it is awaited"]
-pub struct Change<S: Socket, T> {
-    core: ChangeCore,
-    result: fn(i64) -> T,
-    socket: PhantomData<fn() -> S>,
-}
-
-/// The settings of a [`Change`].
-#[derive(Clone)]
-struct ChangeCore {
-    register: RegisterCore,
+pub struct Change<T> {
+    register: Register,
     edit: RegisterEdit,
     condition: Condition,
     ttl: Option<Duration>,
@@ -39,6 +29,8 @@ struct ChangeCore {
     /// Whether a new collection has an element above 1 MiB. The client must track this, because servers do not inspect
     /// an upload.
     has_long_element: bool,
+    /// Converts the number in the reply.
+    result: fn(i64) -> T,
 }
 
 /// A change that was done.
@@ -60,21 +52,21 @@ enum RegisterEdit {
     Delete,
 }
 
-impl<S: Socket> Register<S> {
+impl Register {
     /// Replaces the value and its expiry. A string above 8 MiB is uploaded first in chunks, and the timeout applies to
     /// each.
-    pub fn set<V>(&self, value: impl IntoBytes<V>) -> Change<S, ()> {
+    pub fn set<V>(&self, value: impl IntoBytes<V>) -> Change<()> {
         self.set_encoded(Kind::STRING, value.into_bytes())
     }
 
     /// Replaces the value and its expiry by a hash, list, set or sorted set. A collection that is empty, too long or
     /// has a score of NaN is [rejected](RegisterError::Rejected). A collection above 1 MiB is uploaded first in chunks,
     /// with the timeout for each, and still replaces the value atomically.
-    pub fn set_collection(&self, collection: &Collection) -> Change<S, ()> {
+    pub fn set_collection(&self, collection: &Collection) -> Change<()> {
         match collection.encode_large() {
             Ok(bytes) => {
                 let mut change = self.set_encoded(collection.kind(), bytes);
-                change.core.has_long_element = collection.longest_element() > VALUE_LEN_MAX;
+                change.has_long_element = collection.longest_element() > VALUE_LEN_MAX;
                 change
             }
             Err(error) => self.edit(RegisterEdit::Rejected(error), drop),
@@ -83,23 +75,23 @@ impl<S: Socket> Register<S> {
 
     /// Replaces the value and its expiry. The bytes must be a valid encoding of that type.
     #[doc(hidden)]
-    pub fn set_encoded(&self, kind: Kind, bytes: Bytes) -> Change<S, ()> {
+    pub fn set_encoded(&self, kind: Kind, bytes: Bytes) -> Change<()> {
         self.edit(RegisterEdit::Set(Value { kind, bytes, expires: None }), drop)
     }
 
     /// Adds to a counter, and returns the sum. The value is a decimal number of 64 bits, and starts at 0.
-    pub fn add(&self, by: i64) -> Change<S, i64> {
+    pub fn add(&self, by: i64) -> Change<i64> {
         self.edit(RegisterEdit::Add(by), |sum| sum)
     }
 
     /// Deletes the value, and returns whether there was one.
-    pub fn delete(&self) -> Change<S, bool> {
+    pub fn delete(&self) -> Change<bool> {
         self.edit(RegisterEdit::Delete, |values| values > 0)
     }
 
-    fn edit<T>(&self, edit: RegisterEdit, result: fn(i64) -> T) -> Change<S, T> {
-        let core = ChangeCore {
-            register: self.core.clone(),
+    fn edit<T>(&self, edit: RegisterEdit, result: fn(i64) -> T) -> Change<T> {
+        Change {
+            register: self.clone(),
             edit,
             condition: Condition::Always,
             ttl: None,
@@ -107,12 +99,10 @@ impl<S: Socket> Register<S> {
             above: 0,
             id: None,
             has_long_element: false,
-        };
-        Change { core, result, socket: PhantomData }
+            result,
+        }
     }
-}
 
-impl RegisterCore {
     /// Sends a command whose reply is short to the proposer, which runs it. The new version will be greater than
     /// `above`.
     pub(super) async fn change(
@@ -136,54 +126,52 @@ impl RegisterCore {
     }
 }
 
-impl<S: Socket, T> Change<S, T> {
+impl<T> Change<T> {
     /// Applies the change only if there is no value. If several conditions are set, the last one wins.
     pub fn if_absent(mut self) -> Self {
-        self.core.condition = Condition::Absent;
+        self.condition = Condition::Absent;
         self
     }
 
     /// Applies the change only if there is a value.
     pub fn if_present(mut self) -> Self {
-        self.core.condition = Condition::Present;
+        self.condition = Condition::Present;
         self
     }
 
     /// Applies the change only if the value has this version: compare-and-set.
     pub fn if_version(mut self, version: u64) -> Self {
-        self.core.condition = Condition::Version(version);
+        self.condition = Condition::Version(version);
         self
     }
 
     /// The value expires after this time, from 1 ms to 100 years. A counter that has an expiry keeps it.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.core.ttl = Some(ttl);
-        self.core.expires = None;
+        self.ttl = Some(ttl);
+        self.expires = None;
         self
     }
 
     /// The value that is set expires at this time, in milliseconds since 1970.
     pub fn expires_at(mut self, time: WallMs) -> Self {
-        self.core.ttl = None;
-        self.core.expires = Some(time);
+        self.ttl = None;
+        self.expires = Some(time);
         self
     }
 
     /// Gives the value a version above this one, which comes from another cluster or a backup.
     pub fn above(mut self, version: u64) -> Self {
-        self.core.above = version;
+        self.above = version;
         self
     }
 
     /// Names the change. After an unknown outcome, the same change with the same id takes effect at most once, and
     /// gives the first result. Once 64 later changes or a minute have passed, its outcome may stay unknown.
     pub fn id(mut self, id: OperationId) -> Self {
-        self.core.id = Some(id);
+        self.id = Some(id);
         self
     }
-}
 
-impl ChangeCore {
     fn command(&self) -> Result<Command, RegisterError> {
         let usage = |text: &str| Err(Error::Usage(text.into()).into());
         let ttl_ms = match self.ttl.map(|ttl| u64::try_from(ttl.as_millis())) {
@@ -217,7 +205,7 @@ impl ChangeCore {
 
     /// Uploads a value that is too long for a message, and replaces it by the descriptor of its pages.
     async fn upload(&self, value: &mut Value) -> Result<(), RegisterError> {
-        let RegisterCore { client, timeout, .. } = &self.register;
+        let Register { client, timeout, .. } = &self.register;
         if value.kind == Kind::STRING && value.bytes.len() > STRING_LEN_MAX {
             return Err(RegisterError::Rejected(CommandError::TooLong));
         }
@@ -226,8 +214,13 @@ impl ChangeCore {
         }
         self.register.upload_value(value).await
     }
+}
 
-    fn send(self) -> BoxFuture<'static, Result<Changed<i64>, RegisterError>> {
+impl<T: 'static> IntoFuture for Change<T> {
+    type Output = Result<Changed<T>, RegisterError>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
             let mut command = self.command()?;
             if (command.is_too_long() || command.carries_long_string())
@@ -246,31 +239,20 @@ impl ChangeCore {
                 return Err(RegisterError::Rejected(error));
             }
             let Reply::Integer(number) = reply else { return Err(nonsense().into()) };
-            Ok(Changed { version: decided.version, result: number })
+            Ok(Changed { version: decided.version, result: (self.result)(number) })
         })
     }
 }
 
-impl<S: Socket, T: 'static> IntoFuture for Change<S, T> {
-    type Output = Result<Changed<T>, RegisterError>;
-    type IntoFuture = BoxFuture<'static, Self::Output>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move {
-            let changed = self.core.send().await?;
-            Ok(Changed { version: changed.version, result: (self.result)(changed.result) })
-        })
-    }
-}
-
-impl<S: Socket, T> Clone for Change<S, T> {
+// A derived `Clone` would require `T: Clone`.
+impl<T> Clone for Change<T> {
     fn clone(&self) -> Self {
-        Self { core: self.core.clone(), ..*self }
+        Self { register: self.register.clone(), edit: self.edit.clone(), ..*self }
     }
 }
 
-impl<S: Socket, T> std::fmt::Debug for Change<S, T> {
+impl<T> std::fmt::Debug for Change<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Change of {:?}", self.core.register)
+        write!(f, "Change of {:?}", self.register)
     }
 }

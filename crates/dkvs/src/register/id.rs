@@ -10,12 +10,10 @@ use std::sync::{Arc, Mutex};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::{COMMIT_FLAG, Stamp};
-use dkvs_net::Socket;
 use dkvs_proto::page::PageIds;
 
 use super::shared::Numbers;
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::error::Error;
 use crate::lock;
 
@@ -69,22 +67,20 @@ impl Drop for PendingChange {
     }
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// A new id for one change. Make it right before that change, and let this client send it first.
     #[must_use]
     pub fn operation_id(&self) -> OperationId {
-        let mut numbers = lock(&self.core.registers().numbers);
+        let mut numbers = lock(&self.registers().numbers);
         numbers.last += 1;
         let sequence = NAMED | numbers.last;
         if numbers.unused.len() >= UNUSED_MAX {
             numbers.unused.pop_first();
         }
         numbers.unused.insert(sequence);
-        OperationId { op: OpId { client: self.core.id(), sequence }, sent_ms: self.core.wall_ms() }
+        OperationId { op: OpId { client: self.id(), sequence }, sent_ms: self.wall_ms() }
     }
-}
 
-impl ClientCore {
     /// A unique id for a place in a lock's queue, or for an upload. It builds on the client's random id, so other
     /// clients get different ones.
     pub(super) fn unique_id(&self) -> u64 {

@@ -12,7 +12,7 @@ use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::{RegisterCore, RegisterError};
+use super::{Register, RegisterError};
 use crate::error::Error;
 use crate::lock;
 
@@ -45,7 +45,7 @@ struct Lease {
 
 /// A place in a lock's queue. It is given up in the background if it is dropped.
 pub(super) struct Contender {
-    register: RegisterCore,
+    register: Register,
     ttl: Duration,
     pub(super) id: u64,
     pub(super) has_left: bool,
@@ -116,12 +116,12 @@ impl Lease {
 }
 
 impl Contender {
-    pub(super) fn new(register: RegisterCore, ttl: Duration) -> Self {
+    pub(super) fn new(register: Register, ttl: Duration) -> Self {
         Self { id: register.client.unique_id(), register, ttl, has_left: false }
     }
 
     /// A contender in another process. Only that process may give up its place.
-    pub(super) fn remote(register: RegisterCore, ttl: Duration, id: u64) -> Self {
+    pub(super) fn remote(register: Register, ttl: Duration, id: u64) -> Self {
         Self { id, register, ttl, has_left: true }
     }
 

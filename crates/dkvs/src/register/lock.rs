@@ -5,18 +5,16 @@
 //! handover takes one sync, however many wait.
 
 use std::future::pending;
-use std::marker::PhantomData;
 use std::pin::pin;
 use std::time::Duration;
 
 use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
 use dkvs_core::membership::features::WATCH_PROTOCOL;
-use dkvs_net::{Port, Socket};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::lease::{Contender, LockAnswer, LockGuard, RETRY_PAUSE, not_a_lock, standing};
-use super::{Register, RegisterCore, RegisterError, nonsense};
+use super::{Register, RegisterError, nonsense};
 use crate::error::{Error, too_many_waiters};
 use crate::watch::Watch;
 use crate::watch::state::{RegisterState, State};
@@ -30,36 +28,21 @@ const TTL_MAX: Duration = Duration::from_secs(86_400);
 /// The request fails if the cluster cannot accept it. Once it is in the queue, it survives outages.
 #[must_use = "a lock is requested when it is awaited"]
 #[derive(Debug)]
-pub struct Lock<S: Socket = Port> {
-    core: LockCore,
-    socket: PhantomData<fn() -> S>,
-}
-
-/// The settings of a [`Lock`].
-#[derive(Debug)]
-struct LockCore {
-    register: RegisterCore,
+pub struct Lock {
+    register: Register,
     ttl: Duration,
     label: String,
     waits: bool,
 }
 
-impl<S: Socket> Register<S> {
+impl Register {
     /// Uses this register as a lock, or for leader election. It must have no other value.
-    pub fn lock(&self) -> Lock<S> {
-        let core =
-            LockCore { register: self.core.clone(), ttl: TTL_DEFAULT, label: String::new(), waits: true };
-        Lock { core, socket: PhantomData }
+    pub fn lock(&self) -> Lock {
+        Lock { register: self.clone(), ttl: TTL_DEFAULT, label: String::new(), waits: true }
     }
 
     /// The [label](Lock::label) of the lock's holder, and then that of each later one. `None` while it is free.
     pub fn watch_holder(&self) -> Watch<Option<String>> {
-        self.core.watch_holder()
-    }
-}
-
-impl RegisterCore {
-    fn watch_holder(&self) -> Watch<Option<String>> {
         self.watch_as(&Command::Lock(LockCommand::Holder), true, None, |_, reply| {
             if let Reply::Bulk(label) = reply {
                 return Ok(Some(String::from_utf8_lossy(&label).into_owned()));
@@ -69,23 +52,23 @@ impl RegisterCore {
     }
 }
 
-impl<S: Socket> Lock<S> {
+impl Lock {
     /// Sets the lease, from 100 ms to a day; by default 10 s. If the holder dies, others wait this long.
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.core.ttl = ttl;
+        self.ttl = ttl;
         self
     }
 
     /// Sets the text by which [observers](Register::watch_holder) identify the holder, such as a leader's address: one
     /// line of up to 256 bytes.
     pub fn label(mut self, label: impl Into<String>) -> Self {
-        self.core.label = label.into();
+        self.label = label.into();
         self
     }
 
     /// Fails with [`RegisterError::Conflict`] if the lock is held, instead of waiting.
     pub fn if_free(mut self) -> Self {
-        self.core.waits = false;
+        self.waits = false;
         self
     }
 
@@ -95,60 +78,6 @@ impl<S: Socket> Lock<S> {
     /// # Errors
     /// The same as when the request is awaited.
     pub async fn until(self, end: impl Future<Output = ()>) -> Result<Option<LockGuard>, RegisterError> {
-        self.core.until(end).await
-    }
-}
-
-/// Operations for a contender in another process, such as an HTTP client. It chooses its own `id`, and keeps track of
-/// its own lease. Each operation may be repeated, at any server.
-#[doc(hidden)]
-impl<S: Socket> Lock<S> {
-    /// Takes the lock, or a place in its queue, and waits for up to `wait`. Returns the token if `id` holds the lock.
-    /// Otherwise the place is kept for the next call.
-    pub fn claim(self, id: u64, wait: Duration) -> BoxFuture<'static, Result<Option<u64>, RegisterError>> {
-        Box::pin(self.core.claim(id, Instant::now() + wait))
-    }
-
-    /// Begins the lease anew. Returns false if `id` does not hold the lock.
-    pub fn renew(self, id: u64) -> BoxFuture<'static, Result<bool, RegisterError>> {
-        Box::pin(async move { Ok(self.core.run(id, LockCommand::Renew).await? == LockStanding::Holding) })
-    }
-
-    /// Gives up the lock or the place. Returns false if `id` had neither.
-    pub fn leave(self, id: u64) -> BoxFuture<'static, Result<bool, RegisterError>> {
-        Box::pin(async move { Ok(self.core.run(id, LockCommand::Leave).await? != LockStanding::Outside) })
-    }
-}
-
-impl LockCore {
-    async fn claim(self, id: u64, end: Instant) -> Result<Option<u64>, RegisterError> {
-        self.check().await?;
-        let contender = Contender::remote(self.register.clone(), self.ttl, id);
-        let mut joined = contender.run(&self.join(&contender, 0)).await?;
-        let since = joined.version;
-        while joined.standing != LockStanding::Holding {
-            let Ok(waited) = timeout_at(end, self.await_lease(&contender, joined)).await else {
-                return Ok(None);
-            };
-            joined = match waited? {
-                granted if granted.standing == LockStanding::Holding => granted,
-                // The holder's lease has expired, and the queue with it, so the contender joins again.
-                _ => contender.run(&self.join(&contender, since)).await?,
-            };
-        }
-        Ok(Some(joined.version))
-    }
-
-    async fn run(self, id: u64, command: fn(u64) -> LockCommand) -> Result<LockStanding, Error> {
-        self.check().await?;
-        Ok(Contender::remote(self.register, self.ttl, id).run(&command(id)).await?.standing)
-    }
-
-    fn begin(self) -> BoxFuture<'static, Result<LockGuard, RegisterError>> {
-        Box::pin(async { Ok(self.until(pending()).await?.expect("only an end gives up")) })
-    }
-
-    async fn until(self, end: impl Future<Output = ()>) -> Result<Option<LockGuard>, RegisterError> {
         self.check().await?;
         let mut end = pin!(end);
         // The version of the first join. With it, the contender keeps its rank if it has to join again.
@@ -185,6 +114,52 @@ impl LockCore {
                 }
             }
         }
+    }
+}
+
+/// Operations for a contender in another process, such as an HTTP client. It chooses its own `id`, and keeps track of
+/// its own lease. Each operation may be repeated, at any server.
+#[doc(hidden)]
+impl Lock {
+    /// Takes the lock, or a place in its queue, and waits for up to `wait`. Returns the token if `id` holds the lock.
+    /// Otherwise the place is kept for the next call.
+    pub fn claim(self, id: u64, wait: Duration) -> BoxFuture<'static, Result<Option<u64>, RegisterError>> {
+        Box::pin(self.claim_until(id, Instant::now() + wait))
+    }
+
+    /// Begins the lease anew. Returns false if `id` does not hold the lock.
+    pub fn renew(self, id: u64) -> BoxFuture<'static, Result<bool, RegisterError>> {
+        Box::pin(async move { Ok(self.run(id, LockCommand::Renew).await? == LockStanding::Holding) })
+    }
+
+    /// Gives up the lock or the place. Returns false if `id` had neither.
+    pub fn leave(self, id: u64) -> BoxFuture<'static, Result<bool, RegisterError>> {
+        Box::pin(async move { Ok(self.run(id, LockCommand::Leave).await? != LockStanding::Outside) })
+    }
+}
+
+impl Lock {
+    async fn claim_until(self, id: u64, end: Instant) -> Result<Option<u64>, RegisterError> {
+        self.check().await?;
+        let contender = Contender::remote(self.register.clone(), self.ttl, id);
+        let mut joined = contender.run(&self.join(&contender, 0)).await?;
+        let since = joined.version;
+        while joined.standing != LockStanding::Holding {
+            let Ok(waited) = timeout_at(end, self.await_lease(&contender, joined)).await else {
+                return Ok(None);
+            };
+            joined = match waited? {
+                granted if granted.standing == LockStanding::Holding => granted,
+                // The holder's lease has expired, and the queue with it, so the contender joins again.
+                _ => contender.run(&self.join(&contender, since)).await?,
+            };
+        }
+        Ok(Some(joined.version))
+    }
+
+    async fn run(self, id: u64, command: fn(u64) -> LockCommand) -> Result<LockStanding, Error> {
+        self.check().await?;
+        Ok(Contender::remote(self.register, self.ttl, id).run(&command(id)).await?.standing)
     }
 
     /// Waits until the contender holds the lock with a known lease, or is no longer in the queue.
@@ -274,11 +249,11 @@ fn is_transient(error: &Error) -> bool {
     !matches!(error, Error::Usage(_) | Error::Refused { .. })
 }
 
-impl<S: Socket> IntoFuture for Lock<S> {
+impl IntoFuture for Lock {
     type Output = Result<LockGuard, RegisterError>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        self.core.begin()
+        Box::pin(async { Ok(self.until(pending()).await?.expect("only an end gives up")) })
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::shared::{Destination, ProposerAnswer, WaitingChange};
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::QuorumKind;
 use crate::lock;
 use crate::routing::failover::with_most_left;
@@ -27,7 +27,7 @@ const CHANGE_LEN: usize = 38;
 const VERSION_LEN: usize = 9;
 const EFFECT_LEN: usize = 1;
 
-impl ClientCore {
+impl Client {
     /// Adds a change to a message, which is sent once all tasks that are ready have added theirs.
     pub(super) fn join_message(
         &self,

@@ -41,7 +41,6 @@ mod page_memory;
 pub(crate) mod pages;
 mod transaction;
 
-use std::marker::PhantomData;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -63,7 +62,6 @@ pub use dkvs_core::register::{
 };
 #[doc(hidden)]
 pub use dkvs_core::register::{ELEMENT_LEN_MAX, SHORT_STRING_LEN_MAX};
-use dkvs_net::{Port, Socket};
 pub use dkvs_proto::message::refused::RefusalReason;
 pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
 
@@ -86,22 +84,15 @@ pub use self::renamed::Renamed;
 use self::shared::ProposerHint;
 #[doc(hidden)]
 pub use self::transaction::{Transaction, forecast::Forecast, snapshot::RegisterSnapshot};
-use crate::client::Client;
-use crate::client::core::{ClientCore, NONSENSE};
+use crate::client::{Client, NONSENSE};
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 use crate::key_rules::check_key;
 
 /// A linearizable key. [`Client::register`] makes one, without a request.
-pub struct Register<S: Socket = Port> {
-    pub(crate) core: RegisterCore,
-    pub(crate) socket: PhantomData<fn() -> S>,
-}
-
-/// A [`Register`] on any socket.
 #[derive(Clone)]
-pub(crate) struct RegisterCore {
-    pub(crate) client: ClientCore,
+pub struct Register {
+    pub(crate) client: Client,
     /// The register's name: one byte for the database, then the key.
     pub(crate) name: Bytes,
     pub(crate) timeout: Duration,
@@ -195,20 +186,19 @@ impl Decided {
     }
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// The register with this key in database `db`, from 0 to 15. Database 1 is the first that Redis clients reach by
     /// default. The key may be empty.
-    pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register<S> {
+    pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register {
         // A caller must not be able to address the register that holds a bundle. So in a bundle's database the key is
         // replaced by the empty one, which operations refuse there.
         let key = if BUNDLES.contains(&db) { Bytes::new() } else { key.into_bytes() };
-        Register { core: self.core.register(db, key), socket: PhantomData }
+        self.any_register(db, key)
     }
-}
 
-impl ClientCore {
-    pub(crate) fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> RegisterCore {
-        RegisterCore {
+    /// Like [`Client::register`], but it also reaches the register that holds a bundle.
+    pub(crate) fn any_register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register {
+        Register {
             client: self.clone(),
             name: name_of(db, &key.into_bytes()),
             timeout: self.register_timeout(),
@@ -216,22 +206,28 @@ impl ClientCore {
         }
     }
 
-    pub(crate) fn wall_ms(&self) -> WallMs {
+    /// Reads the clock that [`set_wall_clock`](Self::set_wall_clock) has set, or else the system's.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wall_ms(&self) -> WallMs {
         let system =
             || SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis().try_into().unwrap_or(0));
         self.registers().wall_clock.get().map_or_else(system, |clock| clock())
     }
 
-    pub(crate) fn earliest_ms(&self) -> WallMs {
+    /// Reads the clock that [`set_earliest_clock`](Self::set_earliest_clock) has set, or else the wall clock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn earliest_ms(&self) -> WallMs {
         self.registers().earliest_clock.get().map_or_else(|| self.wall_ms(), |clock| clock())
     }
 }
 
-impl<S: Socket> Register<S> {
+impl Register {
     /// Sets the timeout of each operation, including all retries.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.core.timeout = timeout;
+        self.timeout = timeout;
         self
     }
 
@@ -240,27 +236,7 @@ impl<S: Socket> Register<S> {
     /// # Errors
     /// [`RegisterError::Failed`] without a majority of the owners. A collection above 1 MiB is
     /// [rejected](RegisterError::Rejected): [`get_large`](Self::get_large) reads it.
-    pub async fn get(&self) -> Result<Option<Versioned>, RegisterError> {
-        self.core.get().await
-    }
-
-    /// Like [`get`](Self::get), but it rejects a string above 8 MiB with [`CommandError::ReplyTooLong`].
-    #[doc(hidden)]
-    pub async fn get_short(&self) -> Result<Option<Versioned>, RegisterError> {
-        Versioned::of_fetch(self.core.run(&Command::Fetch).await?)
-    }
-
-    /// The version of the value or of its deletion. It is 0 if there was none, or its tombstone was collected.
-    ///
-    /// # Errors
-    /// Fails without a majority of the owners.
-    pub async fn version(&self) -> Result<u64, Error> {
-        self.core.version().await
-    }
-}
-
-impl RegisterCore {
-    fn get(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
+    pub fn get(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
         Box::pin(async move {
             let read = self.read_with_cache(&Command::Fetch).await?;
             let is_long = matches!(read.result, Reply::Error(CommandError::ReplyTooLong));
@@ -268,11 +244,26 @@ impl RegisterCore {
         })
     }
 
-    fn version(&self) -> BoxFuture<'_, Result<u64, Error>> {
+    /// Like [`get`](Self::get), but it rejects a string above 8 MiB with [`CommandError::ReplyTooLong`].
+    #[doc(hidden)]
+    pub async fn get_short(&self) -> Result<Option<Versioned>, RegisterError> {
+        Versioned::of_fetch(self.run(&Command::Fetch).await?)
+    }
+
+    /// The version of the value or of its deletion. It is 0 if there was none, or its tombstone was collected.
+    ///
+    /// # Errors
+    /// Fails without a majority of the owners.
+    pub fn version(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move { Ok(self.read(&Command::FetchShort(0)).await?.version) })
     }
 
-    pub(crate) fn run<'a>(&'a self, command: &'a Command) -> BoxFuture<'a, Result<Changed<Reply>, Error>> {
+    /// Runs any command, as a Redis client would. The command's own errors are replies.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`] if a change may still take effect. After other errors nothing was done.
+    #[doc(hidden)]
+    pub fn run<'a>(&'a self, command: &'a Command) -> BoxFuture<'a, Result<Changed<Reply>, Error>> {
         Box::pin(async move {
             let decided = match command.class() {
                 Class::Read => return self.read_with_cache(command).await,
@@ -297,20 +288,7 @@ impl RegisterCore {
     }
 }
 
-// A derived `Clone` would require `S: Clone`.
-impl<S: Socket> Clone for Register<S> {
-    fn clone(&self) -> Self {
-        Self { core: self.core.clone(), socket: PhantomData }
-    }
-}
-
-impl<S: Socket> std::fmt::Debug for Register<S> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.core.fmt(f)
-    }
-}
-
-impl std::fmt::Debug for RegisterCore {
+impl std::fmt::Debug for Register {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Register({}, {:?})", self.name[0], self.name.slice(1..))
     }

@@ -28,8 +28,8 @@ use dkvs_proto::message::register::{Action, NO_SPACE_REPLY, Order, Outcome};
 use tokio::time::{Instant, sleep_until};
 
 use super::shared::{Destination, ProposerAnswer, ProposerHint};
-use super::{Decided, RegisterCore, nonsense};
-use crate::client::core::{NONSENSE, silent};
+use super::{Decided, Register, nonsense};
+use crate::client::{NONSENSE, silent};
 use crate::error::{Error, ErrorKind, HELD, NO_SPACE, OVERLOADED, OwnerReport, QuorumKind, in_words};
 use crate::lock;
 use crate::read::order::Owners;
@@ -70,7 +70,7 @@ pub(crate) struct Executed {
 
 /// A command on its way to a proposer.
 struct Submission<'a> {
-    register: &'a RegisterCore,
+    register: &'a Register,
     action: Action,
     hint: Option<ProposerHint>,
     /// Whether the next attempt may share its message.
@@ -101,7 +101,7 @@ impl Executed {
     }
 }
 
-impl RegisterCore {
+impl Register {
     /// Sends an action to the proposer, and returns its outcome. The timeout runs from `start`.
     pub(crate) async fn submit(
         &self,
@@ -175,7 +175,7 @@ impl Operation for Submission<'_> {
     }
 
     async fn attempt(&mut self, owner: ServerIndex, attempts: &mut Attempts) -> Attempt<Executed> {
-        let RegisterCore { client, name, timeout, .. } = self.register;
+        let Register { client, name, timeout, .. } = self.register;
         let Route { snapshot, passed_over, .. } = &self.route;
         let to =
             || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout, was_late: self.was_late };

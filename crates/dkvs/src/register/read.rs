@@ -29,8 +29,8 @@ use tokio::time::Instant;
 
 use super::propose::likely_proposer;
 use super::shared::{Direct, ProposerHint, WaitingRead};
-use super::{Decided, RegisterCore};
-use crate::client::core::ClientCore;
+use super::{Decided, Register};
+use crate::client::Client;
 use crate::error::{Error, QuorumKind};
 use crate::read::cache::entry::{CACHED_LEN_MAX, CacheKey, Cached, Fill};
 use crate::read::coalesce::Batch;
@@ -47,7 +47,7 @@ pub(crate) static FETCH_STATE: LazyLock<Bytes> =
     LazyLock::new(|| Command::FetchState(CACHED_LEN_MAX).encode());
 
 struct RegisterRules<'a> {
-    client: &'a ClientCore,
+    client: &'a Client,
     fills_cache: bool,
     snapshot: &'a Snapshot,
     command: &'a Bytes,
@@ -73,7 +73,7 @@ struct RegisterRead<'a> {
     asked: Owners,
 }
 
-impl RegisterCore {
+impl Register {
     /// Runs a command that changes nothing.
     pub(crate) fn read(&self, command: &Command) -> impl Future<Output = Result<Decided, Error>> {
         self.read_since(Instant::now(), self.client.encode_command(command))
@@ -98,7 +98,7 @@ impl RegisterCore {
                 client.send_soon(
                     QuorumKind::Read,
                     |client| client.registers().reads.take(),
-                    ClientCore::send_reads,
+                    Client::send_reads,
                 );
             }
             direct = heard.await.unwrap_or(Err(None));
@@ -113,7 +113,7 @@ impl RegisterCore {
     }
 }
 
-impl ClientCore {
+impl Client {
     async fn send_reads(self, batch: Batch<(Bytes, Duration), WaitingRead>) {
         let Batch { options: (command, _), keys, mut waiters, .. } = batch;
         let Some(deadline) = waiters.iter().flatten().map(|(deadline, _)| *deadline).min() else { return };

@@ -6,13 +6,12 @@ use bytes::Bytes;
 use dkvs_commands::transaction::{Changes, RunPages};
 use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
 use dkvs_core::register::{SHORT_STRING_LEN_MAX, Value};
-use dkvs_net::Socket;
 
 use super::transaction::Transaction;
-use super::{Changed, Forecast, Register, RegisterCore, RegisterError, rejected};
+use super::{Changed, Forecast, Register, RegisterError, rejected};
 use crate::error::Error;
 
-impl<S: Socket> Register<S> {
+impl Register {
     /// Replaces the value with the result of `change`; `None` is no value. The expiry stays. `change` runs again if
     /// another client has changed the register in between. Returns the new value.
     ///
@@ -28,7 +27,7 @@ impl<S: Socket> Register<S> {
             }
             let before = if let Reply::Bulk(bytes) = &found { Some(bytes) } else { None };
             let after = change(before);
-            let len_max = self.core.client.snapshot().ring.features().string_len_max();
+            let len_max = self.client.snapshot().ring.features().string_len_max();
             if after.as_ref().is_some_and(|after| after.len() > len_max) {
                 return Err(CommandError::TooLong);
             }
@@ -36,12 +35,12 @@ impl<S: Socket> Register<S> {
             slot.replace(after.clone().map(|bytes| Value { expires, ..Value::string(bytes) }));
             Ok(after)
         };
-        let mut transaction = self.core.contended();
+        let mut transaction = self.contended();
         loop {
             let snapshot = transaction.read().await?;
             let get = |pages: Option<RunPages>| {
                 let mut copy = snapshot.working_copy(pages.as_ref());
-                let found = copy.run(&self.core.name, &Command::String(StringCommand::Get));
+                let found = copy.run(&self.name, &Command::String(StringCommand::Get));
                 ready(copy.discard().map(|()| found))
             };
             let Some(found) = transaction.run(get).await? else { continue };
@@ -49,7 +48,7 @@ impl<S: Socket> Register<S> {
             let result = update(&mut slot, found);
             let changes = match &mut slot.value {
                 Some(value) if value.bytes.len() > SHORT_STRING_LEN_MAX => {
-                    Box::pin(self.core.upload_value(value)).await?;
+                    Box::pin(self.upload_value(value)).await?;
                     Changes::uploaded()
                 }
                 Some(_) | None => Changes::default(),
@@ -59,9 +58,7 @@ impl<S: Socket> Register<S> {
             }
         }
     }
-}
 
-impl RegisterCore {
     /// Runs a change whose reply may be long.
     pub(super) async fn run_in_transaction(&self, command: &Command) -> Result<Changed<Reply>, Error> {
         let mut transaction = self.contended();

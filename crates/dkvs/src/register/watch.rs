@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::{Command, Reply, Slot};
-use dkvs_net::Socket;
 use dkvs_proto::message::watch::Interest;
 use tokio::time::Instant;
 
-use super::{Decided, Register, RegisterCore, Versioned, nonsense};
+use super::{Decided, Register, Versioned, nonsense};
 use crate::error::Error;
 use crate::routing::snapshot::Chosen;
 use crate::watch::shared::Topic;
@@ -22,7 +21,7 @@ use crate::watch::{Watch, Watcher};
 type Decode<T> = fn(u64, Reply) -> Result<T, Error>;
 
 struct RegisterWatcher<T> {
-    register: RegisterCore,
+    register: Register,
     topic: Topic,
     decode: Decode<T>,
     /// The command's reply when the register has no value.
@@ -31,25 +30,25 @@ struct RegisterWatcher<T> {
     shown: Option<RegisterState>,
 }
 
-impl<S: Socket> Register<S> {
+impl Register {
     /// Watches the register: yields the current value, and then each later one. It yields `None` after a deletion or an
     /// expiry.
     pub fn watch(&self) -> Watch<Option<Versioned>> {
-        self.core.watch_values(None)
+        self.watch_values(None)
     }
 
     /// Watches the states that follow the value with this version. Version 0 means that the reader has seen no value.
     pub fn watch_after(&self, version: u64) -> Watch<Option<Versioned>> {
-        self.core.watch_values(Some(version))
+        self.watch_values(Some(version))
     }
-}
 
-impl RegisterCore {
     fn watch_values(&self, after: Option<u64>) -> Watch<Option<Versioned>> {
         self.watch_as(&Command::Fetch, false, after, Versioned::of)
     }
 
-    pub(crate) fn watch_reply(&self, command: &Command) -> Watch<Reply> {
+    /// Watches the reply of a read-only command: yields it now, and again for each later version of the register.
+    #[doc(hidden)]
+    pub fn watch_reply(&self, command: &Command) -> Watch<Reply> {
         self.watch_as(command, false, None, |_, reply| Ok(reply))
     }
 

@@ -3,17 +3,17 @@
 use dkvs_net::others_first;
 use futures::{StreamExt, stream};
 
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::QuorumKind;
 
 /// A guard for the open batches. If the runtime drops the sending task, the guard drops the batches, so that their
 /// operations notice and continue alone.
 struct Unsent<B> {
-    client: Option<ClientCore>,
-    take: fn(&ClientCore) -> B,
+    client: Option<Client>,
+    take: fn(&Client) -> B,
 }
 
-impl ClientCore {
+impl Client {
     /// Spawns a task that takes and sends the open batches, so that no operation waits for another one to be polled.
     /// Call this when the first operation is added.
     pub(crate) fn send_soon<B, F>(&self, kind: QuorumKind, take: fn(&Self) -> B, send: fn(Self, B::Item) -> F)
@@ -32,7 +32,7 @@ impl ClientCore {
 }
 
 impl<B> Unsent<B> {
-    fn into_client(mut self) -> Option<ClientCore> {
+    fn into_client(mut self) -> Option<Client> {
         self.client.take()
     }
 }

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
-use dkvs_net::Socket;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::error::{Error, OwnerReport};
 use crate::routing::distance::NEAR;
 use crate::routing::home::Home;
@@ -18,7 +16,7 @@ use crate::routing::snapshot::Snapshot;
 /// How many servers of each datacenter are probed. Several are, because some may be down.
 const PROBED_MAX: usize = 3;
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Sets the datacenter of the client and all its clones. Call this before the first operation. Otherwise the client
     /// chooses the datacenter that is nearest at that time.
     ///
@@ -26,13 +24,13 @@ impl<S: Socket> Client<S> {
     /// [`Error::Usage`] if the cluster has no such datacenter.
     pub async fn set_datacenter(&self, name: &str) -> Result<(), Error> {
         let has_it = |snapshot: &Snapshot| snapshot.ring.datacenter_named(name).is_some();
-        if !has_it(&self.core.snapshot()) {
-            self.core.refresh().await?;
-        } else if self.core.snapshot().lacks_defaults() {
-            self.core.learn_defaults(Instant::now() + self.core.timeout()).await;
+        if !has_it(&self.snapshot()) {
+            self.refresh().await?;
+        } else if self.snapshot().lacks_defaults() {
+            self.learn_defaults(Instant::now() + self.timeout()).await;
         }
-        let _asked = self.core.asked().lock().await;
-        let snapshot = self.core.snapshot();
+        let _asked = self.asked().lock().await;
+        let snapshot = self.snapshot();
         if !has_it(&snapshot) {
             snapshot
                 .ring
@@ -40,22 +38,20 @@ impl<S: Socket> Client<S> {
                 .check_datacenter(name)
                 .map_err(|fault| Error::Usage(fault.to_string()))?;
         }
-        self.core.replace_snapshot(snapshot.with_home(Home::set_by_user(name)));
+        self.replace_snapshot(snapshot.with_home(Home::set_by_user(name)));
         Ok(())
     }
 
     /// The client's datacenter. `None` if the cluster has none, or the client has yet to find the nearest.
     #[must_use]
     pub fn datacenter(&self) -> Option<String> {
-        let snapshot = self.core.snapshot();
+        let snapshot = self.snapshot();
         if !snapshot.ring.has_datacenters() {
             return None;
         }
         snapshot.home.name().map(String::from)
     }
-}
 
-impl ClientCore {
     /// Chooses the nearest datacenter, unless the client has one. A tie goes to the datacenter of `contacts`.
     pub(crate) async fn find_home(&self, contacts: &[ServerName], deadline: Instant) -> Result<(), Error> {
         let is_undecided = |snapshot: &Snapshot| snapshot.home.is_undecided(&snapshot.ring);

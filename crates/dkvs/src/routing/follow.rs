@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_net::CallOptions;
 use dkvs_net::join::join_all;
-use dkvs_net::{CallOptions, Socket};
 use dkvs_proto::message::Answer;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use futures::StreamExt;
@@ -36,8 +36,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::admin::request::call_admin_at;
-use crate::client::Client;
-use crate::client::core::{ClientCore, NONSENSE, silent};
+use crate::client::{Client, NONSENSE, silent};
 use crate::error::{BEHIND, Error, OwnerReport, in_words};
 use crate::routing::snapshot::{Outcome, Reported, RingFetch, Snapshot};
 
@@ -51,25 +50,13 @@ const SILENCE: Duration = Duration::from_millis(50);
 /// cause requests to all of them.
 const HEDGED_MAX: usize = 10;
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Fetches the ring, and adopts it if it is newer than the client's. Reads and writes do this when they need to.
     /// Call it before [`Client::ring`] if the client was created from a server list that may be stale.
     ///
     /// # Errors
     /// [`Error::Unavailable`] if no server answers.
-    pub async fn refresh(&self) -> Result<(), Error> {
-        self.core.refresh().await
-    }
-
-    /// Like [`Client::refresh`], but a server of this process is asked first.
-    #[doc(hidden)]
-    pub async fn refresh_locally(&self) -> Result<(), Error> {
-        self.core.refresh_locally().await
-    }
-}
-
-impl ClientCore {
-    pub(crate) fn refresh(&self) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn refresh(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let start = Instant::now();
             let deadline = start + self.timeout();
@@ -107,7 +94,9 @@ impl ClientCore {
         })
     }
 
-    fn refresh_locally(&self) -> BoxFuture<'_, Result<(), Error>> {
+    /// Like [`Client::refresh`], but a server of this process is asked first.
+    #[doc(hidden)]
+    pub fn refresh_locally(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let asked = self.asked().lock().await;
             let snapshot = self.snapshot();

@@ -16,7 +16,7 @@ use dkvs_core::membership::features::{
 use dkvs_core::register::bundle::bundle_len_max;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::{Error, OwnerReport};
 use crate::routing::snapshot::{Outcome, Snapshot};
 
@@ -26,7 +26,7 @@ const ASK_PAUSE: Duration = Duration::from_millis(25);
 /// The protocol rises within this time of the last server's upgrade.
 const UPGRADE_MAX: Duration = Duration::from_secs(3);
 
-impl ClientCore {
+impl Client {
     /// A snapshot of a cluster that has registers.
     pub(crate) async fn with_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
         self.speaking(REGISTERS_PROTOCOL, "the registers", deadline).await
@@ -78,7 +78,10 @@ impl ClientCore {
         self.snapshot().ring.features().speaks(PAGED_STRINGS_PROTOCOL)
     }
 
-    pub(crate) fn bundle_len_max(&self) -> u64 {
+    /// The bytes that a bundle of this cluster may have, as far as the client knows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bundle_len_max(&self) -> u64 {
         bundle_len_max(self.snapshot().ring.features())
     }
 
@@ -107,11 +110,11 @@ impl ClientCore {
         if snapshot.ring.features().speaks(protocol) {
             Ok(snapshot)
         } else {
-            Box::pin(self.await_protocol(protocol, feature, deadline)).await
+            Box::pin(self.await_feature(protocol, feature, deadline)).await
         }
     }
 
-    async fn await_protocol(
+    async fn await_feature(
         &self,
         protocol: u16,
         feature: &str,

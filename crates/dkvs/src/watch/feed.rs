@@ -22,7 +22,7 @@ use super::order::Order;
 use super::session::Registration;
 use super::shared::{Feed, FeedStatus};
 use super::state::{KeyState, State, agree, version_of};
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::{Error, REPLACED, TOO_MANY_WAITERS};
 use crate::lock;
 use crate::routing::snapshot::Snapshot;
@@ -41,7 +41,7 @@ pub(super) const OUTAGE_MIN: Duration = Duration::from_secs(10);
 const LINGER: Duration = Duration::from_secs(1);
 
 pub(super) struct FeedTask {
-    client: ClientCore,
+    client: Client,
     feed: Arc<Feed>,
     placement: Option<Placement>,
     read_at: Option<Instant>,
@@ -70,7 +70,7 @@ enum FeedVerdict {
 }
 
 impl FeedTask {
-    pub(super) fn new(client: ClientCore, feed: Arc<Feed>) -> Self {
+    pub(super) fn new(client: Client, feed: Arc<Feed>) -> Self {
         Self {
             client,
             feed,
@@ -235,7 +235,7 @@ fn publish(feed: &Feed, status: &mut FeedStatus, next: Option<State>, outage: Op
 impl Placement {
     /// Registers the feed with the key's owners. `None` if the servers are too old for watches, or the key's quorum is
     /// not known yet.
-    fn new(client: &ClientCore, feed: &Arc<Feed>, snapshot: Arc<Snapshot>) -> Option<Self> {
+    fn new(client: &Client, feed: &Arc<Feed>, snapshot: Arc<Snapshot>) -> Option<Self> {
         let ring = Some(&snapshot.ring).filter(|ring| ring.features().speaks(WATCH_PROTOCOL))?;
         let (partition, quorums) = match &feed.topic.interest {
             Interest::Key(key) => {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_metrics::Backoff;
-use dkvs_net::{CallOptions, Socket};
+use dkvs_net::CallOptions;
 use dkvs_proto::context;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Token};
 use dkvs_proto::message::watch::Interest;
@@ -24,8 +24,7 @@ use super::shared::Topic;
 use super::state::{KeyState, State};
 use super::subscription::Subscription;
 use super::{Watch, Watcher};
-use crate::client::Client;
-use crate::client::core::{ClientCore, NONSENSE, silent};
+use crate::client::{Client, NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words};
 use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::context::Context;
@@ -40,7 +39,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// A quorum key, with the quorum settings for its reads.
 pub(crate) struct WatchedKey {
-    pub(crate) client: ClientCore,
+    pub(crate) client: Client,
     pub(crate) key: Bytes,
     pub(crate) chosen: Chosen,
 }
@@ -63,7 +62,7 @@ struct Seen {
     may_be_lost: bool,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// The key's present state, and then each later one: after a write, a deletion or an expiry. It is short for
     /// [`Get::watch`](crate::Get::watch).
     pub fn watch<K>(&self, key: impl IntoBytes<K>) -> Watch<Got> {

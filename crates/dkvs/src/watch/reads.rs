@@ -8,7 +8,7 @@ use dkvs_proto::message::watch::Interest;
 use super::order::Order;
 use super::shared::Topic;
 use super::state::{KeyState, State};
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::Error;
 use crate::quorum_keys::got::Got;
 use crate::routing::snapshot::{Chosen, Snapshot};
@@ -32,7 +32,7 @@ impl Snapshot {
     }
 }
 
-impl ClientCore {
+impl Client {
     /// Reads a topic. `None` if that finds nothing later than `current`.
     pub(super) async fn read_topic(
         &self,
@@ -50,7 +50,7 @@ impl ClientCore {
                 Ok(next.map(|next| State::Key(next.into())))
             }
             Interest::Register { name, command, .. } => {
-                let next = self.register(name[0], name.slice(1..)).read_state(command.clone()).await?;
+                let next = self.any_register(name[0], name.slice(1..)).read_state(command.clone()).await?;
                 if current.map(State::register) == Some(&next) {
                     return Ok(None);
                 }

@@ -20,7 +20,7 @@ use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::shared::{Feed, Owner, SessionKeys};
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::QuorumKind;
 use crate::lock;
 
@@ -36,14 +36,14 @@ const REMOVAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Keeps a feed in the sessions of some owners until it is dropped.
 pub(super) struct Registration {
-    client: ClientCore,
+    client: Client,
     ring: RingId,
     pub(super) owners: Vec<ServerIndex>,
     id: u64,
 }
 
 struct Session {
-    client: ClientCore,
+    client: Client,
     owner: Owner,
     backoff: Backoff,
 }
@@ -58,7 +58,7 @@ enum SessionEnd {
 }
 
 impl Registration {
-    pub(super) fn new(client: &ClientCore, feed: &Arc<Feed>, ring: RingId, owners: Vec<ServerIndex>) -> Self {
+    pub(super) fn new(client: &Client, feed: &Arc<Feed>, ring: RingId, owners: Vec<ServerIndex>) -> Self {
         let mut registry = lock(&client.watching().registry);
         let id = registry.next_id();
         for &server in &owners {

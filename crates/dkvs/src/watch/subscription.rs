@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use super::feed::FeedTask;
 use super::shared::{Feed, FeedStatus, Topic};
 use super::state::State;
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::{Error, too_many_waiters};
 use crate::lock;
 
@@ -19,7 +19,7 @@ pub(crate) struct Subscription {
     _permit: Permit,
 }
 
-impl ClientCore {
+impl Client {
     /// Joins the topic's feed. A new feed begins with `known`, or else has no state until it is asked for a
     /// [fresh](Subscription::fresh) one.
     pub(crate) fn subscribe(&self, topic: &Topic, known: Option<State>) -> Result<Subscription, Error> {

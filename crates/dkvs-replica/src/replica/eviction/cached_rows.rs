@@ -19,7 +19,7 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::eviction::Cache;
 use dkvs_proto::register::Head;
-use dkvs_storage::{Keyspace, Store};
+use dkvs_storage::Keyspace;
 
 use super::{PAGE, RowPage, first_position};
 use crate::disk::register::{Due, indexed, storage_key_of};
@@ -43,7 +43,7 @@ pub(in crate::replica) struct CachedRows {
     complete_until: Option<Bytes>,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// The next rows of these caches, from memory if possible.
     pub(super) async fn rows_of_registers(
         &self,

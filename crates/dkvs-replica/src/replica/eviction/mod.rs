@@ -17,7 +17,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Record;
 use dkvs_core::eviction::Cache;
 use dkvs_core::merging::MergedValue;
-use dkvs_storage::{Keyspace, ScanLimit, Store};
+use dkvs_storage::{Keyspace, ScanLimit};
 use futures::{StreamExt, stream};
 
 use self::choice::VictimChoice;
@@ -63,7 +63,7 @@ struct RowPage {
     next: Option<Bytes>,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Chooses the values of these caches that expire first, up to a total of `len` bytes, or all values that expire if
     /// they are fewer. Registers whose owners have no working majority are left out: they cannot be deleted, and would
     /// keep all later values from being chosen.

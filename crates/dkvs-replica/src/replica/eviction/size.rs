@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dkvs_core::eviction::Cache;
 use dkvs_core::register::DATABASES;
 use dkvs_core::ring::position::Partition;
-use dkvs_storage::{Contents, ScanLimit, Store, StoreError};
+use dkvs_storage::{Contents, ScanLimit, StoreError};
 
 use crate::disk::scan::{self, EntryPage, beyond};
 use crate::disk::start_of;
@@ -27,7 +27,7 @@ pub(in crate::replica) struct LiveBytes {
     position: Option<Bytes>,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// The live bytes of these caches. The first call scans them. If it is cancelled, a later call resumes the scan.
     pub async fn cache_bytes(&self, caches: &[Cache]) -> Result<u64, ReplicaError> {
         let mut sum = 0;

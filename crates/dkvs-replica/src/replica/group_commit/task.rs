@@ -15,7 +15,7 @@ use crate::replica::change_log::ChangeLog;
 use crate::replica::merkle::LeafChange;
 use crate::replica::{Replica, ReplicaState};
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Calls `release` when `commit` is done or has failed, which may be at once.
     pub fn after(&self, commit: u64, release: impl FnOnce(Result<(), StoreError>) + 'static) {
         let release: Release = Box::new(release);

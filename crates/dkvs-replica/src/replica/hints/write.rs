@@ -11,7 +11,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_net::Lease;
 use dkvs_proto::message::replica::Cause;
 use dkvs_proto::{message, record};
-use dkvs_storage::{Durability, Store};
+use dkvs_storage::Durability;
 
 use super::Keeping;
 use crate::disk::hint::{Hint, Target, storage_key_of};
@@ -20,7 +20,7 @@ use crate::replica::quorum_keys::merge::Merged;
 use crate::replica::quorum_keys::write::{ClientWrite, Made, refusal, too_many_versions};
 use crate::replica::{Replica, ReplicaError, ReplicaState};
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Coordinates a put as a stand-in for `target`, on top of all hints for the key. The local record is untouched.
     pub fn put_in_hint(
         &self,

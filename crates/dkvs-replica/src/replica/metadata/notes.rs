@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs_proto::message::{self, Refusal};
-use dkvs_storage::{Keyspace, Store};
+use dkvs_storage::Keyspace;
 use serde::Serialize;
 
 use crate::disk::note;
@@ -12,7 +12,7 @@ use crate::replica::{Replica, ReplicaError};
 /// Notes are short and rare, so this much free space is enough for them, whatever the settings keep free.
 pub(in crate::replica) const NOTE_FREE_BYTES_MIN: u64 = 1 << 20;
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Writes an item of server metadata. It is synced when the returned commit is done.
     pub fn note(&self, name: &'static [u8], note: &impl Serialize) -> Result<u64, ReplicaError> {
         match self.admit_reclaim() {

@@ -7,7 +7,6 @@ use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::VersionVector;
 use dkvs_core::merging::Editor;
 use dkvs_net::Lease;
-use dkvs_storage::Store;
 
 use super::write::too_many_versions;
 use crate::replica::durability::WriteOptions;
@@ -25,7 +24,7 @@ pub struct Edited<A> {
     pub commit: u64,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Like [`Replica::edit_at`], with this server's own clock as the time.
     #[deprecated(note = "use `edit_at`: one wrong clock should not decide that a key has expired")]
     pub fn edit<A>(

@@ -14,7 +14,7 @@ use dkvs_core::register::{self, Value};
 use dkvs_proto::message::admin::{ScanEntry, ScanPage};
 use dkvs_proto::message::client::{List, Listed, Token};
 use dkvs_proto::message::run::OwnRun;
-use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
+use dkvs_storage::{Keyspace, ScanLimit, StoreError};
 
 use crate::disk::entry::Stored;
 use crate::disk::scan;
@@ -28,7 +28,7 @@ use crate::replica::{Replica, ReplicaError};
 const PAGE_ENTRIES_MAX: usize = 4_096;
 const PAGE_LEN_MAX: usize = 1 << 20;
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Lists one page of the quorum keys, without items, in a range of partitions. With `db`, it lists the registers of
     /// that database.
     ///

@@ -13,7 +13,6 @@ use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::DigestedEntry;
 use dkvs_proto::record;
-use dkvs_storage::Store;
 
 use super::write::refusal;
 use crate::disk::entry::Stored;
@@ -47,7 +46,7 @@ impl Merged {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Merges another server's record.
     pub fn merge(
         &self,

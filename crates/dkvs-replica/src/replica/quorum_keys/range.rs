@@ -18,7 +18,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_proto::context::ContextKeys;
 use dkvs_proto::message::client::{OwnCopy, Token};
 use dkvs_proto::message::range::{OwnItem, OwnRange, ReadRange};
-use dkvs_storage::{Contents, Head, KeyRange, Keyspace, ScanLimit, Store, StoreError};
+use dkvs_storage::{Contents, Head, KeyRange, Keyspace, ScanLimit, StoreError};
 
 use crate::client_view::{digest_copy, whole_copy};
 use crate::disk::entry::{self, Stored};
@@ -54,7 +54,7 @@ struct RangeReader {
     corrupt: Vec<Bytes>,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Reads this server's copies of the first items of a range.
     ///
     /// # Errors

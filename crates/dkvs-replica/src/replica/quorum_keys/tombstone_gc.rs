@@ -20,7 +20,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_core::tombstone_gc::ForgetStep;
 use dkvs_proto::message::reap::ReapKey;
-use dkvs_storage::{Keyspace, ScanLimit, Store, StoreError};
+use dkvs_storage::{Keyspace, ScanLimit, StoreError};
 use tokio::time::Instant;
 
 use crate::disk::{key_at, partition_at, scan};
@@ -38,7 +38,7 @@ const TOMBSTONES: ScanLimit = ScanLimit { entries_max: 1_024, bytes_max: 64 << 1
 /// A phase that reads no records is about this many times cheaper, so its chunks have that many times more keys.
 const CHECKS_PER_READ: usize = 4;
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Reads a page of the tombstone index. Returns the deleted keys in wanted partitions, each with its record's
     /// digest, and the cursor of the next page. The first page has `after` = `None`, and the cursor after the last is
     /// `None`.

@@ -14,7 +14,7 @@ use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{Expiry, Token};
 use dkvs_proto::message::replica::Cause;
-use dkvs_storage::{Keyspace, Store};
+use dkvs_storage::Keyspace;
 
 use crate::disk::entry::Stored;
 use crate::disk::expiry::Expiring;
@@ -54,7 +54,7 @@ pub struct Made {
     pub commit: u64,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Makes the event of a put or delete that this server coordinates.
     pub fn put(
         &self,

@@ -65,7 +65,7 @@ impl Registers {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Fails unless this server is an acceptor whose disk works.
     pub fn check_voting(&self) -> Result<(), Refusal> {
         let state = self.state.borrow();

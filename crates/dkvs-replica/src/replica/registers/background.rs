@@ -9,7 +9,7 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Ballot;
 use dkvs_core::ring::groups::GroupId;
 use dkvs_proto::register::Head;
-use dkvs_storage::{Keyspace, ScanLimit, Store};
+use dkvs_storage::{Keyspace, ScanLimit};
 use futures::future::try_join_all;
 
 use crate::disk::key_at;
@@ -24,7 +24,7 @@ const DUE_PAGE: ScanLimit = ScanLimit { entries_max: 2_048, bytes_max: 256 << 10
 /// The number of corrupt registers that are read again at once. Each may have a megabyte.
 const LOADS_AT_ONCE: usize = 32;
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Reads a page of the registers that were `due` before `until`, and returns the `wanted` names and the next
     /// cursor. A cursor of `None` means the start as an argument, and the end as a result.
     pub async fn due_registers(

@@ -18,7 +18,7 @@ use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::register::RegisterCounts;
 use dkvs_proto::page::Descriptor;
 use dkvs_proto::register::{Accepted, Head};
-use dkvs_storage::{Batch, Contents, Keyspace, Store, StoreError};
+use dkvs_storage::{Batch, Contents, Keyspace, StoreError};
 use serde::{Deserialize, Serialize};
 
 use super::occupancy::{Bitmaps, Occupancy, SLOTS, WrittenSlots, slot_after, slot_at};
@@ -58,7 +58,7 @@ pub(super) struct SavedCensus {
     occupancy: Bitmaps,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// The number of committed registers in each database. Does not read the store.
     pub fn register_counts(&self) -> RegisterCounts {
         let Census { counts, position, .. } = &self.state.borrow().registers.census;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use dkvs_core::register::acceptor::Promises;
 use dkvs_core::register::{Ballot, Round};
 use dkvs_proto::register::Accepted;
-use dkvs_storage::{Contents, Keyspace, ScanLimit, Store, StoreError};
+use dkvs_storage::{Contents, Keyspace, ScanLimit, StoreError};
 
 use crate::disk::key_at;
 use crate::disk::register::{Due, storage_key_of};
@@ -53,7 +53,7 @@ fn is_mark(bytes: &Bytes) -> bool {
     RecordKind::Register.schema().is_placeholder(bytes)
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Caches a mark for a corrupt state, and lists the register for repair.
     pub(in crate::replica) fn lose_register(
         &self,

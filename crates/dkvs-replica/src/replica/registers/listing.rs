@@ -14,7 +14,7 @@ use dkvs_core::merkle::PartitionSet;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::client::{List, Listed, Token};
 use dkvs_proto::message::run::OwnRun;
-use dkvs_storage::{Contents, Head, Store, StoreError};
+use dkvs_storage::{Contents, Head, StoreError};
 
 use super::occupancy::{SLOTS, Slot, slot_after, slot_at};
 use crate::disk::{PARTITION_LEN, key_at, partition_at, register, start_of};
@@ -44,7 +44,7 @@ struct DatabaseWalk {
     empty: Vec<Range<Slot>>,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Lists one page of the registers of a database, in a range of partitions. Leaves out values that expire before
     /// `expired_before`, which must be early enough that every proposer considers them expired.
     ///

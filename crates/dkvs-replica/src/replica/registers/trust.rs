@@ -13,7 +13,7 @@ use std::time::Duration;
 use dkvs_core::membership::view::{DiskId, View};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{VoteCount, Voting};
-use dkvs_storage::{Durability, Store};
+use dkvs_storage::Durability;
 
 use crate::disk::register::Trust;
 use crate::replica::{Replica, ReplicaError};
@@ -28,7 +28,7 @@ const COUNTER_STEP: Duration = Duration::from_micros(16);
 const UNREPAIRED: &str =
     "its disk may be an older copy, and counts in no read until all other servers have answered";
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Enters a view: resets the change log, groups the registers anew, and follows a recovery.
     pub fn enter_view(&self, view: &View) {
         let state = &mut *self.state.borrow_mut();

@@ -9,14 +9,13 @@ use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::merkle::EntryHash;
 use dkvs_proto::message::client::{List, Listed, Token};
 use dkvs_proto::message::run::{OwnRun, RunNames};
-use dkvs_storage::Store;
 
 use crate::kind::RecordKind;
 use crate::replica::listed_names::Names;
 use crate::replica::listing_page::Detail;
 use crate::replica::{Replica, ReplicaError};
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Reads one page with its values. See [`Replica::list_registers`] for `expired_before`.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::replica::DigestedEntry;
 use dkvs_proto::register::Accepted;
-use dkvs_storage::{Contents, ScanLimit, Store, StoreError};
+use dkvs_storage::{Contents, ScanLimit, StoreError};
 use tokio::time::Instant;
 
 use crate::disk::entry::Stored;
@@ -57,7 +57,7 @@ struct Scanned<E> {
     end: Option<Bytes>,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Reads about `len` bytes of records, up to the end of partition `until`. `None` if they have to be read one by
     /// one, because the engine has met corruption or the disk is very slow.
     pub async fn run_after(

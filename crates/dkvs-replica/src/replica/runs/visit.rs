@@ -14,7 +14,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_storage::{Contents, KeyRange, ScanLimit, Store, StoreError};
+use dkvs_storage::{Contents, KeyRange, ScanLimit, StoreError};
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
@@ -57,7 +57,7 @@ struct Missing {
     index: usize,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Calls `visit` with the index of each key, at a moment when that key is cached. The calls have no fixed order.
     /// It is quick if the keys are neighbors on the disk. It ends at the first error.
     pub async fn visit_run(

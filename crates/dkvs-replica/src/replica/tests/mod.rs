@@ -65,13 +65,13 @@ pub(crate) fn play(story: impl Future<Output = ()>) {
 
 /// One run of a replica with its commit task. Dropping it simulates a process crash.
 pub(crate) struct Life {
-    pub(crate) replica: Rc<Replica<FakeStore>>,
+    pub(crate) replica: Rc<Replica>,
     start: Start,
     commits: AbortHandle,
 }
 
 impl Deref for Life {
-    type Target = Rc<Replica<FakeStore>>;
+    type Target = Rc<Replica>;
 
     fn deref(&self) -> &Self::Target {
         &self.replica
@@ -132,7 +132,7 @@ pub(crate) async fn open_with(disk: &Disk, change: impl FnOnce(&mut ReplicaConfi
     let clock = Rc::new(Clock::new(Arc::new(|| 1_000), 1_000));
     let random = StdRng::seed_from_u64(SEED.replace(SEED.get() + 1));
     let replica =
-        Replica::open(Arc::new(store), start, config, clock, random).await.expect("a disk in order");
+        Replica::open(DynStore::new(store), start, config, clock, random).await.expect("a disk in order");
     let commits = spawn_local(replica.clone().commit_changes()).abort_handle();
     Life { replica, start, commits }
 }

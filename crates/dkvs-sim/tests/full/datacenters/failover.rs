@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use dkvs::{Client, ClientConfig, EndpointConfig, Error, Scope};
 use dkvs_sim::fleet::{Fleet, name, run_in};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 
 use super::sites::{EU, FAR, SECOND, US, is_near, load, timed};
 
@@ -25,7 +25,7 @@ fn link_client(fleet: &Fleet, servers: Range<u16>, link: Link) {
 }
 
 /// A client in `eu` with no server in its process.
-async fn client(fleet: &Fleet) -> Result<Client<Port>> {
+async fn client(fleet: &Fleet) -> Result<Client> {
     let endpoint = EndpointConfig { is_simulated: true, ..EndpointConfig::default() };
     let config = ClientConfig { endpoint, seed: Some(1), ..ClientConfig::default() };
     let (ring, addresses) = (fleet.client(EU).ring(), Vec::from_iter((0..SERVERS).map(address)));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dkvs::cluster::Layout;
 use dkvs::{Client, Error};
 use dkvs_sim::fleet::{Fleet, ROUND_TRIP, name, run_in};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep};
 
@@ -38,12 +38,12 @@ pub(crate) async fn timed<A, E>(work: impl IntoFuture<Output = Result<A, E>>) ->
     work.await.map(|_| began.elapsed())
 }
 
-pub(crate) async fn value(client: &Client<Port>, key: &'static str) -> Result<Option<Bytes>> {
+pub(crate) async fn value(client: &Client, key: &'static str) -> Result<Option<Bytes>> {
     Ok(client.get(key).await?.value()?.cloned())
 }
 
 /// Writes the keys with these numbers.
-pub(crate) async fn load(client: &Client<Port>, keys: Range<usize>) -> Result<()> {
+pub(crate) async fn load(client: &Client, keys: Range<usize>) -> Result<()> {
     let put = |key| client.put(format!("key:{key:08}"), vec![7; VALUE_LEN]).into_future();
     Ok(stream::iter(keys).map(put).buffer_unordered(16).map_ok(drop).try_collect().await?)
 }
@@ -92,7 +92,7 @@ pub(crate) async fn lag(fleet: &Fleet) -> Result<Duration> {
     Ok(most)
 }
 
-pub(crate) async fn until_settled(client: &Client<Port>) -> Result<()> {
+pub(crate) async fn until_settled(client: &Client) -> Result<()> {
     let start = Instant::now();
     while client.cluster().await?.view.new.is_some() {
         ensure!(start.elapsed() < 120 * SECOND, "the change does not end");

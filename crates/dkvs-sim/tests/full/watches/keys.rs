@@ -8,7 +8,7 @@ use anyhow::Result;
 use dkvs::{Client, ClientConfig, Cursor, Ring, cluster};
 use dkvs_core::ring::position::Partition;
 use dkvs_sim::fleet::{Fleet, ROUND_TRIP, name, run, run_in};
-use dkvs_testkit::network::{Link, Port};
+use dkvs_testkit::network::Link;
 use tokio::time::{sleep, timeout};
 
 use super::{COLLECTED, MOMENT, SECOND, SITES, last_words, next, stays_quiet, text};
@@ -20,7 +20,7 @@ fn address(server: u16) -> SocketAddr {
 }
 
 /// A client of three servers that outlives them all.
-fn outside_client(fleet: &Fleet) -> Result<Client<Port>> {
+fn outside_client(fleet: &Fleet) -> Result<Client> {
     let mut config = ClientConfig { seed: Some(1), ..ClientConfig::default() };
     config.endpoint.is_simulated = true;
     let ring = Ring::new(fleet.client(0).ring().servers().clone());

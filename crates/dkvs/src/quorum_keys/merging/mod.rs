@@ -9,12 +9,10 @@ use bytes::Bytes;
 use dkvs_commands::{Collection, Command, CommandError, Reply};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
-use dkvs_net::Socket;
 use dkvs_proto::message::Durability;
 
 pub use self::edit::Edited;
 use crate::client::Client;
-use crate::client::core::ClientCore;
 use crate::error::Error;
 use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::put::TTL_MAX;
@@ -42,7 +40,7 @@ use crate::quorum_keys::put::TTL_MAX;
 #[must_use]
 #[derive(Clone, Debug)]
 pub struct MergingKey {
-    client: ClientCore,
+    client: Client,
     key: Bytes,
     n: Option<usize>,
     r: Option<usize>,
@@ -52,10 +50,10 @@ pub struct MergingKey {
     timeout: Duration,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// A quorum key as a counter, a set or a hash that merges.
     pub fn merging<K>(&self, key: impl IntoBytes<K>) -> MergingKey {
-        let client = self.core.clone();
+        let client = self.clone();
         MergingKey {
             timeout: client.timeout(),
             client,
@@ -66,14 +64,6 @@ impl<S: Socket> Client<S> {
             ttl: None,
             durability: Durability::default(),
         }
-    }
-
-    /// A clone whose gets also accept sets and hashes that merge. They return them encoded like the collections of
-    /// registers.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_collections(&self) -> Self {
-        Self::of(self.core.with_collections())
     }
 }
 

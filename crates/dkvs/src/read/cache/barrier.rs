@@ -19,14 +19,14 @@ use tokio::time::{Instant, timeout_at};
 use super::ReadCache;
 use super::entry::{Cached, Fill, Hit};
 use super::feed::SentBarrier;
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::QuorumKind;
 use crate::lock;
 use crate::read::hedging::{Event, next_event};
 use crate::routing::distance::NEAR;
 use crate::routing::snapshot::Snapshot;
 
-impl ClientCore {
+impl Client {
     /// Runs `work` on the locked cache, and then sends the barriers that it needs. `None` for a client without a cache.
     pub(crate) fn with_cache<A>(&self, work: impl FnOnce(&mut ReadCache) -> A) -> Option<A> {
         let mut cache = lock(self.read_cache()?);
@@ -78,17 +78,18 @@ impl ClientCore {
         timeout_at(deadline, barriers).await.is_ok() && self.confirm(hit)
     }
 
-    pub(crate) fn poll_barriers<'a>(
-        &self,
-        hits: impl IntoIterator<Item = &'a Hit>,
-        cx: &Context<'_>,
-    ) -> Poll<()> {
+    /// Ready once these hits need not wait for any more barriers.
+    #[doc(hidden)]
+    pub fn poll_barriers<'a>(&self, hits: impl IntoIterator<Item = &'a Hit>, cx: &Context<'_>) -> Poll<()> {
         let waits =
             |cache: &mut ReadCache| hits.into_iter().any(|hit| cache.poll_barriers(hit, cx).is_pending());
         if self.with_cache(waits) == Some(true) { Poll::Pending } else { Poll::Ready(()) }
     }
 
-    pub(crate) fn confirm(&self, hit: &Hit) -> bool {
+    /// Whether a hit is still valid, and so is the result of its read. Call this once, after the hit's barriers.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn confirm(&self, hit: &Hit) -> bool {
         self.with_cache(|cache| cache.confirm(hit)) == Some(true)
     }
 

@@ -12,14 +12,14 @@ use dkvs_proto::message::pages::PAGES_LEN_MAX;
 use dkvs_proto::page::{Page, PageId};
 
 use super::upload::Receivers;
-use crate::client::core::ClientCore;
+use crate::client::Client;
 use crate::error::Error;
-use crate::register::{RegisterCore, rejected};
+use crate::register::{Register, rejected};
 
 /// An [`Upload`](super::upload::Upload) for a bundle. Push all keys and then their expiries, in the order of the
 /// directory. Each method fails without a majority of the owners, which ends the upload.
 pub struct BundleUpload {
-    client: ClientCore,
+    client: Client,
     receivers: Receivers,
     pin: PageId,
     directory: TreeBuilder,
@@ -32,7 +32,7 @@ pub struct BundleUpload {
 }
 
 impl BundleUpload {
-    pub(super) async fn begin(register: &RegisterCore) -> Result<Self, Error> {
+    pub(super) async fn begin(register: &Register) -> Result<Self, Error> {
         register.await_feature().await?;
         let mut ids = register.client.page_ids();
         let pin = ids.next(0);

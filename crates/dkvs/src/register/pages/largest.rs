@@ -6,15 +6,13 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dkvs_core::register::Kind;
 use dkvs_core::ring::servers::ServerName;
-use dkvs_net::Socket;
 use dkvs_net::join::join_all;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::pages::{CollectionSize, LARGEST_MAX};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::client::Client;
-use crate::client::core::{ClientCore, NONSENSE};
+use crate::client::{Client, NONSENSE};
 use crate::error::{Error, OwnerReport, no_server};
 
 /// The largest collections of the servers that have answered.
@@ -41,31 +39,12 @@ pub struct LargeCollection {
     pub len: u64,
 }
 
-impl<S: Socket> Client<S> {
+impl Client {
     /// Asks each server for its largest collections. They keep an index, so this scans nothing.
     ///
     /// # Errors
     /// Fails if no server answers, or some are of an older release.
-    pub async fn largest_collections(&self) -> Result<LargestCollections, Error> {
-        self.core.largest_collections().await
-    }
-
-    /// Whether the cluster accepts collections above 1 MiB, as far as the client knows.
-    #[must_use]
-    pub fn has_large_collections(&self) -> bool {
-        self.core.has_pages()
-    }
-
-    /// The bytes that a bundle of this cluster may have, as far as the client knows.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn bundle_len_max(&self) -> u64 {
-        self.core.bundle_len_max()
-    }
-}
-
-impl ClientCore {
-    fn largest_collections(&self) -> BoxFuture<'_, Result<LargestCollections, Error>> {
+    pub fn largest_collections(&self) -> BoxFuture<'_, Result<LargestCollections, Error>> {
         Box::pin(async move {
             let start = Instant::now();
             let snapshot = self.with_pages(start + self.register_timeout()).await?;
@@ -90,6 +69,12 @@ impl ClientCore {
             let unanswered = reports.into_iter().map(|(server, _)| server).collect();
             Ok(LargestCollections { collections: merged(sizes), unanswered })
         })
+    }
+
+    /// Whether the cluster accepts collections above 1 MiB, as far as the client knows.
+    #[must_use]
+    pub fn has_large_collections(&self) -> bool {
+        self.has_pages()
     }
 }
 

@@ -26,7 +26,6 @@ use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
 use dkvs_core::register::{Kind, Value};
 use dkvs_metrics::memory::{self, Share};
-use dkvs_net::Socket;
 use dkvs_proto::page::Descriptor;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -34,7 +33,7 @@ use tokio::time::Instant;
 use self::download::Download;
 use self::reader::PageReader;
 use super::transaction::snapshot::with_clock;
-use super::{Changed, Register, RegisterCore, RegisterError, RegisterSnapshot, Versioned, rejected};
+use super::{Changed, Register, RegisterError, RegisterSnapshot, Versioned, rejected};
 use crate::error::Error;
 
 /// A register's value as it is stored, with a reader for its pages.
@@ -76,14 +75,23 @@ impl Opened {
     }
 }
 
-impl<S: Socket> Register<S> {
+impl Register {
     /// Like [`get`](Self::get), but also for a collection above 1 MiB. It reads one version while changes continue, and
     /// needs about four times the collection's size in memory. The timeout applies to each request.
     ///
     /// # Errors
     /// [`RegisterError::Failed`] without a majority of the owners.
-    pub async fn get_large(&self) -> Result<Option<Versioned>, RegisterError> {
-        self.core.get_large().await
+    pub fn get_large(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
+        Box::pin(async move {
+            match self.get().await {
+                Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
+                found => return found,
+            }
+            let Opened { slot, version, reader, .. } = self.open().await?;
+            let Some(mut value) = slot.value else { return Ok(None) };
+            flatten(&mut value, &reader.fetch_all().await?).map_err(RegisterError::Rejected)?;
+            Ok(Some(Versioned::new(value, version)))
+        })
     }
 
     /// Reads the value, or the descriptor of a large collection.
@@ -91,31 +99,7 @@ impl<S: Socket> Register<S> {
     /// # Errors
     /// Fails without a majority of the owners.
     #[doc(hidden)]
-    pub async fn open(&self) -> Result<Opened, Error> {
-        self.core.open().await
-    }
-
-    /// Begins the upload of a new tree to the owners.
-    ///
-    /// # Errors
-    /// Fails without a majority of the owners, or if the cluster does not support pages yet.
-    #[doc(hidden)]
-    pub async fn begin_upload(&self) -> Result<upload::Upload, Error> {
-        Box::pin(upload::Upload::begin(&self.core)).await
-    }
-
-    /// Begins the upload of a whole bundle. This must be the bundle's register.
-    ///
-    /// # Errors
-    /// Fails without a majority of the owners, or if the cluster does not support bundles yet.
-    #[doc(hidden)]
-    pub async fn begin_bundle_upload(&self) -> Result<bundle_upload::BundleUpload, Error> {
-        Box::pin(bundle_upload::BundleUpload::begin(&self.core)).await
-    }
-}
-
-impl RegisterCore {
-    fn open(&self) -> BoxFuture<'_, Result<Opened, Error>> {
+    pub fn open(&self) -> BoxFuture<'_, Result<Opened, Error>> {
         Box::pin(async move {
             self.await_feature().await?;
             let command = if self.client.snapshot().ring.features().speaks(BUNDLES_PROTOCOL) {
@@ -133,6 +117,24 @@ impl RegisterCore {
             let slot = Slot::new(value, self.client.wall_ms());
             Ok(Opened { slot, version: decided.version, reader, clock })
         })
+    }
+
+    /// Begins the upload of a new tree to the owners.
+    ///
+    /// # Errors
+    /// Fails without a majority of the owners, or if the cluster does not support pages yet.
+    #[doc(hidden)]
+    pub async fn begin_upload(&self) -> Result<upload::Upload, Error> {
+        Box::pin(upload::Upload::begin(&self)).await
+    }
+
+    /// Begins the upload of a whole bundle. This must be the bundle's register.
+    ///
+    /// # Errors
+    /// Fails without a majority of the owners, or if the cluster does not support bundles yet.
+    #[doc(hidden)]
+    pub async fn begin_bundle_upload(&self) -> Result<bundle_upload::BundleUpload, Error> {
+        Box::pin(bundle_upload::BundleUpload::begin(&self)).await
     }
 
     /// Waits until the cluster has registers, or bundles if this register holds one.
@@ -161,19 +163,6 @@ impl RegisterCore {
                     return Ok(Changed { version: decided.version, result });
                 }
             }
-        })
-    }
-
-    fn get_large(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
-        Box::pin(async move {
-            match self.get().await {
-                Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
-                found => return found,
-            }
-            let Opened { slot, version, reader, .. } = self.open().await?;
-            let Some(mut value) = slot.value else { return Ok(None) };
-            flatten(&mut value, &reader.fetch_all().await?).map_err(RegisterError::Rejected)?;
-            Ok(Some(Versioned::new(value, version)))
         })
     }
 }

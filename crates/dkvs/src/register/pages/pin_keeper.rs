@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use crate::client::Client;
-use crate::register::RegisterCore;
+use crate::register::Register;
 
 /// The interval between renewals. It is slightly shorter than the time after which a newly started server begins to
 /// delete replaced trees.
@@ -31,7 +31,7 @@ pub(super) struct PinKeeper {
 
 impl PinKeeper {
     /// Starts the thread. If that fails, only the download's own requests renew a pin.
-    pub(super) fn start(register: &RegisterCore, root: PageId) -> Self {
+    pub(super) fn start(register: &Register, root: PageId) -> Self {
         let ring = register.client.ring();
         let servers = Vec::from_iter(ring.servers().iter().map(|entry| entry.name.to_string())).join(",");
         let config = register.client.config().clone();
@@ -43,7 +43,7 @@ impl PinKeeper {
                     Err(_) => sleep(RENEWAL_PAUSE).await,
                 }
             };
-            let register = RegisterCore { client: client.core, ..register };
+            let register = Register { client, ..register };
             loop {
                 // An owner that is down must not delay the others' renewals.
                 let _ = tokio::join!(timeout(RENEWAL_PAUSE, register.pin_at_all(root)), sleep(RENEWAL_PAUSE));
@@ -68,7 +68,7 @@ impl PinKeeper {
     }
 }
 
-impl RegisterCore {
+impl Register {
     async fn pin_at_all(&self, root: PageId) {
         let snapshot = self.client.snapshot();
         let request =

@@ -25,10 +25,10 @@ use futures::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client::core::{NONSENSE, silent};
+use crate::client::{NONSENSE, silent};
 use crate::error::{Error, OwnerReport, in_words, no_server};
 use crate::lock;
-use crate::register::{PageMemory, RegisterCore, rejected};
+use crate::register::{PageMemory, Register, rejected};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
@@ -54,7 +54,7 @@ const TRIES: usize = 3;
 /// The pages of one tree that were fetched so far.
 #[derive(Debug)]
 pub struct PageReader {
-    pub(super) register: RegisterCore,
+    pub(super) register: Register,
     pub(super) root: Option<PageId>,
     fetched: FetchedPages,
     /// The reader stops fetching once it has this many bytes of pages.
@@ -70,7 +70,7 @@ pub struct PageReader {
 }
 
 impl PageReader {
-    pub(crate) fn new(register: RegisterCore, value: Option<&Value>) -> Self {
+    pub(crate) fn new(register: Register, value: Option<&Value>) -> Self {
         Self {
             register,
             root: Descriptor::root_of(value),
@@ -332,7 +332,7 @@ fn long_element_len(value: &Value) -> Option<usize> {
     root.len.checked_div(root.count).filter(|len| *len > VALUE_LEN_MAX)
 }
 
-impl RegisterCore {
+impl Register {
     /// Sends a request about pages. It uses the TCP link, because the request or its answer is too long for a datagram.
     pub(super) async fn call_owner(
         &self,

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep};
 
 use super::reader::PageReader;
 use crate::error::{Error, OVERLOADED, OwnerReport, no_read_quorum};
-use crate::register::{RegisterCore, RegisterError, rejected};
+use crate::register::{Register, RegisterError, rejected};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
@@ -40,7 +40,7 @@ pub struct Upload {
 
 /// The owners that have stored all pages so far.
 pub(crate) struct Receivers {
-    register: RegisterCore,
+    register: Register,
     snapshot: Arc<Snapshot>,
     owners: Vec<ServerIndex>,
     /// The reasons why the other owners have dropped out.
@@ -60,7 +60,7 @@ pub(crate) enum UploadSource<'a> {
 }
 
 impl Upload {
-    pub(super) async fn begin(register: &RegisterCore) -> Result<Self, Error> {
+    pub(super) async fn begin(register: &Register) -> Result<Self, Error> {
         let mut ids = register.new_page_ids().await?;
         let pin = ids.next(0);
         Ok(Self {
@@ -94,7 +94,7 @@ impl Upload {
 }
 
 impl Receivers {
-    pub(crate) async fn of(register: &RegisterCore) -> Result<Self, Error> {
+    pub(crate) async fn of(register: &Register) -> Result<Self, Error> {
         // Requests for pages name no ring, so this read brings the client's ring up to date.
         register.version().await?;
         let snapshot = register.client.snapshot();
@@ -189,7 +189,7 @@ impl Receivers {
     }
 }
 
-impl RegisterCore {
+impl Register {
     /// Splits a collection or string into pages, uploads them, and replaces `value` by its descriptor.
     pub(in crate::register) async fn upload_value(&self, value: &mut Value) -> Result<(), RegisterError> {
         let ids = self.new_page_ids().await?;

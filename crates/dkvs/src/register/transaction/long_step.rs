@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::register::pages::reader::PageReader;
 use crate::register::pages::upload::Receivers;
 use crate::register::propose::Executed;
-use crate::register::{RegisterCore, nonsense};
+use crate::register::{Register, nonsense};
 
 /// If this client dies, other writers wait this long. A proposer allows no more.
 const LONG_HOLD_MS: u16 = 2_000;
@@ -35,7 +35,7 @@ const PIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// The state of one long run.
 pub(super) struct LongRunState {
-    register: RegisterCore,
+    register: Register,
     /// The owners that receive the uploads, and the id of their pin, which no page has. The first upload sets both.
     upload: Option<(Receivers, PageId)>,
     pinned_at: Instant,
@@ -85,7 +85,7 @@ impl Transaction {
 
 impl LongRunState {
     /// Begins to renew the run's reservation, if it has one.
-    pub(super) fn start(register: &RegisterCore, run: &TransactionRun) -> Self {
+    pub(super) fn start(register: &Register, run: &TransactionRun) -> Self {
         let mut step =
             Self { register: register.clone(), upload: None, pinned_at: Instant::now(), renewals: None };
         if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {

@@ -40,7 +40,6 @@ mod step_rules;
 use dkvs_commands::transaction::{Miss, RunPages};
 use dkvs_core::membership::features::REGISTER_CLOCKS_PROTOCOL;
 use dkvs_core::register::state::Stamp;
-use dkvs_net::Socket;
 use dkvs_proto::message::register::Action;
 use tokio::time::Instant;
 
@@ -52,7 +51,7 @@ use super::id::PendingChange;
 use super::pages::reader::PageReader;
 use super::propose::Executed;
 use super::shared::ProposerHint;
-use super::{Register, RegisterCore, nonsense};
+use super::{Register, nonsense};
 use crate::error::{Error, QuorumKind};
 use crate::routing::window::WindowPermit;
 
@@ -62,7 +61,7 @@ const HOLD_MS: u16 = 100;
 /// A transaction under way. Call [`read`](Self::read), [`run`](Self::run) and [`end`](Self::end) in that order, and
 /// repeat until `end` returns a version.
 pub struct Transaction {
-    register: RegisterCore,
+    register: Register,
     rules: &'static StepRules,
     /// Where the next run gets its snapshot. After the last run, this is advice for the register's next transaction.
     forecast: Forecast,
@@ -106,17 +105,11 @@ struct Reservation {
     waiting: Option<PendingChange>,
 }
 
-impl<S: Socket> Register<S> {
+impl Register {
     /// Begins a transaction. Its timeout runs from now.
     #[doc(hidden)]
     #[must_use]
     pub fn transaction(&self, forecast: Forecast) -> Transaction {
-        self.core.transaction(forecast)
-    }
-}
-
-impl RegisterCore {
-    pub(super) fn transaction(&self, forecast: Forecast) -> Transaction {
         Transaction {
             register: self.clone(),
             rules: &SHORT,
@@ -208,7 +201,7 @@ impl Transaction {
     /// Acquires a slot in the write window, unless the transaction has one. Returns whether other writes were in
     /// flight.
     async fn enter_window(&mut self) -> Result<bool, Error> {
-        let RegisterCore { client, timeout, .. } = &self.register;
+        let Register { client, timeout, .. } = &self.register;
         let permit = match self.permit.take() {
             Some(permit) => permit,
             None => client.window(QuorumKind::Write).enter(self.start, *timeout).await?,

@@ -14,7 +14,7 @@ use super::snapshot::{RegisterSnapshot, with_clock};
 use super::{Reservation, Transaction, TransactionRun};
 use crate::error::Error;
 use crate::register::pages::reader::PageReader;
-use crate::register::{RegisterCore, nonsense};
+use crate::register::{Register, nonsense};
 
 /// A snapshot as its source returns it: the value, its time, and the run that begins on them.
 struct Taken {
@@ -33,7 +33,7 @@ impl Transaction {
             self.register.check()?;
             // This ends the renewals of a long run that was given up.
             self.run = None;
-            let RegisterCore { client, name, timeout, .. } = &self.register;
+            let Register { client, name, timeout, .. } = &self.register;
             let is_bundle = is_bundle(name);
             let deadline = client.allow_for_start(self.start + *timeout);
             if is_bundle {

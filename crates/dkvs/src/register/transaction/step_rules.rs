@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::TransactionRun;
 use super::long_step::{LongRunState, long_reservation};
-use crate::register::RegisterCore;
+use crate::register::Register;
 
 /// The time of this many short runs is not charged to the timeout, which should bound only the wait for the cluster.
 const UNTIMED_RUNS: usize = 3;
@@ -19,7 +19,7 @@ pub(super) struct StepRules {
     /// Makes the request that reserves the register.
     pub(super) reservation: fn(op: OpId, hold_ms: u16, has_pages: bool) -> Action,
     /// Starts the renewals of the reservation and of the pages' pins, if this kind of step needs them.
-    pub(super) start_renewals: fn(&RegisterCore, &TransactionRun) -> Option<Box<LongRunState>>,
+    pub(super) start_renewals: fn(&Register, &TransactionRun) -> Option<Box<LongRunState>>,
     /// Returns the time from which the timeout counts after a run. `runs` includes that run.
     pub(super) timeout_start: fn(start: Instant, run_time: Duration, runs: usize) -> Instant,
     /// Whether a commit names pages that were uploaded earlier, which the owners may have swept since.

@@ -38,7 +38,7 @@ use dkvs_commands::tree::PageCache;
 use dkvs_proto::message::pages::Delta;
 use dkvs_proto::page::{Page, PageId, total_len};
 use dkvs_proto::register::{Accepted, Head};
-use dkvs_storage::{Batch, Keyspace, Store, StoreError};
+use dkvs_storage::{Batch, Keyspace, StoreError};
 
 use self::inventory::Inventories;
 use self::marks::{KeptAs, Marks};
@@ -91,7 +91,7 @@ impl Pages {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Whether the whole tree below `root` is known to be stored. The register must be cached.
     pub fn has_tree(&self, name: &Bytes, root: PageId) -> bool {
         held_root(&mut self.state.borrow_mut(), name) == Some(root) || self.whole_pin(name, root).is_some()

@@ -15,7 +15,6 @@ use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::Cause;
 use dkvs_proto::page::{Page, PageId};
-use dkvs_storage::Store;
 use tokio::time::Instant;
 
 use super::Pages;
@@ -91,7 +90,7 @@ impl Pages {
     }
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Pins the tree below `root`, which need not be stored yet.
     pub fn pin(&self, name: &Bytes, root: PageId) -> Result<Rc<Pin>, ReplicaError> {
         let pages = &mut self.state.borrow_mut().registers.pages;

@@ -6,12 +6,12 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dkvs_proto::message::pages::CollectionSize;
 use dkvs_proto::register::Accepted;
-use dkvs_storage::{KeyRange, Keyspace, ScanLimit, Store};
+use dkvs_storage::{KeyRange, Keyspace, ScanLimit};
 
 use crate::disk::collection::{SIZED, size_class, sized_row};
 use crate::replica::{Replica, ReplicaError};
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Up to `count` collections with pages, the largest first. One that is left out may exceed the last by an eighth.
     pub async fn largest_collections(
         self: &Rc<Self>,

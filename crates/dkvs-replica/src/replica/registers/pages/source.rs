@@ -37,7 +37,7 @@ struct LimitedSource<'a> {
     is_complete: Cell<bool>,
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// Runs `work` at once. `None` if it needs the disk, or is more work than `len_max` bytes of pages.
     pub fn with_pages_now<A>(
         &self,

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::page::{DIRECTORY_LEVEL, Page, PageId};
 use dkvs_proto::register::Head;
-use dkvs_storage::{Contents, KeyRange, Keyspace, ScanLimit, Store, StoreError};
+use dkvs_storage::{Contents, KeyRange, Keyspace, ScanLimit, StoreError};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
@@ -170,7 +170,7 @@ pub enum Swept {
     Lost(Vec<PageId>),
 }
 
-impl<T: Store> Replica<T> {
+impl Replica {
     /// The next registers whose pages need a sweep. An empty name is the start.
     pub async fn unswept_registers(&self, after: &[u8]) -> Result<Vec<Bytes>, ReplicaError> {
         self.pages_committed().await?;
