@@ -1,6 +1,7 @@
 //! Remedies for storage errors, appended to their messages.
 
 use anyhow::anyhow;
+use dkvs_migrate::{CopyError, MigrationError};
 use dkvs_storage::{DataDirError, StoreError};
 
 /// Appends a solution if the error's own message has none. That message already includes its cause.
@@ -15,6 +16,19 @@ pub(crate) fn with_advice(error: DataDirError) -> anyhow::Error {
         | DataDirError::NewerFormat { .. }
         | DataDirError::OlderFormat { .. }
         | DataDirError::NoDataDir { .. } => "",
+    };
+    anyhow!("{error}{advice}")
+}
+
+pub(crate) fn with_migration_advice(error: MigrationError) -> anyhow::Error {
+    let advice = match error {
+        MigrationError::DataDir(error) => return with_advice(error),
+        MigrationError::Store(ref error)
+        | MigrationError::NotCopied { error: CopyError::Store(ref error), .. } => store_advice(error),
+        MigrationError::NotCopied { error: CopyError::DiskFull { .. }, .. } => {
+            "; make space, or start with an empty directory: other servers have copies"
+        }
+        MigrationError::TooOld { .. } | MigrationError::MarkedKey { .. } => "",
     };
     anyhow!("{error}{advice}")
 }

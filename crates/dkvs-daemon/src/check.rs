@@ -8,8 +8,8 @@ use std::time::Instant;
 use dkvs_replica::check::{Finding, Summary, check};
 use dkvs_storage::{DataDir, DiskConfig, DiskStore, Start, Store};
 
-use crate::advice::{with_advice, with_store_advice};
-use crate::{migrate, stderr};
+use crate::advice::{with_advice, with_migration_advice, with_store_advice};
+use crate::stderr;
 
 /// The most findings that are listed. Further ones are only counted.
 const LISTED_MAX: u64 = 1_000;
@@ -29,14 +29,10 @@ pub(crate) fn run(data_dir: &Path) -> ExitCode {
 
 fn check_directory(path: &Path) -> anyhow::Result<Summary> {
     let began = Instant::now();
-    let (dir, start, owner) = DataDir::open_existing(path).map_err(with_advice)?;
-    // An older format is checked in a migrated copy, so that its release can still open the directory.
-    let copy = match migrate::open(&dir)? {
-        Some(old) => Some(migrate::stage(&dir, old)?),
-        None => dir.stage_migrated_copy().map_err(with_advice)?,
-    };
-    let store = DiskStore::open(copy.as_ref().unwrap_or(&dir.store_path()), &DiskConfig::default());
-    let store = store.map_err(with_store_advice)?;
+    let (dir, start) = DataDir::lock_existing(path).map_err(with_advice)?;
+    let owner = dir.owner().map_err(with_advice)?;
+    let store = dkvs_migrate::readable_store(&dir).map_err(with_migration_advice)?;
+    let store = DiskStore::open(&store, &DiskConfig::default()).map_err(with_store_advice)?;
     let mut out = io::stdout().lock();
     let stop = match start {
         Start::Clean => "stopped cleanly",

@@ -66,8 +66,6 @@ mod front_end_thread;
 
 mod running;
 
-mod migrate;
-
 mod advice;
 
 mod banner;

@@ -55,7 +55,7 @@ fn parse(text: &str) -> anyhow::Result<Targets> {
 /// Caps the storage engine at `warn` if the filter is a bare, more verbose level.
 fn with_quiet_engine(text: &str) -> String {
     match text.parse::<LevelFilter>() {
-        Ok(level) if level > LevelFilter::WARN => format!("{text},fjall=warn,lsm_tree=warn"),
+        Ok(level) if level > LevelFilter::WARN => format!("{text},{}", dkvs_migrate::QUIET_ENGINES),
         Ok(_) | Err(_) => text.to_owned(),
     }
 }

@@ -13,16 +13,16 @@ use dkvs_cluster::{HostError, Hosted, ReplicaError, ServerConfig};
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{Addresses, Bound};
-use dkvs_storage::{AnyStore, DataDir, DiskConfig, DiskStore, MemoryStore, Start, Store};
+use dkvs_storage::{AnyStore, DataDir, DataDirError, DiskConfig, DiskStore, MemoryStore, Start, Store};
 use tokio::task::{JoinSet, spawn_blocking};
 
-use crate::advice::{store_advice, with_advice, with_store_advice};
+use crate::advice::{store_advice, with_advice, with_migration_advice, with_store_advice};
 use crate::banner::Banner;
 use crate::config::millis;
 use crate::front_ends::{Clocks, FrontEnds, OwnServer};
+use crate::notify;
 use crate::reload::Reload;
 use crate::signals::{Asked, Signals};
-use crate::{migrate, notify};
 
 /// The opened data of a server.
 pub(crate) enum Data {
@@ -39,18 +39,21 @@ impl Data {
     /// Opens the directory at `path` for the server called `owner`, and the store in it.
     pub(crate) async fn open(path: PathBuf, owner: String, config: DiskConfig) -> anyhow::Result<Self> {
         // Opening runs on a blocking thread, because replaying the WAL may take a second.
-        let data = spawn_blocking(move || Self::open_blocking(&path, &owner, &config)).await??;
-        if let Self::Disk { dir, store, .. } = &data {
-            migrate::raise_format(dir, store).await?;
-        }
-        Ok(data)
+        spawn_blocking(move || Self::open_blocking(&path, &owner, &config)).await?
     }
 
     fn open_blocking(path: &Path, owner: &str, config: &DiskConfig) -> anyhow::Result<Self> {
         let began = Instant::now();
-        let (mut dir, start) = DataDir::open(path, owner).map_err(with_advice)?;
-        let start = migrate::run(&mut dir, start)?;
-        let store = DiskStore::open(&dir.store_path(), config).map_err(with_store_advice)?;
+        let (dir, store, start) = match DataDir::open(path, owner) {
+            Ok((dir, start)) => {
+                let store = DiskStore::open(&dir.store_path(), config).map_err(with_store_advice)?;
+                (dir, store, start)
+            }
+            Err(DataDirError::OlderFormat { .. }) => {
+                dkvs_migrate::migrate(path, owner, config).map_err(with_migration_advice)?
+            }
+            Err(error) => return Err(with_advice(error)),
+        };
         let took_ms = millis(began.elapsed());
         let path = path.display();
         match start {

@@ -5,16 +5,15 @@
 
 use bytes::Bytes;
 use dkvs_core::item::MARK;
+use dkvs_replica::raw::PARTITION_LEN;
 use dkvs_storage::{Contents, KeyRange, Keyspace, ScanLimit, StoreError};
-
-use crate::disk::PARTITION_LEN;
 
 /// Finds the first quorum key or register that has the mark, including deleted ones.
 ///
 /// # Errors
 /// When the store cannot be read. A partition with a corrupt block is skipped, so that the server can start and repair
 /// it.
-pub fn first_marked_key(contents: &dyn Contents) -> Result<Option<Bytes>, StoreError> {
+pub(crate) fn first_marked_key(contents: &dyn Contents) -> Result<Option<Bytes>, StoreError> {
     match search(contents, Keyspace::Records, PARTITION_LEN)? {
         Some(key) => Ok(Some(key)),
         // The name of a register begins with its database.

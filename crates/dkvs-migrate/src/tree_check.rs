@@ -13,17 +13,16 @@
 //! So this file compares the checksum of the version, and those at the ends of its tables.
 //!
 //! This file does not check the blocks of tables, or whole files that were replaced by older ones.
-//! [`DataDir`](crate::DataDir) notices the latter.
+//! [`DataDir`](dkvs_storage::DataDir) notices the latter.
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::path::Path;
 
 use bytes::Buf;
+use dkvs_storage::StoreError;
+use dkvs_storage::raw::unreadable;
 use xxhash_rust::xxh3::xxh3_128;
-
-use crate::StoreError;
-use crate::files::unreadable;
 
 /// The end of a table or version has a magic number, a version and a kind of checksum, then checksum,
 /// position and length of its list of parts.
@@ -117,7 +116,7 @@ fn check_table(path: &Path) -> Result<(), StoreError> {
 }
 
 /// Converts an error of the library. All errors but those of the kernel mean corruption.
-pub(super) fn read_error(dir: &Path, error: lsm_tree::Error) -> StoreError {
+pub(crate) fn read_error(dir: &Path, error: lsm_tree::Error) -> StoreError {
     if let lsm_tree::Error::Io(error) = error {
         return StoreError::of_read(dir, error);
     }

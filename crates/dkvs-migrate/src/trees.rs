@@ -10,36 +10,33 @@
 //! The WAL and the blob files stay as they are. The new manifest is the commit point: until then, the earlier release
 //! can still open the store.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Buf;
+use dkvs_storage::raw::{
+    BLOBS_DIR, BlobFile, BlockEntry, Dir, EngineBuilder, EntryKind, TableWriter, WAL_DIR, check_manifest,
+    decode_blobs, keyspace_of, read_manifest_with, remove_dir, trees_of,
+};
+use dkvs_storage::{StoreError, create_dir, sync_dir};
 use lsm_tree::{AbstractTree, Config, DescriptorTable, Guard, SeqNo, SequenceNumberCounter};
 
-use super::check::{check_tree, read_error};
-use crate::engine::BLOBS_DIR;
-use crate::engine::manifest::{self, ListedTable, ListedTree, Manifest};
-use crate::engine::tables::Tables;
-use crate::engine::tree::{TREES_BEFORE_PAGES, TREES_BEFORE_REGISTERS, keyspace_of, trees_of};
-use crate::files::{self, Dir};
-use crate::table::Table;
-use crate::table::block::{BlockEntry, EntryKind};
-use crate::table::writer::TableWriter;
-use crate::{StoreError, wal};
+use crate::tree_check::{check_tree, read_error};
 
 const DIR: &str = "trees";
 
-/// The magic of each format's manifest, and the trees that it lists.
-const FORMATS: [(&[u8], usize); 2] =
-    [(b"DKVSMAN\x02", TREES_BEFORE_REGISTERS), (b"DKVSMAN\x03", TREES_BEFORE_PAGES)];
+/// The magic of each format's manifest, and the number of trees that it lists.
+const FORMATS: [(&[u8], usize); 2] = [(b"DKVSMAN\x02", 12), (b"DKVSMAN\x03", 21)];
 
 const OPEN_TABLES_MAX: usize = 64;
 
 pub(crate) struct OldStore<'a> {
     dir: &'a Path,
-    /// The new manifest, without tables.
-    manifest: Manifest,
+    /// The first commit that is only in the WAL.
+    next_commit: u64,
+    blobs: BTreeMap<u64, BlobFile>,
     /// The trees that exist.
     trees: Vec<usize>,
 }
@@ -51,11 +48,17 @@ pub(crate) fn migrate(dir: &Path) -> Result<(), StoreError> {
         old.convert_into(dir)?;
         tracing::warn!(path = %dir.display(), "migrated; older releases cannot open it any more");
     }
+    remove_old(dir)
+}
+
+/// Removes the old trees of a migrated store, if they are still there.
+pub(crate) fn remove_old(dir: &Path) -> Result<(), StoreError> {
     let trees = dir.join(DIR);
     if trees.exists() {
         // The old trees are removed only once the new manifest is readable and durable.
-        Manifest::read(&Dir::os(dir))?;
-        let removed = files::sync_dir(dir).and_then(|()| files::remove_dir(&trees));
+        check_manifest(dir)?;
+        // The removal must be durable too, because no start looks for them in a directory of the present format.
+        let removed = sync_dir(dir).and_then(|()| remove_dir(&trees)).and_then(|()| sync_dir(dir));
         removed.map_err(|e| StoreError::io("remove", trees, e))?;
     }
     Ok(())
@@ -64,22 +67,22 @@ pub(crate) fn migrate(dir: &Path) -> Result<(), StoreError> {
 impl<'a> OldStore<'a> {
     /// Reads the manifest of a store of format 2 or 3. `None` if the store has another format.
     pub(crate) fn find(dir: &'a Path) -> Result<Option<Self>, StoreError> {
-        manifest::read_with(&Dir::os(dir), |bytes| {
+        read_manifest_with(&Dir::os(dir), |bytes| {
             let format =
                 FORMATS.into_iter().find_map(|(magic, trees)| Some((bytes.strip_prefix(magic)?, trees)));
             let Some((mut bytes, count)) = format else { return Some(None) };
-            let mut manifest = Manifest::new(bytes.try_get_u64_le().ok()?);
+            let next_commit = bytes.try_get_u64_le().ok()?;
             let rows = bytes.split_off(..count * 9)?.chunks(9);
             let trees = rows.enumerate().filter(|(_, row)| row[0] == 1).map(|(tree, _)| tree).collect();
-            manifest.blobs = manifest::decode_blobs(bytes)?;
-            Some(Some(Self { dir, manifest, trees }))
+            let blobs = decode_blobs(bytes)?;
+            Some(Some(Self { dir, next_commit, blobs, trees }))
         })
     }
 
     /// Makes a migrated copy in the empty directory `to`. Blob files never change, so it links to them.
     pub(crate) fn copy_into(self, to: &Path) -> Result<(), StoreError> {
-        for folder in [wal::DIR, BLOBS_DIR].into_iter().filter(|folder| self.dir.join(folder).exists()) {
-            files::create_dir(&to.join(folder)).map_err(|e| StoreError::io("create", to.join(folder), e))?;
+        for folder in [WAL_DIR, BLOBS_DIR].into_iter().filter(|folder| self.dir.join(folder).exists()) {
+            create_dir(&to.join(folder)).map_err(|e| StoreError::io("create", to.join(folder), e))?;
             for name in Dir::os(&self.dir.join(folder)).names()? {
                 let [original, copy] = [self.dir, to].map(|dir| dir.join(folder).join(&name));
                 if folder != BLOBS_DIR || fs::hard_link(&original, &copy).is_err() {
@@ -90,30 +93,19 @@ impl<'a> OldStore<'a> {
         self.convert_into(to)
     }
 
-    fn convert_into(mut self, to: &Path) -> Result<(), StoreError> {
-        let to = Dir::os(to);
-        let tables = Tables::new(&to, 0);
-        tables.remove_unlisted(&self.manifest)?;
-        let mut written = Vec::new();
+    fn convert_into(self, to: &Path) -> Result<(), StoreError> {
+        let mut engine = EngineBuilder::begin(to, self.next_commit, self.blobs)?;
         for &tree in &self.trees {
             let keyspace = keyspace_of(tree);
             let shard = if trees_of(keyspace).len() > 1 { format!("-{tree}") } else { String::new() };
             let dir = self.dir.join(DIR).join(format!("{}{shard}", keyspace.name()));
-            if let Some(table) = convert(&dir, tables.create(tree)?)? {
-                self.manifest.trees[tree] =
-                    ListedTree { live: table.weight(), tables: vec![ListedTable::of(&table)] };
-                written.push(table);
-            }
+            engine.add_tree(tree, |table| convert(&dir, table))?;
         }
-        tables.sync()?;
-        for table in &written {
-            table.file.keep(true);
-        }
-        self.manifest.write(&to)
+        engine.commit()
     }
 }
 
-fn convert(dir: &Path, mut table: TableWriter) -> Result<Option<Arc<Table>>, StoreError> {
+fn convert(dir: &Path, table: &mut TableWriter) -> Result<(), StoreError> {
     // The library would panic on some kinds of corruption.
     check_tree(dir)?;
     let config = Config::new(dir, SequenceNumberCounter::default(), SequenceNumberCounter::default())
@@ -128,5 +120,5 @@ fn convert(dir: &Path, mut table: TableWriter) -> Result<Option<Arc<Table>>, Sto
         };
         table.add(BlockEntry { key: &key, kind, value })?;
     }
-    table.finish()
+    Ok(())
 }

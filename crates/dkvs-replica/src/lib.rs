@@ -4,7 +4,7 @@
 //! wait for the disk. Writes change the cache at once and reach the store by group commit.
 //!
 //! ```text
-//!   anti_entropy, background tasks, membership ──> replica ──> kind ──> disk <── check, migration
+//!   anti_entropy, background tasks, membership ──> replica ──> kind ──> disk <── check
 //! ```
 //! - `replica`: the cache, group commit, hints, the Merkle tree and corruption handling.
 //! - `kind`: what differs between quorum keys and registers, for the code that serves both.
@@ -18,7 +18,7 @@
 //! - [`cleanup`] removes copies that this server no longer owns after a membership change.
 //! - [`client_view`] turns records into replies for clients.
 //! - [`throttle`] limits background work.
-//! - [`check`] verifies a stopped server's store; [`migration`] upgrades a store of format 1.
+//! - [`check`] verifies a stopped server's store.
 //!
 //! Invariant: no acknowledgement is released before its commit is as durable as the server promises.
 //!
@@ -66,9 +66,15 @@ pub mod throttle;
 
 pub mod check;
 
-pub mod migration;
+pub mod raw {
+    //! The encodings that `dkvs-migrate` needs to fill a store without a replica.
 
-pub mod marked_keys;
+    pub use crate::disk::PARTITION_LEN;
+    pub use crate::disk::crc::{CRC_LEN, verified as crc_verified};
+    pub use crate::disk::expiry::stage as stage_expiry;
+    pub use crate::replica::corruption::list_key as repair_list_key;
+    pub use crate::replica::merkle::saved::checkpoint_name;
+}
 
 mod clock;
 mod commit_times;

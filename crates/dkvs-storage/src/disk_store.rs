@@ -42,7 +42,7 @@ use crate::follower::SnapshotRead;
 use crate::threads::spawn;
 use crate::workers::Workers;
 use crate::writer::SharedWriter;
-use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage, creation, legacy};
+use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage, creation};
 
 /// An operator's choices about a [`DiskStore`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub struct DiskStore {
 
 impl DiskStore {
     /// Opens the store in `dir`, and recovers its WAL. In a missing or empty directory it creates one, and
-    /// it finishes an interrupted creation. It migrates a store of format 2 or 3.
+    /// it finishes an interrupted creation.
     ///
     /// This blocks. The store needs `dir` for itself; [`DataDir`](crate::DataDir) makes sure that it is the
     /// right directory.
@@ -99,11 +99,10 @@ impl DiskStore {
     pub fn open(dir: &Path, config: &DiskConfig) -> Result<Self, StoreError> {
         let dir = Dir::os(dir);
         let lock = claim(&dir)?;
-        legacy::trees::migrate(&dir.path)?;
         Self::start(&dir, lock, config)
     }
 
-    /// Recovers a [locked](claim) store of the present format, and starts its threads.
+    /// Recovers a [locked](claim) store, and starts its threads.
     pub(crate) fn start(dir: &Dir, lock: Box<dyn File>, config: &DiskConfig) -> Result<Self, StoreError> {
         let workers = Workers::recover(dir, &*lock, config)?;
         let (ended, end) = watch::channel(None);

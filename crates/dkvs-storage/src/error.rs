@@ -70,17 +70,18 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    pub(crate) fn io(what: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
+    /// The kernel has refused to do `what` with `path`.
+    pub fn io(what: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         Self::Io { what, path: path.into(), source: Arc::new(source) }
     }
 
-    pub(crate) fn corrupt(what: &'static str, path: impl Into<PathBuf>, detail: impl ToString) -> Self {
+    /// `path` was found corrupt during `what`.
+    pub fn corrupt(what: &'static str, path: impl Into<PathBuf>, detail: impl ToString) -> Self {
         Self::Corrupt { what, path: path.into(), detail: detail.to_string().into() }
     }
 
-    /// Classifies a read error. Missing data and `EIO` may be corruption, which a
-    /// [second read](crate::engine::second_read) has to confirm.
-    pub(crate) fn of_read(path: &Path, source: io::Error) -> Self {
+    /// Classifies a read error. Missing data and `EIO` may be corruption, which a second read has to confirm.
+    pub fn of_read(path: &Path, source: io::Error) -> Self {
         let is_missing = matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
         if is_missing || Errno::from_io_error(&source) == Some(Errno::IO) {
             return Self::corrupt("reading", path, source);

@@ -17,7 +17,7 @@ pub const LOST_AND_FOUND: &str = "lost+found";
 
 /// A directory, and the file system that it is in.
 #[derive(Clone, Debug)]
-pub(crate) struct Dir {
+pub struct Dir {
     pub(crate) fs: Arc<dyn FileSystem>,
     pub(crate) path: PathBuf,
 }
@@ -34,7 +34,7 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
 
 impl Dir {
     /// A directory of the real file system.
-    pub(crate) fn os(path: &Path) -> Self {
+    pub fn os(path: &Path) -> Self {
         Self { fs: Arc::new(OsFileSystem), path: path.into() }
     }
 
@@ -65,14 +65,14 @@ impl Dir {
     }
 
     /// The names in the directory, sorted. The directory must exist.
-    pub(crate) fn names(&self) -> Result<Vec<String>, StoreError> {
+    pub fn names(&self) -> Result<Vec<String>, StoreError> {
         let mut names = self.fs.names(&self.path).map_err(unreadable(&self.path))?;
         names.sort();
         Ok(names)
     }
 
     /// The entries whose names are a number followed by `ending`, in the order of their numbers.
-    pub(crate) fn numbered(&self, ending: &str) -> Result<Vec<(u64, PathBuf)>, StoreError> {
+    pub fn numbered(&self, ending: &str) -> Result<Vec<(u64, PathBuf)>, StoreError> {
         let number = |name: &String| Some((name.strip_suffix(ending)?.parse().ok()?, self.join(name)));
         let mut found: Vec<_> = self.names()?.iter().filter_map(number).collect();
         found.sort();
@@ -103,7 +103,7 @@ fn sync_dir_in(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
 }
 
 /// Removes a directory of the real file system with everything in it, if it exists.
-pub(crate) fn remove_dir(path: &Path) -> io::Result<()> {
+pub fn remove_dir(path: &Path) -> io::Result<()> {
     std::fs::remove_dir_all(path).or_else(|e| if e.kind() == ErrorKind::NotFound { Ok(()) } else { Err(e) })
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn sync_parent(fs: &dyn FileSystem, path: &Path) -> io::Result<()> {
 }
 
 /// Translates the error of opening a file that the store needs. If the file is gone, that is corruption.
-pub(crate) fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> StoreError {
+pub fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> StoreError {
     move |error| {
         if error.kind() == ErrorKind::NotFound {
             return StoreError::corrupt("opening", path, "it is gone");

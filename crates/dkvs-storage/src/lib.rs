@@ -89,7 +89,7 @@ mod file_system;
 
 mod file_identity;
 
-mod legacy;
+pub mod raw;
 
 #[cfg(test)]
 mod crash_tests;
@@ -106,7 +106,6 @@ pub use dyn_store::DynStore;
 pub use error::StoreError;
 pub use files::{LOST_AND_FOUND, create_dir, sync_dir};
 pub use key_range::KeyRange;
-pub use legacy::{LegacyLayout, LegacyStore};
 pub use memory::MemoryStore;
 pub use usage::Usage;
 

@@ -11,7 +11,7 @@ use crate::{Batch, KeyRange, Keyspace};
 
 /// The last write to each key. `None` stands for a removal.
 #[derive(Clone, Default)]
-pub(crate) struct Memtable([BTreeMap<Key, Option<Bytes>>; Keyspace::ALL.len()]);
+pub struct Memtable([BTreeMap<Key, Option<Bytes>>; Keyspace::ALL.len()]);
 
 /// The memtable of the active segment. Its clones are cheap snapshots.
 ///
@@ -43,7 +43,8 @@ impl Key {
 }
 
 impl Memtable {
-    pub(crate) fn apply(&mut self, batch: Batch) {
+    /// Adds the writes of a batch.
+    pub fn apply(&mut self, batch: Batch) {
         for (keyspace, key, value) in batch {
             self.0[keyspace.index()].insert(Key::new(key), value);
         }
@@ -54,7 +55,7 @@ impl Memtable {
     }
 
     /// The writes after a key, in order.
-    pub(crate) fn after(
+    pub fn after(
         &self,
         keyspace: Keyspace,
         after: Option<&[u8]>,

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use crate::StoreError;
 
 /// Writes, sorted by their keys. `None` removes the key.
-pub(crate) type Layer<'a, V> = Box<dyn Iterator<Item = Result<(Bytes, Option<V>), StoreError>> + 'a>;
+pub type Layer<'a, V> = Box<dyn Iterator<Item = Result<(Bytes, Option<V>), StoreError>> + 'a>;
 
 /// Merges `layers`, which are given newest first, and leaves out removed keys. The merge is lazy: it reads no entry
 /// before it is needed.
 ///
 /// `order` is the sort order of the layers: `Less` for ascending keys, `Greater` for descending ones.
-pub(crate) fn merge<V>(
+pub fn merge<V>(
     layers: Vec<Layer<'_, V>>,
     order: Ordering,
 ) -> impl Iterator<Item = Result<(Bytes, V), StoreError>> {

@@ -11,7 +11,7 @@ use dkvs_core::membership::features::{ACTIVITY_PROTOCOL, LONG_STEPS_PROTOCOL, ME
 use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::Port;
 use dkvs_proto::PROTOCOL;
-use dkvs_storage::{Batch, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store};
+use dkvs_storage::{Batch, DataDir, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store};
 use dkvs_tests::redis::RedisFrontEnd;
 use dkvs_tests::{Cluster, GOLDEN, PATIENCE, Plan, SILENCE_MAX, eventually};
 use dkvs_tests::{WALL_MS, name};
@@ -89,8 +89,8 @@ async fn a_migration_that_is_interrupted_at_any_step_loses_nothing() {
 fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
     const GOLDEN: &str = "store-3/killed";
     let (_directory, migrated) = server_on(GOLDEN);
-    drop(dkvs_storage::DataDir::open(&migrated.data(0), &migrated.owner(0)).unwrap());
-    let migrated = migrated.data(0).join("store");
+    let (dir, _) = DataDir::lock_existing(&migrated.data(0)).unwrap();
+    let migrated = dkvs_migrate::readable_store(&dir).unwrap();
     let opens = async |step: u8| {
         let (_directory, mut fleet) = server_on(GOLDEN);
         let store = fleet.data(0).join("store");

@@ -7,23 +7,17 @@
 //! The old store is unchanged. [`DataDir`](dkvs_storage::DataDir) swaps the two when the copy is complete.
 
 use std::cmp::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dkvs_core::causal::entry::Entry;
 use dkvs_core::merkle::EntryHash;
-use dkvs_storage::{Batch, Durability, Keyspace, LegacyLayout, LegacyStore, Store, StoreError};
-use rand::RngExt;
-use rand::rngs::StdRng;
-use tokio::time::Instant;
+use dkvs_replica::raw::{checkpoint_name, repair_list_key, stage_expiry};
+use dkvs_replica::{Hint, RecordKind, Stored, Totals, key_at};
+use dkvs_storage::{Batch, DiskStore, Durability, Keyspace, Store, StoreError};
 
-use crate::disk::entry::Stored;
-use crate::disk::hint::Hint;
-use crate::disk::{expiry, key_at, legacy};
-use crate::kind::RecordKind;
-use crate::replica::corruption;
-use crate::replica::merkle::saved::checkpoint_name;
-use crate::replica::metadata::totals::Totals;
+use super::{LegacyLayout, LegacyStore, decode};
+use crate::error::CopyError;
 
 const BATCH_LEN: usize = 1 << 20;
 
@@ -35,26 +29,9 @@ const UNCHECKED_BYTES: u64 = 4 << 20;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Why a store was not migrated.
-#[derive(Debug, thiserror::Error)]
-pub enum MigrationError {
-    /// The old store cannot be read, or the new one cannot be written.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// There is no space for the copy.
-    #[error("the disk has no space for a second copy of the data: it was full after {} MiB", copied >> 20)]
-    DiskFull {
-        /// Bytes that were copied so far.
-        copied: u64,
-    },
-}
-
-/// Copies `old` into the empty store `new`, and returns how much that holds. Reading `old` blocks.
-///
-/// # Errors
-/// See [`MigrationError`]. `new` is then of no use.
-pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Result<Totals, MigrationError> {
-    let salt = EntryHash::from_bytes(random.random());
+/// Copies `old` into the empty store `new`, which is of no use after an error. Reading `old` blocks.
+pub(crate) async fn copy(old: &LegacyStore, new: &DiskStore) -> Result<(), CopyError> {
+    let salt = EntryHash::from_bytes(rand::random());
     let mut copy = Copy { store: new, batch: Batch::new(), copied: 0, logged_at: Instant::now() };
     for note in entries(&old.second, Keyspace::Meta) {
         let (name, note) = note?;
@@ -71,33 +48,32 @@ pub async fn copy(old: &LegacyStore, new: &impl Store, mut random: StdRng) -> Re
         totals.replace(Totals::default(), stage_record(&mut copy.batch, pair?, salt));
         copy.commit_if_full().await?;
     }
-    let with_todays_key = |(storage_key, hint)| Some((legacy::hint_storage_key(&storage_key)?, hint));
+    let with_todays_key = |(storage_key, hint)| Some((decode::hint_storage_key(&storage_key)?, hint));
     let first = entries(&old.first, Keyspace::Hints).filter_map(|hint| hint.map(with_todays_key).transpose());
     for pair in pairs(first, entries(&old.second, Keyspace::Hints)) {
         stage_hint(&mut copy.batch, pair?);
         copy.commit_if_full().await?;
     }
     totals.stage(&mut copy.batch);
-    new.commit(copy.batch, Durability::Fsync).await?;
-    Ok(totals)
+    Ok(new.commit(copy.batch, Durability::Fsync).await?)
 }
 
-struct Copy<'a, T> {
-    store: &'a T,
+struct Copy<'a> {
+    store: &'a DiskStore,
     batch: Batch,
     copied: u64,
     logged_at: Instant,
 }
 
-impl<T: Store> Copy<'_, T> {
-    async fn commit_if_full(&mut self) -> Result<(), MigrationError> {
+impl Copy<'_> {
+    async fn commit_if_full(&mut self) -> Result<(), CopyError> {
         if self.batch.byte_len() < BATCH_LEN {
             return Ok(());
         }
         self.copied += self.batch.byte_len() as u64;
         if self.copied > UNCHECKED_BYTES && self.store.free_bytes().is_some_and(|free| free < FREE_BYTES_MIN)
         {
-            return Err(MigrationError::DiskFull { copied: self.copied });
+            return Err(CopyError::DiskFull { copied: self.copied });
         }
         if self.logged_at.elapsed() >= PROGRESS_INTERVAL {
             self.logged_at = Instant::now();
@@ -128,7 +104,7 @@ fn stage_record(
             let mut entry =
                 second.map_or_else(Entry::default, |read| read.map_or_else(|_| lost(), |read| read.entry()));
             if let Some(first) = &first {
-                let older = legacy::entry(first).unwrap_or_else(lost);
+                let older = decode::entry(first).unwrap_or_else(lost);
                 let fits = entry.merge(&older.record).is_ok();
                 entry.is_incomplete |= older.is_incomplete || !fits;
             }
@@ -140,12 +116,12 @@ fn stage_record(
     }
     if stored.is_incomplete() {
         // List the record for repair, so that the server restores it from the other owners.
-        batch.put(Keyspace::Meta, corruption::list_key(&storage_key), first.or(second).unwrap_or_default());
+        batch.put(Keyspace::Meta, repair_list_key(&storage_key), first.or(second).unwrap_or_default());
     }
     if stored.is_deleted() {
         batch.put(Keyspace::Tombstones, storage_key.clone(), Bytes::new());
     }
-    expiry::stage(batch, &storage_key, &Stored::NOTHING, &stored);
+    stage_expiry(batch, &storage_key, &Stored::NOTHING, &stored);
     batch.put(Keyspace::Records, storage_key.clone(), stored.bytes().clone());
     Totals::of(&storage_key, &stored)
 }
@@ -162,7 +138,7 @@ fn stage_hint(batch: &mut Batch, EntryPair { storage_key, first, second }: Entry
         }
         hint
     };
-    if let Some(hint) = second.into_iter().chain(first.as_ref().and_then(legacy::hint)).reduce(merge) {
+    if let Some(hint) = second.into_iter().chain(first.as_ref().and_then(decode::hint)).reduce(merge) {
         batch.put(Keyspace::Hints, storage_key, hint.encode());
     }
 }

@@ -15,9 +15,8 @@ use dkvs_core::causal::entry::Entry;
 use dkvs_core::causal::record::Record;
 use dkvs_proto::message::Durability;
 use dkvs_proto::record;
-
-use super::crc::{self, CRC_LEN};
-use super::hint::Hint;
+use dkvs_replica::Hint;
+use dkvs_replica::raw::{CRC_LEN, crc_verified};
 
 const HAS_OWN: u8 = 1;
 const IS_INCOMPLETE: u8 = 2;
@@ -25,14 +24,14 @@ const OWN_LEN: usize = 20;
 const HINT: u8 = 1;
 
 /// Decodes an entry; `None` if it is corrupt.
-pub(crate) fn entry(bytes: &Bytes) -> Option<Entry> {
+pub(super) fn entry(bytes: &Bytes) -> Option<Entry> {
     let &[1, flags] = bytes.first_chunk()? else { return None };
     let record = record_behind(bytes, 2, flags)?;
     Some(Entry { record, is_incomplete: flags & IS_INCOMPLETE != 0, ..Entry::default() })
 }
 
 /// The current storage key of a hint; `None` for a marker.
-pub(crate) fn hint_storage_key(storage_key: &Bytes) -> Option<Bytes> {
+pub(super) fn hint_storage_key(storage_key: &Bytes) -> Option<Bytes> {
     if !storage_key.starts_with(&[HINT]) {
         return None;
     }
@@ -40,7 +39,7 @@ pub(crate) fn hint_storage_key(storage_key: &Bytes) -> Option<Bytes> {
 }
 
 /// Decodes a hint; `None` if it is corrupt.
-pub(crate) fn hint(bytes: &Bytes) -> Option<Hint> {
+pub(super) fn hint(bytes: &Bytes) -> Option<Hint> {
     match *bytes.first_chunk::<3>()? {
         [1, ..] => Some(Hint { record: record::decode(&bytes.slice(1..)).ok()?, ..Hint::default() }),
         [2, flags, durability] => {
@@ -55,6 +54,6 @@ pub(crate) fn hint(bytes: &Bytes) -> Option<Hint> {
 /// Decodes the record after a header that has `fixed_len` bytes before `own`.
 fn record_behind(bytes: &Bytes, fixed_len: usize, flags: u8) -> Option<Record> {
     let start = fixed_len + if flags & HAS_OWN == 0 { 0 } else { OWN_LEN } + CRC_LEN;
-    crc::verified(bytes.get(..start)?)?;
+    crc_verified(bytes.get(..start)?)?;
     record::decode(&bytes.slice(start..)).ok()
 }

@@ -12,11 +12,11 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use bytes::Buf;
+use dkvs_storage::StoreError;
+use dkvs_storage::raw::{Dir, unreadable};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{MAGIC, hole};
-use crate::StoreError;
-use crate::files::{Dir, unreadable};
 
 pub(super) const ENDING: &str = ".jnl";
 

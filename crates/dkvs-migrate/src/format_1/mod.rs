@@ -1,4 +1,4 @@
-//! Reads stores of format 1, so that they can be migrated. Formats 2 and 3 are in [`trees`].
+//! Reads stores of format 1, so that [`copy()`] can migrate them.
 //!
 //! Format 1 has two layouts, both over the database fjall. A directory has both if a release of the second has run
 //! on data of the first.
@@ -11,25 +11,25 @@
 //! fjall mistakes many kinds of corruption for the traces of a crash, so the files are checked before fjall sees them.
 //! Whatever happens here, the release that wrote the store can still open it.
 
-pub(crate) mod trees;
-
-mod check;
-
 mod journal;
 
 mod wal;
+
+mod decode;
+
+mod copy;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use dkvs_storage::raw::{Dir, Layer, Memtable, merge, unreadable};
+use dkvs_storage::{DataDir, Keyspace, StoreError};
 use fjall::{Database, KeyspaceCreateOptions};
 
-use self::check::{check_tree, read_error};
-use crate::files::{Dir, unreadable};
-use crate::memtable::Memtable;
-use crate::merge::{Layer, merge};
-use crate::{Keyspace, StoreError};
+pub(crate) use self::copy::copy;
+use crate::error::MigrationError;
+use crate::tree_check::{check_tree, read_error};
 
 /// The names in a database of fjall, beside its journals.
 const DATABASE: [&str; 3] = ["keyspaces", "lock", "version"];
@@ -39,16 +39,15 @@ const SECOND_LAYOUT: [&str; 3] = ["engine", "engine.new", "log"];
 const MAGIC: &[u8; 4] = b"FJL\x03";
 
 /// A store of format 1. It has at least one layout.
-#[derive(Debug)]
-pub struct LegacyStore {
+pub(crate) struct LegacyStore {
     /// The database directly in `store/`.
-    pub first: Option<LegacyLayout>,
+    pub(crate) first: Option<LegacyLayout>,
     /// `store/engine` and `store/log`.
-    pub second: Option<LegacyLayout>,
+    second: Option<LegacyLayout>,
 }
 
 /// The entries of one layout.
-pub struct LegacyLayout {
+pub(crate) struct LegacyLayout {
     dir: PathBuf,
     database: Database,
     /// The writes in the WAL.
@@ -56,9 +55,13 @@ pub struct LegacyLayout {
 }
 
 impl LegacyStore {
-    /// Opens the store. `is_stopped` says that it was stopped cleanly, in which case a partial last commit is
-    /// corruption.
-    pub(crate) fn open(dir: &Path, is_stopped: bool) -> Result<Self, StoreError> {
+    pub(crate) fn open(dir: &DataDir) -> Result<Self, MigrationError> {
+        // The census is not compared here: even a copied mark shows that no crash has torn the files.
+        Ok(Self::open_files(&dir.store_path(), dir.has_clean_marker()?)?)
+    }
+
+    /// `is_stopped` says that the store was stopped cleanly, in which case a partial last commit is corruption.
+    fn open_files(dir: &Path, is_stopped: bool) -> Result<Self, StoreError> {
         let names = Dir::os(dir).names()?;
         let is_first = |name: &&String| DATABASE.contains(&name.as_str()) || name.ends_with(journal::ENDING);
         if let Some(name) =
@@ -116,7 +119,7 @@ impl LegacyLayout {
     }
 
     /// All entries of a keyspace, in order. This blocks.
-    pub fn entries(&self, keyspace: Keyspace) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
+    fn entries(&self, keyspace: Keyspace) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> {
         let in_wal = self.memtable.after(keyspace, None).map(|(key, value)| Ok((key.clone(), value.clone())));
         let mut layers: Vec<Layer<'_, Bytes>> = vec![Box::new(in_wal)];
         if self.database.keyspace_exists(keyspace.name()) {
@@ -130,12 +133,6 @@ impl LegacyLayout {
             });
         }
         merge(layers, std::cmp::Ordering::Less)
-    }
-}
-
-impl std::fmt::Debug for LegacyLayout {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LegacyLayout").field("dir", &self.dir).finish_non_exhaustive()
     }
 }
 

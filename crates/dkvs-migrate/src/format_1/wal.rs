@@ -8,12 +8,10 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
+use dkvs_storage::StoreError;
+use dkvs_storage::raw::{Dir, Memtable, decode_frame, decode_frames, segments, unreadable};
 
 use super::hole;
-use crate::StoreError;
-use crate::files::{Dir, unreadable};
-use crate::memtable::Memtable;
-use crate::wal::{frame, segments};
 
 /// A segment's header. It was written over zeros once all earlier segments were synced.
 const HEADER: &[u8; 8] = b"DKVSLOG\x01";
@@ -45,8 +43,8 @@ pub(super) fn read(dir: &Path, is_stopped: bool) -> Result<Memtable, StoreError>
         if !bytes.starts_with(HEADER) && !is_young {
             return Err(hole(&path, 0));
         }
-        let (batches, end) = frame::decode_all(&bytes, HEADER.len());
-        let has_more = || (end..bytes.len()).any(|at| frame::decode(&bytes, at).is_some());
+        let (batches, end) = decode_frames(&bytes, HEADER.len());
+        let has_more = || (end..bytes.len()).any(|at| decode_frame(&bytes, at).is_some());
         if end < bytes.len() && (!may_be_torn || has_more()) {
             return Err(hole(&path, end));
         }

@@ -1,6 +1,7 @@
 //! The CRC-32 that follows the bytes it protects, big-endian.
 
-pub(crate) const CRC_LEN: usize = 4;
+/// The bytes of a CRC.
+pub const CRC_LEN: usize = 4;
 
 pub(crate) fn append(bytes: &mut Vec<u8>) {
     let crc = crc32fast::hash(bytes);
@@ -8,7 +9,7 @@ pub(crate) fn append(bytes: &mut Vec<u8>) {
 }
 
 /// The bytes before the CRC; `None` if it is missing or wrong.
-pub(crate) fn verified(bytes: &[u8]) -> Option<&[u8]> {
+pub fn verified(bytes: &[u8]) -> Option<&[u8]> {
     let (protected, crc) = bytes.split_last_chunk::<CRC_LEN>()?;
     (*crc == crc32fast::hash(protected).to_be_bytes()).then_some(protected)
 }

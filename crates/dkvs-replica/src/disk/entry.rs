@@ -49,7 +49,7 @@ impl Stored {
     pub const NOTHING: Self = Self(Bytes::new());
 
     /// Encodes an entry. `salt` salts the digest of an incomplete one.
-    pub(crate) fn new(key: &[u8], entry: &Entry, salt: EntryHash) -> Self {
+    pub fn new(key: &[u8], entry: &Entry, salt: EntryHash) -> Self {
         if entry.is_nothing() {
             return Self::NOTHING;
         }
@@ -108,7 +108,7 @@ impl Stored {
     }
 
     /// Verifies bytes from the disk.
-    pub(crate) fn read(bytes: Bytes) -> Result<Self, RecordError> {
+    pub fn read(bytes: Bytes) -> Result<Self, RecordError> {
         Self::read_decoded(bytes).map(|(stored, _)| stored)
     }
 
@@ -184,7 +184,7 @@ impl Stored {
     }
 
     /// Whether the record holds only tombstones.
-    pub(crate) fn is_deleted(&self) -> bool {
+    pub fn is_deleted(&self) -> bool {
         is_deleted(&self.0)
     }
 
@@ -192,7 +192,8 @@ impl Stored {
         self.0.len()
     }
 
-    pub(crate) fn bytes(&self) -> &Bytes {
+    /// The entry as it is on disk.
+    pub fn bytes(&self) -> &Bytes {
         &self.0
     }
 

@@ -41,12 +41,7 @@ pub(crate) fn start_of(time: WallMs) -> Bytes {
 }
 
 /// Updates the index when `after` replaces `before`. Returns the next expiry of `after`.
-pub(crate) fn stage(
-    batch: &mut Batch,
-    storage_key: &[u8],
-    before: &Stored,
-    after: &Stored,
-) -> Option<WallMs> {
+pub fn stage(batch: &mut Batch, storage_key: &[u8], before: &Stored, after: &Stored) -> Option<WallMs> {
     let was = before.next_expiry();
     let is = after.next_expiry();
     if let Some(was) = was.filter(|&was| Some(was) != is) {

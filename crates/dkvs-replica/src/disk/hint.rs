@@ -80,7 +80,8 @@ pub(crate) fn split_storage_key(storage_key: &Bytes) -> Option<(Target, Bytes)> 
 }
 
 impl Hint {
-    pub(crate) fn encode(&self) -> Bytes {
+    /// The hint as it is on disk.
+    pub fn encode(&self) -> Bytes {
         let mut bytes = Vec::with_capacity(HEAD_LEN + OWN_LEN + CRC_LEN + record::encoded_len(&self.record));
         let own_flag = if self.own.is_some() { HAS_OWN } else { 0 };
         let durability = match self.durability {
@@ -97,7 +98,8 @@ impl Hint {
         bytes.into()
     }
 
-    pub(crate) fn decode(value: &Bytes) -> Result<Self, RecordError> {
+    /// Verifies and decodes bytes from the disk.
+    pub fn decode(value: &Bytes) -> Result<Self, RecordError> {
         let malformed = RecordError::Malformed;
         let (flags, durability) = match value.get(..HEAD_LEN).ok_or(malformed)? {
             [LAYOUT_VERSION, flags, durability] => (*flags, *durability),

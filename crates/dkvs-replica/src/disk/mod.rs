@@ -24,8 +24,6 @@ pub(crate) mod expiry;
 
 pub(crate) mod hint;
 
-pub(crate) mod legacy;
-
 pub(crate) mod note;
 
 pub(crate) mod register;
@@ -35,7 +33,8 @@ pub(crate) mod scan;
 use bytes::{BufMut, Bytes, BytesMut};
 use dkvs_core::ring::position::Partition;
 
-pub(crate) const PARTITION_LEN: usize = 2;
+/// The bytes of the partition at the start of a storage key.
+pub const PARTITION_LEN: usize = 2;
 
 /// The storage key of a record: its partition, then its key.
 pub fn storage_key_of(key: &[u8]) -> Bytes {

@@ -303,7 +303,8 @@ pub(crate) fn page(contents: &dyn Contents, after: Option<&Bytes>) -> Result<Vec
     Ok(page.into_iter().map_while(|(storage_key, _)| listed_storage_key(&storage_key)).collect())
 }
 
-pub(crate) fn list_key(storage_key: &Bytes) -> Bytes {
+/// The key under which [`Keyspace::Meta`] lists a record for repair.
+pub fn list_key(storage_key: &Bytes) -> Bytes {
     [PREFIX, storage_key].concat().into()
 }
 

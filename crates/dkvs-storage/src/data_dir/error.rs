@@ -50,19 +50,13 @@ pub enum DataDirError {
         path: PathBuf,
     },
 
-    /// The directory's format is too old for this program.
-    #[error(
-        "data directory {} has format {found} (see its file FORMAT), which is too old for this dkvs-server: \
-         the oldest format it can read is {known}. Start with an empty directory, and the other servers fill it",
-        path.display()
-    )]
+    /// An earlier release wrote the directory. `dkvs-migrate` converts it.
+    #[error("data directory {} has format {found} (see its file FORMAT), and must be migrated first", path.display())]
     OlderFormat {
         /// The data directory.
         path: PathBuf,
         /// The directory's version.
         found: u32,
-        /// The oldest version this program knows.
-        known: u32,
     },
 
     /// A newer program wrote the directory. Run that program instead.

@@ -17,7 +17,7 @@
 //!   store/   the files of the store
 //! ```
 //!
-//! **A new store**, empty or migrated from format 1, is built in `store.new/`. Writing `FORMAT` is the commit point.
+//! **A new store**, empty or made by a migration, is built in `store.new/`. Writing `FORMAT` is the commit point.
 //! Before it, the next start begins again, and an older release still finds its data. After it, the next start finishes
 //! the swap. So a directory with `FORMAT` but no store has lost data, and is never mistaken for a new one.
 //!
@@ -29,16 +29,11 @@
 //! a false alarm stops the server's votes on registers while any other server is down. So `RUN` leaves out what can
 //! change without a copy: the device number, which a new mount may change, and the ctime, which `chown -R` changes.
 //!
-//! **Formats 2 and 3** have other tables. `open` migrates them inside `store/`, and then raises the number to 4.
-//! **Format 5** gives some keys another meaning, so the server [raises that number](DataDir::raise_format). **Format
-//! 6** adds the trees of pages, and changes no other file. The later formats keep earlier releases from opening data
-//! that they would mishandle. **Format 7** may have the records of keys that merge, and **format 8** the pages of
-//! bundles, both of which would look corrupt. **Format 9** may have streams, whose trees would be misread. **Format
-//! 10** may have strings with pages, which would be read as collections. **Format 11** keeps the Merkle leaves up to
-//! date with each commit, which earlier releases would not do.
+//! **Earlier formats** are refused by `open`. The crate `dkvs-migrate` converts them, with the steps that are public
+//! here.
 //!
 //! **Invariants.** After a crash in `open` or `mark_clean`, the directory opens again. `CLEAN` is durably removed
-//! before `open` returns, unless the store has format 1. A refused directory gains at most an empty `LOCK`.
+//! before `open` returns. A refused directory gains at most an empty `LOCK`.
 //!
 //! **Left out.** A file system or VM snapshot restores ctimes too. A snapshot of a running server has no `CLEAN` and is
 //! safe. A snapshot of a stopped server looks clean: delete `CLEAN` after restoring it.
@@ -55,18 +50,10 @@ use crate::engine::manifest;
 use crate::file_identity::{identity, inode_and_ctime, origin};
 use crate::file_system::OsFileSystem;
 use crate::files::{self, Dir, LOST_AND_FOUND, TEMPORARY, create_dir, sync_dir, sync_parent};
-use crate::legacy::trees::{self, OldStore};
-use crate::{LegacyStore, StoreError, creation, disk_store};
+use crate::{StoreError, creation, disk_store};
 
 /// The version of the layout this program reads and writes.
 pub const FORMAT_VERSION: u32 = 11;
-
-/// The version that a migration produces. It has the same files as today's, but no key prefix is reserved for items
-/// yet.
-const FORMAT_BEFORE_ITEMS: u32 = 4;
-
-/// The version whose store is replaced as a whole.
-const FORMAT_LEGACY: u32 = 1;
 
 /// Where an operator keeps the old data of a server that is refilled, on the same disk.
 const SET_ASIDE: &str = "dkvs-old";
@@ -97,8 +84,6 @@ pub enum Start {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
-    /// Whether the store has format 1.
-    is_legacy: bool,
     /// Holds the directory's lock. The kernel releases it when the process ends.
     lock: File,
 }
@@ -122,23 +107,21 @@ impl DataDir {
         if is_new {
             check_only_leftovers(path)?;
         }
-        let mut dir = Self { path: path.into(), is_legacy: false, lock: lock(path)? };
+        let dir = Self { path: path.into(), lock: lock(path)? };
         // Look again: another process may have created the directory before this one got the lock.
         let start = if exists(&path.join(FORMAT))? {
-            let format = dir.format()?;
-            dir.is_legacy = format == FORMAT_LEGACY;
-            dir.check_owner(owner)?;
-            let start = dir.resume()?;
-            if !dir.is_legacy && format < FORMAT_BEFORE_ITEMS {
-                dir.discard_staging()?;
-                trees::migrate(&dir.store_path())?;
-                dir.write_format(FORMAT_BEFORE_ITEMS)?;
+            let found = dir.format()?;
+            if found < FORMAT_VERSION {
+                return Err(DataDirError::OlderFormat { path: path.into(), found });
             }
+            dir.check_owner(owner)?;
+            let start = dir.start()?;
+            dir.resume()?;
             start
         } else {
             dir.write(OWNER, &format!("{owner}\n"))?;
             creation::create(&Dir::os(&dir.begin_staging()?))?;
-            dir.commit_staging()?;
+            dir.commit_staging(FORMAT_VERSION)?;
             // An earlier, interrupted creation may have skipped this sync.
             sync_parent(&OsFileSystem, path).map_err(io_error("flush the directory above", path))?;
             Start::New
@@ -146,42 +129,15 @@ impl DataDir {
         Ok((dir, start))
     }
 
-    /// Opens an existing directory for inspection, and also returns its owner. If nothing is written to the store, a
-    /// clean directory may be marked clean again.
-    ///
-    /// # Errors
-    /// The same as for [`DataDir::open`], and if there is no data directory at `path`.
-    pub fn open_existing(path: &Path) -> Result<(Self, Start, String), DataDirError> {
-        let format = path.join(FORMAT);
-        if !exists(&format)? {
+    /// Locks an existing directory of any format or owner, for a check or a migration, and changes nothing in it. Call
+    /// [`DataDir::resume`] before its store is opened.
+    pub fn lock_existing(path: &Path) -> Result<(Self, Start), DataDirError> {
+        if !exists(&path.join(FORMAT))? {
             return Err(DataDirError::NoDataDir { path: path.into() });
         }
-        let mut dir = Self { path: path.into(), is_legacy: false, lock: lock(path)? };
-        dir.is_legacy = dir.format()? == FORMAT_LEGACY;
-        let owner = dir.owner()?;
-        let start = dir.resume()?;
-        Ok((dir, start, owner))
-    }
-
-    /// Opens the store if it has format 1. It has to be copied to a new one: see [`DataDir::begin_staging`].
-    pub fn legacy_store(&self) -> Result<Option<LegacyStore>, DataDirError> {
-        if !self.is_legacy {
-            return Ok(None);
-        }
-        // The census is not compared here: even a copied `CLEAN` shows that no crash has torn the files.
-        let is_stopped = exists(&self.path.join(CLEAN))?;
-        Ok(Some(LegacyStore::open(&self.store_path(), is_stopped)?))
-    }
-
-    /// Stages a migrated copy of a store of format 2 or 3, and returns its path. Opening the store itself would migrate
-    /// it in place. `None` for other formats.
-    pub fn stage_migrated_copy(&self) -> Result<Option<PathBuf>, DataDirError> {
-        let store = self.store_path();
-        let old = if self.is_legacy { None } else { OldStore::find(&store)? };
-        let Some(old) = old else { return Ok(None) };
-        let staging = self.begin_staging()?;
-        old.copy_into(&staging).inspect_err(|_| drop(self.discard_staging()))?;
-        Ok(Some(staging))
+        let dir = Self { path: path.into(), lock: lock(path)? };
+        let start = dir.start()?;
+        Ok((dir, start))
     }
 
     /// Returns an empty directory for a store that is to replace the present one.
@@ -198,33 +154,16 @@ impl DataDir {
         files::remove_dir(&staging).map_err(io_error("remove", &staging))
     }
 
-    /// Replaces the present store with the staged one, which must be closed. Older releases refuse the directory from
-    /// now on.
-    pub fn commit_staging(&mut self) -> Result<(), DataDirError> {
+    /// Replaces the present store with the staged one, which must be closed, and gives the directory its `format`.
+    pub fn commit_staging(&self, format: u32) -> Result<(), DataDirError> {
         make_private(&self.path);
         self.remove_clean_marker()?;
-        self.write_format(if self.is_legacy { FORMAT_BEFORE_ITEMS } else { FORMAT_VERSION })?;
-        self.is_legacy = false;
+        self.write_format(format)?;
         self.finish_swap()
     }
 
-    /// Whether the directory has [`FORMAT_VERSION`].
-    pub fn has_present_format(&self) -> Result<bool, DataDirError> {
-        Ok(self.format()? == FORMAT_VERSION)
-    }
-
-    /// Whether the directory's format predates items, so that a plain key may begin like an item's name.
-    pub fn predates_items(&self) -> Result<bool, DataDirError> {
-        Ok(self.format()? <= FORMAT_BEFORE_ITEMS)
-    }
-
-    /// Gives a migrated directory [`FORMAT_VERSION`]. The caller has made sure that no key begins like an item's name.
-    pub fn raise_format(&self) -> Result<(), DataDirError> {
-        assert!(!self.is_legacy, "a store of format 1 has to be copied first");
-        self.write_format(FORMAT_VERSION)
-    }
-
-    fn write_format(&self, format: u32) -> Result<(), DataDirError> {
+    /// Durably changes the directory's format. Releases that do not know it refuse the directory from now on.
+    pub fn write_format(&self, format: u32) -> Result<(), DataDirError> {
         self.write(FORMAT, &format!("{format}\n"))
     }
 
@@ -266,23 +205,28 @@ impl DataDir {
         self.write(CLEAN, &self.census().map_err(io_error("list the files in", &self.path))?)
     }
 
-    /// Finishes an interrupted swap, and reports how the last process ended.
-    fn resume(&self) -> Result<Start, DataDirError> {
-        let start = if self.is_clean()? { Start::Clean } else { Start::Unclean };
-        // A store of format 1 is read-only, and keeps its marker for another attempt at migration.
-        if !self.is_legacy {
-            self.finish_swap()?;
-            let store = Dir::os(&self.store_path());
-            if store.names()?.is_empty() {
-                return Err(StoreError::corrupt("opening", self.store_path(), "its files are gone").into());
-            }
-            // `DiskStore::open` would treat a blank store as an interrupted creation, but this store was complete once.
-            if creation::is_blank(&store)? {
-                return Err(StoreError::corrupt("opening", store.join(manifest::NAME), "it is gone").into());
-            }
-            self.remove_clean_marker()?;
+    /// Whether the directory has the mark of a clean stop, even if it was copied or changed since.
+    pub fn has_clean_marker(&self) -> Result<bool, DataDirError> {
+        exists(&self.path.join(CLEAN))
+    }
+
+    /// Prepares the store for use: finishes an interrupted swap, refuses a lost store, and removes the mark of a clean
+    /// stop. If nothing is written to the store, a clean directory may be marked clean again.
+    pub fn resume(&self) -> Result<(), DataDirError> {
+        self.finish_swap()?;
+        let store = Dir::os(&self.store_path());
+        if store.names()?.is_empty() {
+            return Err(StoreError::corrupt("opening", self.store_path(), "its files are gone").into());
         }
-        Ok(start)
+        // `DiskStore::open` would treat a blank store as an interrupted creation, but this store was complete once.
+        if creation::is_blank(&store)? {
+            return Err(StoreError::corrupt("opening", store.join(manifest::NAME), "it is gone").into());
+        }
+        self.remove_clean_marker()
+    }
+
+    fn start(&self) -> Result<Start, DataDirError> {
+        Ok(if self.is_clean()? { Start::Clean } else { Start::Unclean })
     }
 
     /// Puts a committed new store in its place, if there is one.
@@ -301,22 +245,21 @@ impl DataDir {
         swap().map_err(io_error("replace", &store))
     }
 
-    fn format(&self) -> Result<u32, DataDirError> {
+    /// The directory's format. One that is newer than [`FORMAT_VERSION`] is an error.
+    pub fn format(&self) -> Result<u32, DataDirError> {
         let expected = EXPECTED_FORMAT;
         let (path, text) = self.read(FORMAT, expected)?;
         match text.trim_end().parse() {
-            Ok(known @ FORMAT_LEGACY..=FORMAT_VERSION) => Ok(known),
             Ok(found) if found > FORMAT_VERSION => {
                 Err(DataDirError::NewerFormat { path: self.path.clone(), found, known: FORMAT_VERSION })
             }
-            Ok(found) => {
-                Err(DataDirError::OlderFormat { path: self.path.clone(), found, known: FORMAT_LEGACY })
-            }
+            Ok(found) => Ok(found),
             Err(_) => Err(DataDirError::Garbage { path, expected }),
         }
     }
 
-    fn check_owner(&self, asked: &str) -> Result<(), DataDirError> {
+    /// Fails unless the directory belongs to the server `asked`.
+    pub fn check_owner(&self, asked: &str) -> Result<(), DataDirError> {
         let owner = self.owner()?;
         if owner == asked {
             return Ok(());
@@ -324,7 +267,8 @@ impl DataDir {
         Err(DataDirError::OwnedByOther { path: self.path.clone(), owner, asked: asked.into() })
     }
 
-    fn owner(&self) -> Result<String, DataDirError> {
+    /// The name of the server that the directory belongs to.
+    pub fn owner(&self) -> Result<String, DataDirError> {
         let expected = "the owner's name and a line feed";
         let (path, text) = self.read(OWNER, expected)?;
         match text.strip_suffix('\n') {
@@ -455,7 +399,7 @@ mod tests {
     #[test]
     fn the_lock_ends_with_its_holder_though_a_child_shares_the_descriptor() {
         let dir = tempfile::tempdir().unwrap();
-        let held = DataDir { path: dir.path().into(), is_legacy: false, lock: lock(dir.path()).unwrap() };
+        let held = DataDir { path: dir.path().into(), lock: lock(dir.path()).unwrap() };
         let _inherited = held.lock.try_clone().unwrap();
         assert!(matches!(lock(dir.path()), Err(DataDirError::InUse { .. })));
         drop(held);

@@ -50,8 +50,9 @@ pub(crate) struct ListedTable {
     pub(crate) len: u64,
 }
 
+/// What the manifest knows of a blob file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BlobFile {
+pub struct BlobFile {
     pub(crate) len: u64,
     /// Bytes of the values that a tree still points to.
     pub(crate) live: u64,
@@ -116,15 +117,16 @@ impl Manifest {
     }
 }
 
-/// Reads and verifies the manifest of any format.
-pub(crate) fn read_with<A>(dir: &Dir, decode: impl FnOnce(&[u8]) -> Option<A>) -> Result<A, StoreError> {
+/// Reads the manifest, verifies its checksum, and passes the bytes before that to `decode`.
+pub fn read_with<A>(dir: &Dir, decode: impl FnOnce(&[u8]) -> Option<A>) -> Result<A, StoreError> {
     let path = dir.join(NAME);
     let bytes = dir.fs.read(&path).map_err(files::unreadable(&path))?;
     let manifest = files::checked(&bytes).and_then(decode);
     manifest.ok_or_else(|| StoreError::corrupt("opening", path, "it is not what was written"))
 }
 
-pub(crate) fn decode_blobs(mut bytes: &[u8]) -> Option<BTreeMap<u64, BlobFile>> {
+/// Decodes the list of blob files that ends a manifest.
+pub fn decode_blobs(mut bytes: &[u8]) -> Option<BTreeMap<u64, BlobFile>> {
     let mut blobs = BTreeMap::new();
     while let Ok(id) = bytes.try_get_u64_le() {
         if id > NUMBER_MAX {

@@ -61,7 +61,8 @@ use crate::table::Table;
 use crate::table::file::Wait;
 use crate::{KeyRange, Keyspace, StoreError};
 
-pub(crate) const BLOBS_DIR: &str = "blobs";
+/// The directory of blob files within the store's.
+pub const BLOBS_DIR: &str = "blobs";
 
 pub(crate) struct Engine {
     pub(crate) dir: Dir,

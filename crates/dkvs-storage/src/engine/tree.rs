@@ -21,15 +21,14 @@ use crate::{KeyRange, Keyspace, StoreError};
 
 const SHARDS: usize = 8;
 
-/// The trees of format 2, which had no registers.
-pub(crate) const TREES_BEFORE_REGISTERS: usize = SHARDS + 4;
+const TREES_BEFORE_REGISTERS: usize = SHARDS + 4;
 const REGISTERS_DUE_TREE: usize = TREES_BEFORE_REGISTERS + SHARDS;
-/// The trees of formats 3 to 5, which had no pages.
+/// The trees that a manifest lists while the store has no pages.
 pub(crate) const TREES_BEFORE_PAGES: usize = REGISTERS_DUE_TREE + 1;
 pub(crate) const TREES: usize = TREES_BEFORE_PAGES + SHARDS;
 
 /// The trees of a keyspace, in the order of their keys.
-pub(crate) fn trees_of(keyspace: Keyspace) -> Range<usize> {
+pub fn trees_of(keyspace: Keyspace) -> Range<usize> {
     match keyspace {
         Keyspace::Records => 0..SHARDS,
         Keyspace::Meta | Keyspace::Hints | Keyspace::Tombstones | Keyspace::Expiries => {
@@ -46,7 +45,8 @@ pub(crate) fn tree_of(keyspace: Keyspace, key: &[u8]) -> usize {
     trees.start + usize::from(key.first().copied().unwrap_or(0)) * trees.len() / 256
 }
 
-pub(crate) fn keyspace_of(tree: usize) -> Keyspace {
+/// The keyspace that a tree belongs to.
+pub fn keyspace_of(tree: usize) -> Keyspace {
     let found = Keyspace::ALL.into_iter().find(|keyspace| trees_of(*keyspace).contains(&tree));
     found.expect("each tree has a keyspace")
 }

@@ -7,7 +7,7 @@
 //!   whatever becomes of other names.
 //! - A rename is atomic, and so is a write within a sector.
 //!
-//! [`DataDir`](crate::DataDir) and the readers of [older formats](crate::legacy) always use the real file system.
+//! [`DataDir`](crate::DataDir) and migrations always use the real file system.
 
 mod os;
 

@@ -10,8 +10,9 @@ use super::varint;
 /// About what a table needs for an entry beside its key and value.
 const ENTRY_OVERHEAD: usize = 12;
 
+/// What an entry says about its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EntryKind {
+pub enum EntryKind {
     /// The entry has the whole value.
     Inline = 0,
     /// The entry has the value's first bytes, and a pointer to the rest in a blob file.
@@ -22,11 +23,15 @@ pub(crate) enum EntryKind {
     Lost = 3,
 }
 
+/// An entry of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BlockEntry<'a> {
-    pub(crate) key: &'a [u8],
-    pub(crate) kind: EntryKind,
-    pub(crate) value: &'a [u8],
+pub struct BlockEntry<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The meaning of `value`.
+    pub kind: EntryKind,
+    /// The bytes that the table has of the value.
+    pub value: &'a [u8],
 }
 
 impl EntryKind {

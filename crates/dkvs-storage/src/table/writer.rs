@@ -38,7 +38,7 @@ pub(super) const SECTOR_LEN: u64 = 4 << 10;
 const YIELD_AFTER: Duration = Duration::from_micros(250);
 
 /// Writes one table. If it is dropped unfinished, the file is removed.
-pub(crate) struct TableWriter {
+pub struct TableWriter {
     /// The file. Its open part is the current block.
     output: PartWriter,
     /// Lists all sections so far. The open one is the last.
@@ -76,7 +76,7 @@ impl TableWriter {
     }
 
     /// Adds an entry whose key sorts after all earlier ones.
-    pub(crate) fn add(&mut self, entry: BlockEntry<'_>) -> Result<(), StoreError> {
+    pub fn add(&mut self, entry: BlockEntry<'_>) -> Result<(), StoreError> {
         let mut shared_len = common_prefix_len(&self.last_key, entry.key);
         // The first byte that differs decides the order. A key that ends there sorts first, as `None` does.
         if self.last_key.get(shared_len) >= entry.key.get(shared_len) {

@@ -94,7 +94,7 @@ fn pieces<'a>(buffer: &'a [u8], mut start: usize, shared: &[(usize, &'a [u8])]) 
 }
 
 /// The batches from byte `at` up to the first frame that is not whole, and the end of the last one.
-pub(crate) fn decode_all(bytes: &Bytes, mut at: usize) -> (Vec<Batch>, usize) {
+pub fn decode_all(bytes: &Bytes, mut at: usize) -> (Vec<Batch>, usize) {
     let mut batches = Vec::new();
     while let Some((batch, end)) = decode(bytes, at) {
         batches.push(batch);
@@ -104,7 +104,7 @@ pub(crate) fn decode_all(bytes: &Bytes, mut at: usize) -> (Vec<Batch>, usize) {
 }
 
 /// The batch in the frame at byte `at`, and the frame's end. `None` unless the frame is whole.
-pub(crate) fn decode(bytes: &Bytes, at: usize) -> Option<(Batch, usize)> {
+pub fn decode(bytes: &Bytes, at: usize) -> Option<(Batch, usize)> {
     let mut head = bytes.get(at..)?.get(..HEAD_LEN)?;
     if head[0] != BEGIN || xxh3_64(&head[..HEAD_SUM]).to_le_bytes() != head[HEAD_SUM..] {
         return None;

@@ -33,7 +33,7 @@ use crate::files::Dir;
 use crate::{Batch, StoreError};
 
 /// The WAL's directory within the store's.
-pub(crate) const DIR: &str = "log";
+pub const DIR: &str = "log";
 
 /// The first bytes of a segment. The last one is the version of the format.
 const HEADER: &[u8; 8] = b"DKVSLOG\x02";
@@ -116,6 +116,6 @@ impl Segment {
 }
 
 /// The segments in `dir` with the numbers of their first commits, oldest first.
-pub(crate) fn segments(dir: &Dir) -> Result<Vec<(u64, PathBuf)>, StoreError> {
+pub fn segments(dir: &Dir) -> Result<Vec<(u64, PathBuf)>, StoreError> {
     dir.numbered(".log")
 }

@@ -74,7 +74,7 @@ struct JournalHead {
 }
 
 /// The name of the checkpoint.
-pub(crate) fn checkpoint_name(kind: RecordKind) -> Bytes {
+pub fn checkpoint_name(kind: RecordKind) -> Bytes {
     Bytes::from_static(kind.schema().leaves_note())
 }
 

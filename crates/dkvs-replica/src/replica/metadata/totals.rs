@@ -20,7 +20,7 @@ pub struct Totals {
 
 impl Totals {
     /// The share of one entry.
-    pub(crate) fn of(storage_key: &Bytes, stored: &Stored) -> Self {
+    pub fn of(storage_key: &Bytes, stored: &Stored) -> Self {
         if stored.is_nothing() {
             return Self::default();
         }
@@ -31,7 +31,8 @@ impl Totals {
         Self { keys: u64::from(is_live), tombstones: u64::from(!is_live), bytes: len as u64 }
     }
 
-    pub(crate) fn replace(&mut self, before: Self, after: Self) {
+    /// Exchanges an entry's share.
+    pub fn replace(&mut self, before: Self, after: Self) {
         let replace =
             |total: &mut u64, before: u64, after: u64| *total = (*total + after).saturating_sub(before);
         replace(&mut self.keys, before.keys, after.keys);
@@ -50,7 +51,8 @@ impl Totals {
         })
     }
 
-    pub(crate) fn stage(self, batch: &mut Batch) {
+    /// Adds the write of these totals to a batch.
+    pub fn stage(self, batch: &mut Batch) {
         let bytes = [self.keys, self.tombstones, self.bytes].map(u64::to_be_bytes).concat();
         batch.put(Keyspace::Meta, Bytes::from_static(KEY), bytes);
     }
