@@ -176,6 +176,7 @@ fn limited_bytes(
 fn memory_fields(bytes_max: u64, limited: Option<Used>) -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let machine = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
+    let bytes_in = |file: &str, name: &str| dkvs_metrics::memory::kibibytes(file, name).unwrap_or(0);
     let resident = bytes_in(&status, "VmRSS:");
     let used = limited.unwrap_or_else(|| Used { now: resident, peak: bytes_in(&status, "VmHWM:") });
     let sizes = [
@@ -186,12 +187,6 @@ fn memory_fields(bytes_max: u64, limited: Option<Used>) -> String {
         ("maxmemory", bytes_max),
     ];
     sizes.map(|(name, bytes)| format!("{name}:{bytes} {name}_human:{}", human(bytes))).join(" ")
-}
-
-/// Reads a line such as `VmRSS: 1024 kB`.
-fn bytes_in(file: &str, name: &str) -> u64 {
-    let line = file.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
 }
 
 /// A size as Redis writes it, such as `1.50M`.
