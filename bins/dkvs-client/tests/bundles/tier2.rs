@@ -34,15 +34,15 @@ fn a_restore_replaces_whole_bundles_and_only_with_consent() {
 }
 
 #[test]
-fn placeholders_and_expired_keys_are_left_out_and_only_keys_raise_the_format() {
+fn placeholders_and_expired_keys_are_left_out() {
     let cluster = lone_server();
     cluster.redis(&["SELECT 16", "WATCH absent"]);
-    assert!(cluster.run("export -").text().starts_with(r#"{"dkvs_export":1,"#));
+    assert_eq!(cluster.run("export -").text().lines().count(), 2);
     cluster.redis(&["SELECT 16", "SET brief 1 EX 30", "SET lasting 1"]);
     cluster.advance_clocks(40_000);
     let export = cluster.run("export -");
     let lines: Vec<_> = export.text().lines().collect();
-    assert!(lines.len() == 3 && lines[0].starts_with(r#"{"dkvs_export":5,"#), "{lines:?}");
+    assert!(lines.len() == 3 && lines[0].starts_with(r#"{"dkvs_export":6,"#), "{lines:?}");
     assert!(lines[1].starts_with(r#"{"db":16,"key":"lasting","type":"string","value":"1""#), "{lines:?}");
 }
 

@@ -10,7 +10,7 @@ fn a_stream_comes_back_with_its_groups_and_commands_go_on_with_it() {
         cluster.run_all(&["restore saved"]);
         let export = cluster.run("export -");
         assert_eq!(elements_in(export.text()), elements_in(SAVED));
-        assert!(export.text().lines().nth(2).unwrap().starts_with("{\"dkvs_export\":6,"), "{export:?}");
+        assert!(export.text().starts_with("{\"dkvs_export\":6,"), "{export:?}");
 
         let select = format!("SELECT {db}");
         cluster.redis(&[&select, "XGROUP CREATE empty g $ MKSTREAM"]);

@@ -36,7 +36,7 @@ fn a_large_collection_is_listed_saved_in_parts_and_restored() {
     assert!(before.starts_with("OK hash with 1400 elements\n1-699\t"));
 
     let export = cluster.run("export -").text().to_owned();
-    assert!(export.starts_with("{\"dkvs_export\":4,") && export.contains("\"part\":[3,3]"));
+    assert!(export.starts_with("{\"dkvs_export\":6,") && export.contains("\"part\":[3,3]"));
     for command in ["backup saved.gz", "verify saved.gz", "register delete big", "restore saved.gz"] {
         let ran = cluster.run(command);
         assert_eq!(ran.code, 0, "{ran:?}");

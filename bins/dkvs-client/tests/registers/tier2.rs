@@ -140,7 +140,7 @@ fn status_tells_an_atomic_database_0_and_a_cluster_without_registers() {
     let json = until(&old, "status --json", |ran| ran.code == 0).json();
     assert_eq!((&json["has_registers"], &json["servers"][0]["registers"]), (&json!(false), &Value::Null));
     assert!(old.run("cluster status").text().contains("\nprotocol 1, without registers; "));
-    assert!(old.run("export -").text().starts_with("{\"dkvs_export\":1,"));
+    assert!(old.run("export -").text().starts_with("{\"dkvs_export\":6,"));
     for command in ["register add n", "explain --db 1 n", "keys --db 1", "cluster recover --registers --yes"]
     {
         let refused = old.run(&format!("--timeout 500ms {command}"));
@@ -157,28 +157,28 @@ fn exports_of_both_formats_are_imported_and_exported_again() {
     let import = |file: &str| cluster.run_with_stdin("import --json -", file.as_bytes()).json();
     assert_eq!(import(FORMAT_1)["written"], 2);
     let old = cluster.run("export -");
-    assert!(old.text().starts_with("{\"dkvs_export\":1,"), "{old:?}");
+    assert!(old.text().starts_with("{\"dkvs_export\":6,"), "{old:?}");
     assert_eq!(without_versions(old.text()), without_versions(FORMAT_1));
 
     let counts =
         |json: Value| ["written", "registers", "registers_skipped", "expired"].map(|name| json[name].clone());
     assert_eq!(counts(import(FORMAT_2)), [8, 7, 0, 1]);
     let new = cluster.run("export -");
-    assert!(new.text().starts_with("{\"dkvs_export\":2,"), "{new:?}");
+    assert!(new.text().starts_with("{\"dkvs_export\":6,"), "{new:?}");
     assert!(new.stderr.starts_with("10 keys, 1 of them with siblings, 7 of them registers, in "), "{new:?}");
     let mut expected = &without_versions(FORMAT_1) | &without_versions(FORMAT_2);
     expected.retain(|line| !line.contains("expired"));
     assert_eq!(without_versions(new.text()), expected);
 
-    // An export resumes among the registers. One that began without them starts over.
+    // An export resumes among the registers. One that began in an earlier format starts over.
     let lines: Vec<&str> = new.text().split_inclusive('\n').collect();
-    for (partial, has_resumed) in
-        [(lines[..5].concat(), true), (lines[..6].concat(), true), (old.text().into(), false)]
+    let earlier = lines[..6].concat().replace("\"dkvs_export\":6", "\"dkvs_export\":2");
+    for (partial, has_resumed) in [(lines[..5].concat(), true), (lines[..6].concat(), true), (earlier, false)]
     {
         cluster.file("all.partial", partial.as_bytes());
         assert_eq!(cluster.run("export --json --resume all").json()["has_resumed"], has_resumed);
         let whole = std::fs::read_to_string(cluster.directory.path().join("all")).expect("the export");
-        assert!(whole.starts_with("{\"dkvs_export\":2,") && whole.ends_with(&lines[1..].concat()), "{whole}");
+        assert!(whole.starts_with("{\"dkvs_export\":6,") && whole.ends_with(&lines[1..].concat()), "{whole}");
         assert_eq!(whole.lines().count(), lines.len(), "{whole}");
     }
 

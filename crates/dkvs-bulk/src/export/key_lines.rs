@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use dkvs::Got;
-use dkvs::register::{Kind, Versioned};
+use dkvs::register::Versioned;
 
 use crate::cluster::values_len;
 use crate::error::Error;
@@ -19,8 +19,6 @@ pub(super) struct KeyLines {
     /// The number of keys that these lines complete. Only the last part of a collection completes its key.
     pub(super) keys: u64,
     pub(super) with_siblings: u64,
-    /// Whether the first line holds a stream.
-    pub(super) is_stream: bool,
 }
 
 /// The only line of a key, before it is written.
@@ -28,7 +26,6 @@ pub(super) struct KeyLine<'a> {
     line: Unwritten<'a>,
     values_len: usize,
     has_siblings: bool,
-    is_stream: bool,
 }
 
 /// Cuts a line into pieces. `piece` keeps the last one.
@@ -42,7 +39,7 @@ struct Cutter<'a> {
 impl KeyLines {
     /// The only line of a key with one value.
     pub(super) fn single(bytes: Vec<u8>) -> Self {
-        Self { bytes, keys: 1, with_siblings: 0, is_stream: false }
+        Self { bytes, keys: 1, with_siblings: 0 }
     }
 
     pub(super) fn append(&mut self, next: &Self) {
@@ -56,22 +53,12 @@ impl<'a> KeyLine<'a> {
     /// `None` if the key has no value.
     pub(super) fn of_key(key: &'a [u8], got: &'a Got) -> Option<Self> {
         let has_siblings = got.siblings().len() > 1;
-        Some(Self {
-            line: line::of_key(key, got)?,
-            values_len: values_len(got),
-            has_siblings,
-            is_stream: false,
-        })
+        Some(Self { line: line::of_key(key, got)?, values_len: values_len(got), has_siblings })
     }
 
     pub(super) fn of_register(db: u8, key: &'a [u8], got: &'a Versioned) -> Result<Self, Error> {
         let line = line::of_register(db, key, got)?;
-        Ok(Self {
-            line,
-            values_len: got.value.len(),
-            has_siblings: false,
-            is_stream: got.kind == Kind::STREAM,
-        })
+        Ok(Self { line, values_len: got.value.len(), has_siblings: false })
     }
 
     pub(super) fn whole(self) -> KeyLines {
@@ -83,8 +70,7 @@ impl<'a> KeyLine<'a> {
         if self.values_len <= PIECE_LEN {
             return take(self.whole());
         }
-        let mut take_piece =
-            |bytes| take(KeyLines { bytes, is_stream: self.is_stream, ..KeyLines::default() });
+        let mut take_piece = |bytes| take(KeyLines { bytes, ..KeyLines::default() });
         let mut cutter = Cutter { piece: Vec::new(), take: &mut take_piece, taken: Ok(()) };
         let _fails_only_with_take = self.line.write_to(&mut cutter);
         let Cutter { piece, taken, .. } = cutter;
@@ -93,7 +79,7 @@ impl<'a> KeyLine<'a> {
     }
 
     fn ending_with(&self, bytes: Vec<u8>) -> KeyLines {
-        KeyLines { bytes, keys: 1, with_siblings: self.has_siblings.into(), is_stream: self.is_stream }
+        KeyLines { bytes, keys: 1, with_siblings: self.has_siblings.into() }
     }
 }
 

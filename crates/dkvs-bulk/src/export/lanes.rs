@@ -152,9 +152,7 @@ fn pieces_of(section: Section, keys: Vec<(Bytes, RunValue)>) -> Result<Vec<Piece
         };
         match (lines, pieces.last_mut()) {
             (None, _) => {}
-            // The export writes a line with a higher format number right before the first Redis stream. So each stream
-            // starts a new piece.
-            (Some(lines), Some(Piece::Lines(before))) if !lines.is_stream => before.append(&lines),
+            (Some(lines), Some(Piece::Lines(before))) => before.append(&lines),
             (Some(lines), _) => pieces.push(Piece::Lines(lines)),
         }
     }

@@ -1,7 +1,4 @@
 //! `export`: writes all keys with their siblings, then the items, the registers and the bundles, one line for each.
-//!
-//! The first line names the oldest file format that can hold these keys, so that older clients can read most files.
-//! Therefore the export first looks for items, registers, bundles and large collections.
 
 mod backup;
 mod key_lines;
@@ -15,7 +12,6 @@ use std::path::Path;
 use std::time::Instant;
 
 use dkvs::WallMs;
-use dkvs::register::VALUE_LEN_MAX;
 use serde::Serialize;
 
 pub use self::backup::Backup;
@@ -25,7 +21,7 @@ use self::target::Target;
 use crate::Report;
 use crate::cluster::{Cluster, PARTITIONS};
 use crate::error::{Error, is_transient};
-use crate::format::{Cursor, FORMAT_PARTS, FORMAT_STREAMS, Header, Section, line};
+use crate::format::{Cursor, Header, Section, line};
 use crate::terminal::{Progress, ago, ctrl_c, grouped, note};
 
 /// A cluster, and what there is to export.
@@ -37,8 +33,6 @@ pub struct Export {
     registers_left_out: bool,
     /// Whether the export reads one server's own copies instead of a quorum.
     is_of_server: bool,
-    /// Whether some collection is known to need several lines, called its *parts*.
-    has_parts: bool,
     /// A time before the first read.
     started: WallMs,
 }
@@ -67,14 +61,7 @@ impl Export {
         if has_item_copies(&cluster).await? {
             sections.push(Section::Items);
         }
-        Ok(Self {
-            cluster,
-            sections,
-            registers_left_out: true,
-            is_of_server: true,
-            has_parts: false,
-            started,
-        })
+        Ok(Self { cluster, sections, registers_left_out: true, is_of_server: true, started })
     }
 
     /// Prepares an export of the whole cluster. If `accepts_minority` is set and there is no majority, registers are
@@ -107,9 +94,8 @@ impl Export {
             sections.push(Section::Items);
         }
         sections.extend(databases.iter().flatten().copied().map(Section::Registers));
-        let has_parts = sections.iter().any(|section| section.db().is_some()) && has_parts(&cluster).await?;
         let registers_left_out = databases.is_none();
-        Ok(Self { cluster, sections, registers_left_out, is_of_server: false, has_parts, started })
+        Ok(Self { cluster, sections, registers_left_out, is_of_server: false, started })
     }
 
     /// Writes the export to stdout. On a terminal the progress bar is hidden, because the lines appear there.
@@ -159,10 +145,9 @@ impl Export {
     }
 
     fn header(&self) -> Header {
-        let header = Header::of(&self.cluster.client.ring(), self.started, &self.sections);
+        let header = Header::of(&self.cluster.client.ring(), self.started);
         let quorum = self.cluster.client.quorum(None, None, None);
         Header {
-            format: if self.has_parts { header.format.max(FORMAT_PARTS) } else { header.format },
             registers_left_out: self.registers_left_out,
             may_lack_keys: self.is_of_server || quorum.is_ok_and(|it| it.r() + it.w() <= it.n()),
             with_items: self.cluster.client.has_items(),
@@ -186,14 +171,9 @@ impl Export {
             write(&line::start(header))?;
         }
         let mut registers = 0;
-        let mut has_streams = false;
         for (before, &section) in (0..).zip(&self.sections).filter(|(_, section)| **section >= from.section) {
             let start = from.max(Cursor { section, ..Cursor::FIRST });
-            let take = |KeyLines { bytes, keys, with_siblings, is_stream }, done| {
-                if is_stream && !has_streams {
-                    has_streams = true;
-                    write(&line::start(&header.raised_to(FORMAT_STREAMS)))?;
-                }
+            let take = |KeyLines { bytes, keys, with_siblings }, done| {
                 exported.keys += keys;
                 exported.with_siblings += with_siblings;
                 exported.items += if section == Section::Items { keys } else { 0 };
@@ -213,16 +193,6 @@ impl Export {
         let registers = (!self.registers_left_out).then_some(registers);
         Ok(Exported { ok: true, registers, seconds: begun.elapsed().as_secs_f64(), ..exported })
     }
-}
-
-async fn has_parts(cluster: &Cluster) -> Result<bool, Error> {
-    if !cluster.client.has_large_collections() {
-        return Ok(false);
-    }
-    let largest = cluster.retry(|| cluster.client.largest_collections()).await?;
-    // This list has only the largest values, so long strings may have pushed a large collection off it. A long string
-    // therefore counts too, although it needs no parts.
-    Ok(largest.collections.iter().any(|collection| collection.len > VALUE_LEN_MAX as u64))
 }
 
 impl Exported {

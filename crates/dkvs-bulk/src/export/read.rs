@@ -226,16 +226,15 @@ async fn lines_of(
         Fetched::Large(large) => large,
         Fetched::Flat(got) => return KeyLine::of_register(db, key, &got)?.pass_to(take),
     };
-    let is_stream = large.stored.kind == Kind::STREAM;
     let mut number = 0;
     let mut take_part = |elements, count: usize| {
         number += 1;
         // In a bundle, a collection that fits one line also arrives as `Large`. Its line gets no `part` field.
         let part = (count > 1 || !Section::Registers(db).is_bundle()).then_some(Part(number, count));
         let line = line::of_part(db, key, &large.stored, Some(elements), part).to_vec();
-        take(KeyLines { keys: u64::from(number == count), is_stream, ..KeyLines::single(line) })
+        take(KeyLines { keys: u64::from(number == count), ..KeyLines::single(line) })
     };
-    if is_stream {
+    if large.stored.kind == Kind::STREAM {
         let count = StreamParts::of(key, &large)?.count().await?;
         let mut parts = StreamParts::of(key, &large)?;
         while let Some(elements) = parts.next().await? {

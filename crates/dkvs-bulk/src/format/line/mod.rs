@@ -1,16 +1,15 @@
 //! The lines of an export: one JSON object for each key.
 //!
 //! ```text
-//!   {"dkvs_export":1,"ring":"…","servers":["…"],"started":MS}               the first line
+//!   {"dkvs_export":6,"ring":"…","servers":["…"],"started":MS}               the first line
 //!   {"key":"color","value":"green","written":[MS,COUNTER],"expires":MS}     a key with one value
 //!   {"key":"cart","siblings":[{"value":"apples",…},{"deleted":true,…}]}     a key with several
 //!   {"key":"tags","type":"set","elements":["a","b"],"expires":MS}           a collection that merges
-//!   {"partition":"room","sort":"7","value":"hello",…}                       an item, in format 3
-//!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register, in format 2
+//!   {"partition":"room","sort":"7","value":"hello",…}                       an item
+//!   {"db":1,"key":"n","type":"string","value":"7","version":N}              a register
 //!   {"db":1,"key":"l","type":"list","elements":["a","b"],"version":N}       a register with a collection
-//!   {"db":16,"key":"n","type":"string","value":"7","version":N}             a key of a bundle, in format 5
-//!   {"dkvs_export":6,"ring":"…","continues":true}                           before the first stream
-//!   {"db":1,"key":"s","type":"stream","elements":[{"entry":…},…],…}         a stream, in format 6
+//!   {"db":16,"key":"n","type":"string","value":"7","version":N}             a key of a bundle
+//!   {"db":1,"key":"s","type":"stream","elements":[{"entry":…},…],…}         a stream
 //!   {"dkvs_export_end":true}                                                the last line
 //! ```
 //!

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::{COUNTER_BITS, Content, EndJson, FieldsJson, Holds, Line, Part, RegisterLine, Sibling};
-use crate::format::header::{FORMAT_KEYS, FORMAT_STREAMS, Header};
+use crate::format::header::{FORMAT, Header};
 use crate::format::mistakes::{mistake, other_format};
 use crate::format::text_fields::bytes;
 use crate::format::{elements, line_limits};
@@ -44,10 +44,9 @@ impl Line {
                 return Ok(Self::End);
             }
             let header: Header = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-            if !(FORMAT_KEYS..=FORMAT_STREAMS).contains(&header.format) {
+            if !(1..=FORMAT).contains(&header.format) {
                 return Err(format!(
-                    "the file has format {}, and this dkvs-client knows {FORMAT_KEYS} to {FORMAT_STREAMS}: use a \
-                     newer one",
+                    "the file has format {}, and this dkvs-client knows 1 to {FORMAT}: use a newer one",
                     header.format
                 ));
             }
