@@ -1,4 +1,4 @@
-//! Flags, settings, routes, Redis commands, metrics and JSON fields of a release never disappear.
+//! Flags, settings, routes, Redis commands, metrics and JSON fields of a release never disappear by accident.
 //!
 //! The files in `tests/interface` record them, a line `SUBJECT: NAME NAME ...` for each subject. With `DKVS_RECORD=1`
 //! these tests add new names to the files. They remove none.
@@ -44,7 +44,10 @@ fn check_kept(file: &str, present: &Names) -> Names {
         fs::write(path_of(file), lines.collect::<String>()).unwrap();
     }
     let gone = &recorded - present;
-    assert!(gone.is_empty(), "users rely on these, so restore and deprecate them: {gone:?}");
+    assert!(
+        gone.is_empty(),
+        "restore these, or unrecord them and give the upgrade step in the changelog: {gone:?}"
+    );
     present - &recorded
 }
 
