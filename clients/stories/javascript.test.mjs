@@ -146,14 +146,10 @@ describe('arguments', () => {
     assert.equal(requests[0].headers['dkvs-timeout'], '54');
   });
 
-  story('an old server gets percent escapes, but not below a path', async t => {
-    const { url, requests } = await mock(t, (request, response) => {
-      if (request.url.includes('escape=')) response.writeHead(400).end('{"error":"unknown field `escape`"}');
-      else succeed(request, response);
-    });
+  story('the special bytes of a key are escaped with tildes', async t => {
+    const { url, requests } = await mock(t);
     await connect(t, url).get('a:/~.');
-    assert.deepEqual(requests.map(({ url }) => url), ['/v2/keys/a:~2F~7E.?escape=tilde', '/v2/keys/a:%2F%7E.?']);
-    await assert.rejects(connect(t, `${url}/dkvs`).get('..'), { ...INVALID, message: /upgrade/ });
+    assert.deepEqual(requests.map(({ url }) => url), ['/v2/keys/a:~2F~7E.?escape=tilde']);
   });
 });
 

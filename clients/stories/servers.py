@@ -186,7 +186,7 @@ class Listener:
 
 
 class Echo(Listener):
-    """An older server at which each key is its own value. Keys that begin with `held`, `lost` or `junk` fare so."""
+    """A server at which each key is its own value. Keys that begin with `held`, `lost` or `junk` fare so."""
 
     def __init__(self):
         self.requests, self.release = [], threading.Event()
@@ -196,14 +196,12 @@ class Echo(Listener):
         with client, contextlib.suppress(OSError):
             while request := message(client):
                 self.requests.append(request)
-                key = unquote_to_bytes(re.search(rb"/v2/[^? ]*/([^? ]*)", request)[1])
+                key = unquote_to_bytes(re.search(rb"/v2/[^? ]*/([^? ]*)", request)[1].replace(b"~", b"%"))
                 if key.startswith(b"held"):
                     self.release.wait()
                 if key.startswith(b"lost"):
                     return
                 status, body = (200, key) if request.startswith(b"GET") else (204, b"")
-                if b"escape=" in request:
-                    status, body = 400, b'{"error":"unknown field `escape`","kind":"usage"}'
                 head = b'HTTP/1.1 %d X\r\nDKVS-Context: none\r\nETag: "1"\r\nContent-Length: %d\r\n\r\n'
                 client.sendall(b"junk\r\n\r\n" if key.startswith(b"junk") else head % (status, len(body)) + body)
 

@@ -10,7 +10,7 @@ import unittest
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 
-from servers import Cluster, Datacenters, Echo, LossyProxy, Nginx, PathProxy, context_after_crashes
+from servers import Cluster, Datacenters, LossyProxy, Nginx, PathProxy, context_after_crashes
 
 PATIENCE = 60
 
@@ -95,13 +95,6 @@ class Healthy(Story):
             proxied.register("set", key, key)
             self.assertEqual([direct.value(key), direct.register("get", key)["value"]], [key, key])
             self.assertEqual(direct.range(key), [["..", [key]]])
-
-    def test_an_older_server_gets_percent_signs_but_not_through_such_a_proxy(self):
-        older = self.enterContext(Echo())
-        for key in ["a/~b", ".."]:
-            self.assertEqual(self.client([older.url]).value(key), key)
-        with self.fails("InvalidRequestError.*upgrade"):
-            self.client([older.url + "/dkvs"]).value("a/b")
 
     def test_only_a_value_above_the_limit_is_refused_and_that_is_known(self):
         client = self.client(self.urls)

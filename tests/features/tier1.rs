@@ -68,7 +68,6 @@ mod http {
 }
 
 mod interface {
-    mod deprecated_tier1;
     mod library_tier1;
 }
 

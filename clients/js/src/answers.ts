@@ -16,9 +16,6 @@ export const entityTag = (answer: Answer): string => header(answer, 'etag').repl
 export const expiryIn = (answer: Answer): string | undefined => answer.headers['dkvs-expires-ms']?.toString();
 
 export function refusal(answer: Answer): DkvsError {
-  if (refusesTildes(answer)) {
-    return new InvalidRequestError(`${answer.url} cannot take this key safely below a path: upgrade the server`);
-  }
   const { kind, error = `status ${answer.status} from ${answer.url}` } = failure(answer);
   if (kind === 'conflict') return new ConflictError(error);
   if (kind === 'too_many_siblings') return new SiblingsError(error);
@@ -38,9 +35,4 @@ export function mayHaveRun(answer: Answer | NoAnswer): boolean {
   // A proxy's own 503 has no kind, and promises nothing.
   if (answer.status === 503) return failure(answer).kind === undefined;
   return answer.status >= 500;
-}
-
-/** Whether the server is too old to know `escape=tilde`. */
-export function refusesTildes(answer: Answer | NoAnswer): boolean {
-  return 'status' in answer && answer.status === 400 && answer.body.includes('unknown field `escape`');
 }

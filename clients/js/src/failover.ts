@@ -3,7 +3,7 @@
 //   the server was not reached, or answers 503    nothing was written: try the next one
 //   it answers 504, or its answer is lost         a write may take effect: go on only if a second copy is harmless
 
-import { header, mayHaveRun, refusal, refusesTildes } from './answers.js';
+import { header, mayHaveRun, refusal } from './answers.js';
 import { type Query, queryString } from './encoding.js';
 import { type DkvsError, InvalidRequestError, UnavailableError, UnknownOutcomeError } from './errors.js';
 import { type Answer, type Message, type NoAnswer, type Purpose, Transport } from './transport.js';
@@ -56,8 +56,6 @@ export class Servers {
   readonly #transports: Transport[];
   readonly #headers: Record<string, string>;
   readonly #closing = new AbortController();
-  /** The servers that need `%XX` in place of `~XX`. */
-  readonly #withoutTildes = new Set<Transport>();
   #current = 0;
 
   constructor(urls: readonly string[], readonly timeoutMs: number, credential?: string, ca?: Buffer) {
@@ -113,17 +111,11 @@ export class Servers {
     for (const transport of this.#transports) transport.close();
   }
 
-  /** Makes one attempt, with the escapes that this server understands. */
-  async #send(request: Request, transport: Transport, deadline: number): Promise<Answer | NoAnswer> {
-    const message = this.#message(request, deadline);
+  /** Makes one attempt. */
+  #send(request: Request, transport: Transport, deadline: number): Promise<Answer | NoAnswer> {
     const { path, query = {} } = request;
-    if (path.includes('~') && !this.#withoutTildes.has(transport)) {
-      const answer = await transport.send({ ...message, path: `v2/${path}?${queryString({ ...query, escape: 'tilde' })}` });
-      // A proxy below a path may decode `%XX`, and so change the key.
-      if (!refusesTildes(answer) || transport.root !== '/') return answer;
-      this.#withoutTildes.add(transport);
-    }
-    return transport.send({ ...message, path: `v2/${path.replaceAll('~', '%')}?${queryString(query)}` });
+    const parameters = path.includes('~') ? { ...query, escape: 'tilde' } : query;
+    return transport.send({ ...this.#message(request, deadline), path: `v2/${path}?${queryString(parameters)}` });
   }
 
   #message(request: Request, deadline: number): Omit<Message, 'path'> {

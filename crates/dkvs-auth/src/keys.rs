@@ -360,10 +360,4 @@ impl Changes {
         }
         has_come
     }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `take_change`")]
-    pub fn has_come(&mut self) -> bool {
-        self.take_change()
-    }
 }

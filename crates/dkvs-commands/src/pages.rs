@@ -8,7 +8,3 @@
 
 pub use crate::transaction::{Changes, Miss, Runner, TreeTransaction, flatten, paginate, prefetch};
 pub use crate::tree::{PageLimits, PageMap, PageSource};
-
-/// The former name of [`TreeTransaction`].
-#[deprecated(note = "use `TreeTransaction`")]
-pub type Journal<'a> = TreeTransaction<'a>;

@@ -50,7 +50,3 @@ pub mod key_queue;
 pub mod limits;
 pub mod text;
 pub mod utc;
-
-#[doc(hidden)]
-mod deprecated;
-pub use deprecated::*;

@@ -333,10 +333,6 @@ pub(crate) struct Flags {
     /// Format of log messages [default: human]
     #[arg(long, value_enum, value_name = "FORMAT", help_heading = "Running")]
     pub(crate) log_format: Option<LogFormat>,
-
-    /// Deprecated, and without effect
-    #[arg(long, value_name = "N", hide = true)]
-    pub(crate) threads: Option<usize>,
 }
 
 impl Flags {
@@ -376,7 +372,6 @@ impl Flags {
         set(&mut config.scope, self.scope.as_ref());
         set_option(&mut config.zone, self.zone.as_ref());
         set(&mut config.log_format, self.log_format.as_ref());
-        set_option(&mut config.threads, self.threads.as_ref());
         // `log` is left to `logging`, because RUST_LOG ranks between the flag and the file.
         config.insecure |= self.insecure;
         if self.redis_flush {

@@ -100,11 +100,6 @@ pub(crate) struct Config {
 
     pub(crate) log: Option<String>,
     pub(crate) log_format: LogFormat,
-
-    /// Deprecated, like the next two; see [`Config::deprecations`].
-    pub(crate) threads: Option<usize>,
-    pub(crate) journal_bytes_max: Option<u64>,
-    pub(crate) outbox_len_max: Option<usize>,
 }
 
 /// `durability`: the moment at which a write may be acknowledged.
@@ -252,9 +247,6 @@ impl Default for Config {
             clock_skew_max_ms: 60_000,
             log: None,
             log_format: LogFormat::Human,
-            threads: None,
-            journal_bytes_max: None,
-            outbox_len_max: None,
         }
     }
 }
@@ -295,25 +287,6 @@ impl Config {
             ("tls_key", &mut self.tls_key),
         ];
         paths.into_iter().filter_map(|(key, path)| Some((key, path.as_mut()?)))
-    }
-
-    /// A warning for each deprecated setting that is given.
-    pub(crate) fn deprecations(&self) -> impl Iterator<Item = String> {
-        let settings = [
-            (
-                self.threads.is_some(),
-                "threads (--threads)",
-                "servers_per_machine and front_end_threads use more cores",
-            ),
-            (self.journal_bytes_max.is_some(), "journal_bytes_max", "log_bytes_max limits the WAL"),
-            (
-                self.outbox_len_max.is_some(),
-                "outbox_len_max",
-                "calls_max and requests_max limit waiting messages",
-            ),
-        ];
-        let given = settings.into_iter().filter(|(is_given, ..)| *is_given);
-        given.map(|(_, name, instead)| format!("{name} is deprecated and has no effect: {instead}"))
     }
 
     fn parse(text: &str, file: &str) -> anyhow::Result<Self> {

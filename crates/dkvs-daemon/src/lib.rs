@@ -157,7 +157,6 @@ fn run(flags: &Flags, servers: Servers) -> anyhow::Result<()> {
     let mut config = environment::load_config(flags.config.as_deref())?;
     flags.override_in(&mut config);
     logging::start(flags.log.as_deref(), &config)?;
-    config.deprecations().for_each(|warning| tracing::warn!("{warning}"));
     environment::check_names(&config)?;
     config.data_dir.as_deref().into_iter().for_each(owner::create_files_as_owner_of);
     let count = server_count(&config);

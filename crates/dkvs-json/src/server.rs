@@ -68,8 +68,6 @@ struct PeerJson {
     reason: String,
     hints: u64,
     hint_bytes: u64,
-    /// Deprecated, and always 0. Scripts may still read it.
-    dirty_partitions: u64,
     /// The time since anti-entropy last found the two servers equal.
     agreed_ms: Option<u64>,
     differing_partitions: u64,
@@ -208,7 +206,6 @@ fn peer_json(ring: &Ring, peer: Peer) -> Option<PeerJson> {
         reason: peer.reason,
         hints: peer.hints,
         hint_bytes: peer.hint_bytes,
-        dirty_partitions: 0,
         agreed_ms: peer.agreed.map(ms),
         differing_partitions: peer.differing_partitions,
         records_moved: peer.records_moved,

@@ -2,7 +2,6 @@
 //!
 //! A [`Gauge`] enforces nothing, so a violated limit shows as a peak above it. Other threads read it without locks.
 
-use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Measures one map, queue or buffer.
@@ -73,44 +72,6 @@ impl Gauge {
         if now > self.peak.load(Ordering::Relaxed) {
             self.peak.fetch_max(now, Ordering::Relaxed);
         }
-    }
-}
-
-#[expect(deprecated, reason = "these return a deprecated type")]
-impl Gauge {
-    #[doc(hidden)]
-    #[deprecated(note = "use `Budget`")]
-    pub fn hold<G: Deref<Target = Self>>(gauge: G, amount: usize) -> Held<G> {
-        let amount = to_u64(amount);
-        let before = gauge.now.fetch_add(amount, Ordering::Relaxed);
-        gauge.peak.fetch_max(before.saturating_add(amount), Ordering::Relaxed);
-        Held { gauge, amount }
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `Budget`")]
-    pub fn try_hold<G: Deref<Target = Self>>(gauge: G, amount: usize) -> Option<Held<G>> {
-        let amount = to_u64(amount);
-        let add = |now: u64| now.checked_add(amount).filter(|&sum| sum <= gauge.limit);
-        let added = gauge.now.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
-        let before = added.inspect_err(|_| gauge.was_full()).ok()?;
-        gauge.peak.fetch_max(before + amount, Ordering::Relaxed);
-        Some(Held { gauge, amount })
-    }
-}
-
-#[doc(hidden)]
-#[deprecated(note = "use `Permit`")]
-#[derive(Debug)]
-pub struct Held<G: Deref<Target = Gauge>> {
-    gauge: G,
-    amount: u64,
-}
-
-#[expect(deprecated, reason = "programs may still hold one")]
-impl<G: Deref<Target = Gauge>> Drop for Held<G> {
-    fn drop(&mut self) {
-        self.gauge.now.fetch_sub(self.amount, Ordering::Relaxed);
     }
 }
 

@@ -32,8 +32,6 @@ use dkvs_proto::message::health::Health;
 pub use self::backoff::Backoff;
 pub use self::budget::{Budget, Permit};
 pub use self::estimate::LenEstimate;
-#[expect(deprecated, reason = "programs may still hold one")]
-pub use self::gauge::Held;
 pub use self::gauge::{Gauge, Level};
 
 /// Bucket bounds for latencies: 100 µs to 10 s.

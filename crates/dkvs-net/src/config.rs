@@ -26,9 +26,6 @@ pub struct EndpointConfig {
     /// The most client requests in progress. The same limit applies separately to the requests of other servers. A
     /// further request is answered as overloaded.
     pub requests_max: usize,
-    /// Has no effect.
-    #[deprecated(note = "`calls_max` and `requests_max` limit waiting messages")]
-    pub outbox_len_max: usize,
     /// The most callers whose puts are remembered for deduplication.
     pub sessions_max: usize,
     /// Inbound TCP connections. At the limit, a new one evicts the one that has been silent longest. Messages of up to
@@ -62,7 +59,6 @@ pub struct KeyLimits {
 }
 
 impl Default for EndpointConfig {
-    #[expect(deprecated, reason = "programs may still set the field")]
     fn default() -> Self {
         Self {
             keys: Keys::open(),
@@ -70,7 +66,6 @@ impl Default for EndpointConfig {
             datagram_len_max: DATAGRAM_LEN_DEFAULT,
             calls_max: 16_384,
             requests_max: 8_192,
-            outbox_len_max: 65_536,
             sessions_max: 65_536,
             streams_max: 1_024,
             outgoing_streams_max: 1_024,

@@ -84,10 +84,6 @@ pub use rpc::lease::Lease;
 pub use rpc::server::{Arrived, Reach, Responder, STOP_NOTICE, Server, Service};
 pub use socket::Socket;
 
-#[doc(hidden)]
-mod deprecated;
-pub use deprecated::*;
-
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Locks a mutex, and ignores poisoning. The data must be valid at every point where a holder could panic.

@@ -49,12 +49,6 @@ pub use listener::{serve, serve_on};
 pub use metrics::Metrics;
 pub use peers::inbox::Inbox;
 
-#[doc(hidden)]
-#[deprecated(note = "use the crate dkvs-resp")]
-pub mod protocol {
-    pub use dkvs_resp::{BULK_LEN_MAX, Decoder, ProtocolError, REQUEST_LEN_MAX, Reply, Version};
-}
-
 /// Ignores poisoning. The data must be valid at every point where a holder could panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

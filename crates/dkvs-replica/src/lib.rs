@@ -46,12 +46,6 @@ pub mod registers {
     pub use crate::replica::registers::pages::pins::Pin;
     pub use crate::replica::registers::pages::source::PagesRead;
     pub use crate::replica::registers::pages::sweep::{Sweep, Swept};
-
-    /// The storage key of the register with this name.
-    #[deprecated(note = "use `storage_key_of`")]
-    pub fn place_of(name: &[u8]) -> bytes::Bytes {
-        storage_key_of(name)
-    }
 }
 
 pub mod expiry;
@@ -87,8 +81,6 @@ pub use disk::hint::{Hint, Kept, Target, decode_kept};
 pub use disk::{key_at, partition_at, start_of, storage_key_of};
 pub use kind::{PerKind, RecordKind};
 pub use replica::batch_read::{HashPage, HashSum, KeyPage, RECORDS_MAX};
-/// The former name of [`WriteOptions`].
-pub use replica::durability::WriteOptions as Terms;
 pub use replica::durability::WriteOptions;
 pub use replica::eviction::{Seen, Victim};
 pub use replica::group_commit::CommitObserver;
@@ -103,13 +95,3 @@ pub use replica::runs::read::{RegisterRun, ScannedRegister};
 pub use replica::runs::visit::Pacing;
 pub use replica::{Replica, ReplicaConfig, ReplicaError};
 pub use siblings::SiblingLimits;
-
-/// The storage key of a record.
-#[deprecated(note = "use `storage_key_of`")]
-pub fn place_of(key: &[u8]) -> bytes::Bytes {
-    storage_key_of(key)
-}
-
-#[doc(hidden)]
-mod deprecated;
-pub use deprecated::*;

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs::{Health, HealthState};
+use dkvs_metrics::{Metric, Source};
 use dkvs_net::faults::Faults;
-use dkvs_net::metrics::{Metric, Source};
 use dkvs_redis::Config;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::{Cluster, PATIENCE, Plan, eventually};

@@ -502,22 +502,3 @@ async fn a_server_that_joins_keeps_its_configured_quorums() {
     let _again = up(directory.path(), &["--config", "joiner.toml", "127.0.0.1", &port.to_string()]);
     assert_eq!(quorum_at(port).await, (3, 1, 3), "after a restart");
 }
-
-#[test]
-fn deprecated_settings_and_flags_are_accepted_with_one_warning_each() {
-    let directory = tempfile::tempdir().unwrap();
-    std::fs::write(directory.path().join("dkvs.toml"), include_str!("first-settings.toml")).unwrap();
-    let cases = [
-        ("--config dkvs.toml", &["threads", "journal_bytes_max", "outbox_len_max"][..]),
-        ("--threads 2", &["threads"]),
-    ];
-    for (flags, names) in cases {
-        let arguments =
-            |port| format!("{flags} --memory 127.0.0.1 {port}").split(' ').map(String::from).collect();
-        let (server, _) = crate::helpers::server::up_on_free_port(directory.path(), arguments);
-        let log = server.end_with("TERM").stderr;
-        let warnings: Vec<&str> = log.lines().filter(|line| line.contains("is deprecated")).collect();
-        assert_eq!(warnings.len(), names.len(), "{log}");
-        assert!(warnings.iter().zip(names).all(|(warning, name)| warning.contains(name)), "{log}");
-    }
-}

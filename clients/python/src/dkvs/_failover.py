@@ -126,7 +126,7 @@ class Servers:
             first = self._current
             untrusted = 0
             for server in self.all[first:] + self.all[:first]:
-                answer = yield from self._ask_one(server, request)
+                answer: Response | Failure = yield self._attempt(server, request)
                 if isinstance(answer, Failure):
                     failures[server] = answer.reason
                     untrusted += answer.fate is Fate.UNTRUSTED
@@ -156,18 +156,9 @@ class Servers:
         if self.all[current] is server:
             self._current = (current + 1) % len(self.all)
 
-    def _ask_one(self, server: Server, request: Request) -> Steps[Response | Failure]:
+    def _attempt(self, server: Server, request: Request) -> Attempt:
+        target = f"{server.path}/v2/{request.path}"
         query = {**request.query, "escape": "tilde"} if "~" in request.path else request.query
-        answer: Response | Failure = yield self._attempt(server, request, request.path, query)
-        if isinstance(answer, Response) and answer.status == 400 and b"unknown field `escape`" in answer.body:
-            # An older server knows only percent signs, which a proxy below a path would decode.
-            if server.path:
-                raise InvalidRequestError(f"{server} is too old to take this key through a proxy: upgrade it")
-            answer = yield self._attempt(server, request, request.path.replace("~", "%"), request.query)
-        return answer
-
-    def _attempt(self, server: Server, request: Request, path: str, query: Mapping[str, object]) -> Attempt:
-        target = f"{server.path}/v2/{path}"
         if given := {name: value for name, value in query.items() if value is not None}:
             target += f"?{urlencode(given)}"
         if len(target) > TARGET_LEN_MAX:

@@ -88,13 +88,6 @@ impl<'a> TreeTransaction<'a> {
         self.has_last_missed
     }
 
-    /// The former name of [`has_last_missed`](Self::has_last_missed).
-    #[deprecated(note = "use `has_last_missed`")]
-    #[must_use]
-    pub fn is_last_void(&self) -> bool {
-        self.has_last_missed
-    }
-
     /// Whether further transactions should wait for the next commit.
     #[must_use]
     pub fn is_full(&self) -> bool {

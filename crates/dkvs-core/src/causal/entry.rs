@@ -136,20 +136,6 @@ impl Entry {
         Ok(Event { dot, write, seen: self.record.seen_after(&context, dot) })
     }
 
-    /// [`Entry::supersede_at`] with the timestamp of the first event.
-    ///
-    /// # Errors
-    /// The same errors as [`Entry::put`].
-    #[deprecated(note = "use `supersede_at`: an old timestamp can make an older sibling the latest")]
-    pub fn supersede(
-        &mut self,
-        first: &Event,
-        missed: &VersionVector,
-        next_dot: impl FnOnce(&VersionVector, Option<Dot>) -> Dot,
-    ) -> Result<Event, Refused> {
-        self.supersede_at(first.write.hlc, first, missed, next_dot)
-    }
-
     /// Merges another server's record. Returns whether anything changed.
     ///
     /// # Errors

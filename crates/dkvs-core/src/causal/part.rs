@@ -52,10 +52,6 @@ pub struct CrdtHeader {
     pub is_marked: bool,
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `CrdtHeader`")]
-pub type Head = CrdtHeader;
-
 /// A member of a set, a field of a hash, or the start of a counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Element {

@@ -30,13 +30,6 @@ pub fn intervals_per_cycle(peers: usize) -> u32 {
     u32::try_from(peers / NEIGHBORS_MAX).unwrap_or(u32::MAX).max(1)
 }
 
-/// The former name of [`intervals_per_cycle`].
-#[deprecated(note = "use `intervals_per_cycle`")]
-#[must_use]
-pub fn turns(peers: usize) -> u32 {
-    intervals_per_cycle(peers)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

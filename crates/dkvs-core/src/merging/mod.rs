@@ -37,7 +37,3 @@ mod fold;
 
 pub use self::editor::{Editor, NextDot};
 pub use self::merged_value::{Member, MergedValue};
-
-#[doc(hidden)]
-#[deprecated(note = "use `MergedValue`")]
-pub type Reading<'a> = MergedValue<'a>;

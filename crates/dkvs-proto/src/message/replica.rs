@@ -278,13 +278,6 @@ pub enum Cause {
     CatchUp,
 }
 
-impl Cause {
-    #[doc(hidden)]
-    #[deprecated(note = "use `Background`")]
-    #[expect(non_upper_case_globals, reason = "it stands for a variant")]
-    pub const Upkeep: Self = Self::Background;
-}
-
 /// The answer of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplicaAnswer {

@@ -121,9 +121,6 @@ pub struct Peer {
     pub hints: u64,
     /// Bytes of these hints.
     pub hint_bytes: u64,
-    /// Always 0. Anti-entropy finds the writes for which no hint was kept.
-    #[deprecated(note = "use `differing_partitions`")]
-    pub dirty_partitions: u64,
     /// The time since anti-entropy last found the two servers in sync; `None` if it has not since the start.
     pub agreed: Option<Duration>,
     /// Partitions that differ, and wait for repair.
@@ -365,7 +362,6 @@ fn status(report: StatusReport) -> Status {
     }
 }
 
-#[expect(deprecated, reason = "programs may still read the field")]
 fn peer(report: PeerReport) -> Peer {
     Peer {
         server: report.server,
@@ -374,7 +370,6 @@ fn peer(report: PeerReport) -> Peer {
         reason: report.reason,
         hints: report.hints,
         hint_bytes: report.hint_bytes,
-        dirty_partitions: 0,
         agreed: report.agreed_ms.map(Duration::from_millis),
         differing_partitions: report.differing_partitions,
         records_moved: report.records_moved,

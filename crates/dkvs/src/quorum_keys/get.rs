@@ -185,12 +185,6 @@ impl Get {
         self.watched().watch(Some(seen.into()))
     }
 
-    /// Does nothing: every get returns all siblings.
-    #[deprecated(note = "every get returns all siblings: remove the call")]
-    pub fn siblings(self) -> Self {
-        self
-    }
-
     /// Sends the get, but fetches no values that are too long for a datagram, about a kilobyte: the result is then
     /// `None`. So a program can read many keys of unknown length at once, and the long ones a few at a time.
     ///

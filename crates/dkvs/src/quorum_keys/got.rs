@@ -184,13 +184,6 @@ impl Got {
         &self.siblings
     }
 
-    /// The number of [siblings](Got::siblings).
-    #[deprecated(note = "use `siblings().len()`")]
-    #[must_use]
-    pub fn sibling_count(&self) -> usize {
-        self.siblings.len()
-    }
-
     /// All siblings with their timestamps, including expired ones. The first is the last write.
     #[must_use]
     pub fn versions(&self) -> &[Version] {

@@ -138,24 +138,6 @@ impl<S: Socket> Endpoint<S> {
         self.begin(to, self.shared.question(to, Cow::Owned(request), options))
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `ask`")]
-    pub fn ask_encoded(&self, to: SocketAddr, kind: Kind, body: Bytes, options: CallOptions) -> Calling<S> {
-        let body = Body::Encoded(body);
-        let question = Question {
-            kind,
-            body,
-            options,
-            wants_stream: false,
-            wants_link: false,
-            is_parked: false,
-            is_idempotent: false,
-            failover_after: None,
-            extension: None,
-        };
-        self.begin(to, question)
-    }
-
     /// Calls `to` by TCP, for a request whose answer is known to be long.
     ///
     /// # Errors

@@ -1,7 +1,6 @@
 //! Edits of counters and collections that merge. Like any [write](super::write), they need the key cached.
 
 use bytes::Bytes;
-use dkvs_commands::MergingRun;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::VersionVector;
@@ -25,18 +24,6 @@ pub struct Edited<A> {
 }
 
 impl Replica {
-    /// Like [`Replica::edit_at`], with this server's own clock as the time.
-    #[deprecated(note = "use `edit_at`: one wrong clock should not decide that a key has expired")]
-    pub fn edit<A>(
-        &self,
-        key: &Bytes,
-        read: &Record,
-        options: WriteOptions,
-        commands: impl FnOnce(&mut MergingRun<'_>) -> A,
-    ) -> Result<Edited<A>, ReplicaError> {
-        self.edit_at(self.clock.now(), key, read, options, |editor| commands(&mut MergingRun::new(editor)))
-    }
-
     /// Merges the record that a quorum has `read`, and applies `change` to the result, atomically. An error means that
     /// nothing was written. The caller checks the leases.
     pub fn edit_at<A>(

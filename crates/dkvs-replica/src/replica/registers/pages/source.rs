@@ -57,21 +57,6 @@ impl Replica {
         Some(result)
     }
 
-    /// Runs `work` on a thread that may wait for the disk. It gets no more pages beyond `len_max` bytes.
-    #[deprecated(
-        note = "it waits as long as the longest work that `len_max` allows: use `with_pages_and_permit`"
-    )]
-    pub async fn with_pages<A: Send + 'static>(
-        &self,
-        name: &[u8],
-        len_max: usize,
-        work: impl FnOnce(&dyn PageSource) -> A + Send + 'static,
-    ) -> Result<PagesRead<A>, ReplicaError> {
-        self.pages_committed().await?;
-        let permit = self.page_permit(len_max).await;
-        Ok(self.run_with_permit(permit, name, len_max, work).await?.0)
-    }
-
     /// Runs work on a thread that may wait for the disk. It gets no more pages beyond `len_max` bytes.
     ///
     /// `prepare` creates the work once a permit is held. It is called again if the work had to wait for a permit for
