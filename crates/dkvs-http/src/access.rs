@@ -9,7 +9,7 @@ use axum::response::Response;
 use dkvs_auth::{Credential, Keys, Role};
 
 use crate::answer::failed;
-use crate::api::Api;
+use crate::request::rest_of;
 use crate::{caller, syntax};
 
 const SCHEME: &str = "Bearer";
@@ -22,15 +22,16 @@ fn needed(method: &Method, path: &str, is_on_this_machine: bool) -> Option<Role>
         "/" | "/openapi.json" | "/health" | "/ready" => None,
         "/metrics" if is_on_this_machine => None,
         "/metrics" => Some(Role::Monitor),
-        "/v2/browse" => Some(Role::Read),
-        path if Api::rest_of(path, "/ring") == Some("") => Some(Role::Read),
+        // Whatever its role, a caller is told to use `/v2`.
+        path if path.starts_with("/v1/") => None,
+        "/v2/browse" | "/v2/ring" => Some(Role::Read),
         path if ["/keys/", "/items/", "/counters/", "/sets/", "/hashes/", "/registers/", "/browse/"]
             .iter()
-            .any(|route| Api::rest_of(path, route).is_some()) =>
+            .any(|route| rest_of(path, route).is_some()) =>
         {
             Some(if is_read { Role::Read } else { Role::Write })
         }
-        path if Api::rest_of(path, "/locks/").is_some() => Some(Role::Write),
+        path if rest_of(path, "/locks/").is_some() => Some(Role::Write),
         _ => Some(Role::Admin),
     }
 }
@@ -93,36 +94,36 @@ mod tests {
             (&get, "/health", None),
             (&get, "/ready", None),
             (&get, "/openapi.json", None),
+            (&put, "/v1/keys/k", None),
             (&get, "/metrics", Some(Role::Monitor)),
-            (&get, "/v1/ring", Some(Role::Read)),
-            (&get, "/v1/keys/k", Some(Role::Read)),
-            (&Method::HEAD, "/v1/keys/k", Some(Role::Read)),
-            (&put, "/v1/keys/k", Some(Role::Write)),
-            (&delete, "/v1/keys/a/b", Some(Role::Write)),
+            (&get, "/v2/ring", Some(Role::Read)),
+            (&get, "/v2/keys/k", Some(Role::Read)),
+            (&Method::HEAD, "/v2/keys/k", Some(Role::Read)),
+            (&put, "/v2/keys/k", Some(Role::Write)),
+            (&delete, "/v2/keys/a/b", Some(Role::Write)),
             (&get, "/v2/sets/s", Some(Role::Read)),
             (&Method::POST, "/v2/counters/c", Some(Role::Write)),
             (&delete, "/v2/hashes/h", Some(Role::Write)),
             (&get, "/v2/items/p", Some(Role::Read)),
             (&Method::POST, "/v2/items/p", Some(Role::Write)),
             (&delete, "/v2/items/p/s", Some(Role::Write)),
-            (&get, "/v1/registers/1", Some(Role::Read)),
-            (&get, "/v1/registers/1/k", Some(Role::Read)),
-            (&Method::POST, "/v1/registers/1/k", Some(Role::Write)),
+            (&get, "/v2/registers/1", Some(Role::Read)),
+            (&get, "/v2/registers/1/k", Some(Role::Read)),
+            (&Method::POST, "/v2/registers/1/k", Some(Role::Write)),
             (&get, "/v2/browse", Some(Role::Read)),
             (&get, "/v2/browse/16/value", Some(Role::Read)),
             (&get, "/v2/explain", Some(Role::Admin)),
             (&get, "/v2/activity", Some(Role::Admin)),
             (&put, "/v2/locks/1/k", Some(Role::Write)),
-            (&get, "/v1/status", Some(Role::Admin)),
-            (&get, "/v1/explain/k", Some(Role::Admin)),
-            (&get, "/v1/new", Some(Role::Admin)),
-            (&get, "/v1/keys", Some(Role::Admin)),
+            (&get, "/v2/status", Some(Role::Admin)),
+            (&get, "/v2/explain/k", Some(Role::Admin)),
+            (&get, "/v2/new", Some(Role::Admin)),
+            (&get, "/v2/keys", Some(Role::Admin)),
             (&get, "/health/", Some(Role::Admin)),
         ] {
             assert_eq!(needed(method, path, false), role, "{method} {path}");
-            assert_eq!(needed(method, &path.replace("/v1", "/v2"), false), role, "{method} {path} in /v2");
         }
         assert_eq!(needed(&get, "/metrics", true), None);
-        assert_eq!(needed(&get, "/v1/ring", true), Some(Role::Read));
+        assert_eq!(needed(&get, "/v2/ring", true), Some(Role::Read));
     }
 }

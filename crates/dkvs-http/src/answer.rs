@@ -3,10 +3,17 @@
 use axum::Json;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use dkvs::Context;
+use dkvs_commands::ReadableBytes;
 use dkvs_metrics::Outcome;
 use serde_json::{Value as Json_, json};
 
-use crate::api;
+/// The status of a write whose outcome is unknown. A proxy's own 504 means the same, and by default no proxy retries
+/// such a write.
+pub(crate) const UNKNOWN: StatusCode = StatusCode::GATEWAY_TIMEOUT;
+
+/// The context of a key that has never had a value. It is a word, because curl leaves out an empty header.
+pub(crate) const NO_CONTEXT: &str = "none";
 
 /// The header with the context of a key, in both directions.
 pub(crate) const CONTEXT: HeaderName = HeaderName::from_static("dkvs-context");
@@ -58,7 +65,7 @@ pub(crate) fn error(error: &dkvs::Error) -> Early {
     let (outcome, status, kind) = classify(error);
     let mut answer = failed(status, kind, &error.to_string());
     if let dkvs::Error::TooManySiblings { context, .. } = error {
-        add_context(&mut answer, context.to_string());
+        add_context(&mut answer, context);
     }
     (outcome, answer)
 }
@@ -73,7 +80,7 @@ pub(crate) fn classify(error: &dkvs::Error) -> (Outcome, StatusCode, &'static st
     use dkvs::Error::{Connect, Refused, Siblings, TooManySiblings, Unavailable, Unknown, Usage, WrongRing};
     match error {
         Usage(_) => (Outcome::Refused, StatusCode::BAD_REQUEST, "usage"),
-        Unknown(_) => (Outcome::Unknown, api::UNKNOWN, "unknown"),
+        Unknown(_) => (Outcome::Unknown, UNKNOWN, "unknown"),
         Unavailable(_) | Connect { .. } => {
             (Outcome::Unavailable, StatusCode::SERVICE_UNAVAILABLE, "unavailable")
         }
@@ -84,9 +91,18 @@ pub(crate) fn classify(error: &dkvs::Error) -> (Outcome, StatusCode, &'static st
     }
 }
 
-pub(crate) fn add_context(answer: &mut Response, context: String) {
+/// An object with a value and its expiry.
+pub(crate) fn value_json(value: &[u8], expires_ms: Option<u64>) -> Json_ {
+    json!({ "value": ReadableBytes(value), "expires_ms": expires_ms })
+}
+
+pub(crate) fn context_text(context: &Context) -> String {
+    if context.is_empty() { NO_CONTEXT.into() } else { context.to_string() }
+}
+
+pub(crate) fn add_context(answer: &mut Response, context: &Context) {
     // Letters and digits are always valid in a header.
-    if let Ok(context) = HeaderValue::try_from(context) {
+    if let Ok(context) = HeaderValue::try_from(context_text(context)) {
         answer.headers_mut().insert(CONTEXT, context);
     }
 }

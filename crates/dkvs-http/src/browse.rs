@@ -20,8 +20,7 @@ use tokio::time::timeout;
 
 use crate::FrontEnd;
 use crate::answer::{Early, error, no_value, refused, usage};
-use crate::api::Api;
-use crate::request::{bytes_in_query, settings};
+use crate::request::{bytes_in_query, rest_of, settings};
 use crate::syntax::Flag;
 use crate::value_body::with_body;
 
@@ -183,7 +182,7 @@ fn raw_value(page: &ContentsPage, place: usize) -> Result<Bytes, Early> {
 }
 
 fn browser_in(front_end: &FrontEnd, uri: &Uri) -> Result<Browser, Early> {
-    let rest = Api::rest_of(uri.path(), "/browse/").unwrap_or_default();
+    let rest = rest_of(uri.path(), "/browse/").unwrap_or_default();
     let space = rest.strip_suffix("/value").unwrap_or(rest).parse().map_err(|wrong| error(&wrong))?;
     Ok(front_end.client.browse(space))
 }

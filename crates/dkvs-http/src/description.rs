@@ -1,11 +1,8 @@
-//! The OpenAPI description. `openapi.json` has the current routes, and those that resemble others are derived here.
+//! The OpenAPI description. `openapi.json` has most routes, and those that resemble others are derived here.
 
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
-
-const V1_ANSWER: &str =
-    "As below /v2, with the differences that the manual lists. An unknown outcome is 202.";
 
 pub(crate) fn text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
@@ -22,8 +19,6 @@ pub(crate) fn text() -> &'static str {
         for (path, route) in paths.iter_mut() {
             add_common_parameters(path, route);
         }
-        let deprecated: Vec<_> = paths.iter().filter_map(|(path, route)| in_v1(path, route)).collect();
-        paths.extend(deprecated);
         format!("{description:#}")
     });
     &TEXT
@@ -66,25 +61,4 @@ fn with_key_in_query(explain_route: &Value) -> Value {
 fn for_collection(counter_route: &Value, name: &str) -> Value {
     let text = counter_route.to_string().replace("Counter", name).replace("counter", &name.to_lowercase());
     serde_json::from_str(&text).expect("only words have changed")
-}
-
-/// The path and the description of a route's counterpart below `/v1`, if it has one.
-fn in_v1(path: &str, route: &Value) -> Option<(String, Value)> {
-    let is_in_v1 = |rest: &&str| {
-        ["keys/", "registers/", "explain/", "status", "ring"].iter().any(|route| rest.starts_with(route))
-    };
-    let rest = path.strip_prefix("/v2/").filter(is_in_v1)?;
-    let mut route = route.clone();
-    for operation in route.as_object_mut()?.values_mut() {
-        let Some(id) = operation["operationId"].as_str() else { continue };
-        operation["operationId"] = format!("{id}V1").into();
-        operation["deprecated"] = true.into();
-        operation["description"] = format!("Use {path} instead.").into();
-        operation["responses"] = json!({ "default": { "description": V1_ANSWER } });
-        if let Some(Value::Array(parameters)) = operation.get_mut("parameters") {
-            // In `/v1`, a write without a context needs no `overwrite`.
-            parameters.retain(|parameter| parameter["$ref"] != "#/components/parameters/overwrite");
-        }
-    }
-    Some((format!("/v1/{rest}"), route))
 }

@@ -17,7 +17,6 @@ use dkvs::ServerList;
 use dkvs::servers::Host;
 
 use crate::answer::{Early, failed};
-use crate::api::Api;
 use crate::{FrontEnd, access, escape, stop, timeout};
 
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
@@ -90,10 +89,8 @@ impl Hosts<'_> {
     }
 }
 
-/// Middleware: applies the cross-site and credential checks, adds the security headers, and translates the status code
-/// for the request's API version.
+/// Middleware: applies the cross-site and credential checks, and adds the security headers.
 pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Request, next: Next) -> Response {
-    let api = Api::of(request.uri());
     let ring = front_end.client.ring();
     let hosts = Hosts { servers: ring.servers(), others: &front_end.hosts };
     let mut answer = match hosts.check(request.method(), request.headers()) {
@@ -103,7 +100,6 @@ pub(crate) async fn guard(State(front_end): State<Arc<FrontEnd>>, request: Reque
         },
         Err(reason) => failed(StatusCode::FORBIDDEN, "forbidden", &reason),
     };
-    *answer.status_mut() = api.status(answer.status());
     let headers = answer.headers_mut();
     for (name, value) in HEADERS {
         headers.entry(name).or_insert(value);

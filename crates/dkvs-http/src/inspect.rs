@@ -18,8 +18,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::answer::{Early, error, usage};
-use crate::api::Api;
-use crate::request::{self, bytes_in_query, item_name, settings};
+use crate::request::{self, bytes_in_query, item_name, rest_of, settings};
 use crate::{FrontEnd, inspect_registers, json};
 
 /// `/v2/ring` omits the virtual nodes if there are more than this, which no screen could show.
@@ -148,7 +147,7 @@ pub(crate) async fn explain(
     let answer = |(_, answer): Early| answer;
     let client = &front_end.client;
     let Explaining { db, sort } = settings(query).map_err(answer)?;
-    let key = match Api::rest_of(uri.path(), "/explain/") {
+    let key = match rest_of(uri.path(), "/explain/") {
         Some(escaped) => request::key(escaped).map_err(answer)?,
         None => bytes_in_query(&uri, "key").ok_or_else(|| answer(usage("the parameter `key` is missing")))?,
     };

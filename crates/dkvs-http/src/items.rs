@@ -21,12 +21,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use crate::answer::{CONTEXT, Early, classify, error, error_json, failure, refused, usage, with_failure};
-use crate::api::{self, Api};
+use crate::answer::{
+    CONTEXT, Early, UNKNOWN, classify, context_text, error, error_json, failure, refused, usage, with_failure,
+};
 use crate::json_body::{Checked, NoString, Text, parsed};
 use crate::keys::{DurabilityLevel, KeyWriteQuery, check_unconditional, checked_context, scope};
 use crate::range_json::page_json;
-use crate::request::{self, bytes_in_query, item_name, settings, unescaped};
+use crate::request::{self, bytes_in_query, item_name, rest_of, settings, unescaped};
 use crate::syntax::Flag;
 use crate::value_body::with_body;
 use crate::{FrontEnd, timeout};
@@ -122,13 +123,13 @@ impl Ranging {
 }
 
 fn partition_key_in(uri: &Uri) -> Bytes {
-    unescaped(Api::rest_of(uri.path(), "/items/").unwrap_or_default())
+    unescaped(rest_of(uri.path(), "/items/").unwrap_or_default())
 }
 
 /// The failure of a write to many items, with one extra field. Its outcome is unknown if it `has_written` anything.
 fn stopped(error: &Error, has_written: bool, reason: &str, field: &str, value: Value) -> Early {
     let (outcome, status, kind) =
-        if has_written { (Outcome::Unknown, api::UNKNOWN, "unknown") } else { classify(error) };
+        if has_written { (Outcome::Unknown, UNKNOWN, "unknown") } else { classify(error) };
     let mut body = failure(kind, reason);
     body[field] = value;
     (outcome, with_failure(status, body))
@@ -220,7 +221,7 @@ fn out_of_time(deleted: usize) -> Early {
     let mut body =
         failure("unknown", "the time is up, and a part of the range may be deleted; repeat the request");
     body["deleted"] = deleted.into();
-    (Outcome::Unknown, with_failure(api::UNKNOWN, body))
+    (Outcome::Unknown, with_failure(UNKNOWN, body))
 }
 
 fn check_without_context(head: &Parts) -> Result<(), Early> {
@@ -301,7 +302,7 @@ fn checked_puts(
             let reason = format!("nothing was written: add ?overwrite, or give {}", field("context"));
             return Err(refused(StatusCode::PRECONDITION_REQUIRED, "usage", &reason));
         }
-        let context = context.map(|text| checked_context(front_end, head, &name, &field("context"), &text));
+        let context = context.map(|text| checked_context(front_end, &name, &field("context"), &text));
         settings.apply(front_end.client.put(name, value.into_bytes(&field("value"))?), context.transpose()?)
     };
     items.into_iter().enumerate().map(put).collect()
@@ -310,7 +311,7 @@ fn checked_puts(
 /// The outcome of each put, in their order.
 fn report(outcomes: &[Result<Written, Error>]) -> Early {
     let outcome_json = |outcome: &Result<Written, Error>| match outcome {
-        Ok(written) => json!({ "ok": true, "context": Api::V2.context(written.context()) }),
+        Ok(written) => json!({ "ok": true, "context": context_text(written.context()) }),
         Err(error) => error_json(error),
     };
     let items: Value = outcomes.iter().map(outcome_json).collect();

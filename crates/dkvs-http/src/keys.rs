@@ -27,11 +27,11 @@ use serde::Deserialize;
 use serde_json::{Value as Json_, json};
 
 use crate::answer::{
-    CONTEXT, Early, VALUE_TYPE, add_context, add_etag, add_expiry, error, no_value, refused, usage,
+    CONTEXT, Early, NO_CONTEXT, VALUE_TYPE, add_context, add_etag, add_expiry, context_text, error, no_value,
+    refused, usage, value_json,
 };
-use crate::api::{Api, NO_CONTEXT};
 use crate::request::{self, check_whole, quorum_key_in, settings};
-use crate::syntax::{self, Flag, Preconditions, Tags};
+use crate::syntax::{self, Flag, Preconditions};
 use crate::value_body::with_reserved_body;
 use crate::watch::{self, Event};
 use crate::{FrontEnd, timeout};
@@ -120,7 +120,7 @@ pub(crate) async fn get(
         let key = quorum_key_in(&head.uri)?;
         front_end.count_quorum_key(&key);
         let settings = settings(query)?;
-        let preconditions = preconditions(&head)?;
+        let preconditions = Preconditions::parse(&head.headers)?;
         let after = settings.after.as_deref().map(|text| context_to_await(&front_end, &head, &key, text));
         let after = after.transpose()?;
         let get = || settings.apply(timeout::apply(&head, front_end.client.get(key.clone()), Get::timeout));
@@ -142,7 +142,7 @@ pub(crate) async fn get(
         let len = |got: &Got| got.values_len() * got.siblings().len().min(2);
         let (got, reserved) = front_end.memory.read(read, len).await?;
         let respond = |kind, body| with_reserved_body(kind, body, &front_end.memory, reserved);
-        show(Api::of(&head.uri), &got, settings.latest, &preconditions, respond)
+        show(&got, settings.latest, &preconditions, respond)
     };
     front_end.count_get(waits, answer).await
 }
@@ -167,26 +167,14 @@ impl KeyGetQuery {
 
 fn context_to_await(front_end: &FrontEnd, head: &Parts, key: &[u8], after: &str) -> Result<Context, Early> {
     if after != IN_HEADER {
-        return checked_context(front_end, head, key, "after", after);
+        return checked_context(front_end, key, "after", after);
     }
     let text = syntax::joined(&head.headers, CONTEXT.as_str());
     let text = text.ok_or_else(|| usage("with after=header, send the context in the header DKVS-Context"))?;
-    checked_context(front_end, head, key, "DKVS-Context", &text)
-}
-
-/// Parses the precondition headers. In `/v1`, a malformed header matches nothing instead of being an error.
-fn preconditions(head: &Parts) -> Result<Preconditions, Early> {
-    let nothing = |name| head.headers.contains_key(name).then(|| Tags::List(Vec::new()));
-    match Preconditions::parse(&head.headers) {
-        Err(_) if Api::of(&head.uri) == Api::V1 => {
-            Ok(Preconditions { if_match: nothing("If-Match"), if_none_match: nothing("If-None-Match") })
-        }
-        parsed => parsed,
-    }
+    checked_context(front_end, key, "DKVS-Context", &text)
 }
 
 fn show(
-    api: Api,
     got: &Got,
     Flag(wants_latest): Flag,
     preconditions: &Preconditions,
@@ -202,7 +190,7 @@ fn show(
         Ok(Some(value)) => respond(VALUE_TYPE, value.clone())?,
         Ok(None) => no_value(),
         Err(_) => {
-            let mut body = siblings(api, got);
+            let mut body = siblings(got);
             body["ok"] = false.into();
             body["kind"] = "siblings".into();
             body["error"] = HAS_SIBLINGS.into();
@@ -213,7 +201,7 @@ fn show(
     };
     add_etag(&mut answer, tag);
     add_expiry(&mut answer, expiry(got));
-    add_context(&mut answer, api.context(got.context()));
+    add_context(&mut answer, got.context());
     add_stand_ins(&mut answer, got.stand_ins());
     Ok((outcome, answer))
 }
@@ -229,8 +217,8 @@ impl Event for Got {
         self.cursor().to_string()
     }
 
-    fn data(&self, api: Api) -> Json_ {
-        let mut data = siblings(api, self);
+    fn data(&self) -> Json_ {
+        let mut data = siblings(self);
         data["found"] = self.siblings().iter().any(Option::is_some).into();
         data
     }
@@ -241,18 +229,18 @@ impl Event for Got {
 }
 
 /// All siblings, latest first.
-pub(crate) fn siblings(api: Api, got: &Got) -> Json_ {
+pub(crate) fn siblings(got: &Got) -> Json_ {
     let shown = got.versions().iter().filter(|version| !version.has_expired());
     let sibling = |version: &dkvs::Version| {
         let mut sibling = version
             .value
             .as_ref()
-            .map_or_else(|| json!({ "deleted": true }), |value| api.value(value, version.expires));
+            .map_or_else(|| json!({ "deleted": true }), |value| value_json(value, version.expires));
         sibling["written_ms"] = version.written.wall_ms().into();
         sibling
     };
     let values: Vec<Json_> = shown.map(sibling).collect();
-    let mut all = json!({ "ok": true, "siblings": values.len(), "context": api.context(got.context()) });
+    let mut all = json!({ "ok": true, "siblings": values.len(), "context": context_text(got.context()) });
     // The values are moved in afterwards, because `json!` would copy them.
     all["values"] = values.into();
     all
@@ -332,7 +320,7 @@ impl KeyWriteQuery {
 async fn write(head: &Parts, put: Put) -> Result<Early, Early> {
     let written = timeout::apply(head, put, Put::timeout).await.map_err(|failure| error(&failure))?;
     let mut answer = StatusCode::NO_CONTENT.into_response();
-    add_context(&mut answer, Api::of(&head.uri).context(written.context()));
+    add_context(&mut answer, written.context());
     add_stand_ins(&mut answer, written.stand_ins());
     Ok((Outcome::Ok, answer))
 }
@@ -352,7 +340,7 @@ pub(crate) fn check_unconditional(headers: &HeaderMap) -> Result<(), Early> {
 
 /// The causal context of a write. `None` replaces all values.
 ///
-/// A script whose get has failed sends no header, or an empty one. In `/v2` that must not destroy what others wrote.
+/// A script whose get has failed sends no header, or an empty one. That must not destroy what others wrote.
 fn context(
     front_end: &FrontEnd,
     head: &Parts,
@@ -363,8 +351,8 @@ fn context(
         Some(_) if overwrites => {
             Err(usage("send either DKVS-Context or ?overwrite, not both; nothing was written"))
         }
-        Some(text) => checked_context(front_end, head, key, "DKVS-Context", &text).map(Some),
-        None if overwrites || Api::of(&head.uri) == Api::V1 => Ok(None),
+        Some(text) => checked_context(front_end, key, "DKVS-Context", &text).map(Some),
+        None if overwrites => Ok(None),
         None => {
             let reason = "nothing was written: say which values this replaces. Add ?overwrite to replace all, or send \
                           the header DKVS-Context of a get to replace only those that it has found";
@@ -375,14 +363,13 @@ fn context(
 
 pub(crate) fn checked_context(
     front_end: &FrontEnd,
-    head: &Parts,
     key: &[u8],
     source: &str,
     text: &str,
 ) -> Result<Context, Early> {
     if text == NO_CONTEXT {
         return Ok(Context::default());
-    } else if text.is_empty() && Api::of(&head.uri) == Api::V2 {
+    } else if text.is_empty() {
         return Err(usage(&format!(
             "{source} is empty, which no answer's context is: check that the get has succeeded"
         )));

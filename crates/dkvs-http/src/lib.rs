@@ -15,7 +15,6 @@
 //! - `guard` refuses cross-site requests and DNS rebinding.
 //! - `access` checks credentials in a cluster with a key. Without one, it refuses the proxies that `caller` detects.
 //! - `exchange` and `linger` ensure that a refusal reaches its client, with the field `kind` that names its cause.
-//! - `api` has the differences between `/v1` and `/v2`.
 //! - `keys` and `registers` map outcomes to status codes, and `watch` lets their reads wait.
 //!
 //! Invariants: every request but a stream of events ends in bounded time, values in flight count against a memory
@@ -41,8 +40,6 @@ mod guard;
 mod access;
 
 mod caller;
-
-mod api;
 
 mod escape;
 
@@ -97,7 +94,7 @@ mod description;
 use std::sync::{Arc, Mutex};
 
 use axum::Router;
-use axum::http::{StatusCode, header};
+use axum::http::{StatusCode, Uri, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
@@ -114,7 +111,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::answer::{Early, failed};
-use crate::api::Api;
 use crate::connections::Limits;
 use crate::memory::ValueMemory;
 
@@ -256,9 +252,6 @@ fn start(
 }
 
 fn router(front_end: Arc<FrontEnd>) -> Router {
-    let not_found = || async {
-        failed(StatusCode::NOT_FOUND, "not_found", "there is no such page; /openapi.json lists all")
-    };
     let not_allowed = || async {
         failed(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -266,41 +259,45 @@ fn router(front_end: Arc<FrontEnd>) -> Router {
             "this page does not know the method; see /openapi.json",
         )
     };
-    let mut router = Router::new()
+    Router::new()
         .route("/", get(page::page))
         .route("/health", get(health::health))
         .route("/ready", get(health::ready))
         .route("/metrics", get(metrics::metrics))
+        .route("/v2/status", get(inspect::status))
+        .route("/v2/ring", get(inspect::ring))
         .route("/v2/activity", get(activity::activity))
+        .route("/v2/keys/{*key}", get(keys::get).put(keys::put).delete(keys::delete))
         .route("/v2/items/{partition}", get(items::range).post(items::put_many).delete(items::delete_range))
         .route("/v2/items/{partition}/{*sort}", get(keys::get).put(keys::put).delete(keys::delete))
         .route("/v2/counters/{*key}", get(merging::get).post(merging::change).delete(merging::delete))
         .route("/v2/sets/{*key}", get(merging::get).post(merging::change).delete(merging::delete))
         .route("/v2/hashes/{*key}", get(merging::get).post(merging::change).delete(merging::delete))
+        .route("/v2/registers/{db}", get(registers::list))
+        .route(
+            "/v2/registers/{db}/{*key}",
+            get(registers::get).put(registers::put).post(registers::post).delete(registers::delete),
+        )
         .route("/v2/locks/{db}/{*key}", put(locks::take).post(locks::renew).delete(locks::free))
         .route("/v2/browse", get(browse::databases))
         .route("/v2/browse/{space}", get(browse::list))
         .route("/v2/browse/{space}/value", get(browse::open))
         .route("/v2/explain", get(inspect::explain))
-        .route("/openapi.json", get(|| async { json(description::text()) }));
-    for api in Api::ALL {
-        let path = |route: &str| format!("{}{route}", api.prefix());
-        router = router
-            .route(&path("/status"), get(inspect::status))
-            .route(&path("/ring"), get(inspect::ring))
-            .route(&path("/explain/{*key}"), get(inspect::explain))
-            .route(&path("/keys/{*key}"), get(keys::get).put(keys::put).delete(keys::delete))
-            .route(&path("/registers/{db}"), get(registers::list))
-            .route(
-                &path("/registers/{db}/{*key}"),
-                get(registers::get).put(registers::put).post(registers::post).delete(registers::delete),
-            );
-    }
-    router
+        .route("/v2/explain/{*key}", get(inspect::explain))
+        .route("/openapi.json", get(|| async { json(description::text()) }))
         .fallback(not_found)
         .method_not_allowed_fallback(not_allowed)
         .layer(from_fn_with_state(front_end.clone(), guard::guard))
         .with_state(front_end)
+}
+
+async fn not_found(uri: Uri) -> Response {
+    let reason = if uri.path().starts_with("/v1/") {
+        "there is no /v1 any more: use /v2, whose routes /openapi.json lists"
+    } else {
+        "there is no such page; /openapi.json lists all"
+    };
+    failed(StatusCode::NOT_FOUND, "not_found", reason)
 }
 
 /// Responds with text that is already JSON.

@@ -18,10 +18,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::answer::{CONTEXT, Early, error, usage};
-use crate::api::Api;
 use crate::json_body::{Checked, NoString, Text, parsed};
 use crate::keys::{DurabilityLevel, check_unconditional, scope};
-use crate::request::{self, settings};
+use crate::request::{self, rest_of, settings};
 use crate::value_body::with_body;
 use crate::{FrontEnd, timeout};
 
@@ -150,7 +149,7 @@ impl Options {
     fn open(self, front_end: &FrontEnd, head: &Parts) -> Result<(Type, MergingKey), Early> {
         let routes = [("/counters/", Type::Counter), ("/sets/", Type::Set), ("/hashes/", Type::Hash)];
         let found =
-            routes.into_iter().find_map(|(route, kind)| Some((kind, Api::rest_of(head.uri.path(), route)?)));
+            routes.into_iter().find_map(|(route, kind)| Some((kind, rest_of(head.uri.path(), route)?)));
         let (kind, escaped) = found.expect("only these routes lead here");
         let name = request::key(escaped)?;
         front_end.count_quorum_key(&name);

@@ -14,7 +14,6 @@ use dkvs::items::{Item, ItemPage};
 use dkvs_commands::ReadableBytes;
 use serde::Serialize;
 
-use crate::api::Api;
 use crate::keys::siblings;
 
 /// The names, punctuation and numbers of one item take at most this many bytes.
@@ -82,7 +81,7 @@ impl PageWriter {
             self.raw(r#","value":"#).bytes(value)?;
         }
         if got.siblings().len() > 1 {
-            self.raw(r#","values":"#).value(&siblings(Api::V2, got)["values"])?;
+            self.raw(r#","values":"#).value(&siblings(got)["values"])?;
         }
         self.raw(r#","written_ms":"#).value(&latest.written.wall_ms())?;
         self.raw("}");

@@ -24,14 +24,15 @@ use dkvs::register::{
     Change, Changed, CommandError, Kind, OperationId, Register, RegisterError, STRING_LEN_MAX, Versioned,
 };
 use dkvs::{KeyPage, Operation, Partition};
-use dkvs_commands::Readable;
+use dkvs_commands::{Readable, ReadableBytes};
 use dkvs_metrics::Outcome;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::answer::{Early, VALUE_TYPE, add_etag, add_expiry, error, failure, no_value, refused, usage};
-use crate::api::{self, Api};
-use crate::request::{self, check_whole, database, settings};
+use crate::answer::{
+    Early, UNKNOWN, VALUE_TYPE, add_etag, add_expiry, error, failure, no_value, refused, usage, value_json,
+};
+use crate::request::{self, check_whole, database, rest_of, settings};
 use crate::syntax::{self, Preconditions, Tags};
 use crate::value_body::{with_body, with_reserved_body};
 use crate::watch::{self, Event};
@@ -126,7 +127,7 @@ pub(crate) async fn get(
         };
         let (found, reserved) = front_end.memory.read(read, Event::values_len).await?;
         let Some(found) = found else {
-            return Ok(absent(wait.is_some() || Api::of(&head.uri) == Api::V2));
+            return Ok(absent());
         };
         let tag = found.version.to_string();
         let (outcome, mut answer) = if preconditions.exclude(&tag) {
@@ -150,12 +151,12 @@ impl Event for Option<Versioned> {
         self.as_ref().map_or(0, |found| found.version).to_string()
     }
 
-    fn data(&self, api: Api) -> serde_json::Value {
+    fn data(&self) -> serde_json::Value {
         let Some(found) = self else { return json!({ "ok": true, "found": false }) };
         let mut data = match found.collection() {
             Some(collection) => json!({ "elements": Readable(&collection), "expires_ms": found.expires }),
             None if found.kind == Kind::STREAM => json!({ "expires_ms": found.expires }),
-            None => api.value(&found.value, found.expires),
+            None => value_json(&found.value, found.expires),
         };
         data["ok"] = true.into();
         data["found"] = true.into();
@@ -187,11 +188,11 @@ pub(crate) async fn list(
     query: Result<Query<RegisterListQuery>, QueryRejection>,
 ) -> Response {
     let answer = async {
-        let db = database(Api::rest_of(uri.path(), ROUTE).unwrap_or_default())?;
+        let db = database(rest_of(uri.path(), ROUTE).unwrap_or_default())?;
         let from = settings(query)?.from.map_or(Ok(Partition::new(0)), |from| cursor(&from))?;
         let page = front_end.client.register_keys(db, from, PAGE_RECORDS).await;
         let KeyPage { keys, next } = page.map_err(|failed| error(&failed))?;
-        let keys: Vec<_> = keys.iter().map(|key| Api::of(&uri).key(key)).collect();
+        let keys: Vec<_> = keys.iter().map(|key| ReadableBytes(key)).collect();
         let page = json!({ "ok": true, "keys": keys, "next": next.map(|next| next.to_string()) });
         with_body("application/json", page.to_string().into(), &front_end.memory)
     };
@@ -208,8 +209,7 @@ fn cursor(text: &str) -> Result<Partition, Early> {
 
 /// The register that a path names after `route`.
 pub(crate) fn register_in(front_end: &FrontEnd, head: &Parts, route: &str) -> Result<Register, Early> {
-    let (db, key) =
-        Api::rest_of(head.uri.path(), route).and_then(|rest| rest.split_once('/')).unwrap_or_default();
+    let (db, key) = rest_of(head.uri.path(), route).and_then(|rest| rest.split_once('/')).unwrap_or_default();
     let db = database(db)?;
     let key = request::key(key)?;
     front_end.count_register(db, &key);
@@ -268,11 +268,7 @@ pub(crate) async fn delete(
         let writing = RegisterWrite::parse(&front_end, &head)?;
         let NoSettings {} = settings(query)?;
         let had_value = writing.send(writing.register.delete(), None).await?.result;
-        if had_value {
-            Ok((Outcome::Ok, StatusCode::NO_CONTENT.into_response()))
-        } else {
-            Ok(absent(Api::of(&head.uri) == Api::V2))
-        }
+        if had_value { Ok((Outcome::Ok, StatusCode::NO_CONTENT.into_response())) } else { Ok(absent()) }
     };
     front_end.count(Operation::Delete, answer).await
 }
@@ -353,11 +349,9 @@ fn done(answer: impl IntoResponse, version: u64) -> Early {
 
 /// The 404 for a register without a value. The ETag 0 lets a long poll continue from here, and distinguishes this 404
 /// from that of a wrong URL.
-fn absent(has_tag: bool) -> Early {
+fn absent() -> Early {
     let (outcome, mut answer) = no_value();
-    if has_tag {
-        add_etag(&mut answer, 0);
-    }
+    add_etag(&mut answer, 0);
     (outcome, answer)
 }
 
@@ -366,7 +360,7 @@ fn unknown(cause: impl Display, id: OperationId) -> Early {
         format!("{cause}. Repeat the request with the header \"DKVS-Operation: {id}\": it counts once");
     let mut body = failure("unknown", &reason);
     body["id"] = id.to_string().into();
-    (Outcome::Unknown, (api::UNKNOWN, [(OPERATION, id.to_string())], body).into_response())
+    (Outcome::Unknown, (UNKNOWN, [(OPERATION, id.to_string())], body).into_response())
 }
 
 pub(crate) fn not_done(failed: &RegisterError) -> Early {

@@ -14,13 +14,17 @@ use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, timeout_at};
 
 use crate::answer::{Early, error, refused, usage};
-use crate::api::Api;
 use crate::memory::{Reservation, SLOW_LEN, SLOW_TIME, ValueMemory};
 use crate::query;
 
+/// The rest of a path after its version and `route`, as `color` for `/v2/keys/color` and `/keys/`.
+pub(crate) fn rest_of<'p>(path: &'p str, route: &str) -> Option<&'p str> {
+    path.strip_prefix("/v2")?.strip_prefix(route)
+}
+
 /// Percent-decodes the key in the path. It may hold any bytes, including unescaped slashes.
 pub(crate) fn key_in(uri: &Uri, route: &str) -> Result<Bytes, Early> {
-    key(Api::rest_of(uri.path(), route).unwrap_or_default())
+    key(rest_of(uri.path(), route).unwrap_or_default())
 }
 
 pub(crate) fn key(escaped: &str) -> Result<Bytes, Early> {
@@ -30,7 +34,7 @@ pub(crate) fn key(escaped: &str) -> Result<Bytes, Early> {
 
 /// The key of `/keys/{key}`, or the name of the item `/items/{partition}/{sort}`.
 pub(crate) fn quorum_key_in(uri: &Uri) -> Result<Bytes, Early> {
-    match Api::rest_of(uri.path(), "/items/").and_then(|rest| rest.split_once('/')) {
+    match rest_of(uri.path(), "/items/").and_then(|rest| rest.split_once('/')) {
         Some((partition_key, sort_key)) => item_name(&unescaped(partition_key), &unescaped(sort_key)),
         None => key_in(uri, "/keys/"),
     }

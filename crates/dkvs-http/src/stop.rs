@@ -16,8 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::answer::{Early, failed, refused};
-use crate::api;
+use crate::answer::{Early, UNKNOWN, failed, refused};
 use crate::linger::Refusal;
 
 /// The time for requests in flight. Those that take longer are [cut off](cut_off).
@@ -66,5 +65,5 @@ pub(crate) fn stopping() -> Early {
 
 /// The answer to a request that has outlasted [`GRACE`].
 pub(crate) fn cut_off(is_read: bool) -> Early {
-    if is_read { stopping() } else { (Outcome::Unknown, failed(api::UNKNOWN, "unknown", CUT_OFF)) }
+    if is_read { stopping() } else { (Outcome::Unknown, failed(UNKNOWN, "unknown", CUT_OFF)) }
 }

@@ -24,7 +24,6 @@ use serde_json::Value as Json;
 use tokio::time::{Instant, sleep};
 
 use crate::answer::{Early, error, error_json, refused, usage};
-use crate::api::Api;
 use crate::detached::Endless;
 use crate::progress::ConnectionActivity;
 use crate::stop::stopping;
@@ -52,7 +51,7 @@ const STATUS_DELAY: Duration = Duration::from_millis(250);
 pub(crate) trait Event: Send + 'static {
     /// The state's entity tag, without the quotes.
     fn id(&self) -> String;
-    fn data(&self, api: Api) -> Json;
+    fn data(&self) -> Json;
     /// The bytes of the state's values.
     fn values_len(&self) -> usize;
 }
@@ -140,10 +139,9 @@ pub(crate) async fn events<T: Event>(
     states: Watch<T>,
 ) -> Result<Early, Early> {
     let mut waiter = Waiter::new(front_end, head, states)?;
-    let api = Api::of(&head.uri);
     let first = match waiter.next(STATUS_DELAY).await {
         // A browser never tries again after a status other than 200, so an outage at the start is an event too.
-        Wake::State(Err(error)) if api == Api::V2 && !error.ends_watch() => Wake::State(Err(error)),
+        Wake::State(Err(error)) if !error.ends_watch() => Wake::State(Err(error)),
         wake @ (Wake::State(_) | Wake::Quiet | Wake::Revoked | Wake::Ended) => {
             wake.before_status()?.map_or(Wake::Quiet, |state| Wake::State(Ok(state)))
         }
@@ -157,7 +155,7 @@ pub(crate) async fn events<T: Event>(
             Wake::State(Ok(state)) => {
                 let _permit = waiter.front_end.memory.take_for_event(2 * state.values_len()).await;
                 Bytes::from_owner(Charged {
-                    text: format!("id: {}\ndata: {}\n\n", state.id(), state.data(api)),
+                    text: format!("id: {}\ndata: {}\n\n", state.id(), state.data()),
                     _permit,
                 })
             }

@@ -33,18 +33,19 @@ fn a_user_cuts_the_link_writes_on_both_sides_and_sees_the_siblings_meet() {
     let directory = tempfile::tempdir().unwrap();
     let Datacenters { process, http: sides } = Datacenters::start(directory.path());
     let client = |line: &str| client(directory.path(), ([127, 0, 0, 1], process.base_port()).into(), line);
-    let put = |path: &str| http(sides[0], &format!("PUT /v1/keys/{path}"), &[], b"v").status.to_string();
+    let put =
+        |path: &str| http(sides[0], &format!("PUT /v2/keys/{path}&overwrite"), &[], b"v").status.to_string();
     until("204", || put("first?scope=each"));
-    assert_eq!(http(sides[1], "GET /v1/keys/first", &[], b"").text(), "v");
+    assert_eq!(http(sides[1], "GET /v2/keys/first", &[], b"").text(), "v");
     assert_eq!(put("first?scope=everywhere"), "400");
 
     process.signal("USR1");
-    until("202", || put("first?scope=each"));
+    until("504", || put("first?scope=each"));
     assert_eq!(client("--datacenter eu put color green"), "0: OK\n");
     assert_eq!(client("--datacenter us put color blue"), "0: OK\n");
     assert_eq!(client("--datacenter eu get color"), "0: OK green\n");
     assert_eq!(http(sides[1], "GET /ready?quorum", &[], b"").status, 200);
-    let lag = || http(sides[0], "GET /v1/status", &[], b"").json()["datacenters"][1]["lag_ms"].as_u64();
+    let lag = || http(sides[0], "GET /v2/status", &[], b"").json()["datacenters"][1]["lag_ms"].as_u64();
     until("true", || (lag() > Some(1_000)).to_string());
     until("registers have stopped in eu and us", || client("status"));
     assert!(client("explain color").contains(" in us: record"));

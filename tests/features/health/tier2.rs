@@ -47,7 +47,7 @@ async fn a_server_on_an_older_copy_of_its_disk_is_shown_as_such_everywhere() {
     assert!(remarks.contains(&format!("unhealthy: {server} runs on an older copy of its disk")), "{remarks}");
     front_end_shows(front_ends[2], server, "older_copy", "runs on an older copy of its disk");
     eventually("another front end to show it", || async {
-        let status = http(front_ends[0], "GET /v1/status", &[], b"").json();
+        let status = http(front_ends[0], "GET /v2/status", &[], b"").json();
         (status["servers"][2]["health"] == "older_copy").then_some(())
     })
     .await;
@@ -62,7 +62,7 @@ async fn a_server_that_has_left_gets_no_traffic_and_no_restart() {
     eventually("the command", || async { client(&fleet, "", &remove).status.success().then_some(()) }).await;
     eventually("its log", || async { fleet.log_since(2, 0).contains("health=\"left\"").then_some(()) }).await;
     // With this the front end learns that its server is no member.
-    assert_eq!(http(front_ends[2], "GET /v1/status", &[], b"").status, 200);
+    assert_eq!(http(front_ends[2], "GET /v2/status", &[], b"").status, 200);
     front_end_shows(front_ends[2], fleet.address(2), "left", "has left the cluster");
 }
 

@@ -23,8 +23,6 @@ fn generated_requests_get_the_answers_of_the_description() {
         .args(["--max-examples", "20", "--generation-deterministic", "--continue-on-failure"])
         .args(["--exclude-checks", "positive_data_acceptance"])
         .args(["--header", "DKVS-Timeout: 30"])
-        // The description has no schemas for the answers of `/v1`.
-        .arg("--exclude-deprecated")
         .current_dir(directory.path())
         .output()
         .unwrap();

@@ -9,16 +9,16 @@ use dkvs_tests::PATIENCE;
 use dkvs_tests::http::{HttpAnswer, http};
 
 /// Sends a request such as `GET 1/key` as docs/reference/http-api.md says: again after a 503, and with its id after a
-/// 202.
+/// 504.
 pub(crate) fn ask(front_end: SocketAddr, request: &str, headers: &[(&str, &str)], body: &[u8]) -> HttpAnswer {
-    let (request, start) = (request.replacen(' ', " /v1/registers/", 1), Instant::now());
+    let (request, start) = (request.replacen(' ', " /v2/registers/", 1), Instant::now());
     let mut id = None::<String>;
     loop {
         let mut headers = headers.to_vec();
         headers.extend(id.as_deref().map(|id| ("dkvs-operation", id)));
         let answer = http(front_end, &request, &headers, body);
         match answer.status {
-            202 => id = Some(answer.header("dkvs-operation").into()),
+            504 => id = Some(answer.header("dkvs-operation").into()),
             503 => {}
             _ => return answer,
         }

@@ -23,7 +23,7 @@ fn a_change_is_made_only_if_its_precondition_holds() {
     let head = ask(c, "HEAD 1/k", &[], b"");
     assert_eq!((version(&head, 200), head.header("content-length"), head.body.len()), (first, "4", 0));
     assert_eq!(ask(c, "GET 2/k", &[], b"").status, 404, "each database has its own keys");
-    assert_eq!(http(c, "GET /v1/keys/k", &[], b"").status, 404);
+    assert_eq!(http(c, "GET /v2/keys/k", &[], b"").status, 404);
 
     let (tag, weak, list) =
         (got.header("etag"), format!("W/\"{first}\""), format!("\"1\", \"{first}\", \"x\""));

@@ -41,7 +41,7 @@ fn each_increment_counts_once_even_if_it_is_repeated_at_another_front_end() {
     let taken = ask(a, "POST 1/n?add=-10&ttl=3600", &[], b"");
     assert_eq!(taken.body, b"20");
 
-    let explained = wait_for(a, "/v1/explain/n?db=1", |explained| explained["agree"] == true);
+    let explained = wait_for(a, "/v2/explain/n?db=1", |explained| explained["agree"] == true);
     let accepted = &explained["acceptors"][2]["accepted"];
     assert_eq!(
         (&accepted["version"], &accepted["type"]),
@@ -56,7 +56,7 @@ fn each_increment_counts_once_even_if_it_is_repeated_at_another_front_end() {
             .map(|server| server["registers"][field].clone())
             .collect()
     };
-    let status = wait_for(b, "/v1/status", |status| {
+    let status = wait_for(b, "/v2/status", |status| {
         registers(status, "voting") == ["yes"; 3] && registers(status, "registers") == [1; 3]
     });
     assert!(registers(&status, "done").iter().filter_map(Value::as_u64).sum::<u64>() >= 31, "{status}");
@@ -72,14 +72,14 @@ fn each_increment_counts_once_even_if_it_is_repeated_at_another_front_end() {
         from = page["next"].as_str().map(|next| format!("?from={next}"));
     }
     keys.sort();
-    assert_eq!(keys, [r#"{"key":"a/b c"}"#, r#"{"key":"n"}"#, r#"{"key_base64":"/w=="}"#]);
+    assert_eq!(keys, [r#""a/b c""#, r#""n""#, r#"{"base64":"/w=="}"#]);
 
     // Frozen servers take the request and never answer, so nobody can say that nothing was done.
     fleet.pause(1);
     fleet.pause(2);
-    let unknown = http(a, "POST /v1/registers/1/n?add=5", &[], b"");
+    let unknown = http(a, "POST /v2/registers/1/n?add=5", &[], b"");
     let id = [("dkvs-operation", unknown.header("dkvs-operation"))];
-    assert_eq!((unknown.status, &unknown.json()["id"]), (202, &json!(id[0].1)), "{}", unknown.text());
+    assert_eq!((unknown.status, &unknown.json()["id"]), (504, &json!(id[0].1)), "{}", unknown.text());
     fleet.signal(1, "CONT");
     fleet.kill(&[2]);
     let answers = [b, a, b].map(|front_end| ask(front_end, "POST 1/n?add=5", &id, b""));

@@ -10,18 +10,25 @@ fn a_wrong_request_is_told_what_is_wrong_and_changes_nothing() {
     let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
     let front_end = front_ends[0];
     let cases = [
-        ("GET /v1/keys/", 404, "not_found", "/openapi.json"),
-        ("POST /v1/keys/k", 405, "usage", "/openapi.json"),
-        ("PUT /v1/keys/k?ttl=soon", 400, "usage", "ttl must be a number of seconds"),
-        ("PUT /v1/keys/k?ttl=0", 400, "usage", "1 ms to 100 years"),
-        ("PUT /v1/keys/k?r=2", 400, "usage", "no parameter `r` here; this request takes `n`, `w`"),
-        ("PUT /v1/keys/k?w=-1", 400, "usage", "w must be a positive"),
-        ("PUT /v1/keys/k?w=1&w=1", 400, "usage", "`w` is given twice"),
-        ("PUT /v1/keys/k?escape=percent", 400, "usage", "escape must be tilde"),
-        ("PUT /v1/keys/k~2?escape=tilde", 400, "usage", "two hexadecimal digits"),
-        ("PUT /v1/keys/k?w=4", 400, "usage", "w is 4; it must be at most 3, the number of copies (n)"),
-        ("DELETE /v1/keys/k?ttl=5", 400, "usage", "a deletion does not expire"),
-        ("GET /v1/keys/k?n=9", 400, "usage", "n is 9; it must be at most 3, the number of servers"),
+        ("GET /v2/keys/", 404, "not_found", "/openapi.json"),
+        ("POST /v2/keys/k", 405, "usage", "/openapi.json"),
+        ("PUT /v2/keys/k?ttl=soon", 400, "usage", "ttl must be a number of seconds"),
+        ("PUT /v2/keys/k?overwrite&ttl=0", 400, "usage", "1 ms to 100 years"),
+        ("PUT /v2/keys/k?r=2", 400, "usage", "no parameter `r` here; this request takes `n`, `w`"),
+        ("PUT /v2/keys/k?w=-1", 400, "usage", "w must be a positive"),
+        ("PUT /v2/keys/k?w=1&w=1", 400, "usage", "`w` is given twice"),
+        ("PUT /v2/keys/k?escape=percent", 400, "usage", "escape must be tilde"),
+        ("PUT /v2/keys/k~2?escape=tilde", 400, "usage", "two hexadecimal digits"),
+        (
+            "PUT /v2/keys/k?overwrite&w=4",
+            400,
+            "usage",
+            "w is 4; it must be at most 3, the number of copies (n)",
+        ),
+        ("DELETE /v2/keys/k?ttl=5", 400, "usage", "a deletion does not expire"),
+        ("GET /v2/keys/k?n=9", 400, "usage", "n is 9; it must be at most 3, the number of servers"),
+        ("PUT /v2/keys/k", 428, "usage", "?overwrite"),
+        ("PUT /v1/keys/k", 404, "not_found", "use /v2"),
         ("GET /v2", 404, "not_found", "/openapi.json"),
     ];
     for (request, status, kind, reason) in cases {
@@ -33,13 +40,13 @@ fn a_wrong_request_is_told_what_is_wrong_and_changes_nothing() {
     for header in
         [("origin", "http://evil.example"), ("host", "evil.example"), ("sec-fetch-site", "cross-site")]
     {
-        let answer = http(front_end, "PUT /v1/keys/k", &[header], b"v");
+        let answer = http(front_end, "PUT /v2/keys/k?overwrite", &[header], b"v");
         assert_eq!((answer.status, answer.json()["kind"].as_str()), (403, Some("forbidden")), "{header:?}");
     }
-    assert_eq!(http(front_end, "OPTIONS /v1/keys/k", &[], b"").header("access-control-allow-origin"), "");
+    assert_eq!(http(front_end, "OPTIONS /v2/keys/k", &[], b"").header("access-control-allow-origin"), "");
     let long = "x".repeat(1 << 20);
-    assert_eq!(http(front_end, "GET /v1/keys/k", &[("x", &long)], b"").status, 431);
-    assert_eq!(get(front_end, "/v1/keys/k").status, 404);
+    assert_eq!(http(front_end, "GET /v2/keys/k", &[("x", &long)], b"").status, 431);
+    assert_eq!(get(front_end, "/v2/keys/k").status, 404);
 }
 
 #[test]
@@ -47,7 +54,7 @@ fn a_condition_or_a_range_is_honoured_or_refused() {
     let directory = tempfile::tempdir().unwrap();
     let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
     let front_end = front_ends[0];
-    assert_eq!(put(front_end, "/v1/keys/k", b"kept").status, 204);
+    assert_eq!(put(front_end, "/v2/keys/k?overwrite", b"kept").status, 204);
     let cases = [
         (("If-Match", "\"tag\""), 412),
         (("If-Match", "*"), 200),
@@ -58,15 +65,16 @@ fn a_condition_or_a_range_is_honoured_or_refused() {
         (("Range", "bytes=1-1"), 200),
     ];
     for (header, status_of_get) in cases {
-        for (request, body) in [("PUT /v1/keys/k", &b"x"[..]), ("DELETE /v1/keys/k", b"")] {
+        for (request, body) in [("PUT /v2/keys/k?overwrite", &b"x"[..]), ("DELETE /v2/keys/k?overwrite", b"")]
+        {
             let answer = http(front_end, request, &[header], body);
             assert_eq!(answer.status, 400, "{request} with {header:?}");
             assert!(answer.json()["error"].as_str().unwrap().starts_with(header.0), "{answer:?}");
         }
-        assert_eq!(http(front_end, "GET /v1/keys/k", &[header], b"").status, status_of_get, "{header:?}");
-        assert_eq!(http(front_end, "GET /v1/keys/none", &[header], b"").status, 404, "{header:?}");
+        assert_eq!(http(front_end, "GET /v2/keys/k", &[header], b"").status, status_of_get, "{header:?}");
+        assert_eq!(http(front_end, "GET /v2/keys/none", &[header], b"").status, 404, "{header:?}");
     }
-    assert_eq!(get(front_end, "/v1/keys/k").body, b"kept");
+    assert_eq!(get(front_end, "/v2/keys/k").body, b"kept");
 }
 
 #[test]
@@ -79,7 +87,8 @@ fn a_front_end_behind_a_proxy_accepts_the_names_that_it_is_told() {
         ("kv.example.org", "https://evil.example", 403),
         ("evil.example", "https://evil.example", 403),
     ] {
-        let answer = http(front_ends[0], "PUT /v1/keys/k", &[("host", host), ("origin", origin)], b"v");
+        let answer =
+            http(front_ends[0], "PUT /v2/keys/k?overwrite", &[("host", host), ("origin", origin)], b"v");
         assert_eq!(answer.status, status, "{host} {origin}: {answer:?}");
     }
 }
@@ -89,17 +98,17 @@ fn probes_tell_of_this_server_and_status_codes_of_the_others() {
     let directory = tempfile::tempdir().unwrap();
     let (mut fleet, front_ends) = fleet_with_front_ends(directory.path(), "ping_interval_ms = 50");
     let front_end = front_ends[0];
-    assert_eq!(put(front_end, "/v1/keys/k", b"v").status, 204);
+    assert_eq!(put(front_end, "/v2/keys/k?overwrite", b"v").status, 204);
     for path in ["/health", "/ready", "/ready?quorum", "/ready?filled"] {
         assert_eq!(get(front_end, path).status, 200, "{path}");
     }
     fleet.kill(&[1, 2]);
-    let read = get(front_end, "/v1/keys/k");
+    let read = get(front_end, "/v2/keys/k");
     assert_eq!((read.status, read.header("retry-after")), (503, "1"), "{read:?}");
-    assert_eq!(get(front_end, "/v1/keys/k?r=1").body, b"v");
-    let written = put(front_end, "/v1/keys/k", b"w");
-    assert_eq!((written.status, written.json()["kind"].as_str()), (202, Some("unknown")), "{written:?}");
-    let status = get(front_end, "/v1/status").json();
+    assert_eq!(get(front_end, "/v2/keys/k?r=1").body, b"v");
+    let written = put(front_end, "/v2/keys/k?overwrite", b"w");
+    assert_eq!((written.status, written.json()["kind"].as_str()), (504, Some("unknown")), "{written:?}");
+    let status = get(front_end, "/v2/status").json();
     let states: Vec<_> =
         status["servers"].as_array().unwrap().iter().map(|server| &server["state"]).collect();
     assert_eq!(states, ["up", "down", "down"]);

@@ -1,4 +1,4 @@
-//! Where `/v2` differs from `/v1`, and what both read by the specifications.
+//! The statuses of failures, and the headers that the front end reads by their specifications.
 
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use serde_json::json;
@@ -22,10 +22,8 @@ fn no_failure_looks_like_success_or_like_an_unchanged_key() {
     for (request, tag) in polls {
         assert_eq!(ask(&request, &[("if-none-match", &tag)]).status, 503, "{request}");
     }
-    for (request, status) in [("PUT /v2/keys/other?overwrite", 504), ("PUT /v1/keys/other", 202)] {
-        let unknown = ask(request, &[]);
-        assert_eq!((unknown.status, &unknown.json()["kind"]), (status, &json!("unknown")));
-    }
+    let unknown = ask("PUT /v2/keys/other?overwrite", &[]);
+    assert_eq!((unknown.status, &unknown.json()["kind"]), (504, &json!("unknown")));
     // A repetition may follow a copy that was done, so its outcome is unknown whatever the owners say.
     let id = "8".repeat(32) + &"0".repeat(16);
     let unknown = ask("POST /v2/registers/1/n?add=1", &[("dkvs-operation", &id)]);
@@ -33,16 +31,15 @@ fn no_failure_looks_like_success_or_like_an_unchanged_key() {
 }
 
 #[test]
-fn both_versions_read_weak_tags_and_weights() {
+fn a_get_reads_weak_tags_and_weights() {
     let directory = tempfile::tempdir().unwrap();
     let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
     assert_eq!(http(front_ends[0], "PUT /v2/keys/k?overwrite", &[], b"v").status, 204);
-    for request in ["GET /v1/keys/k", "GET /v2/keys/k"] {
-        let got = http(front_ends[0], request, &[("accept", "*/*, text/event-stream;q=0")], b"");
-        assert_eq!(got.body, b"v");
-        let weak = format!("W/{}", got.header("etag"));
-        assert_eq!(http(front_ends[0], request, &[("if-match", &weak)], b"").status, 412);
-        let lines = [("if-none-match", "\"other\""), ("if-none-match", &weak)];
-        assert_eq!(http(front_ends[0], request, &lines, b"").status, 304);
-    }
+    let request = "GET /v2/keys/k";
+    let got = http(front_ends[0], request, &[("accept", "*/*, text/event-stream;q=0")], b"");
+    assert_eq!(got.body, b"v");
+    let weak = format!("W/{}", got.header("etag"));
+    assert_eq!(http(front_ends[0], request, &[("if-match", &weak)], b"").status, 412);
+    let lines = [("if-none-match", "\"other\""), ("if-none-match", &weak)];
+    assert_eq!(http(front_ends[0], request, &lines, b"").status, 304);
 }

@@ -184,8 +184,8 @@ const COMMANDS: &str = "put --json text value; put --json --ttl 1h bytes @bytes;
     hash add --json sold tea 1; hash get --json sold; item put --json room first hello; item range --json room; \
     keys --json --long; largest --json; largest --json --db 16";
 
-const REQUESTS: &str = "/health /ready /v1/status /v1/ring /v1/ring?key=text /v1/explain/text /v1/explain/bytes \
-    /v1/keys/none /v1/keys/twins /v1/keys/text?r=3 /v1/registers/1 /v1/explain/lock?db=1 \
+const REQUESTS: &str = "/health /ready /v2/status /v2/ring /v2/ring?key=text /v2/explain/text /v2/explain/bytes \
+    /v2/keys/none /v2/keys/text?r=3 /v2/explain/lock?db=1 \
     /v2/keys/twins /v2/registers/1 /v2/counters/hits /v2/sets/cart /v2/hashes/sold /v2/items/room";
 
 const TWINS: &str = r#"{"key":"twins","siblings":[{"value":"a"},{"value_base64":"/w=="}]}"#;

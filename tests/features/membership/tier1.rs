@@ -20,13 +20,13 @@ async fn the_front_ends_follow_a_change_of_servers() {
     old.start(&old.all());
     let mut redis = RawClient::connect(redis).await;
     assert_eq!(redis.ask("MSET a 1 b 2").await, "OK");
-    assert_eq!(http(front_end, "GET /v1/keys/a", &[], b"").text(), "1");
+    assert_eq!(http(front_end, "GET /v2/keys/a", &[], b"").text(), "1");
 
     let [fourth, fifth] = ["4", "5"].map(|name| alone(directory.path(), name));
     let servers = [name(&old, 0), name(&fourth, 0), name(&fifth, 0)];
     change_to(&old.client(config()).await, &servers, &[]).await;
     assert_eq!(redis.ask("MGET a b").await, "[1, 2]");
-    assert_eq!(http(front_end, "PUT /v1/keys/a", &[], b"3").status, 204);
+    assert_eq!(http(front_end, "PUT /v2/keys/a?overwrite", &[], b"3").status, 204);
     old.kill(&[1, 2]);
     assert_eq!(redis.ask("GET a").await, "3");
 }

@@ -44,9 +44,12 @@ fn metrics_count_requests() {
     let before = metrics(front_ends[0], "");
     assert!(before.contains("dkvs_peer_up{"), "{before}");
     for number in 0..10 {
-        assert_eq!(http(front_ends[0], &format!("PUT /v1/keys/{number}?w=3"), &[], b"v").status, 204);
+        assert_eq!(
+            http(front_ends[0], &format!("PUT /v2/keys/{number}?overwrite&w=3"), &[], b"v").status,
+            204
+        );
     }
-    assert_eq!(http(front_ends[0], "GET /v1/keys/none", &[], b"").status, 404);
+    assert_eq!(http(front_ends[0], "GET /v2/keys/none", &[], b"").status, 404);
     let after = metrics(front_ends[0], "");
     assert_eq!(samples(&after), samples(&before), "all labels are there from the start");
 
@@ -157,7 +160,7 @@ fn the_dashboard_and_the_alerts_use_metrics_that_exist() {
     let mut client = TcpStream::connect(redis).unwrap();
     client.write_all(b"INCR n\r\nQUIT\r\n").unwrap();
     client.read_to_end(&mut Vec::new()).unwrap();
-    let status = || http(front_ends[0], "GET /v1/status", &[], b"").json()["servers"].to_string();
+    let status = || http(front_ends[0], "GET /v2/status", &[], b"").json()["servers"].to_string();
     let start = std::time::Instant::now();
     while !status().to_lowercase().contains(r#"[{"command":"incr","count":1,"reason":"quorum_keys"}]"#) {
         assert!(start.elapsed() < dkvs_tests::PATIENCE, "no refused command in {}", status());

@@ -36,9 +36,12 @@ fn metrics_pass_prometheus_own_parsers() {
     let directory = tempfile::tempdir().unwrap();
     let (_fleet, front_ends) = fleet_with_front_ends(directory.path(), "");
     for number in 0..10 {
-        assert_eq!(http(front_ends[0], &format!("PUT /v1/keys/{number}?w=3"), &[], b"v").status, 204);
+        assert_eq!(
+            http(front_ends[0], &format!("PUT /v2/keys/{number}?overwrite&w=3"), &[], b"v").status,
+            204
+        );
     }
-    assert_eq!(http(front_ends[0], "GET /v1/keys/none", &[], b"").status, 404);
+    assert_eq!(http(front_ends[0], "GET /v2/keys/none", &[], b"").status, 404);
     let metrics = |accept| http(front_ends[0], "GET /metrics", &[("accept", accept)], b"").text();
     let plain = metrics("");
     let open = metrics("application/openmetrics-text;version=1.0.0;q=0.5,text/plain;q=0.2");

@@ -66,14 +66,14 @@ fn each_role_may_use_its_part_of_the_http_front_end() {
         fleet_with_front_ends(directory.path(), "cluster_key = \"cluster.key\"\nrevoked = [\"eve\"]");
     let front_end = front_ends[0];
     for (request, needed, done) in [
-        ("PUT /v1/keys/k", Role::Write, 204),
-        ("GET /v1/keys/k", Role::Read, 200),
-        ("DELETE /v1/keys/k", Role::Write, 204),
-        ("GET /v1/ring", Role::Read, 200),
+        ("PUT /v2/keys/k?overwrite", Role::Write, 204),
+        ("GET /v2/keys/k", Role::Read, 200),
+        ("DELETE /v2/keys/k?overwrite", Role::Write, 204),
+        ("GET /v2/ring", Role::Read, 200),
         ("GET /v2/browse", Role::Read, 200),
         ("GET /v2/activity", Role::Admin, 200),
-        ("GET /v1/status", Role::Admin, 200),
-        ("GET /v1/explain/k", Role::Admin, 200),
+        ("GET /v2/status", Role::Admin, 200),
+        ("GET /v2/explain/k", Role::Admin, 200),
     ] {
         for role in [Role::Monitor, Role::Read, Role::Write, Role::Admin] {
             let answer = http(front_end, request, &[("authorization", &bearer(&credential(role)))], b"v");
@@ -142,7 +142,7 @@ fn front_ends_with_a_certificate_encrypt_everything() {
     let answer = ask_encrypted(redis, &trusted, &request).unwrap();
     assert!(answer == format!("+OK\r\n+OK\r\n$1000000\r\n{long}\r\n+OK\r\n"), "{} bytes", answer.len());
     let request = format!(
-        "GET /v1/keys/a HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nauthorization: Bearer {line}\r\n\r\n"
+        "GET /v2/keys/a HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\nauthorization: Bearer {line}\r\n\r\n"
     );
     let answer = ask_encrypted(web, &trusted, &request).unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with(&long), "{} bytes", answer.len());

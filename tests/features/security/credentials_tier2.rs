@@ -540,14 +540,14 @@ async fn a_running_cluster_gets_its_first_key() {
     old.go_on().await;
     new.go_on().await;
     old.end().await;
-    assert_eq!(http(front_ends[0], "GET /v1/keys/a", &[], b"").status, 200);
+    assert_eq!(http(front_ends[0], "GET /v2/keys/a", &[], b"").status, 200);
 
     secrets.drop_unused(0);
     write_key(directory.path(), &secrets);
     reload(&fleet).await;
     new.go_on().await;
     new.end().await;
-    assert_eq!(http(front_ends[0], "GET /v1/keys/a", &[], b"").status, 401);
+    assert_eq!(http(front_ends[0], "GET /v2/keys/a", &[], b"").status, 401);
     let refused = timeout(PATIENCE / 60, open.get("a")).await;
     assert!(!matches!(refused, Ok(Ok(_))), "it has no credential: {refused:?}");
 }

@@ -14,9 +14,9 @@ use dkvs_tests::keys::{credential, secrets, write_key};
 use dkvs_tests::processes::binary;
 use dkvs_tests::{PATIENCE, eventually, free_ports};
 
-pub(crate) const KEY: &str = "/v1/keys/k";
+pub(crate) const KEY: &str = "/v2/keys/k";
 
-pub(crate) const REGISTER: &str = "/v1/registers/1/k";
+pub(crate) const REGISTER: &str = "/v2/registers/1/k";
 
 pub(crate) struct Server {
     pub(crate) fleet: Fleet,

@@ -31,7 +31,7 @@ async fn a_long_poll_returns_the_next_state_or_304() {
     for (path, wait, tag, reason) in [
         (KEY, "-1", tag, "from 0 to 600"),
         (KEY, "60", "*", "one ETag of this key"),
-        ("/v1/keys/other", "60", tag, "get the key again"),
+        ("/v2/keys/other", "60", tag, "get the key again"),
         (REGISTER, "60", "\"9000000000000000\"", "has never had"),
     ] {
         let answer = poll(path, wait, tag);

@@ -73,15 +73,16 @@ async fn clients_that_stop_reading_or_sending_cost_only_themselves() {
         write!(stream, "{head}\r\nhost: localhost\r\n{authorization}\r\n\r\n").unwrap();
         stream
     };
-    let _sleepers = [(); 7].map(|()| begin("GET /v1/keys/long HTTP/1.1\r\naccept: text/event-stream".into()));
+    let _sleepers = [(); 7].map(|()| begin("GET /v2/keys/long HTTP/1.1\r\naccept: text/event-stream".into()));
     server.until_gauge("dkvs_waiters", 7.0).await;
-    let mut stalled = [(); 70].map(|()| begin(format!("PUT {KEY} HTTP/1.1\r\ncontent-length: {LEN}")));
+    let mut stalled =
+        [(); 70].map(|()| begin(format!("PUT {KEY}?overwrite HTTP/1.1\r\ncontent-length: {LEN}")));
     let most = vec![0; LEN - 1];
     for stream in &mut stalled {
         stream.write_all(&most).unwrap();
     }
 
-    let mut awake = server.events("/v1/keys/long", "");
+    let mut awake = server.events("/v2/keys/long", "");
     awake.next();
     // It must also read while the requests below take their time. Otherwise the server takes it for a sleeper.
     let (sender, events) = std::sync::mpsc::channel();
