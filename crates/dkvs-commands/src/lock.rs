@@ -116,7 +116,7 @@ impl LockStanding {
 
 impl LockCommand {
     /// The longest queue, with its holder. Each change writes all of it.
-    pub const CONTENDERS_MAX: usize = 1_024;
+    pub(crate) const CONTENDERS_MAX: usize = 1_024;
 
     /// The longest label, in bytes.
     pub const LABEL_LEN_MAX: usize = 256;

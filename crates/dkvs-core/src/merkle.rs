@@ -41,7 +41,7 @@ use crate::causal::record::Record;
 use crate::ring::position::{PARTITIONS, Partition};
 
 /// Children of a node.
-pub const FAN_OUT: u16 = 16;
+pub(crate) const FAN_OUT: u16 = 16;
 
 /// The level of the leaves; the root's is 0.
 pub const LEAF_LEVEL: u8 = 4;

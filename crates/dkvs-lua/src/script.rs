@@ -39,7 +39,7 @@ impl Script {
     }
 
     /// The length of the source in bytes.
-    pub fn source_len(&self) -> usize {
+    pub(crate) fn source_len(&self) -> usize {
         self.source.len()
     }
 

@@ -84,7 +84,7 @@ impl<'a> TreeTransaction<'a> {
 
     /// Whether the last command has missed a page. Its reply means nothing then.
     #[must_use]
-    pub fn has_last_missed(&self) -> bool {
+    pub(crate) fn has_last_missed(&self) -> bool {
         self.has_last_missed
     }
 

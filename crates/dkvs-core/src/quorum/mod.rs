@@ -148,7 +148,7 @@ pub enum Answer<E> {
 impl<E> Answer<E> {
     /// Borrows the reason, like `Option::as_ref`.
     #[must_use]
-    pub fn by_reference(&self) -> Answer<&E> {
+    pub(crate) fn by_reference(&self) -> Answer<&E> {
         match self {
             Self::Waiting => Answer::Waiting,
             Self::Ok => Answer::Ok,

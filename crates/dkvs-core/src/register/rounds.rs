@@ -100,7 +100,7 @@ impl Rounds {
 
     /// Resets the backoff, because this server has decided a proposal. Collecting promises is not enough, since two
     /// rivals may outbid each other for ever.
-    pub fn won(&mut self, group: GroupId) {
+    pub(crate) fn won(&mut self, group: GroupId) {
         self.groups.entry(group).or_default().pause_us = 0;
     }
 }

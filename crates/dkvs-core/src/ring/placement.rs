@@ -47,7 +47,7 @@ pub fn quorums(
 
 /// The N of a request with these quorums if it exceeds a layout's N; otherwise 0.
 #[must_use]
-pub fn copies_asked(ring: &Ring, quorums: &[Quorum]) -> u16 {
+pub(crate) fn copies_asked(ring: &Ring, quorums: &[Quorum]) -> u16 {
     let more = ring.layouts().iter().zip(quorums).filter(|(layout, quorum)| quorum.n() > layout.copies());
     more.map(|(_, quorum)| u16::try_from(quorum.n()).unwrap_or(u16::MAX)).max().unwrap_or(0)
 }

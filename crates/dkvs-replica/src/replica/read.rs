@@ -133,7 +133,7 @@ impl Replica {
     }
 
     /// Loads a key's entry and all its hints.
-    pub async fn load_with_hints(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
+    pub(crate) async fn load_with_hints(self: &Rc<Self>, key: &Bytes) -> Result<(), ReplicaError> {
         let _hold = Hold::new(&self.state, CacheKey::record(RecordKind::QuorumKey, key));
         loop {
             self.load(key).await?;

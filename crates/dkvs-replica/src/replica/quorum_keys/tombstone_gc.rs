@@ -152,7 +152,7 @@ impl Replica {
 
     /// Runs a GC phase for one key, whose entry and hints must be cached. The key passes only if this server has the
     /// same tombstone or nothing, and no hint.
-    pub fn forget_step(
+    pub(crate) fn forget_step(
         &self,
         from: ServerIndex,
         round: u64,

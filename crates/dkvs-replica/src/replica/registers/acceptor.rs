@@ -92,11 +92,6 @@ impl Replica {
         self.state.borrow().registers.common.totals
     }
 
-    /// Whether a register is cached.
-    pub fn is_register_at_hand(&self, name: &[u8]) -> bool {
-        self.state.borrow().registers.common.cache.has(name)
-    }
-
     /// The synced state of a register, for a client that reads the owners directly. `None` if the register is not
     /// cached.
     pub fn synced_register(&self, name: &[u8]) -> Option<Result<Option<Accepted>, Refusal>> {
