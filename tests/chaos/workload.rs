@@ -449,20 +449,12 @@ impl Worker {
 
     /// Checks that an error comes from a fault. Faults change neither the ring nor the rules for requests.
     fn judge(&self, target: &Target, error: &Error) {
-        match error {
-            Error::Unknown(_) | Error::Unavailable(_) => {}
-            // A get with R = 1 may read from an owner whose disk was full before the key's first write. Its
-            // context is empty, so puts with it leave siblings at the other owners.
-            Error::TooManySiblings { siblings, siblings_max, .. } if siblings >= siblings_max => {}
-            Error::Usage(_)
-            | Error::Connect { .. }
-            | Error::WrongRing { .. }
-            | Error::Refused { .. }
-            | Error::Siblings(_)
-            | Error::TooManySiblings { .. } => {
-                let Target { key, quorums } = target;
-                self.work.record.trouble(format_args!("a client was told of {key:?} ({quorums:?}): {error}"));
-            }
+        // A get with R = 1 may read from an owner whose disk was full before the key's first write. Its context is
+        // empty, so puts with it leave siblings at the other owners.
+        let is_full = matches!(error, Error::TooManySiblings { siblings, siblings_max, .. } if siblings >= siblings_max);
+        if !is_full && !matches!(error, Error::Unknown(_) | Error::Unavailable(_)) {
+            let Target { key, quorums } = target;
+            self.work.record.trouble(format_args!("a client was told of {key:?} ({quorums:?}): {error}"));
         }
     }
 }

@@ -141,17 +141,17 @@ fn cure(db: Option<u8>) -> String {
 
 /// Whether the request may succeed later, as after a restart of servers.
 pub(crate) fn is_transient(error: &dkvs::Error) -> bool {
-    match error {
-        dkvs::Error::Unavailable(_) | dkvs::Error::Unknown(_) | dkvs::Error::Connect { .. } => true,
-        dkvs::Error::Refused { .. } => error.kind() == dkvs::ErrorKind::Overloaded,
-        dkvs::Error::Usage(_)
-        | dkvs::Error::WrongRing { .. }
-        | dkvs::Error::Siblings(_)
-        | dkvs::Error::TooManySiblings { .. } => false,
-    }
+    use dkvs::ErrorKind::{DiskFull, Overloaded, Unavailable, Unknown};
+    matches!(error.kind(), Unavailable | Unknown | Overloaded | DiskFull)
 }
 
 /// Whether the error concerns only one key, so that the work on the others can continue.
 pub(crate) fn is_refusal(error: &dkvs::Error) -> bool {
-    matches!(error, dkvs::Error::Usage(_) | dkvs::Error::Refused { .. } | dkvs::Error::TooManySiblings { .. })
+    matches!(
+        error,
+        dkvs::Error::Usage(_)
+            | dkvs::Error::Rejected(_)
+            | dkvs::Error::Refused { .. }
+            | dkvs::Error::TooManySiblings { .. }
+    )
 }

@@ -263,18 +263,11 @@ pub(crate) fn with_source(failure: Failure, common: &Common) -> Failure {
 }
 
 fn is_about_ring(error: &dkvs::Error) -> bool {
-    match error {
-        dkvs::Error::WrongRing { .. } => true,
-        dkvs::Error::Unavailable(report) | dkvs::Error::Unknown(report) => {
-            let is_silent = |(_, said): &(_, _)| *said == OwnerReport::TimedOut;
-            report.kind == QuorumKind::Coordinator && report.owners.iter().all(is_silent)
-        }
-        dkvs::Error::Usage(_)
-        | dkvs::Error::Connect { .. }
-        | dkvs::Error::Refused { .. }
-        | dkvs::Error::Siblings(_)
-        | dkvs::Error::TooManySiblings { .. } => false,
-    }
+    let (dkvs::Error::Unavailable(report) | dkvs::Error::Unknown(report)) = error else {
+        return matches!(error, dkvs::Error::WrongRing { .. });
+    };
+    let is_silent = |(_, said): &(_, _)| *said == OwnerReport::TimedOut;
+    report.kind == QuorumKind::Coordinator && report.owners.iter().all(is_silent)
 }
 
 pub(crate) fn read_servers(file: &Path) -> Result<ServerList, String> {

@@ -243,15 +243,10 @@ fn interrupted(can_resume: bool) -> &'static str {
 
 impl From<dkvs::Error> for Failure {
     fn from(error: dkvs::Error) -> Self {
-        match error {
-            dkvs::Error::Usage(text) => Self::Usage(text),
-            error @ (dkvs::Error::Connect { .. }
-            | dkvs::Error::WrongRing { .. }
-            | dkvs::Error::Refused { .. }
-            | dkvs::Error::Siblings(_)
-            | dkvs::Error::TooManySiblings { .. }
-            | dkvs::Error::Unknown(_)
-            | dkvs::Error::Unavailable(_)) => Self::Client(error),
+        if matches!(error, dkvs::Error::Usage(_) | dkvs::Error::Rejected(_)) {
+            Self::Usage(error.to_string())
+        } else {
+            Self::Client(error)
         }
     }
 }
@@ -352,12 +347,15 @@ impl Failure {
 
 pub(crate) fn client_class(error: &dkvs::Error) -> (&'static str, Exit) {
     match error {
-        dkvs::Error::Usage(_) => ("usage", Exit::Usage),
-        dkvs::Error::Connect { .. } | dkvs::Error::Unavailable(_) => ("unavailable", Exit::Unavailable),
+        dkvs::Error::Usage(_) | dkvs::Error::Rejected(_) => ("usage", Exit::Usage),
+        dkvs::Error::Connect { .. } | dkvs::Error::UnexpectedAnswer { .. } | dkvs::Error::Unavailable(_) => {
+            ("unavailable", Exit::Unavailable)
+        }
         dkvs::Error::Unknown(_) => ("unknown", Exit::Unavailable),
         dkvs::Error::WrongRing { .. } => ("wrong_ring", Exit::Other),
         dkvs::Error::Refused { .. } => ("refused", Exit::Other),
         dkvs::Error::Siblings(_) => ("siblings", Exit::Other),
         dkvs::Error::TooManySiblings { .. } => ("too_many_siblings", Exit::Other),
+        _ => ("other", Exit::Other),
     }
 }

@@ -170,9 +170,13 @@ async fn hash(command: &HashCommand, common: &Common) -> Result<Outcome, Failure
     })
 }
 
-/// The library reports another type, an overflow or a full collection as a usage error.
+/// The library reports another type, an overflow or a full collection as a usage error or a rejection.
 fn failed(error: dkvs::Error) -> Failure {
-    if let dkvs::Error::Usage(reason) = error { Failure::Unsuitable(reason) } else { error.into() }
+    if matches!(error, dkvs::Error::Usage(_) | dkvs::Error::Rejected(_)) {
+        Failure::Unsuitable(error.to_string())
+    } else {
+        error.into()
+    }
 }
 
 fn count(elements: u64) -> Outcome {

@@ -77,17 +77,21 @@ pub(crate) fn error_json(error: &dkvs::Error) -> Json_ {
 
 /// The outcome for the metrics, the status code, and the field `kind`.
 pub(crate) fn classify(error: &dkvs::Error) -> (Outcome, StatusCode, &'static str) {
-    use dkvs::Error::{Connect, Refused, Siblings, TooManySiblings, Unavailable, Unknown, Usage, WrongRing};
+    use dkvs::Error::{
+        Connect, Refused, Rejected, Siblings, TooManySiblings, Unavailable, UnexpectedAnswer, Unknown, Usage,
+        WrongRing,
+    };
     match error {
-        Usage(_) => (Outcome::Refused, StatusCode::BAD_REQUEST, "usage"),
+        Usage(_) | Rejected(_) => (Outcome::Refused, StatusCode::BAD_REQUEST, "usage"),
         Unknown(_) => (Outcome::Unknown, UNKNOWN, "unknown"),
-        Unavailable(_) | Connect { .. } => {
+        Unavailable(_) | Connect { .. } | UnexpectedAnswer { .. } => {
             (Outcome::Unavailable, StatusCode::SERVICE_UNAVAILABLE, "unavailable")
         }
         Refused { .. } => (Outcome::Refused, StatusCode::SERVICE_UNAVAILABLE, "refused"),
         WrongRing { .. } => (Outcome::Refused, StatusCode::SERVICE_UNAVAILABLE, "wrong_ring"),
         Siblings(_) => (Outcome::Refused, StatusCode::CONFLICT, "siblings"),
         TooManySiblings { .. } => (Outcome::Refused, StatusCode::CONFLICT, "too_many_siblings"),
+        _ => (Outcome::Refused, StatusCode::INTERNAL_SERVER_ERROR, "other"),
     }
 }
 

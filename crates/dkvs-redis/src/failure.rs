@@ -266,6 +266,7 @@ impl From<ParseError> for Failure {
 }
 
 impl From<Error> for Failure {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the library's errors are not exhaustive")]
     fn from(error: Error) -> Self {
         let unavailable = |text| Self::new(FailureKind::Unavailable, text);
         match &error {
@@ -285,7 +286,9 @@ impl From<Error> for Failure {
             Error::Unavailable(report) if report.kind == QuorumKind::Read => {
                 unavailable(format!("CLUSTERDOWN {report}"))
             }
-            Error::Unavailable(_) | Error::Connect { .. } => unavailable(format!("TRYAGAIN {error}")),
+            Error::Unavailable(_) | Error::Connect { .. } | Error::UnexpectedAnswer { .. } => {
+                unavailable(format!("TRYAGAIN {error}"))
+            }
             Error::WrongRing { server, .. } => unavailable(format!(
                 "TRYAGAIN {server} is on another ring. That passes when a membership change has reached it; if not, \
                  see 'dkvs-client status'"
@@ -294,13 +297,14 @@ impl From<Error> for Failure {
                 unavailable(format!("TRYAGAIN {error}"))
             }
             // A command's own errors arrive as its reply, so here the client library has rejected a key, a value or a
-            // commit. The library has no variants for these cases, which leaves only the text to match on.
-            Error::Usage(text) => {
-                let mut known = OVERSIZED.into_iter().chain([CommandError::BundleFull]);
-                let is_meant = |known: &CommandError| known.to_string().trim_start_matches("ERR ") == text;
-                known.find(is_meant).map_or_else(|| Self::limit(text), Self::from)
+            // commit.
+            Error::Rejected(rejected)
+                if OVERSIZED.contains(rejected) || *rejected == CommandError::BundleFull =>
+            {
+                Self::from(*rejected)
             }
-            Error::Refused { .. } | Error::Siblings(_) | Error::TooManySiblings { .. } => Self::other(error),
+            Error::Usage(_) | Error::Rejected(_) => Self::limit(error),
+            _ => Self::other(error),
         }
     }
 }
@@ -311,9 +315,17 @@ mod tests {
 
     #[test]
     fn the_limit_on_watched_keys_is_no_outage() {
-        let reason = "overloaded: too many are waiting; try again later".into();
+        let reason = dkvs::FailureReason::TooManyWaiters;
         let failure = Failure::from(Error::Refused { server: "a:1".parse().unwrap(), reason });
         assert_eq!(failure.kind(), FailureKind::NoSpace, "{failure:?}");
+    }
+
+    #[test]
+    fn a_commit_that_the_library_rejects_keeps_its_kind() {
+        let kind = |error| Failure::from(Error::Rejected(error)).kind();
+        assert_eq!(kind(CommandError::ChangeTooLarge), FailureKind::Oversized);
+        assert_eq!(kind(CommandError::BundleFull), FailureKind::BundleFull);
+        assert_eq!(kind(CommandError::Malformed), FailureKind::Refused(RefusalReason::Limit));
     }
 
     #[test]

@@ -5,29 +5,41 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use dkvs_commands::CommandError;
 use dkvs_core::item::ItemError;
 use dkvs_core::quorum::QuorumError;
 use dkvs_core::ring::servers::{NameError, ServerName, ServersError};
-use dkvs_net::CallError;
 use dkvs_net::config::ConfigError;
-use dkvs_proto::message::Refusal;
 use tokio::time::Instant;
 
+use crate::failure_reason::FailureReason;
 use crate::quorum_keys::context::Context;
 
 /// Why an operation did not succeed.
 #[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The call is invalid and must be fixed. Nothing was sent.
     #[error("{0}")]
     Usage(String),
+    /// The command does not fit the value, or exceeds a limit. Nothing was written.
+    #[error("{}", .0.to_string().trim_start_matches("ERR "))]
+    Rejected(CommandError),
     /// A server cannot be reached or does not exist. Nothing was written.
     #[error("cannot reach {server}: {reason}")]
     Connect {
         /// The server, as the caller gave it.
         server: String,
         /// The reason.
-        reason: String,
+        reason: FailureReason,
+    },
+    /// A server's answer does not fit the request.
+    #[error("cannot reach {server}: {reason}")]
+    UnexpectedAnswer {
+        /// The server, or the servers that were asked.
+        server: String,
+        /// What is wrong with the answer.
+        reason: FailureReason,
     },
     /// The client and the servers have different rings. Give the client the `servers.txt` of the servers, or
     /// let it ask a server for the ring. Nothing was written.
@@ -46,7 +58,7 @@ pub enum Error {
         /// The server that refused.
         server: ServerName,
         /// The reason.
-        reason: String,
+        reason: FailureReason,
     },
     /// A get found siblings where the caller wanted [one value](crate::Got::value). Nothing was written.
     #[error(transparent)]
@@ -101,12 +113,16 @@ impl Error {
             Self::Unknown(_) => ErrorKind::Unknown,
             Self::Unavailable(report) if report.has_full_disk() => ErrorKind::DiskFull,
             Self::Unavailable(report) if report.is_overloaded() => ErrorKind::Overloaded,
-            Self::Refused { reason, .. } | Self::Connect { reason, .. } if is_overload(reason) => {
+            Self::Refused { reason, .. } | Self::Connect { reason, .. } if reason.is_overload() => {
                 ErrorKind::Overloaded
             }
-            Self::Unavailable(_) | Self::Connect { .. } => ErrorKind::Unavailable,
+            Self::Unavailable(_) | Self::Connect { .. } | Self::UnexpectedAnswer { .. } => {
+                ErrorKind::Unavailable
+            }
             Self::Siblings(_) | Self::TooManySiblings { .. } => ErrorKind::Siblings,
-            Self::Usage(_) | Self::WrongRing { .. } | Self::Refused { .. } => ErrorKind::Invalid,
+            Self::Usage(_) | Self::Rejected(_) | Self::WrongRing { .. } | Self::Refused { .. } => {
+                ErrorKind::Invalid
+            }
         }
     }
 
@@ -123,8 +139,7 @@ impl Error {
         let Self::Unavailable(report) = self else { return false };
         let failed =
             || report.owners.iter().map(|(_, report)| report).filter(|report| **report != OwnerReport::Ok);
-        let is_corrupt =
-            |report: &OwnerReport| matches!(report, OwnerReport::Failed(reason) if reason == CORRUPT);
+        let is_corrupt = |report: &OwnerReport| matches!(report, OwnerReport::Failed(FailureReason::Corrupt));
         failed().next().is_some() && failed().all(is_corrupt)
     }
 
@@ -133,23 +148,20 @@ impl Error {
     #[must_use]
     pub fn ends_watch(&self) -> bool {
         if let Self::Refused { reason, .. } | Self::Connect { reason, .. } = self {
-            return [TOO_MANY_WAITERS, REPLACED].contains(&&**reason);
+            return matches!(reason, FailureReason::TooManyWaiters | FailureReason::ClusterReplaced);
         }
-        matches!(self, Self::Usage(_))
+        matches!(self, Self::Usage(_) | Self::Rejected(_))
     }
 
     /// Whether a server has refused the client's ring, and has not sent a newer one.
     pub(crate) fn is_refusal_of_ring(&self) -> bool {
         let Self::Unavailable(report) = self else { return matches!(self, Self::WrongRing { .. }) };
-        report
-            .owners
-            .iter()
-            .any(|(_, report)| matches!(report, OwnerReport::Failed(reason) if reason == BEHIND))
+        report.has_reason(|reason| *reason == FailureReason::Behind)
     }
 
-    /// The text of the error without the name of the server.
-    pub(crate) fn reason(self) -> String {
-        if let Self::Refused { reason, .. } = self { reason } else { self.to_string() }
+    /// The error without the name of the server.
+    pub(crate) fn reason(self) -> FailureReason {
+        if let Self::Refused { reason, .. } = self { reason } else { self.to_string().into() }
     }
 }
 
@@ -185,7 +197,7 @@ impl From<ConfigError> for Error {
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        Self::Connect { server: "the network".into(), reason: error.to_string() }
+        Self::Connect { server: "the network".into(), reason: error.to_string().into() }
     }
 }
 
@@ -254,7 +266,7 @@ pub enum OwnerReport {
     /// The server closed the connection instead of answering.
     Closed,
     /// The server failed or refused, for this reason.
-    Failed(String),
+    Failed(FailureReason),
 }
 
 impl QuorumReport {
@@ -268,9 +280,7 @@ impl QuorumReport {
     /// Whether the client or a server shed the request because of overload.
     #[must_use]
     pub fn is_overloaded(&self) -> bool {
-        let is_busy =
-            |report: &OwnerReport| matches!(report, OwnerReport::Failed(reason) if is_overload(reason));
-        self.kind == QuorumKind::NotSent || self.owners.iter().any(|(_, report)| is_busy(report))
+        self.kind == QuorumKind::NotSent || self.has_reason(FailureReason::is_overload)
     }
 
     /// Whether the change was refused because a long script or transaction has reserved the register. It may succeed
@@ -278,15 +288,20 @@ impl QuorumReport {
     #[doc(hidden)]
     #[must_use]
     pub fn is_held(&self) -> bool {
-        self.owners.iter().any(|(_, report)| matches!(report, OwnerReport::Failed(why) if why == HELD))
+        self.has_reason(|reason| *reason == FailureReason::Held)
     }
 
     /// Whether a server refused a write because its disk is full.
     #[must_use]
     pub fn has_full_disk(&self) -> bool {
-        let is_full =
-            |report: &OwnerReport| matches!(report, OwnerReport::Failed(why) if why.starts_with(DISK_FULL));
-        self.owners.iter().any(|(_, report)| is_full(report))
+        self.has_reason(FailureReason::is_full_disk)
+    }
+
+    /// Whether some server has failed for a reason that `is_meant` accepts.
+    pub(crate) fn has_reason(&self, is_meant: impl Fn(&FailureReason) -> bool) -> bool {
+        self.owners
+            .iter()
+            .any(|(_, report)| matches!(report, OwnerReport::Failed(reason) if is_meant(reason)))
     }
 }
 
@@ -344,45 +359,21 @@ impl fmt::Display for Seconds {
     }
 }
 
-/// The prefix of the reason that a full disk is reported with.
-const DISK_FULL: &str = "disk full";
-
-/// The report of a proposer that has settled a change as refused.
-pub(crate) const NO_SPACE: &str = "disk full: too few owners have space; see 'dkvs-client status'";
-
-const CORRUPT: &str = "its copy of the key is corrupt or outdated, and being repaired from the other owners";
-
-/// The reason that a proposer gives while a long script or transaction has reserved the register.
-pub(crate) const HELD: &str = "a long script or transaction holds the key";
-
-/// The reason that a server gives when it sheds load.
-pub(crate) const OVERLOADED: &str = "overloaded";
-
-pub(crate) const TOO_MANY_WAITERS: &str = "overloaded: too many are waiting; try again later";
-
-pub(crate) const REPLACED: &str =
-    "its servers now form another cluster, perhaps one that was rebuilt from a backup; connect again";
-
 /// The error for reaching a limit on waiters that belongs to no single server. `awaited` takes the place of the
 /// server's name.
 pub(crate) fn too_many_waiters(awaited: &str) -> Error {
-    Error::Connect { server: awaited.into(), reason: TOO_MANY_WAITERS.into() }
+    Error::Connect { server: awaited.into(), reason: FailureReason::TooManyWaiters }
 }
 
-/// Whether `reason` means overload. It compares texts, because reports carry their reasons as text.
-fn is_overload(reason: &str) -> bool {
-    reason == OVERLOADED || reason == TOO_MANY_WAITERS || reason == CallError::Full.to_string()
+/// The error for an answer of the wrong type.
+pub(crate) fn unexpected_answer(server: String) -> Error {
+    Error::UnexpectedAnswer { server, reason: FailureReason::UnexpectedAnswer }
 }
 
-/// The reason that aborts a `Get::if_short` whose answer exceeds a datagram. Callers never see it.
-pub(crate) const LONG_ANSWER: &str = "the answer does not fit a datagram";
-
+/// The error that aborts a `Get::if_short` whose answer exceeds a datagram.
 pub(crate) fn long_answer(server: ServerName) -> Error {
-    Error::Refused { server, reason: LONG_ANSWER.into() }
+    Error::Refused { server, reason: FailureReason::LongAnswer }
 }
-
-/// Why a server that refuses the client's ring counts as down, if it has no newer view.
-pub(crate) const BEHIND: &str = "it has yet to learn the membership, or has left the cluster";
 
 fn wrong_ring(server: &ServerName, theirs: &str, ours: &str) -> String {
     // A server that moves to another view refuses all requests under way, and names the ring that it moves to.
@@ -392,35 +383,6 @@ fn wrong_ring(server: &ServerName, theirs: &str, ours: &str) -> String {
     format!(
         "{server} is on another ring ({theirs}) than this client ({ours}): give both the same servers.txt"
     )
-}
-
-/// Describes a server's refusal.
-pub(crate) fn in_words(refusal: &Refusal) -> String {
-    match refusal {
-        Refusal::Overloaded => OVERLOADED.into(),
-        Refusal::AnotherServer => "another server has taken over its address".into(),
-        Refusal::WrongRing { ring } => {
-            format!("it has yet to learn the membership, or its servers.txt differs (ring {ring})")
-        }
-        Refusal::NoVote => {
-            "it does not vote on registers: its disk is not confirmed yet, or has lost votes".into()
-        }
-        Refusal::NotOwner => "it does not own the key".into(),
-        Refusal::BadContext => "the context is corrupt, too old, or of another key: get the key again".into(),
-        Refusal::TooLong { what, len, len_max } => {
-            format!("the {what} has {len} bytes; at most {len_max} are allowed")
-        }
-        Refusal::Invalid(reason) => reason.clone(),
-        Refusal::Storage(reason) => format!("its storage failed: {reason}"),
-        Refusal::Stopping => "it is stopping".into(),
-        Refusal::DiskFull { path, free, needed } => {
-            format!("{DISK_FULL}: {path} has {free} bytes free, but needs {needed}")
-        }
-        Refusal::Damaged => CORRUPT.into(),
-        Refusal::TooManySiblings { siblings, .. } => {
-            format!("the key has {siblings} siblings, too many for a put")
-        }
-    }
 }
 
 /// The report if no server has answered since `start`.
@@ -435,6 +397,9 @@ pub(crate) fn no_read_quorum(needed: usize, owners: Vec<(ServerName, OwnerReport
 
 #[cfg(test)]
 mod tests {
+    use dkvs_net::CallError;
+    use dkvs_proto::message::Refusal;
+
     use super::*;
 
     #[test]
@@ -446,7 +411,7 @@ mod tests {
             owners: vec![
                 (name(1234), OwnerReport::Ok),
                 (name(1235), OwnerReport::TimedOut),
-                (name(1236), OwnerReport::Failed("overloaded".into())),
+                (name(1236), OwnerReport::Failed(FailureReason::Overloaded)),
                 (name(1237), OwnerReport::Closed),
             ],
             stand_ins: Vec::new(),
@@ -471,17 +436,32 @@ mod tests {
     #[test]
     fn overload_has_one_kind_wherever_it_is_noticed() {
         let server = ServerName::new("127.0.0.1", 1).unwrap();
-        let report =
-            |reason: String| no_server(vec![(server.clone(), OwnerReport::Failed(reason))], Instant::now());
+        let report = |reason: FailureReason| {
+            no_server(vec![(server.clone(), OwnerReport::Failed(reason))], Instant::now())
+        };
         let busy = CallError::Overloaded { repeated: false, is_busy: true };
-        for reason in [in_words(&Refusal::Overloaded), busy.to_string(), CallError::Full.to_string()] {
+        for reason in [FailureReason::from(&Refusal::Overloaded), (&busy).into(), (&CallError::Full).into()] {
             assert_eq!(Error::Unavailable(report(reason.clone())).kind(), ErrorKind::Overloaded, "{reason}");
             assert_eq!(Error::Unknown(report(reason)).kind(), ErrorKind::Unknown);
         }
-        let stopping = report(in_words(&Refusal::Stopping));
+        let stopping = report(FailureReason::from(&Refusal::Stopping));
         assert_eq!(Error::Unavailable(stopping.clone()).kind(), ErrorKind::Unavailable);
         let not_sent = QuorumReport { kind: QuorumKind::NotSent, ..stopping };
         assert_eq!(Error::Unavailable(not_sent).kind(), ErrorKind::Overloaded);
+    }
+
+    #[test]
+    fn the_kind_follows_the_variant_of_a_reason_and_not_its_text() {
+        let server = ServerName::new("127.0.0.1", 1).unwrap();
+        let kind = |reason| {
+            let owners = vec![(server.clone(), OwnerReport::Failed(reason))];
+            Error::Unavailable(no_server(owners, Instant::now())).kind()
+        };
+        let full = Refusal::DiskFull { path: "data".into(), free: 1, needed: 2 };
+        for reason in [FailureReason::from(&full), FailureReason::OwnersFull] {
+            assert_eq!(kind(reason.to_string().into()), ErrorKind::Unavailable);
+            assert_eq!(kind(reason), ErrorKind::DiskFull);
+        }
     }
 
     #[test]

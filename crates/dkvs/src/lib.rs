@@ -112,6 +112,7 @@
 // Read these first: they are the library as most programs use it.
 mod client;
 mod error;
+mod failure_reason;
 mod quorum_keys;
 pub mod register;
 
@@ -146,6 +147,7 @@ pub use client::config::ClientConfig;
 #[doc(no_inline)]
 pub use cluster::{ClusterStatus, Member};
 pub use error::{Error, ErrorKind, OwnerReport, QuorumKind, QuorumReport, Siblings, StandIn};
+pub use failure_reason::FailureReason;
 pub use into_bytes::IntoBytes;
 pub use items::Items;
 pub use key_rules::check_key;

@@ -168,7 +168,7 @@ async fn a_command_that_is_impossible_changes_nothing() {
         Some(Layout { copies: 1, servers: ServerList::new(entries.collect()).unwrap() })
     };
     let refused = async |epoch, goal| match client.change(epoch, goal, &BTreeSet::new()).await {
-        Err(Error::Refused { reason, .. }) => reason,
+        Err(Error::Refused { reason, .. }) => reason.to_string(),
         other => panic!("{other:?}"),
     };
     let (first, full) = (name(&first, 0), name(&full, 0));
@@ -203,7 +203,7 @@ async fn a_restarted_server_goes_on_with_the_servers_in_its_data() {
     idle.put("copied", "v").n(2).w(2).await.expect("a client notices that there are more servers");
     let stale = client.change(0, Some(Layout { copies: 1, ..view.old.clone() }), &BTreeSet::new()).await;
     assert!(
-        matches!(&stale, Err(Error::Refused { reason, .. }) if reason.contains("and you have seen 0")),
+        matches!(&stale, Err(Error::Refused { reason, .. }) if reason.to_string().contains("and you have seen 0")),
         "{stale:?}"
     );
 

@@ -36,8 +36,9 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::admin::request::call_admin_at;
-use crate::client::{Client, NONSENSE, silent};
-use crate::error::{Error, OwnerReport, in_words, no_server};
+use crate::client::{Client, silent};
+use crate::error::{Error, OwnerReport, no_server};
+use crate::failure_reason::FailureReason;
 use crate::routing::follow::first_answer;
 use crate::routing::snapshot::Snapshot;
 
@@ -110,7 +111,7 @@ impl ClusterStatus {
         let view = View::try_from(&report.view)?;
         let servers = view.servers().map_err(|error| error.to_string())?;
         if servers.len() != report.members.len() {
-            return Err(NONSENSE.into());
+            return Err(FailureReason::UnexpectedAnswer.to_string());
         }
         let member = |(entry, state): (&ServerEntry, &MemberState)| Member {
             server: entry.name.clone(),
@@ -206,7 +207,8 @@ impl Client {
             async move {
                 match asked.await.map_err(|error| silent(&error))? {
                     Answer::Admin(AdminAnswer::Cluster(report)) => {
-                        let status = ClusterStatus::read(&report).map_err(OwnerReport::Failed)?;
+                        let status = ClusterStatus::read(&report)
+                            .map_err(|reason| OwnerReport::Failed(reason.into()))?;
                         if status.view.epoch < snapshot.epoch {
                             let reason = "it has not heard of the latest change, or has left";
                             return Err(OwnerReport::Failed(reason.into()));
@@ -220,10 +222,10 @@ impl Client {
                         if matches!(refusal, Refusal::WrongRing { ring } if ring != snapshot.ring.id()) {
                             crate::lock(elsewhere).push(server);
                         }
-                        Err(OwnerReport::Failed(in_words(&refusal)))
+                        Err(OwnerReport::Failed(FailureReason::from(&refusal)))
                     }
                     Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_) => {
-                        Err(OwnerReport::Failed(NONSENSE.into()))
+                        Err(OwnerReport::Failed(FailureReason::UnexpectedAnswer))
                     }
                 }
             }
@@ -267,11 +269,11 @@ impl Client {
                 Ok(Answer::Admin(AdminAnswer::Changed { epoch })) => return Ok(epoch),
                 Ok(Answer::Admin(AdminAnswer::Undecided { agreed, voters })) => {
                     let reason = format!("{agreed} of {voters} servers agreed, more than half are needed");
-                    failures.push((name, OwnerReport::Failed(reason)));
+                    failures.push((name, OwnerReport::Failed(reason.into())));
                     return Err(Error::Unknown(no_server(failures, start)));
                 }
                 Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => {
-                    let reason = in_words(&refusal);
+                    let reason = FailureReason::from(&refusal);
                     let may_ask_others = matches!(
                         refusal,
                         Refusal::Overloaded
@@ -285,7 +287,7 @@ impl Client {
                     OwnerReport::Failed(reason)
                 }
                 Ok(Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => {
-                    OwnerReport::Failed(NONSENSE.into())
+                    OwnerReport::Failed(FailureReason::UnexpectedAnswer)
                 }
                 Err(error) if error.nothing_was_done() => silent(&error),
                 Err(error) => {

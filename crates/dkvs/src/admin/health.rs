@@ -20,8 +20,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::inspect::{Lag, Status};
 use crate::admin::request::has_met_another;
-use crate::client::{Client, NONSENSE};
-use crate::error::Error;
+use crate::client::Client;
+use crate::error::{Error, unexpected_answer};
+use crate::failure_reason::FailureReason;
 use crate::routing::snapshot::Snapshot;
 
 /// How long a check waits for host names to resolve, and how often it polls meanwhile.
@@ -120,14 +121,17 @@ impl Client {
         server: ServerIndex,
         deadline: Instant,
     ) -> Result<Result<Health, Refusal>, Error> {
-        let failed = |reason: String| Error::Connect { server: snapshot.name(server).to_string(), reason };
-        let to = snapshot.address_of(server).map_err(|error| failed(error.to_string()))?;
+        let failed =
+            |reason: FailureReason| Error::Connect { server: snapshot.name(server).to_string(), reason };
+        let to = snapshot.address_of(server).map_err(|error| failed(error.to_string().into()))?;
         let request = Request::Admin(AdminRequest::health(snapshot.ring.id()));
         match self.endpoint().call(to, &request, CallOptions::until(deadline)).await {
             Ok(Answer::Admin(AdminAnswer::Health(health))) => Ok(Ok(health)),
             Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => Ok(Err(refusal)),
-            Ok(Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => Err(failed(NONSENSE.into())),
-            Err(error) => Err(failed(error.to_string())),
+            Ok(Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => {
+                Err(unexpected_answer(snapshot.name(server).to_string()))
+            }
+            Err(error) => Err(failed(FailureReason::from(&error))),
         }
     }
 }

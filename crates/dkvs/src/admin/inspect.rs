@@ -263,7 +263,7 @@ impl Client {
     ) -> Vec<Result<StatusWithCommit, Error>> {
         let ask = |server| async move {
             timeout(time_max, self.status_on(snapshot, server)).await.unwrap_or_else(|_| {
-                let reason = format!("it did not answer in {} ms", time_max.as_millis());
+                let reason = format!("it did not answer in {} ms", time_max.as_millis()).into();
                 Err(Error::Connect { server: snapshot.name(server).to_string(), reason })
             })
         };
@@ -327,7 +327,7 @@ impl Client {
 }
 
 pub(crate) fn nonsense(snapshot: &Snapshot, server: ServerIndex) -> Error {
-    Error::Connect {
+    Error::UnexpectedAnswer {
         server: snapshot.name(server).to_string(),
         reason: "it answered another question".into(),
     }

@@ -14,13 +14,14 @@ use dkvs_proto::message::{Answer, Refusal, Request};
 use futures::future::{BoxFuture, join};
 use tokio::time::Instant;
 
-use crate::client::{Client, NONSENSE};
-use crate::error::{Error, QuorumKind, in_words};
+use crate::client::Client;
+use crate::error::{Error, QuorumKind, unexpected_answer};
+use crate::failure_reason::FailureReason;
 use crate::routing::snapshot::Snapshot;
 
 /// Whether a request has failed because another server has answered it.
 pub(crate) fn has_met_another(error: &Error) -> bool {
-    matches!(error, Error::Connect { reason, .. } if *reason == in_words(&Refusal::AnotherServer))
+    matches!(error, Error::Connect { reason: FailureReason::AnotherServer, .. })
 }
 
 /// Sends an admin request in the form that the server accepts: the datacenter-aware form if the cluster has
@@ -71,31 +72,34 @@ impl Client {
         server: ServerIndex,
         request: AdminRequest,
     ) -> Result<AdminAnswer, Error> {
-        let failed = |reason: String| Error::Connect { server: snapshot.name(server).to_string(), reason };
-        let no_answer = |reason: String| {
+        let failed =
+            |reason: FailureReason| Error::Connect { server: snapshot.name(server).to_string(), reason };
+        let no_answer = |reason: FailureReason| {
             snapshot.look_again(server);
             failed(reason)
         };
-        let to = snapshot.address_of(server).map_err(|error| no_answer(error.to_string()))?;
+        let to = snapshot.address_of(server).map_err(|error| no_answer(error.to_string().into()))?;
         let options = CallOptions::until(Instant::now() + self.timeout());
         let answer = if matches!(request, AdminRequest::Scan { .. }) {
             self.endpoint().call_by_stream(to, &Request::Admin(request), options).await
         } else {
             call_admin_at(self.endpoint(), to, request, snapshot.ring.has_datacenters(), options).await
         };
-        match answer.map_err(|error| no_answer(error.to_string()))? {
+        match answer.map_err(|error| no_answer(FailureReason::from(&error)))? {
             Answer::Admin(AdminAnswer::Refused(refusal @ Refusal::WrongRing { .. })) => {
                 Err(snapshot.failed(server, QuorumKind::Read, Failure::Refused(refusal)).1)
             }
-            Answer::Admin(AdminAnswer::Refused(refusal)) => Err(failed(in_words(&refusal))),
+            Answer::Admin(AdminAnswer::Refused(refusal)) => Err(failed(FailureReason::from(&refusal))),
             Answer::Admin(AdminAnswer::Status(status))
                 if status.ring == snapshot.ring.id()
                     && status.peers.iter().any(|peer| peer.server == server) =>
             {
-                Err(no_answer(in_words(&Refusal::AnotherServer)))
+                Err(no_answer(FailureReason::AnotherServer))
             }
             Answer::Admin(answer) => Ok(answer),
-            Answer::Client(_) | Answer::Replica(_) => Err(failed(NONSENSE.into())),
+            Answer::Client(_) | Answer::Replica(_) => {
+                Err(unexpected_answer(snapshot.name(server).to_string()))
+            }
         }
     }
 }

@@ -73,7 +73,7 @@ impl Browser {
                 && cursor.is_none()
             {
                 match self.summary(name.clone()).await {
-                    Err(wrong @ Error::Usage(_)) => return Err(wrong),
+                    Err(wrong @ (Error::Usage(_) | Error::Rejected(_))) => return Err(wrong),
                     read => list.add(name, read)?,
                 }
             }

@@ -85,10 +85,12 @@ impl<'a> PartialList<'a> {
     pub(super) fn add(&mut self, key: &Bytes, read: Result<Option<Summary>, Error>) -> Result<(), Error> {
         let summary = match read {
             // One unreadable key must not hide all others.
-            Err(error) if error.is_corruption() || matches!(error, Error::Usage(_)) => Some(Summary {
-                error: Some(error.to_string()),
-                ..Summary::new(key.clone(), KeyKind::Unreadable)
-            }),
+            Err(error) if error.is_corruption() || matches!(error, Error::Usage(_) | Error::Rejected(_)) => {
+                Some(Summary {
+                    error: Some(error.to_string()),
+                    ..Summary::new(key.clone(), KeyKind::Unreadable)
+                })
+            }
             read => read?,
         };
         if let Some(summary) = summary

@@ -15,7 +15,7 @@ use super::summary::KeyKind;
 use super::{READ_LEN_MAX, wrong_cursor};
 use crate::client::Client;
 use crate::error::Error;
-use crate::register::{Opened, rejected};
+use crate::register::Opened;
 
 /// A snapshot of a register or a bundle. Later changes do not show in it.
 pub(super) struct RegisterVersion {
@@ -61,7 +61,7 @@ impl RegisterVersion {
     ) -> Result<Reply, Error> {
         self.run(count, &|copy, count| {
             let reply = copy.run(key, &command_for(count)?);
-            if let Reply::Error(error) = reply { Err(rejected(error)) } else { Ok(reply) }
+            if let Reply::Error(error) = reply { Err(Error::Rejected(error)) } else { Ok(reply) }
         })
         .await
     }
@@ -76,7 +76,7 @@ impl RegisterVersion {
                 keys.push(Bytes::copy_from_slice(key));
                 true
             };
-            let next = copy.scan(cursor, count, visit).map_err(rejected)?;
+            let next = copy.scan(cursor, count, visit).map_err(Error::Rejected)?;
             Ok(DirectoryPart { keys, kinds, next: if next == 0 { None } else { Some(next) } })
         })
         .await
@@ -91,7 +91,7 @@ impl RegisterVersion {
                 Ok(longer) => result = longer,
                 // Either the read needs too many pages, or the command's reply would be too long. The shorter result is
                 // kept.
-                Err(Error::Usage(_)) => break,
+                Err(Error::Usage(_) | Error::Rejected(_)) => break,
                 Err(error) => return Err(error),
             }
         }

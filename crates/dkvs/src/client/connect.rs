@@ -42,7 +42,8 @@ impl Client {
             let began = Instant::now();
             let report = ask_for_ring(&names, &config).await?;
             let may_be_far = began.elapsed() >= config.silence_max;
-            let unusable = |reason| Error::Connect { server: servers.to_owned(), reason };
+            let unusable =
+                |reason: String| Error::Connect { server: servers.to_owned(), reason: reason.into() };
             let view = View::try_from(&report.ring.view).map_err(unusable)?;
             let ring = Ring::of(&view).map_err(|error| unusable(error.to_string()))?;
             let (addresses, port) = reach(ring.servers()).await?;
@@ -109,7 +110,7 @@ async fn ask_for_ring(servers: &[ServerName], config: &ClientConfig) -> Result<R
 }
 
 async fn ask(server: &ServerName, config: &ClientConfig, deadline: Instant) -> Result<Reported, OwnerReport> {
-    let failed = |reason: &dyn ToString| OwnerReport::Failed(reason.to_string());
+    let failed = |reason: &dyn ToString| OwnerReport::Failed(reason.to_string().into());
     let to = resolve(&server.host().to_string(), server.port()).await.map_err(|error| failed(&error))?;
     let port = Port::for_calls(&[to]).map_err(|error| failed(&error))?;
     let (endpoint, _) = endpoint(DynSocket::new(port), config).map_err(|error| failed(&error))?;

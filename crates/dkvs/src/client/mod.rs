@@ -57,9 +57,6 @@ const DISTANCE_ASSUMED: Duration = Duration::from_millis(400);
 /// A silent server gets `1 / SILENCE_SHARE` of an operation's timeout before the client fails over.
 pub(crate) const SILENCE_SHARE: u32 = 4;
 
-/// The error text for an answer of the wrong type.
-pub(crate) const NONSENSE: &str = "it answered another question; is it of another release?";
-
 /// A client of a cluster. Clones are cheap, share one port, and can be used concurrently.
 #[derive(Clone)]
 pub struct Client {
@@ -468,6 +465,6 @@ pub(crate) fn silent(error: &CallError) -> OwnerReport {
         | CallError::LongAnswer
         | CallError::Closed
         | CallError::Restarted
-        | CallError::Malformed(_) => OwnerReport::Failed(error.to_string()),
+        | CallError::Malformed(_) => OwnerReport::Failed(error.into()),
     }
 }

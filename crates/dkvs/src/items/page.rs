@@ -25,8 +25,9 @@ use tokio::time::Instant;
 
 use super::cursor::RangeCursor;
 use super::merge::{ItemVerdict, MergedRanges, merge};
-use crate::client::{Client, NONSENSE};
+use crate::client::Client;
 use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
+use crate::failure_reason::FailureReason;
 use crate::quorum_keys::got::Got;
 use crate::read::direct::Question;
 use crate::read::scan::{OwnerReplacement, QuorumScan};
@@ -219,7 +220,7 @@ impl PageRead {
         {
             return Ok(range);
         }
-        Err(OwnerReport::Failed(NONSENSE.into()))
+        Err(OwnerReport::Failed(FailureReason::UnexpectedAnswer))
     }
 
     fn name(&self, sort_key: &[u8]) -> Bytes {

@@ -37,8 +37,9 @@ use futures::future::{BoxFuture, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 
-use crate::client::{Client, NONSENSE};
+use crate::client::Client;
 use crate::error::{Error, OwnerReport};
+use crate::failure_reason::FailureReason;
 use crate::listing::pace::{Pace, RECORDS_MAX};
 use crate::read::order::Owners;
 use crate::read::scan::{OwnerReplacement, QuorumScan};
@@ -362,7 +363,7 @@ fn list_in(answer: ClientAnswer) -> Result<Listed, OwnerReport> {
     if let ClientAnswer::List(listed) = answer {
         Ok(listed)
     } else {
-        Err(OwnerReport::Failed(NONSENSE.into()))
+        Err(OwnerReport::Failed(FailureReason::UnexpectedAnswer))
     }
 }
 

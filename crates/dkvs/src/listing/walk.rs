@@ -111,9 +111,10 @@ impl Client {
     ) -> bool {
         let is_transient = match error {
             Error::Unavailable(_) | Error::Unknown(_) => is_late || awaits_quorum,
-            Error::Connect { .. } => awaits_quorum,
+            Error::Connect { .. } | Error::UnexpectedAnswer { .. } => awaits_quorum,
             Error::Refused { .. } => error.kind() == ErrorKind::Overloaded,
             Error::Usage(_)
+            | Error::Rejected(_)
             | Error::WrongRing { .. }
             | Error::Siblings(_)
             | Error::TooManySiblings { .. } => false,

@@ -18,8 +18,9 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, ReadMany
 use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Client, NONSENSE, silent};
+use crate::client::{Client, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, long_answer};
+use crate::failure_reason::FailureReason;
 use crate::routing::failover::{Attempt, Attempts, Operation};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::{AttemptFields, Chosen, Snapshot};
@@ -284,7 +285,7 @@ impl Candidates {
         let reply = if result.is_some() { RouteReply::Coordinated } else { RouteReply::Nonsense };
         self.route.heard(reply, maybe_done_before);
         let Some(result) = result else {
-            attempts.report(self.snapshot.name(server), OwnerReport::Failed(NONSENSE.into()));
+            attempts.report(self.snapshot.name(server), OwnerReport::Failed(FailureReason::UnexpectedAnswer));
             return Attempt::InVain;
         };
         Attempt::Done(result)
@@ -310,7 +311,7 @@ impl Candidates {
             self.route.heard(MAYBE_DONE, false);
         }
         if matches!(error, Error::WrongRing { .. }) {
-            attempts.report(self.snapshot.name(server), OwnerReport::Failed(error.to_string()));
+            attempts.report(self.snapshot.name(server), OwnerReport::Failed(error.to_string().into()));
             attempts.maybe_done = self.route.maybe_done();
             return Attempt::Outdated(self.snapshot.clone(), error);
         }

@@ -15,7 +15,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::error::{Error, ErrorKind, LONG_ANSWER, QuorumKind};
+use crate::error::{Error, ErrorKind, QuorumKind};
+use crate::failure_reason::FailureReason;
 use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::context::Context;
 use crate::quorum_keys::coordinate::{Done, Task};
@@ -197,7 +198,7 @@ impl Get {
                 None => self.send(true).await,
             };
             match got {
-                Err(Error::Refused { reason, .. }) if reason == LONG_ANSWER => Ok(None),
+                Err(Error::Refused { reason: FailureReason::LongAnswer, .. }) => Ok(None),
                 got => got.map(Some),
             }
         })

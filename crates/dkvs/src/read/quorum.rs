@@ -26,8 +26,9 @@ use tokio::time::Instant;
 use super::direct::{Copies, DirectRead, KeyAnswer, Question, ReadAction, Rules};
 use super::options::{ReadOptions, ReadOutcome};
 use super::order::{OwnerOrder, Owners, Readers};
-use crate::client::{Client, NONSENSE, silent};
-use crate::error::{Error, OVERLOADED, OwnerReport, QuorumKind, long_answer, no_read_quorum};
+use crate::client::{Client, silent};
+use crate::error::{Error, OwnerReport, QuorumKind, long_answer, no_read_quorum};
+use crate::failure_reason::FailureReason;
 use crate::quorum_keys::got::Got;
 use crate::read::cache::ReadCache;
 use crate::read::cache::entry::{CacheKey, Cached, Fill};
@@ -204,11 +205,11 @@ impl Rules for QuorumRules<'_> {
                     (_, error) => unable(OwnerReport::Failed(error.reason()), is_overloaded),
                 }
             }
-            Ok(_) => unable(OwnerReport::Failed(NONSENSE.into()), false),
+            Ok(_) => unable(OwnerReport::Failed(FailureReason::UnexpectedAnswer), false),
             Err(CallError::LongAnswer) => OwnerFailure::Refused(long_answer(self.snapshot.name(owner))),
             // The client has no capacity for this call, but the single call to a coordinator may still fit.
-            Err(error @ CallError::Full) => unable(OwnerReport::Failed(error.to_string()), false),
-            Err(CallError::Overloaded { .. }) => unable(OwnerReport::Failed(OVERLOADED.into()), true),
+            Err(CallError::Full) => unable(OwnerReport::Failed(FailureReason::TooManyRequests), false),
+            Err(CallError::Overloaded { .. }) => unable(OwnerReport::Failed(FailureReason::Overloaded), true),
             Err(error) => {
                 self.snapshot.suspect(owner);
                 unable(silent(&error), false)

@@ -17,8 +17,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::direct::Question;
 use super::order::Owners;
-use crate::client::{Client, NONSENSE, silent};
-use crate::error::{BEHIND, Error, OwnerReport, QuorumKind, no_read_quorum};
+use crate::client::{Client, silent};
+use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
+use crate::failure_reason::FailureReason;
 use crate::routing::snapshot::{Outcome, Snapshot};
 
 /// One request to a quorum of owners.
@@ -188,7 +189,7 @@ impl Client {
             Ok(Outcome::Newer | Outcome::Foreign) => Err(refused),
             Ok(Outcome::Behind | Outcome::Same) | Err(_) => {
                 snapshot.note_behind(owner);
-                Ok(Err(OwnerReport::Failed(BEHIND.into())))
+                Ok(Err(OwnerReport::Failed(FailureReason::Behind)))
             }
         }
     }
@@ -215,7 +216,7 @@ impl Client {
                 Err(OwnerReport::Failed(error.reason()))
             }
             Ok(Answer::Client(answer)) => Ok(answer),
-            Ok(_) => Err(OwnerReport::Failed(NONSENSE.into())),
+            Ok(_) => Err(OwnerReport::Failed(FailureReason::UnexpectedAnswer)),
             Err(error) => {
                 snapshot.suspect(owner);
                 Err(silent(&error))

@@ -174,7 +174,7 @@ impl Contender {
                     asked = renewed.asked;
                     self.end_after(asked)
                 }
-                Ok(_) | Err(Error::Usage(_)) => Instant::now(),
+                Ok(_) | Err(Error::Usage(_) | Error::Rejected(_)) => Instant::now(),
                 Err(_) => {
                     sleep(RETRY_PAUSE).await;
                     continue;

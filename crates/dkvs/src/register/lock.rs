@@ -246,7 +246,7 @@ async fn persist(contender: &Contender, command: &LockCommand) -> Result<LockAns
 }
 
 fn is_transient(error: &Error) -> bool {
-    !matches!(error, Error::Usage(_) | Error::Refused { .. })
+    !matches!(error, Error::Usage(_) | Error::Rejected(_) | Error::Refused { .. })
 }
 
 impl IntoFuture for Lock {

@@ -84,8 +84,8 @@ pub use self::renamed::Renamed;
 use self::shared::ProposerHint;
 #[doc(hidden)]
 pub use self::transaction::{Transaction, forecast::Forecast, snapshot::RegisterSnapshot};
-use crate::client::{Client, NONSENSE};
-use crate::error::Error;
+use crate::client::Client;
+use crate::error::{Error, unexpected_answer};
 use crate::into_bytes::IntoBytes;
 use crate::key_rules::check_key;
 
@@ -312,13 +312,9 @@ fn found(version: Option<u64>) -> String {
 
 /// The error for a reply whose type does not fit its command.
 pub(crate) fn unexpected(reply: &Reply) -> Error {
-    if let Reply::Error(error) = reply { rejected(*error) } else { nonsense() }
-}
-
-pub(crate) fn rejected(error: CommandError) -> Error {
-    Error::Usage(error.to_string().trim_start_matches("ERR ").into())
+    if let Reply::Error(error) = reply { Error::Rejected(*error) } else { nonsense() }
 }
 
 pub(crate) fn nonsense() -> Error {
-    Error::Connect { server: "the register's owners".into(), reason: NONSENSE.into() }
+    unexpected_answer("the register's owners".into())
 }

@@ -29,8 +29,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::shared::{Destination, ProposerAnswer, ProposerHint};
 use super::{Decided, Register, nonsense};
-use crate::client::{NONSENSE, silent};
-use crate::error::{Error, ErrorKind, HELD, NO_SPACE, OVERLOADED, OwnerReport, QuorumKind, in_words};
+use crate::client::silent;
+use crate::error::{Error, ErrorKind, OwnerReport, QuorumKind};
+use crate::failure_reason::FailureReason;
 use crate::lock;
 use crate::read::order::Owners;
 use crate::routing::failover::{Attempt, Attempts, Operation};
@@ -51,9 +52,6 @@ const RELEASE_MAX: Duration = Duration::from_millis(100);
 
 /// How long the client skips an owner that other servers can reach but the client cannot.
 const UNREACHABLE_FOR: Duration = Duration::from_secs(2);
-
-/// The reason why a retry can never learn the outcome of its change.
-pub(super) const FORGOTTEN: &str = "too many changes have followed to tell whether it was done";
 
 /// The reason why an owner has refused to propose. It sends the same refusal for both causes, and under load the first
 /// is more likely.
@@ -196,7 +194,7 @@ impl Operation for Submission<'_> {
             Ok(Outcome::Done { reply, .. }) if reply == NO_SPACE_REPLY => {
                 attempts.maybe_done = false;
                 if attempts.error().kind() != ErrorKind::DiskFull {
-                    self.report(owner, OwnerReport::Failed(NO_SPACE.into()), attempts);
+                    self.report(owner, OwnerReport::Failed(FailureReason::OwnersFull), attempts);
                 }
                 Attempt::Failed(attempts.error())
             }
@@ -236,7 +234,7 @@ impl Submission<'_> {
             // A proposer redirects to itself while a long script or transaction has reserved the register.
             Ok(Outcome::Elsewhere(other)) if other == owner => {
                 self.route.snapshot.trust(owner);
-                self.report(owner, OwnerReport::Failed(HELD.into()), attempts);
+                self.report(owner, OwnerReport::Failed(FailureReason::Held), attempts);
                 if !self.register.waits_if_held && !attempts.maybe_done {
                     return Attempt::Failed(attempts.error());
                 }
@@ -263,7 +261,7 @@ impl Submission<'_> {
             }
             Ok(Outcome::Forgotten) => {
                 self.note_maybe_done(attempts);
-                self.report(owner, OwnerReport::Failed(FORGOTTEN.into()), attempts);
+                self.report(owner, OwnerReport::Failed(FailureReason::Forgotten), attempts);
                 return Attempt::Failed(attempts.error());
             }
             Ok(Outcome::NoQuorum { was_proposed, voters, refusals }) => {
@@ -274,7 +272,7 @@ impl Submission<'_> {
                 self.route.passed_over.push(owner);
             }
             Ok(Outcome::Refused(Refusal::Overloaded)) if attempts.extend() => {
-                self.report(owner, OwnerReport::Failed(OVERLOADED.into()), attempts);
+                self.report(owner, OwnerReport::Failed(FailureReason::Overloaded), attempts);
                 self.register.client.window(QuorumKind::Write).shrink();
                 self.back_off(owner, attempts).await;
             }
@@ -282,7 +280,7 @@ impl Submission<'_> {
             Ok(
                 Outcome::Elsewhere(_) | Outcome::Done { .. } | Outcome::Reserved { .. } | Outcome::Settled(_),
             ) => {
-                self.report(owner, OwnerReport::Failed(NONSENSE.into()), attempts);
+                self.report(owner, OwnerReport::Failed(FailureReason::UnexpectedAnswer), attempts);
                 self.pass_over(owner);
             }
             Err(error) => return self.unanswered(owner, &error, is_redirected, attempts).await,
@@ -303,10 +301,10 @@ impl Submission<'_> {
         attempts.needed = Some(group.settled().needed());
         for &owner in &group.owners {
             let report = match refusals.iter().find(|(other, _)| *other == owner) {
-                Some((_, refusal)) => OwnerReport::Failed(in_words(refusal)),
+                Some((_, refusal)) => OwnerReport::Failed(FailureReason::from(refusal)),
                 None if voters.contains(&owner) => OwnerReport::Ok,
                 None if self.has_voted(owner, attempts) => {
-                    OwnerReport::Failed(self.cut_between(proposer, owner))
+                    OwnerReport::Failed(self.cut_between(proposer, owner).into())
                 }
                 None => OwnerReport::TimedOut,
             };

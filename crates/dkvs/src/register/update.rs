@@ -8,7 +8,7 @@ use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
 use dkvs_core::register::{SHORT_STRING_LEN_MAX, Value};
 
 use super::transaction::Transaction;
-use super::{Changed, Forecast, Register, RegisterError, rejected};
+use super::{Changed, Forecast, Register, RegisterError};
 use crate::error::Error;
 
 impl Register {
@@ -70,7 +70,7 @@ impl Register {
                 ready(copy.finish().map(|finished| (reply, finished)))
             };
             let Some((result, finished)) = transaction.run(run).await? else { continue };
-            let (slot, changes) = finished.map_err(rejected)?;
+            let (slot, changes) = finished.map_err(Error::Rejected)?;
             if let Some(version) = transaction.end(slot, changes).await? {
                 return Ok(Changed { version, result });
             }

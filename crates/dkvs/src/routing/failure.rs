@@ -7,7 +7,8 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{Failure, OwnerAnswer, QuorumMissed};
 
-use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport, in_words};
+use crate::error::{Error, OwnerReport, QuorumKind, QuorumReport};
+use crate::failure_reason::FailureReason;
 use crate::quorum_keys::context::Context;
 use crate::routing::snapshot::Snapshot;
 
@@ -23,7 +24,8 @@ impl Snapshot {
             Failure::Quorum(missed) => return (RouteReply::Coordinated, self.missed(kind, missed)),
             Failure::Refused(refusal) => refusal,
         };
-        let refused = |refusal| Error::Refused { server: self.name(server), reason: in_words(refusal) };
+        let refused =
+            |refusal| Error::Refused { server: self.name(server), reason: FailureReason::from(refusal) };
         if refusal == Refusal::AnotherServer {
             self.addresses.look_again(server);
         }
@@ -59,7 +61,7 @@ impl Snapshot {
             let report = match answer {
                 OwnerAnswer::Ok => OwnerReport::Ok,
                 OwnerAnswer::TimedOut => OwnerReport::TimedOut,
-                OwnerAnswer::Refused(refusal) => OwnerReport::Failed(in_words(&refusal)),
+                OwnerAnswer::Refused(refusal) => OwnerReport::Failed(FailureReason::from(&refusal)),
                 OwnerAnswer::NoStream { port } => OwnerReport::NoStream { port },
                 OwnerAnswer::Closed => OwnerReport::Closed,
             };

@@ -36,8 +36,9 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::admin::request::call_admin_at;
-use crate::client::{Client, NONSENSE, silent};
-use crate::error::{BEHIND, Error, OwnerReport, in_words};
+use crate::client::{Client, silent};
+use crate::error::{Error, OwnerReport};
+use crate::failure_reason::FailureReason;
 use crate::routing::snapshot::{Outcome, Reported, RingFetch, Snapshot};
 
 /// The pause before a retry when a server's view is stale.
@@ -159,7 +160,9 @@ impl Client {
                 Ok(Outcome::Behind | Outcome::Same) | Err(_) => snapshot.note_behind(index),
             }
             if Instant::now() + PAUSE >= deadline {
-                return Err(snapshot.unavailable(vec![(index, OwnerReport::Failed(BEHIND.into()))], start));
+                return Err(
+                    snapshot.unavailable(vec![(index, OwnerReport::Failed(FailureReason::Behind))], start)
+                );
             }
             sleep(PAUSE).await;
             Ok(())
@@ -260,7 +263,8 @@ impl Client {
         server: ServerIndex,
         deadline: Instant,
     ) -> Result<Reported, OwnerReport> {
-        let to = snapshot.address_of(server).map_err(|error| OwnerReport::Failed(error.to_string()))?;
+        let to =
+            snapshot.address_of(server).map_err(|error| OwnerReport::Failed(error.to_string().into()))?;
         let has_datacenters = snapshot.ring.has_datacenters();
         let options = CallOptions::until(deadline);
         ring_in(call_admin_at(self.endpoint(), to, AdminRequest::Ring, has_datacenters, options).await)
@@ -341,9 +345,11 @@ pub(crate) fn ring_in(answer: Result<Answer, dkvs_net::CallError>) -> Result<Rep
         Ok(Answer::Admin(AdminAnswer::ScopedRing(ring, scoped))) => {
             Ok(Reported { ring, scoped: Some(scoped) })
         }
-        Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => Err(OwnerReport::Failed(in_words(&refusal))),
+        Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => {
+            Err(OwnerReport::Failed(FailureReason::from(&refusal)))
+        }
         Ok(Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => {
-            Err(OwnerReport::Failed(NONSENSE.into()))
+            Err(OwnerReport::Failed(FailureReason::UnexpectedAnswer))
         }
         Err(error) => Err(silent(&error)),
     }

@@ -23,7 +23,8 @@ use super::session::Registration;
 use super::shared::{Feed, FeedStatus};
 use super::state::{KeyState, State, agree, version_of};
 use crate::client::Client;
-use crate::error::{Error, REPLACED, TOO_MANY_WAITERS};
+use crate::error::Error;
+use crate::failure_reason::FailureReason;
 use crate::lock;
 use crate::routing::snapshot::Snapshot;
 
@@ -174,7 +175,8 @@ impl FeedTask {
             && read.as_ref().is_err_and(Error::is_refusal_of_ring)
             && self.client.is_cluster_replaced().await
         {
-            read = Err(Error::Connect { server: "the cluster".into(), reason: REPLACED.into() });
+            read =
+                Err(Error::Connect { server: "the cluster".into(), reason: FailureReason::ClusterReplaced });
         }
         let status = &mut *lock(&self.feed.status);
         status.reads_ended += 1;
@@ -268,7 +270,7 @@ impl Placement {
         {
             return FeedVerdict::Refused(Error::Refused {
                 server: self.snapshot.name(full),
-                reason: TOO_MANY_WAITERS.into(),
+                reason: FailureReason::TooManyWaiters,
             });
         }
         let order = |notice: &Notice| current.order_of(notice, is_reply_only);

@@ -24,8 +24,9 @@ use super::shared::Topic;
 use super::state::{KeyState, State};
 use super::subscription::Subscription;
 use super::{Watch, Watcher};
-use crate::client::{Client, NONSENSE, silent};
-use crate::error::{Error, OwnerReport, in_words};
+use crate::client::{Client, silent};
+use crate::error::{Error, OwnerReport};
+use crate::failure_reason::FailureReason;
 use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::context::Context;
 use crate::quorum_keys::got::Got;
@@ -163,7 +164,7 @@ impl WatchedKey {
             );
             let answer = call.await.map_err(|error| silent(&error))?.answer;
             let Answer::Client(ClientAnswer::Checked(is_valid)) = answer else {
-                return Err(OwnerReport::Failed(NONSENSE.into()));
+                return Err(OwnerReport::Failed(FailureReason::UnexpectedAnswer));
             };
             Ok(is_valid)
         };
@@ -234,10 +235,10 @@ impl Seen {
 fn not_arrived(time: Duration) -> Error {
     Error::Connect {
         server: "the write that the context names".into(),
-        reason: format!("it has not arrived within {time:?}; try again, or read without the context"),
+        reason: format!("it has not arrived within {time:?}; try again, or read without the context").into(),
     }
 }
 
 fn bad_context() -> Error {
-    Error::Usage(in_words(&Refusal::BadContext))
+    Error::Usage(FailureReason::from(&Refusal::BadContext).to_string())
 }

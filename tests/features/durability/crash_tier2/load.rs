@@ -193,16 +193,8 @@ impl Writer {
 
     /// Killed servers cause errors, but no server may refuse a valid request.
     fn judge(&self, error: &Error) {
-        match error {
-            Error::Unknown(_) | Error::Unavailable(_) => {}
-            Error::Usage(_)
-            | Error::Connect { .. }
-            | Error::WrongRing { .. }
-            | Error::Refused { .. }
-            | Error::Siblings(_)
-            | Error::TooManySiblings { .. } => {
-                self.board.trouble(format!("a writer was told: {error}"));
-            }
+        if !matches!(error, Error::Unknown(_) | Error::Unavailable(_)) {
+            self.board.trouble(format!("a writer was told: {error}"));
         }
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::{Collection, Command, CommandError, Reply};
+use dkvs_commands::{Collection, Command, CommandError, ParseError, Reply};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
 use dkvs_proto::message::Durability;
@@ -36,7 +36,8 @@ use crate::quorum_keys::put::TTL_MAX;
 ///
 /// # Errors
 /// A change takes effect at most once, and is not repeated after [`Error::Unknown`]. [`Error::Usage`] means that the
-/// key has another type, that a sum would exceed 64 bits, or that a set or hash would exceed 1,024 elements or 1 MiB.
+/// key has another type. [`Error::Rejected`] means that a sum would exceed 64 bits, or that a set or hash would exceed
+/// 1,024 elements or 1 MiB.
 #[must_use]
 #[derive(Clone, Debug)]
 pub struct MergingKey {
@@ -128,7 +129,7 @@ impl MergingKey {
         let Some(digits) = self.read(Kind::STRING).await? else { return Ok(0) };
         let sum: Option<i128> = std::str::from_utf8(&digits).ok().and_then(|text| text.parse().ok());
         // As in Redis, only the shortest form is a number.
-        sum.filter(|sum| sum.to_string() == digits).ok_or_else(|| rejected(CommandError::NotInteger))
+        sum.filter(|sum| sum.to_string() == digits).ok_or_else(|| unsuitable(CommandError::NotInteger))
     }
 }
 
@@ -217,24 +218,27 @@ impl MergingKey {
 
     /// Runs a Redis command that replies with a number.
     async fn change(&self, name: &str, arguments: Vec<Bytes>) -> Result<i64, Error> {
-        let command = Command::parse(name.as_bytes(), &arguments).map_err(rejected)?;
+        let command = Command::parse(name.as_bytes(), &arguments).map_err(|error| unparsable(&error))?;
         if command.carried_len() > VALUE_LEN_MAX {
-            return Err(rejected(CommandError::MergingFull));
+            return Err(unsuitable(CommandError::MergingFull));
         }
         let mut commands = vec![command];
         if let Some(ttl) = self.ttl {
-            commands.push(Command::parse(b"pexpire", &[milliseconds(ttl)?, "NX".into()]).map_err(rejected)?);
+            commands.push(
+                Command::parse(b"pexpire", &[milliseconds(ttl)?, "NX".into()])
+                    .map_err(|error| unparsable(&error))?,
+            );
         }
         match self.send(&commands, true).await?.replies[..] {
             [Reply::Integer(number), ..] => Ok(number),
-            [Reply::Error(error), ..] => Err(rejected(error)),
-            _ => Err(rejected(CommandError::Malformed)),
+            [Reply::Error(error), ..] => Err(unsuitable(error)),
+            _ => Err(unsuitable(CommandError::Malformed)),
         }
     }
 
     async fn collection(&self, kind: Kind) -> Result<Option<Collection>, Error> {
         let decode =
-            |bytes| Collection::decode(kind, &bytes).ok_or_else(|| rejected(CommandError::Malformed));
+            |bytes| Collection::decode(kind, &bytes).ok_or_else(|| unsuitable(CommandError::Malformed));
         self.read(kind).await?.map(decode).transpose()
     }
 
@@ -242,7 +246,7 @@ impl MergingKey {
         let chosen = self.client.chosen(self.n, self.r, None);
         let got = self.client.get_within(self.key.clone(), chosen, Some(false), self.timeout).await?;
         let Some(Value { kind, bytes, .. }) = got.last_write() else { return Ok(None) };
-        if kind == wanted { Ok(Some(bytes)) } else { Err(rejected(CommandError::WrongType)) }
+        if kind == wanted { Ok(Some(bytes)) } else { Err(unsuitable(CommandError::WrongType)) }
     }
 }
 
@@ -261,12 +265,15 @@ fn milliseconds(ttl: Duration) -> Result<Bytes, Error> {
     Err(Error::Usage(format!("a key expires after 1 ms to 100 years, not {ttl:?}")))
 }
 
-fn rejected(error: impl ToString) -> Error {
-    let text = error.to_string();
-    if text.starts_with("WRONGTYPE") {
+fn unsuitable(error: CommandError) -> Error {
+    if error == CommandError::WrongType {
         return Error::Usage(
             "the key holds a value of another type: use another key, or delete this one".into(),
         );
     }
-    Error::Usage(text.trim_start_matches("ERR ").into())
+    Error::Rejected(error)
+}
+
+fn unparsable(error: &ParseError) -> Error {
+    Error::Usage(error.to_string().trim_start_matches("ERR ").into())
 }

@@ -14,7 +14,7 @@ use dkvs_proto::page::{Page, PageId};
 use super::upload::Receivers;
 use crate::client::Client;
 use crate::error::Error;
-use crate::register::{Register, rejected};
+use crate::register::Register;
 
 /// An [`Upload`](super::upload::Upload) for a bundle. Push all keys and then their expiries, in the order of the
 /// directory. Each method fails without a majority of the owners, which ends the upload.
@@ -62,13 +62,13 @@ impl BundleUpload {
         let may_have_pages = value.kind != Kind::STRING || self.client.has_paged_strings();
         let string_len_max = self.client.snapshot().ring.features().string_len_max();
         if value.kind == Kind::STRING && value.bytes.len() > string_len_max {
-            return Err(rejected(CommandError::TooLong));
+            return Err(Error::Rejected(CommandError::TooLong));
         }
         if let Some((descriptor, batches)) = self.collection.take().and_then(|tree| tree.finish(value.kind)) {
             value.bytes = descriptor.encode();
             self.add(batches).await?;
         } else if may_have_pages && value.bytes.len() > PageLimits::default().flat_len_max {
-            let (_, pages) = paginate(value, self.client.page_ids()).map_err(rejected)?;
+            let (_, pages) = paginate(value, self.client.page_ids()).map_err(Error::Rejected)?;
             // The order is reversed, because parents sort before their children but must be sent after them.
             self.add(vec![pages.into_values().rev().collect()]).await?;
         }
@@ -91,7 +91,8 @@ impl BundleUpload {
             self.add(batches).await?;
         }
         self.flush().await?;
-        let (root, batches) = self.directory.into_root().ok_or_else(|| rejected(CommandError::Malformed))?;
+        let (root, batches) =
+            self.directory.into_root().ok_or_else(|| Error::Rejected(CommandError::Malformed))?;
         self.receivers.write_last(self.pin, root.id, batches).await?;
         Ok(describe_bundle(root, self.keys, flags).bytes)
     }

@@ -12,8 +12,9 @@ use dkvs_proto::message::pages::{CollectionSize, LARGEST_MAX};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::client::{Client, NONSENSE};
+use crate::client::Client;
 use crate::error::{Error, OwnerReport, no_server};
+use crate::failure_reason::FailureReason;
 
 /// The largest collections of the servers that have answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,7 +60,8 @@ impl Client {
                 // The request names no ring. A server refuses it for its ring only while it moves to another view.
                 match answer.unwrap_or_else(|error| Err(OwnerReport::Failed(error.reason()))) {
                     Ok(ClientAnswer::LargestCollections(own)) => sizes.extend(own),
-                    Ok(_) => reports.push((snapshot.name(server), OwnerReport::Failed(NONSENSE.into()))),
+                    Ok(_) => reports
+                        .push((snapshot.name(server), OwnerReport::Failed(FailureReason::UnexpectedAnswer))),
                     Err(report) => reports.push((snapshot.name(server), report)),
                 }
             }

@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use self::download::Download;
 use self::reader::PageReader;
 use super::transaction::snapshot::with_clock;
-use super::{Changed, Register, RegisterError, RegisterSnapshot, Versioned, rejected};
+use super::{Changed, Register, RegisterError, RegisterSnapshot, Versioned};
 use crate::error::Error;
 
 /// A register's value as it is stored, with a reader for its pages.
@@ -181,7 +181,7 @@ async fn join_chunks(mut download: Download) -> Result<Changed<Reply>, Error> {
         }
     }
     if bytes.len() != download.flat_len {
-        return Err(rejected(CommandError::Malformed));
+        return Err(Error::Rejected(CommandError::Malformed));
     }
     Ok(Changed { version, result: Reply::Whole(Some(Value { expires, ..Value::string(bytes) })) })
 }

@@ -25,10 +25,11 @@ use futures::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client::{NONSENSE, silent};
-use crate::error::{Error, OwnerReport, in_words, no_server};
+use crate::client::silent;
+use crate::error::{Error, OwnerReport, no_server};
+use crate::failure_reason::FailureReason;
 use crate::lock;
-use crate::register::{PageMemory, Register, rejected};
+use crate::register::{PageMemory, Register};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
@@ -177,7 +178,7 @@ impl PageReader {
     /// Fetches as many of these pages as one answer has.
     async fn fetch_some(&mut self, ids: &[PageId], prefetch: Bytes) -> Result<(), Error> {
         if self.fetched.len >= self.len_max {
-            return Err(rejected(CommandError::ReadTooLarge));
+            return Err(Error::Rejected(CommandError::ReadTooLarge));
         }
         let advance_len = std::mem::take(&mut self.advance_len);
         if advance_len > 0 {
@@ -351,10 +352,12 @@ impl Register {
         };
         match call.await.map(|answered| answered.answer) {
             Ok(Answer::Client(ClientAnswer::Failed(Failure::Refused(refusal)))) => {
-                Err(OwnerReport::Failed(in_words(&refusal)))
+                Err(OwnerReport::Failed(FailureReason::from(&refusal)))
             }
             Ok(Answer::Client(answer)) => Ok(answer),
-            Ok(Answer::Replica(_) | Answer::Admin(_)) => Err(OwnerReport::Failed(NONSENSE.into())),
+            Ok(Answer::Replica(_) | Answer::Admin(_)) => {
+                Err(OwnerReport::Failed(FailureReason::UnexpectedAnswer))
+            }
             Err(error) => {
                 let report = silent(&error);
                 if report == OwnerReport::TimedOut {

@@ -24,8 +24,9 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::reader::PageReader;
-use crate::error::{Error, OVERLOADED, OwnerReport, no_read_quorum};
-use crate::register::{Register, RegisterError, rejected};
+use crate::error::{Error, OwnerReport, no_read_quorum};
+use crate::failure_reason::FailureReason;
+use crate::register::{Register, RegisterError};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
@@ -87,7 +88,7 @@ impl Upload {
     /// Fails without a majority of the owners, or if no entry was pushed.
     pub async fn finish(mut self, kind: Kind) -> Result<Bytes, Error> {
         let (descriptor, batches) =
-            self.builder.finish(kind).ok_or_else(|| rejected(CommandError::Malformed))?;
+            self.builder.finish(kind).ok_or_else(|| Error::Rejected(CommandError::Malformed))?;
         self.receivers.write_last(self.pin, descriptor.root.id, batches).await?;
         Ok(descriptor.encode())
     }
@@ -220,7 +221,7 @@ impl Register {
         let deadline = Instant::now() + self.timeout;
         loop {
             match self.call_owner(snapshot, owner, request.clone()).await {
-                Err(OwnerReport::Failed(reason)) if reason == OVERLOADED && Instant::now() < deadline => {
+                Err(OwnerReport::Failed(FailureReason::Overloaded)) if Instant::now() < deadline => {
                     sleep(OVERLOAD_PAUSE).await;
                 }
                 answer => return answer.map(drop),

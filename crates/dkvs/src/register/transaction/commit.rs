@@ -19,10 +19,9 @@ use tokio::time::Instant;
 use super::forecast::{Forecast, SnapshotSource};
 use super::snapshot::stays_whole;
 use super::{HOLD_MS, Reservation, Transaction, TransactionRun};
-use crate::error::{Error, OwnerReport};
+use crate::error::Error;
+use crate::failure_reason::FailureReason;
 use crate::register::id::PendingChange;
-use crate::register::propose::FORGOTTEN;
-use crate::register::rejected;
 use crate::register::shared::ProposerHint;
 
 /// The request that stores the result of a run.
@@ -144,7 +143,7 @@ impl Transaction {
     ) -> Result<Option<u64>, Error> {
         if matches!(command, Command::Graft(page_commit) if page_commit.is_too_large()) {
             self.release(run).await;
-            return Err(rejected(CommandError::ChangeTooLarge));
+            return Err(Error::Rejected(CommandError::ChangeTooLarge));
         }
         let has_company = self.enter_window().await?;
         let client = &self.register.client;
@@ -196,7 +195,7 @@ impl Transaction {
         let may_lack_pages = commit.may_lack_pages;
         let executed = self.submit(commit.action.clone(), is_batched, hint).await;
         if let Err(Error::Unknown(report)) = &executed
-            && !report.owners.iter().any(|(_, owner)| *owner == OwnerReport::Failed(FORGOTTEN.into()))
+            && !report.has_reason(|reason| *reason == FailureReason::Forgotten)
         {
             self.undecided = Some(commit);
         }
@@ -210,7 +209,7 @@ impl Transaction {
                 // without pages, or it has deleted the uploaded pages during an outage. Both call for another run.
                 return Ok(None);
             }
-            return Err(rejected(error));
+            return Err(Error::Rejected(error));
         }
         Ok(Some(stored.version))
     }
