@@ -451,7 +451,8 @@ impl Worker {
     fn judge(&self, target: &Target, error: &Error) {
         // A get with R = 1 may read from an owner whose disk was full before the key's first write. Its context is
         // empty, so puts with it leave siblings at the other owners.
-        let is_full = matches!(error, Error::TooManySiblings { siblings, siblings_max, .. } if siblings >= siblings_max);
+        let is_full =
+            matches!(error, Error::TooManySiblings { siblings, siblings_max: max, .. } if siblings >= max);
         if !is_full && !matches!(error, Error::Unknown(_) | Error::Unavailable(_)) {
             let Target { key, quorums } = target;
             self.work.record.trouble(format_args!("a client was told of {key:?} ({quorums:?}): {error}"));
