@@ -126,6 +126,10 @@ mod registers {
     mod votes_stories;
 }
 
+mod releases {
+    mod stories;
+}
+
 mod security {
     mod revocations_stories;
 }

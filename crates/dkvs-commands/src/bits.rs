@@ -29,7 +29,7 @@ enum Operation {
     Fields(Accesses),
     Count(Result<Span, CommandError>),
     Find(bool, Result<Span, CommandError>),
-    /// `PFADD` or `PFMERGE`, which raise cells of a HyperLogLog. Needs protocol 18.
+    /// `PFADD` or `PFMERGE`, which raise cells of a HyperLogLog.
     Raise(Box<Raise>),
 }
 

@@ -22,9 +22,8 @@ use crate::slot::{Slot, optional_value};
 use crate::stored_string::check_string_write;
 use crate::strings::StringCommand;
 use crate::transaction::PageCommit;
-use crate::tree::{Pager, SHRINKING_LEN_MAX, UNPAGED_LEN_MAX};
+use crate::tree::{Pager, UNPAGED_LEN_MAX};
 use crate::words::{integer, number};
-use crate::work::WorkBudget;
 
 /// No command has a longer name.
 const NAME_LEN_MAX: usize = 24;
@@ -67,29 +66,28 @@ pub enum Command {
     Collection(CollectionCommand),
     /// A Redis command for the bits of a string.
     Bits(BitCommand),
-    /// Replies with the whole value and the [time](Reply::Timed). A transaction that works without pages begins with
-    /// it, as all do in a cluster below protocol 9. Needs protocol 3.
+    /// Replies with the whole value and the [time](Reply::Timed).
     FetchTimed,
     /// A command for a lock with a queue.
     Lock(LockCommand),
-    /// Like [`FetchTimed`](Self::FetchTimed), but a large collection comes as its descriptor. All other transactions on
-    /// a register begin with it, and so do clients that read a collection page by page. Needs protocol 9.
+    /// Like [`FetchTimed`](Self::FetchTimed), but a large collection comes as its descriptor. All transactions on
+    /// a register begin with it, and so do clients that read a collection page by page.
     FetchStored,
-    /// Repeats the changes of a transaction on a large collection, all or none. Replies `OK`. Needs protocol 9.
+    /// Commits a transaction that leaves a large collection as it is. Replies `OK`.
     Replay {
-        /// The encoded commands.
+        /// Must be empty.
         changes: Items,
-        /// The time that the commands saw when the client ran them.
+        /// The time of the transaction.
         now: WallMs,
     },
     /// A *page commit*: stores the new pages that a client's transaction has made for a large collection or a bundle.
-    /// Replies `OK`. Needs protocol 12.
+    /// Replies `OK`.
     Graft(Box<PageCommit>),
     /// Like [`FetchShort`](Self::FetchShort), but a large collection comes as its descriptor. A front end sends it to
-    /// fill its read cache. Needs protocol 13.
+    /// fill its read cache.
     FetchState(u32),
     /// Like [`FetchStored`](Self::FetchStored), with the server's [clock](Reply::Clocked). A transaction on a bundle
-    /// begins with it, because it has to expire the bundle's keys itself. Needs protocol 14.
+    /// begins with it, because it has to expire the bundle's keys itself.
     FetchClocked,
 }
 
@@ -182,7 +180,7 @@ impl Command {
         }
     }
 
-    /// Whether it is a command for streams, which need protocol 15.
+    /// Whether it is a command for streams.
     #[must_use]
     pub fn is_for_streams(&self) -> bool {
         matches!(self, Self::Collection(command) if command.for_stream().is_some())
@@ -250,7 +248,7 @@ impl Command {
         if self.carries_string() {
             return check_string_write(len, len, pager);
         }
-        let is_commit = self.stored_value().is_some() || matches!(self, Self::Replay { .. });
+        let is_commit = self.stored_value().is_some();
         let len_max = if is_commit && pager.is_some() { UNPAGED_LEN_MAX } else { VALUE_LEN_MAX };
         if len > len_max { Err(CommandError::TooLong) } else { Ok(()) }
     }
@@ -280,7 +278,8 @@ impl Command {
                 Some(len) if len > *len_max as usize => Ok(Reply::length(len)),
                 Some(_) | None => Ok(Reply::Whole(value.cloned())),
             },
-            Self::Replay { changes, now } => replay(slot, changes, *now, pager),
+            Self::Replay { changes, .. } if changes.bytes().is_empty() => Ok(Reply::Ok),
+            Self::Replay { .. } => Err(CommandError::Malformed),
             Self::Create(_) if slot.value.is_some() => Ok(Reply::Integer(0)),
             Self::Create(value) => {
                 slot.replace(value.clone());
@@ -314,29 +313,6 @@ impl Command {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         codec::decode(bytes).ok()
     }
-}
-
-/// Replays a transaction's commands. They ran without an error in the client, so an error here fails them all.
-fn replay(
-    slot: &mut Slot,
-    changes: &Items,
-    now: WallMs,
-    pager: Option<&Pager<'_>>,
-) -> Result<Reply, CommandError> {
-    let pager = pager.ok_or(CommandError::Malformed)?;
-    let mut copy = Slot { now, ..slot.clone() };
-    for change in changes.words() {
-        WorkBudget(Some(pager)).spend_elements(1)?;
-        let is_edit = |change: &Command| matches!(change, Command::Collection(_) | Command::Key(_));
-        let change = Command::decode(change).filter(is_edit).ok_or(CommandError::Malformed)?;
-        if let Reply::Error(error) = change.run_with(&mut copy, Some(pager)) {
-            return Err(error);
-        }
-        pager.check()?;
-        pager.prune(slot.value.as_ref(), copy.value.as_ref(), SHRINKING_LEN_MAX)?;
-    }
-    *slot = Slot { now: slot.now, ..copy };
-    Ok(Reply::Ok)
 }
 
 fn store(slot: &mut Slot, value: Option<Value>, ttl_ms: Option<u64>) -> Reply {

@@ -94,14 +94,14 @@ pub enum CommandError {
     CollectionFull,
     /// An argument of a command on a collection is longer than an element may be.
     #[error(
-        "ERR arguments exceed maximum allowed size (8 MiB for an element or a stream's entry; 1 MiB until all servers \
-         speak protocol 18, and for the name of a group or consumer): send shorter ones"
+        "ERR arguments exceed maximum allowed size (8 MiB for an element or a stream's entry; 1 MiB for the \
+         name of a group or consumer): send shorter ones"
     )]
     ArgumentsTooLong,
     /// One command or transaction would write too much.
     #[error(
         "ERR change exceeds maximum allowed size (256 MiB for a stored result, or about 4 million places for LREM; less \
-         on a server with little memory; 16 MiB below protocol 17, or outside the Redis port): make it in several steps"
+         on a server with little memory; 16 MiB outside the Redis port): make it in several steps"
     )]
     ChangeTooLarge,
     /// One command or transaction would read too many pages.
@@ -112,8 +112,8 @@ pub enum CommandError {
     ReadTooLarge,
     /// A reply with elements of a large collection would be too long.
     #[error(
-        "ERR reply exceeds maximum allowed size (256 MiB, or less on a server with little memory; 64 MiB below \
-         protocol 17, or for a key that merges): ask for a range or a smaller COUNT, or use HSCAN, SSCAN, ZSCAN or \
+        "ERR reply exceeds maximum allowed size (256 MiB, or less on a server with little memory; 64 MiB for \
+         a key that merges): ask for a range or a smaller COUNT, or use HSCAN, SSCAN, ZSCAN or \
          GETRANGE"
     )]
     LongReplyTooLong,
@@ -156,8 +156,8 @@ pub enum CommandError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum StreamError {
-    /// Some server does not support streams.
-    #[error("ERR streams need all servers to speak protocol 15: upgrade the others")]
+    /// Never occurs. It keeps the numbers of the others.
+    #[error("ERR streams are not supported")]
     NotUpgraded,
     /// The id of a new entry is not above the last one.
     #[error("ERR The ID specified in XADD is equal or smaller than the target stream top item")]

@@ -20,7 +20,7 @@ use crate::tree::Pager;
 
 const HEADER: &str = "dkvs-lock 1\n";
 
-/// A command for a lock. Needs protocol 6. Most reply with the contender's [`LockStanding`] afterwards: whether it
+/// A command for a lock. Most reply with the contender's [`LockStanding`] afterwards: whether it
 /// holds the lock, waits, or is not in the queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LockCommand {

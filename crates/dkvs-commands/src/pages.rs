@@ -4,7 +4,8 @@
 //! If a page is not available, the result is discarded: the caller fetches the missing pages, and runs the command
 //! again.
 //!
-//! A server runs commands with a [`Runner`], and a client's transaction with a [`TreeTransaction`].
+//! A server runs commands with a [`Runner`], and a client's transaction with a
+//! [`WorkingCopy`](crate::transaction::WorkingCopy).
 
-pub use crate::transaction::{Changes, Miss, Runner, TreeTransaction, flatten, paginate, prefetch};
+pub use crate::transaction::{Changes, Miss, Runner, flatten, paginate, prefetch};
 pub use crate::tree::{PageLimits, PageMap, PageSource};

@@ -25,7 +25,7 @@ use dkvs_proto::page::Descriptor;
 use crate::error::CommandError;
 use crate::float::TEXT_LEN_MAX;
 use crate::slot::Slot;
-use crate::tree::{PageLimits, Pager, Route, Splice, Tree, build};
+use crate::tree::{Pager, Route, Splice, Tree, build};
 use crate::work::WorkBudget;
 
 /// The length of new chunks. Each descriptor stores its own chunk length, so the small limits of tests give short
@@ -248,24 +248,13 @@ impl<'a> StringDraft<'a> {
     }
 }
 
-/// The longest string that stays flat, in a cluster that has paged ones.
-pub(crate) fn flat_string_len_max(limits: PageLimits, is_in_bundle: bool) -> usize {
-    // This gives 4 KiB and 1 MiB by default. Scaling keeps their ratio under the small limits of tests.
-    let factor = if is_in_bundle { 1 } else { VALUE_LEN_MAX / PageLimits::default().flat_len_max };
-    limits.flat_len_max.saturating_mul(factor).min(VALUE_LEN_MAX)
-}
-
 /// Fails unless a string may have `len` bytes, and this run may write `written_len` of them.
 pub(crate) fn check_string_write(
     len: usize,
     written_len: usize,
     pager: Option<&Pager<'_>>,
 ) -> Result<(), CommandError> {
-    let len_max = match pager {
-        Some(pager) if pager.has_long_values => STRING_LEN_MAX,
-        Some(pager) if pager.flat_string_len_max.is_some() => SHORT_STRING_LEN_MAX,
-        Some(_) | None => VALUE_LEN_MAX,
-    };
+    let len_max = if pager.is_some() { STRING_LEN_MAX } else { VALUE_LEN_MAX };
     if len > len_max {
         Err(CommandError::TooLong)
     } else if written_len > WorkBudget(pager).run_limits().string_write_len_max {

@@ -23,7 +23,7 @@ impl<'a> WorkBudget<'a> {
 
     /// The longest element that a command may add.
     pub(crate) fn element_len_max(self) -> usize {
-        if self.0.is_some_and(|pager| pager.has_long_values) { ELEMENT_LEN_MAX } else { VALUE_LEN_MAX }
+        if self.0.is_some() { ELEMENT_LEN_MAX } else { VALUE_LEN_MAX }
     }
 
     /// Charges the work of scanning `len` bytes.

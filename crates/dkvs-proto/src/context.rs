@@ -4,7 +4,7 @@
 //!   u8 version, 2 | u16 entries | per entry: u64 incarnation, u32 epoch, u64 counter | u64 checksum
 //! ```
 //! Versions 3 and 4 also have the dot of the put that returned the token, before the checksum. A later put ignores that
-//! dot, but a get can wait for it. These versions need protocol 6.
+//! dot, but a get can wait for it.
 //!
 //! The checksum is a MAC: a SipHash, under the servers' secret, of the key's length, the key and the rest of the token.
 //! So clients cannot forge a context, such as one with a huge counter that would hide all later writes. The checksum

@@ -152,8 +152,7 @@ impl Failure {
     /// The refusal of a value that is too long. It has a text of its own, because Redis's error names
     /// `proto-max-bulk-len`, which is far above this limit.
     pub(crate) fn value_too_long() -> Self {
-        let text =
-            "ERR string exceeds maximum allowed size (64 MiB, or 8 MiB until all servers speak protocol 18)";
+        let text = "ERR string exceeds maximum allowed size (64 MiB)";
         Self::of(FailureKind::Refused(RefusalReason::Limit), text)
     }
 

@@ -61,8 +61,6 @@ pub(crate) struct FrontEnd {
     pub(crate) busy_keys: Arc<BusyKeys>,
     /// The number of registers in each database, as `INFO` last estimated it.
     pub(crate) register_counts: Arc<[AtomicU64; BUNDLES.end as usize]>,
-    /// Held while `register_counts` is being estimated by sampling.
-    pub(crate) counting: Arc<tokio::sync::Mutex<()>>,
     /// Memory for replies.
     pub(crate) budget: Budget,
     pub(crate) config: Config,
@@ -122,7 +120,6 @@ impl FrontEnd {
             command_stats: Arc::new(command_stats),
             busy_keys: Arc::default(),
             register_counts: Default::default(),
-            counting: Arc::default(),
             budget,
             request_bytes: RequestBudget::new(config.request_bytes_max),
             waiter_bytes,

@@ -12,7 +12,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use dkvs::{Client, ClientConfig, Context, Error, Get, Got, Put, Scope, ServerName, StandIn, Written};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::causal::version::VersionVector;
-use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_replica::WallClock;
 use tokio::sync::Mutex;
 use tokio::time::Duration;
@@ -311,7 +310,7 @@ impl Worker {
         let op = OpId { client: client.id(), sequence };
         shared.trace.note(now(), format_args!("client {} sends #{id} as {op:?}", self.number));
         shared.recorder.wrote(op, write);
-        let names_its_put = client.ring().features().speaks(WATCH_PROTOCOL);
+        let names_its_put = client.ring().features().has_met();
         let written = put.await;
         self.check_home(id, quorum, quorum.w, home);
         let outcome = match &written {

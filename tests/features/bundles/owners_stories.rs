@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dkvs::Client;
 use dkvs_cluster::ServerConfig;
-use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_metrics::Source;
 use dkvs_storage::Keyspace;
 use tokio::time::sleep;
@@ -87,24 +86,5 @@ fn a_bundle_that_is_nearly_full_is_named_with_its_cure() {
         assert_eq!(redis.ask("DEL list").await, ":1");
         sleep(30 * A_MOMENT).await;
         assert_eq!(stage.health('A'), "ok");
-    });
-}
-
-#[test]
-fn no_server_stores_a_bundle_while_one_is_too_old() {
-    let one_is_older = |config: &mut ServerConfig| {
-        if config.me.as_usize() == 2 {
-            config.protocol = BUNDLES_PROTOCOL - 1;
-        }
-    };
-    play_with(layout(3, "ABC"), one_is_older, async |stage| {
-        let client = stage.register_client();
-        let commands = ["SELECT 16", "SET k v"].map(String::from);
-        let replies = Redis::start(&client).await.ask_each(&commands).await;
-        assert!(replies[0] == "+OK" && replies[1].contains("the databases 16 to 31"), "{replies:?}");
-        // The client does not check the protocol for a plain change.
-        let refused = client.bundle(16).set("v").await.unwrap_err().to_string();
-        assert!(refused.contains("speak protocol 14"), "{refused}");
-        assert!("ABC".chars().all(|server| stage.disk(server).entries(Keyspace::Registers).is_empty()));
     });
 }

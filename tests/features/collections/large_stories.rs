@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::register::{Collection, Command, CommandError, Reply};
 use dkvs::{Liveness, Register};
-use dkvs_commands::pages::{TreeTransaction, paginate};
-use dkvs_core::membership::features::ITEMS_PROTOCOL;
+use dkvs_commands::pages::{PageLimits, paginate};
+use dkvs_commands::transaction::{FetchedPages, RunPages, WorkingCopy};
 use dkvs_core::register::state::State;
 use dkvs_core::register::{Ballot, Kind, Value};
 use dkvs_metrics::Source;
@@ -259,13 +259,18 @@ fn a_slow_reader_keeps_its_version_of_a_deleted_collection() {
         sleep(5 * A_MOMENT).await;
         for index in [0, 2_500, 4_999] {
             let read = command(&format!("LINDEX {index}"));
-            let pages = opened.reader.pages();
-            let mut transaction = TreeTransaction::new(Some(&pages));
-            transaction.run(&read, &mut opened.slot);
-            opened.reader.fetch(transaction.finish().unwrap_err()).await.unwrap();
-            let reply = TreeTransaction::new(Some(&opened.reader.pages())).run(&read, &mut opened.slot);
+            let slot = opened.slot.clone();
+            let attempt = |pages| {
+                let fetched = FetchedPages { pages, ..FetchedPages::default() };
+                let pages = RunPages::new(fetched, None, PageIds::default(), PageLimits::default());
+                let mut copy = WorkingCopy::of_register(slot.clone(), Some(&pages));
+                let reply = copy.run(&Bytes::new(), &read);
+                copy.discard().map(|()| reply)
+            };
+            let miss = attempt(opened.reader.pages()).unwrap_err();
+            opened.reader.fetch(miss).await.unwrap();
             assert_eq!(
-                reply,
+                attempt(opened.reader.pages()).unwrap(),
                 Reply::Bulk(format!("{index:096}").into()),
                 "one request brings the whole path"
             );
@@ -292,21 +297,4 @@ fn health_names_a_collection_before_it_is_full() {
             assert_eq!(stage.health('A'), "ok");
         },
     );
-}
-
-#[test]
-fn collections_stay_flat_while_a_server_knows_no_pages() {
-    let one_is_older = |config: &mut dkvs_cluster::ServerConfig| {
-        if config.me.as_usize() == 2 {
-            config.protocol = ITEMS_PROTOCOL;
-        }
-    };
-    play_with(layout(3, "ABC"), one_is_older, async |stage| {
-        let register = stage.register_client().register(1, key_of("ABC"));
-        register.set_collection(&list(10_000)).await.unwrap();
-        let too_much = format!("RPUSH {:060000}", 0);
-        assert_eq!(run(&register, &too_much).await, Reply::Error(CommandError::CollectionTooLong));
-        assert_eq!(run(&register, "LPOP").await, Reply::Bulk(format!("{:096}", 0).into()));
-        assert!(pages(stage, 'A').is_empty());
-    });
 }

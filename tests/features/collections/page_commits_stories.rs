@@ -2,8 +2,6 @@
 
 use dkvs::Client;
 use dkvs::register::Collection;
-use dkvs_cluster::ServerConfig;
-use dkvs_core::membership::features::FOLDING_PROTOCOL;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::Redis;
@@ -90,14 +88,4 @@ async fn fill_and_drain(stage: &Stage) {
 #[test]
 fn scripts_go_on_when_the_proposer_flattens_their_tree() {
     play_with(layout(3, "ABC"), |config| config.page_limits.flat_len_max = 16 << 10, fill_and_drain);
-}
-
-#[test]
-fn scripts_work_while_a_server_knows_no_page_commits() {
-    let one_is_older = |config: &mut ServerConfig| {
-        if config.me.as_usize() == 2 {
-            config.protocol = FOLDING_PROTOCOL;
-        }
-    };
-    play_with(layout(3, "ABC"), one_is_older, fill_and_drain);
 }

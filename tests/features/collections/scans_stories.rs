@@ -2,9 +2,7 @@
 
 use bytes::Bytes;
 use dkvs::register::{Collection, Command, Reply};
-use dkvs_cluster::ServerConfig;
 use dkvs_commands::Item;
-use dkvs_core::membership::features::PAGE_COMMITS_PROTOCOL;
 
 use crate::helpers::stage::{Stage, key_of, layout, play_with};
 
@@ -21,12 +19,6 @@ async fn first_part(stage: &Stage) -> usize {
 }
 
 #[test]
-fn a_scan_respects_its_count_once_all_servers_know_it() {
+fn a_scan_respects_its_count() {
     play_with(layout(3, "ABC"), |_| {}, async |stage| assert_eq!(first_part(stage).await, 10));
-    let one_is_older = |config: &mut ServerConfig| {
-        if config.me.as_usize() == 2 {
-            config.protocol = PAGE_COMMITS_PROTOCOL - 1;
-        }
-    };
-    play_with(layout(3, "ABC"), one_is_older, async |stage| assert_eq!(first_part(stage).await, 1_000));
 }

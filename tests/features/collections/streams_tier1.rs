@@ -1,6 +1,5 @@
 //! Streams in the Redis front end: waiting readers, several streams, and clusters that are not upgraded yet.
 
-use dkvs_core::membership::features::STREAMS_PROTOCOL;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};
 use dkvs_tests::{Cluster, Plan, eventually};
 
@@ -126,21 +125,6 @@ async fn a_long_list_of_entries_stays_nested() {
         ("EVAL \"return redis.call('xrange','s','-','+')[300]\" 1 s", "[300-0, [f, v]]"),
     ];
     front_end.select(1).await.check(&table).await;
-}
-
-#[tokio::test]
-async fn before_the_upgrade_a_command_on_a_stream_undoes_its_transaction() {
-    let plan = Plan { configure: |config| config.protocol = STREAMS_PROTOCOL - 1, ..Plan::of(3) };
-    let cluster = Cluster::start(plan).await;
-    let front_end = RedisFrontEnd::open(&cluster).await;
-    let table = [
-        ("XLEN s", "ERR streams need all servers to speak protocol 15…"),
-        ("SET s kept; MULTI; DEL s; XADD s * f v; EXEC", "EXECABORT…"),
-        ("GET s", "kept"),
-    ];
-    for db in [1, 16] {
-        front_end.select(db).await.check(&table).await;
-    }
 }
 
 #[tokio::test]

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use dkvs_core::membership::features::EFFECTS_PROTOCOL;
 use dkvs_tests::redis::RedisFrontEnd;
 use dkvs_tests::{Cluster, Plan};
 use futures::future::join_all;
@@ -248,15 +247,4 @@ async fn refused_producers_do_not_outbid_the_proposer_of_the_workers() {
         outbid += library.register_status(server).await.unwrap().unwrap().refused_rounds;
     }
     assert!(outbid < 10, "{outbid} rounds were outbid");
-}
-
-#[tokio::test]
-async fn below_the_protocol_with_effects_a_full_disk_goes_by_the_size() {
-    let plan = Plan { configure: |config| config.protocol = EFFECTS_PROTOCOL - 1, ..Plan::of(3) };
-    let cluster = Cluster::start(plan).await;
-    let front_end = RedisFrontEnd::open(&cluster).await;
-    let mut client = front_end.select(16).await;
-    client.check(&[("RPUSH wait a b; SET k v", "OK")]).await;
-    fill(&cluster, NO_PUTS).await;
-    client.check(&[("LMOVE wait active LEFT LEFT", REFUSED), ("LPOP wait", "a"), ("DEL k", "1")]).await;
 }

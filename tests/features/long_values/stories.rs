@@ -1,9 +1,8 @@
 //! Strings above 8 MiB and elements above 1 MiB travel as pages, and wait for their protocol.
 
 use bytes::Bytes;
-use dkvs::register::{Collection, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs::register::{SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_cluster::ServerConfig;
-use dkvs_core::membership::features::LONG_VALUES_PROTOCOL;
 use dkvs_storage::Keyspace;
 use futures::TryStreamExt;
 use futures::future::join_all;
@@ -57,42 +56,6 @@ fn the_library_sets_watches_updates_and_gets_a_long_string() {
 
         register.update(|before| Some([before?, &b"!"[..]].concat().into())).await.unwrap();
         assert!(register.get().await.unwrap().unwrap().value.strip_suffix(b"!") == Some(&long[..]));
-    });
-}
-
-#[test]
-fn the_lower_limits_hold_while_one_server_is_too_old() {
-    let one_is_older = |config: &mut ServerConfig| {
-        if config.me.as_usize() == 2 {
-            config.protocol = LONG_VALUES_PROTOCOL - 1;
-        }
-    };
-    play_with(layout(3, "ABC"), one_is_older, async |stage| {
-        let client = stage.register_client();
-        let element = "e".repeat(VALUE_LEN_MAX + 1);
-        let string = "s".repeat(SHORT_STRING_LEN_MAX + 1);
-        let register = client.register(1, "a");
-        let list = Collection::List(vec![element.clone().into()]);
-        for change in [register.set(string.clone()), register.set_collection(&list)] {
-            let refusal = change.await.unwrap_err().to_string();
-            assert!(refusal.contains("upgrade the others"), "{refusal}");
-        }
-
-        let mut redis = Redis::start(&client).await;
-        for select in ["SELECT 1", "SELECT 16"] {
-            redis.ask(select).await;
-            for command in [
-                &array(&["RPUSH", "a", &element]),
-                &array(&["XADD", "a", "*", "f", &element]),
-                &array(&["HSET", "a", "f", &element[1..]]),
-                &array(&["MSET", "a", "1", "b", &string]),
-                "SETRANGE a 8388608 x",
-            ] {
-                let refusal = redis.ask(command).await;
-                assert!(refusal.contains("until all servers speak protocol 18"), "{command:.40}: {refusal}");
-            }
-            assert_eq!(redis.ask("EXISTS a b").await, ":0");
-        }
     });
 }
 

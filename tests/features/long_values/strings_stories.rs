@@ -2,16 +2,14 @@
 
 use bytes::Bytes;
 use dkvs::browse::{Contents, KeyKind, Space};
-use dkvs::register::{CommandError, Kind, RegisterError, VALUE_LEN_MAX};
-use dkvs_cluster::ServerConfig;
-use dkvs_core::membership::features::PAGED_STRINGS_PROTOCOL;
+use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_storage::Keyspace;
 use futures::TryStreamExt;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::Redis;
 use crate::helpers::register_stage::play;
-use crate::helpers::stage::{LONG, layout, play_with};
+use crate::helpers::stage::{LONG, layout};
 
 async fn check(redis: &mut Redis, table: &[(&str, &str)]) {
     for (command, reply) in table {
@@ -68,28 +66,5 @@ fn the_library_gets_watches_and_updates_it_whole() {
         let got = register.get().await.unwrap().unwrap();
         assert!(got.kind == Kind::STRING && got.value.strip_suffix(b"!") == Some(&long[..]));
         assert!(watch.try_next().await.unwrap() == Some(Some(got)));
-    });
-}
-
-#[test]
-fn no_string_gets_pages_while_one_server_is_too_old() {
-    let one_is_older = |config: &mut ServerConfig| {
-        if config.me.as_usize() == 2 {
-            config.protocol = PAGED_STRINGS_PROTOCOL - 1;
-        }
-    };
-    play_with(layout(3, "ABC"), one_is_older, async |stage| {
-        let client = stage.register_client();
-        let refused = client.register(1, "a").set(vec![0; VALUE_LEN_MAX + 1]).await;
-        assert!(matches!(refused, Err(RegisterError::Rejected(CommandError::TooLong))));
-        let mut redis = Redis::start(&client).await;
-        for select in ["SELECT 1", "SELECT 16"] {
-            let too_long = "-ERR string exceeds maximum allowed size (64 MiB, or 8 MiB until all servers speak protocol 18)";
-            let table =
-                [(select, "+OK"), ("SETRANGE a 1048576 x", too_long), ("SETRANGE a 99999 x", ":100000")];
-            check(&mut redis, &table).await;
-        }
-        // The directory has one leaf, with the whole string.
-        assert_eq!(stage.disk('A').entries(Keyspace::Pages).len(), 1);
     });
 }

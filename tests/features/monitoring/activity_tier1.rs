@@ -3,12 +3,11 @@
 use std::net::SocketAddr;
 use std::process::Command;
 
-use dkvs_core::membership::features::ACTIVITY_PROTOCOL;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::http::http;
 use dkvs_tests::processes::binary;
 use dkvs_tests::redis::RawClient;
-use dkvs_tests::{Cluster, PATIENCE, Plan, eventually, free_ports};
+use dkvs_tests::{eventually, free_ports};
 use serde_json::{Value, json};
 
 fn client(fleet: &Fleet, arguments: &str) -> String {
@@ -61,11 +60,4 @@ async fn one_server_tells_the_activity_and_the_disks_of_all() {
         expected.into_iter().all(has).then_some(())
     })
     .await;
-}
-
-#[tokio::test]
-async fn servers_are_not_asked_before_all_are_upgraded() {
-    let plan = Plan { configure: |config| config.protocol = ACTIVITY_PROTOCOL - 1, ..Plan::of(3) };
-    let cluster = Cluster::start(plan).await;
-    assert_eq!(cluster.client().await.activity(PATIENCE).await.missing.len(), 3);
 }

@@ -5,14 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::register::Collection;
 use dkvs::{Client, Operation, ReadCacheConfig};
-use dkvs_cluster::ServerConfig;
-use dkvs_core::membership::features::BARRIERS_PROTOCOL;
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::helpers::redis_stage::Redis;
 use crate::helpers::register_stage::play;
-use crate::helpers::stage::{CLIENT, Stage, layout, name, play_with};
+use crate::helpers::stage::{CLIENT, Stage, layout, name};
 
 /// Asks until the cache has answered more often than a new connection needs to trust the length of its replies.
 async fn warm(redis: &mut Redis, client: &Client, command: &str, reply: &str) {
@@ -183,24 +181,6 @@ fn the_cache_stays_within_its_budget() {
         }
         let level = client.levels().into_iter().find(|level| level.name == "read_cache_bytes").unwrap();
         assert!((10_000..=20_000).contains(&level.now), "{level:?}");
-    });
-}
-
-#[test]
-fn nothing_is_cached_beside_an_older_server() {
-    let one_is_older = |config: &mut ServerConfig| {
-        if config.me.as_usize() == 2 {
-            config.protocol = BARRIERS_PROTOCOL - 1;
-        }
-    };
-    play_with(layout(3, "ABC"), one_is_older, async |stage| {
-        let client = stage.register_client();
-        let mut redis = Redis::start(&client).await;
-        for _ in 0..10 {
-            assert_eq!(redis.ask("GET k").await, "$-1");
-            assert_eq!(client.register(1, "k").get().await.unwrap(), None);
-        }
-        assert_eq!(client.read_cache_hits(), 0);
     });
 }
 

@@ -179,7 +179,7 @@ fn a_change_that_begins_before_the_servers_have_met_has_registers() {
             stage.start(server, None).await;
         }
         assert!(stage.command('A', Some(layout(3, "ABD")), "C").await);
-        assert!(stage.view('A').await.features().has_registers());
+        assert!(stage.view('A').await.features().has_met());
         client.register(1, "k").set("v").await.unwrap();
     });
 }

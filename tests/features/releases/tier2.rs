@@ -1,13 +1,12 @@
-//! Migrations of old data that meet a fault, and clusters that are upgraded one server at a time.
+//! Migrations of old data that meet a fault, clusters of older releases, and changes of the protocol.
 
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use dkvs::register::{RegisterError, Voting};
+use dkvs::register::Voting;
 use dkvs::{Bytes, Client, ClientConfig, ServerIndex};
-use dkvs_core::membership::features::{ACTIVITY_PROTOCOL, LONG_STEPS_PROTOCOL, MERGING_PROTOCOL};
+use dkvs_core::membership::features::OLDEST_PROTOCOL;
 use dkvs_core::ring::servers::ServerEntry;
 use dkvs_net::Port;
 use dkvs_proto::PROTOCOL;
@@ -145,24 +144,18 @@ async fn old_data_with_a_harmed_file_is_migrated_whole_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_cluster_gets_registers_and_newer_protocols_once_all_its_servers_speak_them() {
-    // The kit starts servers with the newest protocol. This shift makes that the first one.
-    const SHIFT: u16 = PROTOCOL - 1;
+async fn a_cluster_gets_newer_protocols_once_all_its_servers_speak_them() {
+    // The kit starts servers with the newest protocol. This shift makes that the oldest one.
+    const SHIFT: u16 = PROTOCOL - OLDEST_PROTOCOL;
     let mut cluster =
         Cluster::start(Plan { is_real: true, configure: |config| config.protocol -= SHIFT, ..Plan::of(3) })
             .await;
     let client = cluster.client().await;
     client.put("k", "v").await.unwrap();
     let counter = client.register(1, "counter");
-    for protocol in 2..=PROTOCOL + 1 {
+    for (protocol, upgrades) in (OLDEST_PROTOCOL + 1..=PROTOCOL + 1).zip(1..) {
         for server in cluster.servers() {
             assert_eq!(client.cluster().await.unwrap().view.features().protocol(), protocol - 1);
-            if protocol == 2 {
-                let refused = counter.clone().timeout(Duration::from_millis(300)).add(1).await;
-                let is_refused =
-                    matches!(&refused, Err(RegisterError::Failed(error)) if error.nothing_was_written());
-                assert!(is_refused && !client.has_registers(), "{refused:?}");
-            }
             cluster.upgrade(server, protocol + SHIFT).await.unwrap();
             assert_eq!(client.get("k").await.unwrap().value().unwrap().unwrap(), "v");
         }
@@ -171,10 +164,10 @@ async fn a_cluster_gets_registers_and_newer_protocols_once_all_its_servers_speak
             (view.features().protocol() == protocol).then_some(view)
         })
         .await;
-        assert!(view.epoch == u64::from(protocol) && view.is_first_layout(), "{view:?}");
+        assert!(view.epoch == upgrades + 1 && view.is_first_layout(), "{view:?}");
         cluster.settle().await;
         client.put("k", "v").w(3).await.unwrap();
-        assert_eq!(counter.add(1).await.unwrap().result, i64::from(protocol) - 1);
+        assert_eq!(counter.add(1).await.unwrap().result.unsigned_abs(), upgrades);
     }
 
     let refused = cluster.upgrade(cluster.servers()[0], PROTOCOL + SHIFT).await.unwrap_err().to_string();
@@ -197,14 +190,11 @@ async fn entries_of(golden: &str) -> Vec<(Keyspace, Vec<(Bytes, Bytes)>)> {
     entries
 }
 
-/// A cluster on golden directories, which speaks their `SPOKEN` protocol. Its servers run in this process, because only
-/// there can the names in their view lead to free ports.
-async fn golden_cluster<const SPOKEN: u16>(golden: &str, now_ms: i64) -> Cluster {
+/// A cluster on golden directories. Its servers run in this process, because only there can
+/// the names in their view lead to free ports.
+async fn golden_cluster(golden: &str, now_ms: i64) -> Cluster {
     let servers = (7_301..=7_303).map(|port| ServerEntry::new(name("localhost", port), 16));
-    // The kit starts servers with the newest protocol.
-    let plan =
-        Plan { configure: |config| config.protocol -= PROTOCOL - SPOKEN, ..Plan::with(servers.collect()) };
-    let mut cluster = Cluster::start(plan).await;
+    let mut cluster = Cluster::start(Plan::with(servers.collect())).await;
     let servers = cluster.servers();
     servers.iter().for_each(|&server| cluster.kill(server));
     for (&server, number) in servers.iter().zip(1..) {
@@ -215,14 +205,16 @@ async fn golden_cluster<const SPOKEN: u16>(golden: &str, now_ms: i64) -> Cluster
     cluster
 }
 
-/// A client of a golden cluster, once all its servers vote.
-async fn golden_client(cluster: &Cluster, spoken: u16) -> Client {
+/// A client of a golden cluster, once it has the newest protocol and all its servers vote.
+async fn golden_client(cluster: &Cluster) -> Client {
     let addresses: Vec<_> = cluster.servers().iter().map(|&server| cluster.address(server)).collect();
     let port = Port::for_calls(&addresses).unwrap();
     let config = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
     let client = Client::with_socket(port, (**cluster.ring()).clone(), addresses, None, config).unwrap();
+    let has_moved =
+        async || client.cluster().await.ok().filter(|it| it.view.features().protocol() == PROTOCOL);
+    eventually("the cluster to speak the newest protocol", has_moved).await;
     join_all(cluster.servers().into_iter().map(|server| await_vote(&client, server))).await;
-    assert_eq!(client.cluster().await.unwrap().view.features().protocol(), spoken);
     client
 }
 
@@ -231,13 +223,12 @@ async fn await_vote(client: &Client, server: ServerIndex) {
     eventually("the server to vote", voting).await;
 }
 
-async fn upgrade_one_at_a_time(cluster: &mut Cluster, client: &Client, spoken: u16) {
+async fn upgrade_one_at_a_time(cluster: &mut Cluster, client: &Client) {
     // One above the newest, so that the cluster always has a protocol to move to.
     let next = PROTOCOL + 1;
     for server in cluster.servers() {
         cluster.stop_within(server, PATIENCE).await;
-        // The plan lowers each protocol by this much.
-        cluster.upgrade(server, next + (PROTOCOL - spoken)).await.unwrap();
+        cluster.upgrade(server, next).await.unwrap();
         await_vote(client, server).await;
     }
     let has_moved = async || client.cluster().await.ok().filter(|it| it.view.features().protocol() == next);
@@ -248,8 +239,8 @@ async fn upgrade_one_at_a_time(cluster: &mut Cluster, client: &Client, spoken: u
 async fn a_cluster_with_every_kind_of_key_is_upgraded_under_load_and_fails_no_request() {
     // Shortly after the data was written.
     const NOW_MS: i64 = 1_798_830_000_000;
-    let mut cluster = golden_cluster::<MERGING_PROTOCOL>("cluster-7", NOW_MS).await;
-    let client = golden_client(&cluster, MERGING_PROTOCOL).await;
+    let mut cluster = golden_cluster("cluster-7", NOW_MS).await;
+    let client = golden_client(&cluster).await;
     client.set_wall_clock(Arc::new(|| NOW_MS.unsigned_abs()));
 
     let mut load = Load::default();
@@ -261,7 +252,7 @@ async fn a_cluster_with_every_kind_of_key_is_upgraded_under_load_and_fails_no_re
         has_paged_collections(&client).await;
         has_keys_that_merge(&client).await;
     });
-    load.during(upgrade_one_at_a_time(&mut cluster, &client, MERGING_PROTOCOL)).await;
+    load.during(upgrade_one_at_a_time(&mut cluster, &client)).await;
 
     assert_eq!(client.merging("visits").w(3).add(1).await.unwrap(), 18);
     let pop = dkvs::register::Command::parse(b"LPOP", &[]).unwrap();
@@ -270,15 +261,14 @@ async fn a_cluster_with_every_kind_of_key_is_upgraded_under_load_and_fails_no_re
 }
 
 #[tokio::test]
-async fn a_cluster_with_bundles_and_streams_is_upgraded_under_load_and_then_has_long_strings_and_steps() {
+async fn a_cluster_with_bundles_and_streams_is_upgraded_under_load_and_has_long_strings_and_steps() {
     // The front end then sets the clocks to the present.
     const NOW_MS: i64 = 1_799_055_000_000;
     const LONG_STRING: &str = "SETRANGE result 2000000 !";
-    let mut cluster = golden_cluster::<ACTIVITY_PROTOCOL>("cluster-9", NOW_MS).await;
-    let client = golden_client(&cluster, ACTIVITY_PROTOCOL).await;
+    let mut cluster = golden_cluster("cluster-9", NOW_MS).await;
+    let client = golden_client(&cluster).await;
     let redis = RedisFrontEnd::open(&cluster).await;
     let mut bundle = redis.select(16).await;
-    bundle.check(&[(LONG_STRING, "ERR string exceeds…")]).await;
 
     let mut load = Load::default();
     load.add_bundle(redis.select(16).await);
@@ -295,9 +285,9 @@ async fn a_cluster_with_bundles_and_streams_is_upgraded_under_load_and_then_has_
             reader.check(&table).await;
         });
     }
-    load.during(upgrade_one_at_a_time(&mut cluster, &client, ACTIVITY_PROTOCOL)).await;
+    load.during(upgrade_one_at_a_time(&mut cluster, &client)).await;
 
-    // Below protocol 17, this has too many instructions.
+    // This has too many instructions for a short step.
     let drain = "for _, job in ipairs(redis.call('ZRANGE', 'delayed', 0, -1)) do \
                  for i = 1, 20000 do end redis.call('DEL', job) end return redis.call('DEL', 'delayed')";
     let table = [
@@ -311,21 +301,15 @@ async fn a_cluster_with_bundles_and_streams_is_upgraded_under_load_and_then_has_
 }
 
 #[tokio::test]
-async fn a_cluster_with_a_bundle_is_upgraded_under_load_and_only_then_has_the_larger_sizes() {
+async fn a_cluster_with_a_bundle_is_upgraded_under_load_and_has_the_larger_sizes() {
     // The front end then sets the clocks to the present.
     const NOW_MS: i64 = 1_799_136_220_000;
     const LONG_STRING: &str = "SETRANGE result 9000000 !";
     const LONG_ELEMENT: &str = "EVAL \"return redis.call('RPUSH', 'results', string.rep('x', 2e6))\" 0";
-    let mut cluster = golden_cluster::<LONG_STEPS_PROTOCOL>("cluster-10", NOW_MS).await;
-    let client = golden_client(&cluster, LONG_STEPS_PROTOCOL).await;
+    let mut cluster = golden_cluster("cluster-10", NOW_MS).await;
+    let client = golden_client(&cluster).await;
     let redis = RedisFrontEnd::open(&cluster).await;
     let mut bundle = redis.select(16).await;
-    let table = [
-        ("CONFIG GET maxmemory", "[maxmemory, 1073741824]"),
-        (LONG_STRING, "ERR string exceeds…"),
-        (LONG_ELEMENT, "ERR arguments exceed…"),
-    ];
-    bundle.check(&table).await;
 
     let mut load = Load::default();
     load.add_bundle(redis.select(16).await);
@@ -339,7 +323,7 @@ async fn a_cluster_with_a_bundle_is_upgraded_under_load_and_only_then_has_the_la
         ];
         reader.check(&table).await;
     });
-    load.during(upgrade_one_at_a_time(&mut cluster, &client, LONG_STEPS_PROTOCOL)).await;
+    load.during(upgrade_one_at_a_time(&mut cluster, &client)).await;
 
     let table = [
         ("HGET job:299 name", "mail"),

@@ -7,8 +7,6 @@ use bytes::Bytes;
 use dkvs_commands::transaction::{FetchedPages, KeyRecord, RunPages, WorkingCopy, describe_bundle};
 use dkvs_commands::tree::{PageLimits, TreeBuilder};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
-use dkvs_core::membership::features::{Features, LARGE_BUNDLES_PROTOCOL};
-use dkvs_core::register::bundle::bundle_len_max;
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, Reading};
 use dkvs_core::register::{Kind, Value};
 use dkvs_proto::page::{Child, Descriptor, Page, PageIds, key_of};
@@ -35,10 +33,7 @@ impl Database {
         let clock = Reading { now: self.now, earliest: self.now, timekeeper: self.timekeeper + 1 };
         *fetched = FetchedPages::default();
         loop {
-            let pages =
-                RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits)
-                    .with_paged_strings(true)
-                    .with_bundle_len_max(bundle_len_max(Features(owner.protocol)));
+            let pages = RunPages::new(fetched.clone(), None, PageIds::new(owner.proposals, 1), owner.limits);
             let mut bundle = WorkingCopy::of_bundle(owner.value.clone(), clock, &pages);
             bundle.purge()?;
             bundle.savepoint();
@@ -257,7 +252,7 @@ fn a_full_bundle_takes_no_new_work_but_lets_jobs_finish() {
 }
 
 /// A bundle of lists with 512 MiB each. Only their roots exist, and no test reads further.
-fn with_huge_lists(count: usize, protocol: u16) -> Database {
+fn with_huge_lists(count: usize) -> Database {
     let mut ids = PageIds::new(1, u64::MAX);
     let mut pages = Vec::new();
     let mut entries = Vec::from_iter((0..count).map(|number| {
@@ -276,12 +271,12 @@ fn with_huge_lists(count: usize, protocol: u16) -> Database {
     let pages =
         pages.into_iter().chain(batches.into_iter().flatten()).map(|page| (page.id(), page)).collect();
     let value = Some(describe_bundle(root, count as u64, dkvs_commands::EventFlags::default()));
-    Database { owner: Owner { value, pages, protocol, ..Owner::default() }, ..Database::default() }
+    Database { owner: Owner { value, pages, ..Owner::default() }, ..Database::default() }
 }
 
 #[test]
 fn a_bundle_keeps_its_exact_size_from_32_gib_down_to_nothing() {
-    let mut database = with_huge_lists(64, LARGE_BUNDLES_PROTOCOL);
+    let mut database = with_huge_lists(64);
     for left in (1..64).rev() {
         assert_eq!(database.ask(&format!("list:{left}"), "DEL"), Reply::Integer(1));
         assert_eq!(database.ask("list:0", "LLEN"), Reply::Integer(1));
@@ -291,18 +286,14 @@ fn a_bundle_keeps_its_exact_size_from_32_gib_down_to_nothing() {
 }
 
 #[test]
-fn the_limit_and_its_reserve_grow_once_all_servers_know_large_bundles() {
-    let attempt = |lists, protocol, line| {
-        with_huge_lists(lists, protocol).try_batch(|bundle| run(bundle, "key", line)).is_ok()
-    };
+fn a_nearly_full_bundle_keeps_a_reserve_for_jobs_and_locks() {
+    let attempt = |lists, line| with_huge_lists(lists).try_batch(|bundle| run(bundle, "key", line)).is_ok();
     let lines = ["RPUSH job", "ZADD 1 job", "SET lock PX 9"];
     for (lists, taken) in
         [(59, [true; 3]), (60, [false, true, true]), (62, [false, false, true]), (64, [false; 3])]
     {
-        assert_eq!(lines.map(|line| attempt(lists, LARGE_BUNDLES_PROTOCOL, line)), taken, "{lists} lists");
+        assert_eq!(lines.map(|line| attempt(lists, line)), taken, "{lists} lists");
     }
-    assert!(attempt(1, LARGE_BUNDLES_PROTOCOL - 1, lines[0]));
-    assert!(!attempt(2, LARGE_BUNDLES_PROTOCOL - 1, lines[2]));
 }
 
 #[test]

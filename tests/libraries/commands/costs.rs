@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use dkvs_commands::pages::{PageLimits, PageMap, PageSource, Runner, TreeTransaction, flatten, paginate};
+use dkvs_commands::pages::{PageLimits, PageMap, PageSource, Runner, flatten, paginate};
 use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageId, PageIds, total_len};
 
 use super::bulks;
 use super::collections::parse;
+use super::pages::{Owner, prepare};
 
 /// The work that a server allows on its event loop, for a read and for a batch of changes.
 const READ_BUDGET: usize = 96 << 10;
@@ -259,15 +260,10 @@ fn a_pass_with_a_page_miss_names_many_pages_at_once() {
         (&set, "ZREMRANGEBYSCORE 0 200"),
         (&set, "ZREMRANGEBYSCORE 0 1000"),
     ] {
-        let mut fetched = PageMap::new();
-        for round in 0.. {
-            assert!(round < 14, "{line}");
-            let mut transaction = TreeTransaction::new(Some(&fetched));
-            transaction.run(&parse(line).unwrap(), &mut Slot::new(Some(stored.value.clone()), 0));
-            let Err(miss) = transaction.finish() else { break };
-            fetched.extend(miss.ids.iter().map(|id| (*id, stored.pages[id].clone())));
-        }
-        assert!(fetched.len() > 100, "{line}");
+        let owner =
+            Owner { value: Some(stored.value.clone()), pages: stored.pages.clone(), ..Owner::default() };
+        let fetched = prepare(&owner, |copy| copy.run(&Bytes::new(), &parse(line).unwrap())).fetched;
+        assert!(fetched.missed_runs < 14 && fetched.pages.len() > 100, "{line}");
     }
 }
 
@@ -290,9 +286,7 @@ fn a_scan_gives_count_elements_in_either_form() {
 }
 
 #[test]
-fn a_scan_without_its_count_has_the_released_encoding() {
-    let Ok(Command::Collection(scan)) = parse("HSCAN 7 COUNT 5 MATCH a") else { panic!() };
-    assert_eq!(scan.uncounted_scan().unwrap().encode(), [7, 0, 9, 0, 1, 1, b'a', 0, 7][..]);
+fn a_scan_with_a_wrong_count_has_the_released_encoding() {
     assert_eq!(parse("HSCAN 7 COUNT 0").unwrap().encode(), [7, 0, 9, 1, 11, 7][..]);
 }
 

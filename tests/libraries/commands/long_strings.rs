@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use dkvs_commands::pages::PageLimits;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
-use dkvs_core::register::{Kind, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs_core::register::{Kind, SHORT_STRING_LEN_MAX, STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_proto::page::Descriptor;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -77,16 +77,14 @@ proptest! {
 }
 
 #[test]
-fn a_register_keeps_its_string_flat_up_to_1_mib_and_has_pages_up_to_8() {
+fn a_register_keeps_its_string_flat_up_to_1_mib_and_has_pages_above() {
     let mut owner = Owner::default();
     for (len, kind) in [(VALUE_LEN_MAX, Kind::STRING), (SHORT_STRING_LEN_MAX, Kind::PAGED_STRING)] {
         owner.ask(&format!("SETRANGE {} x", len - 1));
         let value = owner.value.as_ref().unwrap();
         assert_eq!((Descriptor::flat_len_of(value), value.kind), (len, kind));
     }
-    for line in ["APPEND x", "SETBIT 67108864 0"] {
-        assert_eq!(owner.ask(line), Reply::Error(CommandError::TooLong));
-    }
+    assert_eq!(owner.ask(&format!("SETRANGE {STRING_LEN_MAX} x")), Reply::Error(CommandError::TooLong));
 }
 
 #[test]

@@ -108,7 +108,8 @@ fn a_run_on_an_event_loop_gives_up_a_search_but_not_a_push() {
     let owner = Owner::with(&Collection::List(names(20_000).collect()));
     for (line, is_over_budget) in [("LPUSH a", false), ("LREM 0 a", true)] {
         let fetched = FetchedPages { pages: Arc::new(owner.pages.clone()), ..FetchedPages::default() };
-        let pages = RunPages::new(fetched, None, None, PageLimits::default()).with_work_max(100_000);
+        let pages = RunPages::new(fetched, None, dkvs_proto::page::PageIds::default(), PageLimits::default())
+            .with_work_max(100_000);
         run(&mut WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), Some(&pages)), line);
         assert_eq!(pages.is_over_budget(), is_over_budget, "{line}");
     }

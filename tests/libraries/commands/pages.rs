@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dkvs_core::membership::features::Features;
 use dkvs_core::register::Value;
-use dkvs_core::register::bundle::bundle_len_max;
 use dkvs_proto::page::{Descriptor, Page, PageIds, reachable, total_len};
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -13,7 +11,7 @@ use proptest::test_runner::RngSeed;
 
 use super::bulks;
 use super::collections::parse;
-use dkvs_commands::pages::{PageLimits, PageMap, Runner, TreeTransaction, flatten, paginate};
+use dkvs_commands::pages::{PageLimits, PageMap, Runner, flatten, paginate};
 use dkvs_commands::transaction::{FetchedPages, RunPages, WorkingCopy};
 use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 
@@ -23,8 +21,6 @@ pub(super) struct Owner {
     pub(super) value: Option<Value>,
     pub(super) pages: PageMap,
     pub(super) limits: PageLimits,
-    /// That of the cluster, which sets the limit of a bundle.
-    pub(super) protocol: u16,
     pub(super) proposals: u64,
     /// The bytes of the last proposal's pages.
     pub(super) written: usize,
@@ -41,9 +37,7 @@ impl Owner {
     pub(super) fn run(&mut self, command: &Command) -> Reply {
         self.proposals += 1;
         let runner =
-            Runner::new(&self.pages, self.limits, PageIds::new(self.proposals, 0), self.value.as_ref())
-                .with_paged_strings(true)
-                .with_bundle_len_max(bundle_len_max(Features(self.protocol)));
+            Runner::new(&self.pages, self.limits, PageIds::new(self.proposals, 0), self.value.as_ref());
         let mut slot = Slot::new(self.value.take(), 0);
         let reply = if command.class() == Class::Read {
             runner.read(command, &mut slot)
@@ -67,23 +61,6 @@ impl Owner {
         self.run(&parse(line).unwrap())
     }
 
-    /// Runs commands as a client does that begins without pages.
-    fn transact(&mut self, commands: &[Command]) -> Vec<Reply> {
-        let mut fetched = PageMap::new();
-        loop {
-            let mut slot = Slot::new(self.value.clone(), 0);
-            let mut transaction = TreeTransaction::new(Some(&fetched));
-            let replies = commands.iter().map(|command| transaction.run(command, &mut slot)).collect();
-            match transaction.finish() {
-                Ok(changes) => {
-                    assert!(!matches!(self.run(&changes.into_commit(&slot)), Reply::Error(_)));
-                    return replies;
-                }
-                Err(miss) => fetched.extend(miss.ids.iter().map(|id| (*id, self.pages[id].clone()))),
-            }
-        }
-    }
-
     fn flat(&self) -> Option<Value> {
         let mut value = self.value.clone()?;
         flatten(&mut value, &self.pages).unwrap();
@@ -102,9 +79,7 @@ pub(super) struct Prepared<T> {
 pub(super) fn prepare<T>(owner: &Owner, code: impl Fn(&mut WorkingCopy<'_>) -> T) -> Prepared<T> {
     let mut fetched = FetchedPages::default();
     loop {
-        let pages =
-            RunPages::new(fetched.clone(), None, Some(PageIds::new(owner.proposals, 1)), owner.limits)
-                .with_paged_strings(true);
+        let pages = RunPages::new(fetched.clone(), None, PageIds::new(owner.proposals, 1), owner.limits);
         let mut copy = WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), Some(&pages));
         let result = code(&mut copy);
         let miss = match copy.finish() {
@@ -170,15 +145,12 @@ proptest! {
     fn servers_and_transactions_answer_as_on_a_flat_value(commands in commands(), entries_max in 2..6_usize) {
         let limits = PageLimits { flat_len_max: 60, entries_max, ..PageLimits::default() };
         let mut server = Owner { limits, ..Owner::default() };
-        let mut client = server.clone();
         let mut committer = server.clone();
         let mut flat = Slot::new(None, 0);
         for commands in commands.chunks(3) {
             let replies: Vec<_> = commands.iter().map(|command| command.run(&mut flat)).collect();
             prop_assert_eq!(&Vec::from_iter(commands.iter().map(|command| server.run(command))), &replies);
-            prop_assert_eq!(&client.transact(commands), &replies);
             prop_assert_eq!(&server.flat(), &flat.value);
-            prop_assert_eq!(&client.flat(), &flat.value);
 
             let prepared = prepare(&committer, |copy| {
                 Vec::from_iter(commands.iter().map(|command| copy.run(&bytes::Bytes::new(), command)))
@@ -235,12 +207,9 @@ fn a_shrinking_set_gives_up_its_pages_and_ends_flat() {
     let mut owner = Owner::with(&Collection::Set(names(5_000).collect()));
     let mut popped = BTreeSet::new();
     for seed in 0..499 {
-        let replies = owner.transact(&[parse("SPOP 10").unwrap().seeded(seed)]);
-        let [Reply::Items(_, members)] = &replies[..] else { panic!("{replies:?}") };
-        assert!(
-            bulks(members).all(|member| popped.insert(member.to_vec())),
-            "the replay pops the same members"
-        );
+        let reply = owner.run(&parse("SPOP 10").unwrap().seeded(seed));
+        let Reply::Items(_, members) = &reply else { panic!("{reply:?}") };
+        assert!(bulks(members).all(|member| popped.insert(member.to_vec())), "no member is popped twice");
         if seed == 470 {
             let root = Descriptor::root_of(owner.value.as_ref()).unwrap();
             assert!(reachable(root, &mut owner.pages.clone()).len() < 40);
@@ -280,6 +249,7 @@ fn limits_refuse_a_command_and_change_nothing() {
     assert_eq!(owner.ask("LRANGE 0 -1"), Reply::Error(CommandError::ReplyTooLong));
     assert_eq!(owner.run(&Command::Fetch), Reply::Error(CommandError::TooLongToFetch));
     assert_eq!(owner.value, before);
-    assert!(owner.transact(&[parse("LRANGE 0 -1").unwrap()])[0].carried_len() > 18_000_000);
+    let all = prepare(&owner, |copy| copy.run(&bytes::Bytes::new(), &parse("LRANGE 0 -1").unwrap())).result;
+    assert!(all.carried_len() > 18_000_000);
     assert_eq!(owner.ask("LREM 1 a"), Reply::Integer(1), "a full collection may shrink");
 }

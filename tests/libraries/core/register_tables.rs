@@ -335,14 +335,13 @@ fn a_group_is_the_partitions_with_the_same_owners_in_the_same_order() {
 }
 
 #[test]
-fn database_0_becomes_a_bundle_only_in_protocol_14_and_can_change_back() {
-    let wish = |protocol, db0| Wish::from_bits(Wish { protocol, db0: Some(db0) }.bits());
-    assert_eq!(wish(14, Db0::Bundle).bits(), 0x200e, "older servers read bits 14 and 15 as their modes");
-    assert_eq!(Features(13).granted(wish(13, Db0::Bundle)), Features(13));
-    let bundled = Features(13).granted(wish(14, Db0::Bundle));
-    assert_eq!((bundled.0, bundled.protocol(), bundled.db0()), (0x808e, 14, Db0::Bundle));
-    assert_eq!(bundled.granted(wish(14, Db0::Atomic)), Features(0x800e));
-    assert_eq!(bundled.granted(wish(14, Db0::Quorum)), Features(14));
+fn database_0_becomes_a_bundle_and_can_change_back() {
+    let wish = |db0| Wish::from_bits(Wish { protocol: 18, db0: Some(db0) }.bits());
+    assert_eq!(wish(Db0::Bundle).bits(), 0x2012);
+    let bundled = Features(13).granted(wish(Db0::Bundle));
+    assert_eq!((bundled.0, bundled.protocol(), bundled.db0()), (0x8092, 18, Db0::Bundle));
+    assert_eq!(bundled.granted(wish(Db0::Atomic)), Features(0x8012));
+    assert_eq!(bundled.granted(wish(Db0::Quorum)), Features(18));
 }
 
 #[test]

@@ -125,12 +125,11 @@ fn an_import_from_redis_changes_a_bundle_in_use_only_with_consent() {
 }
 
 #[test]
-fn a_bundle_stays_if_redis_is_empty_or_a_key_would_be_left_out() {
+fn a_bundle_stays_if_redis_is_empty() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let source = runtime.block_on(dkvs_tests::Cluster::start(Plan::of(1)));
     let front_end = runtime.block_on(RedisFrontEnd::open(&source));
-    // In this protocol, a string in a bundle is shorter than one in the source.
-    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| config.protocol = 16);
+    let cluster = Cluster::start_configured(1, 1, Vec::new(), |_| {});
     let import = format!("import --db 16 redis://{}", front_end.address());
     let forced = format!("{import} --yes");
     cluster.run_all(&[&import]);
@@ -138,29 +137,7 @@ fn a_bundle_stays_if_redis_is_empty_or_a_key_would_be_left_out() {
     cluster.run("import lines").says(0, "with SELECT 16");
     cluster.run(&forced).says(4, "the database in Redis is empty, and database 16 here has 1 key");
 
-    runtime.block_on(async {
-        let mut redis = front_end.select(0).await;
-        let long = "x".repeat((1 << 20) + 1);
-        redis.send(format!("*3\r\n$3\r\nSET\r\n$4\r\nlong\r\n${}\r\n{long}\r\n", long.len())).await;
-        assert_eq!(redis.reply().await, redis.last("SET short 1").await);
-    });
-    for command in [import, forced] {
-        let refused = cluster.run(&command);
-        refused.says(4, "nothing was imported: database 16 is a bundle, which takes all keys or none");
-        refused.says(4, ": long\n");
-    }
-    cluster.check_redis(&[("SELECT 16", "OK"), ("MGET long short", "[old, nil]")]);
-}
-
-#[test]
-fn a_cluster_without_bundles_is_saved_and_takes_no_key_of_a_backup_with_them() {
-    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| config.protocol = 13);
-    cluster.run_all(&["register set k v", "backup saved", "restore saved"]);
-    assert!(!cluster.run("export -").text().contains("with_bundles"));
-    cluster.file("newer", file(&[string(16, "a", "1")]).as_bytes());
-    // The client waits for the protocol until its timeout.
-    cluster.run("--timeout 1s restore --yes newer").says(3, "cannot reach the databases 16 to 31");
-    cluster.run("register get k").is(0, "OK v\n", "");
+    cluster.check_redis(&[("SELECT 16", "OK"), ("GET long", "old")]);
 }
 
 #[test]

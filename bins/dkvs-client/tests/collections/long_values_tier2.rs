@@ -14,7 +14,7 @@ fn file(lines: &[Value]) -> Vec<u8> {
     format!("{{\"dkvs_export\":6,\"ring\":\"0\"}}\n{lines}{{\"dkvs_export_end\":true}}\n").into()
 }
 
-/// A string, a hash and a stream, each this many bytes above the limit of protocol 17.
+/// A string, a hash and a stream, each this many bytes above what one command may carry.
 fn keys(db: u8, excess: usize) -> [Value; 3] {
     let element = "e".repeat(VALUE_LEN_MAX + excess);
     let entry = json!({"entry": {"id": "1-0", "fields": [["", element[10..]]]}});
@@ -80,18 +80,4 @@ fn jobs_on_the_longest_values_need_less_than_300_mib() {
         assert!(peak < 300, "{job}: {peak} MiB");
     }
     assert_eq!(cluster.run("restore --dry-run --json saved").json()["unchanged"], 3);
-}
-
-#[test]
-fn an_older_cluster_gets_only_what_fits_its_limits() {
-    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| config.protocol = 17);
-    for db in [1, 16] {
-        for key in keys(db, 1) {
-            cluster.file("saved", &file(&[key]));
-            cluster.run("import saved").says(4, "need protocol 18");
-            cluster.run("restore --yes saved").says(4, "need protocol 18");
-        }
-        cluster.file("saved", &file(&keys(db, 0)));
-        cluster.run_all(&["import saved"]);
-    }
 }

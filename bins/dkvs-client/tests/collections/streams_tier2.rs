@@ -5,8 +5,7 @@ use dkvs_tests::Plan;
 use dkvs_tests::redis::RedisFrontEnd;
 use serde_json::{Value, json};
 
-use crate::collections::streams_helpers::{SAVED, elements_in, lone_server, saved_in};
-use crate::helpers::cluster::Cluster;
+use crate::collections::streams_helpers::{SAVED, elements_in, lone_server};
 
 fn file(db: u8, elements: &[Value]) -> Vec<u8> {
     let line = json!({"db": db, "key": "log", "type": "stream", "elements": elements});
@@ -85,19 +84,6 @@ fn a_stream_that_no_command_could_make_is_refused() {
 }
 
 #[test]
-fn an_older_cluster_gets_no_stream() {
-    let cluster = Cluster::start_configured(1, 1, Vec::new(), |config| config.protocol = 14);
-    for (op, keys) in [("restore", "0\n"), ("import", "1\n")] {
-        for db in [1, 16] {
-            cluster.file("saved", &saved_in(db));
-            cluster.run(&format!("{op} saved")).says(4, "streams need protocol 15");
-        }
-        cluster.run("keys --count").is(0, keys, "");
-    }
-    assert_eq!(cluster.run("backup --json backup").json()["registers"], 0);
-}
-
-#[test]
 fn a_get_points_to_redis_clients() {
     let cluster = lone_server();
     for value_len in [1, VALUE_LEN_MAX - 10] {
@@ -122,11 +108,9 @@ fn a_stream_from_another_cluster_is_written_once() {
     });
     let import = |db| format!("import --json --db {db} redis://{}/1", front_end.address());
     let cluster = lone_server();
-    let older = Cluster::start_configured(1, 1, Vec::new(), |config| config.protocol = 14);
     for db in [1, 16] {
         assert_eq!(cluster.run(&import(db)).json()["written"], 1);
         assert_eq!(cluster.run(&import(db)).json()["known"], 1);
         cluster.redis(&[&format!("SELECT {db}"), "XLEN log", "XACK log g 1-0"]);
-        older.run(&import(db)).says(4, "which are streams, and need an upgrade of all servers: log");
     }
 }

@@ -128,27 +128,13 @@ fn the_size_of_a_change_includes_registers() {
 }
 
 #[test]
-fn status_tells_an_atomic_database_0_and_a_cluster_without_registers() {
+fn status_tells_an_atomic_database_0() {
     let atomic = Cluster::start_configured(1, 1, Vec::new(), |config| config.redis_db0 = Some(Db0::Atomic));
     for status in ["status", "cluster status"] {
         until(&atomic, status, |ran| ran.text().ends_with("Redis database 0: atomic\n"));
     }
     atomic.run("register add --db 0 visits").is(0, "OK 1\n", "");
     atomic.run_with_stdin("import -", br#"{"key":"k","value":"v"}"#).says(0, "Redis clients will not see");
-
-    let old = Cluster::start_configured(2, 2, Vec::new(), |config| config.protocol = 1);
-    let json = until(&old, "status --json", |ran| ran.code == 0).json();
-    assert_eq!((&json["has_registers"], &json["servers"][0]["registers"]), (&json!(false), &Value::Null));
-    assert!(old.run("cluster status").text().contains("\nprotocol 1, without registers; "));
-    assert!(old.run("export -").text().starts_with("{\"dkvs_export\":6,"));
-    for command in ["register add n", "explain --db 1 n", "keys --db 1", "cluster recover --registers --yes"]
-    {
-        let refused = old.run(&format!("--timeout 500ms {command}"));
-        assert!(
-            matches!(refused.code, 3 | 4) && refused.stderr.contains("registers"),
-            "{command}: {refused:?}"
-        );
-    }
 }
 
 #[test]

@@ -54,8 +54,6 @@ pub(crate) struct BundleCollector {
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
 struct Totals {
     expired: u64,
-    has_streams: bool,
-    has_long_values: bool,
     /// A lower bound of the bundle's bytes. The proposer checks the exact number.
     len_min: usize,
 }
@@ -80,8 +78,6 @@ pub(crate) struct IncomingBundle {
     keys: Sorted,
     expiries: Sorted,
     values: Sorted,
-    has_streams: bool,
-    has_long_values: bool,
 }
 
 /// Reads each key once, in the order of the directory.
@@ -145,8 +141,6 @@ impl BundleCollector {
             self.totals.expired += 1;
             return Ok(());
         }
-        self.totals.has_streams |= kind == Kind::STREAM;
-        self.totals.has_long_values |= value.needs_long_values();
         let fingerprint = value.fingerprint(kind);
         // `value.len()` includes a length prefix for each element of a list, and up to two for each of a stream. The
         // trees of these types do not count the prefixes, so the lower bound must leave them out.
@@ -183,7 +177,7 @@ impl BundleCollector {
     }
 
     pub(crate) async fn finish(self) -> io::Result<IncomingBundle> {
-        let Self { db, keep, totals: Totals { expired, has_streams, has_long_values, .. }, .. } = self;
+        let Self { db, keep, totals: Totals { expired, .. }, .. } = self;
         let keys = self.keys.finish()?;
         let mut expiries = Sorter::with_memory(Some(EntryOrder::Directory), self.in_memory_len_max);
         let mut key_count = 0;
@@ -199,18 +193,7 @@ impl BundleCollector {
         let repeated = reader.repeated;
         let expiries = expiries.finish()?;
         let values = self.values.finish()?;
-        Ok(IncomingBundle {
-            db,
-            key_count,
-            expired,
-            repeated,
-            keep,
-            keys,
-            expiries,
-            values,
-            has_streams,
-            has_long_values,
-        })
+        Ok(IncomingBundle { db, key_count, expired, repeated, keep, keys, expiries, values })
     }
 
     /// Appends a large collection to the values file, and returns its byte range there.
@@ -231,14 +214,6 @@ impl BundleCollector {
 }
 
 impl IncomingBundle {
-    /// Fails if the cluster is too old to store one of the bundle's values.
-    pub(crate) async fn check_types(&self, cluster: &Cluster) -> Result<(), Error> {
-        if self.has_streams {
-            cluster.require_streams().await?;
-        }
-        if self.has_long_values { cluster.require_long_values().await } else { Ok(()) }
-    }
-
     /// Replaces all keys of the bundle. If `snapshot` is given, it fails if the bundle has changed since the snapshot
     /// was read.
     pub(crate) async fn store(
@@ -246,7 +221,6 @@ impl IncomingBundle {
         cluster: &Cluster,
         snapshot: Option<&OutgoingBundle<'_>>,
     ) -> Result<(), Error> {
-        self.check_types(cluster).await?;
         let register = cluster.client.bundle(self.db);
         let version = snapshot.map(|snapshot| snapshot.version);
         // The id is created lazily: it contains a timestamp, and an upload may take longer than servers remember ids.

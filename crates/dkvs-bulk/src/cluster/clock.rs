@@ -83,7 +83,7 @@ impl Cluster {
         )))
     }
 
-    /// `None` if the servers are too old to tell it.
+    /// `None` if the servers cannot tell it.
     async fn read_time(&self, timeout: Duration) -> Result<Option<WallMs>, dkvs::Error> {
         // Any register will do, and one without a value is the cheapest.
         let register = self.client.register(1, Bytes::from_static(b"dkvs:time")).timeout(timeout);

@@ -10,9 +10,8 @@ mod write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dkvs::register::{BUNDLES, Features};
+use dkvs::register::BUNDLES;
 use dkvs::{Bytes, Client, Durability, Got};
-use dkvs_core::membership::features::{BUNDLES_PROTOCOL, LONG_VALUES_PROTOCOL, STREAMS_PROTOCOL};
 use tokio::time::sleep;
 
 pub(crate) use self::clock::{Clock, UNKNOWN_TIME};
@@ -84,17 +83,7 @@ impl Cluster {
 
     /// Whether the cluster can have bundles. The view must be fresh.
     pub(crate) fn supports_bundles(&self) -> bool {
-        self.client.ring().features().speaks(BUNDLES_PROTOCOL)
-    }
-
-    /// Whether the cluster can have streams. The view must be fresh.
-    pub(crate) fn supports_streams(&self) -> bool {
-        self.client.ring().features().speaks(STREAMS_PROTOCOL)
-    }
-
-    /// The features that the cluster supports. The view must be fresh.
-    pub(crate) fn features(&self) -> Features {
-        self.client.ring().features()
+        self.client.has_registers()
     }
 
     /// Fails if the cluster cannot have bundles. A cluster that has just started gets a moment to enable them.
@@ -103,29 +92,5 @@ impl Cluster {
             self.client.bundle(BUNDLES.start).open().await?;
         }
         Ok(())
-    }
-
-    /// Fails if the cluster cannot have streams. An older server would store one, but could not read it.
-    pub(crate) async fn require_streams(&self) -> Result<(), Error> {
-        self.require(STREAMS_PROTOCOL, "streams").await
-    }
-
-    /// Fails if the cluster has the lower size limits of an older release. Servers do not validate an upload.
-    pub(crate) async fn require_long_values(&self) -> Result<(), Error> {
-        self.require(LONG_VALUES_PROTOCOL, "strings above 8 MiB and elements above 1 MiB").await
-    }
-
-    async fn require(&self, protocol: u16, features: &str) -> Result<(), Error> {
-        if !self.features().speaks(protocol) {
-            // Reading any register waits until a new cluster is ready, and refreshes the view.
-            let register = self.client.register(1, Bytes::new());
-            self.retry(|| register.open()).await?;
-        }
-        if self.features().speaks(protocol) {
-            return Ok(());
-        }
-        Err(Error::refusal(format!(
-            "{features} need protocol {protocol}: upgrade all servers, and let any membership change end"
-        )))
     }
 }

@@ -9,7 +9,7 @@
 //! A register has no siblings, so it is written only if it has no value. Its version continues above the exported one,
 //! because fencing tokens from before the export may still be in use. A bundle is written only if no key is lost.
 
-use dkvs::register::{self, Kind, RegisterError};
+use dkvs::register::{self, RegisterError};
 use dkvs::{Bytes, Context, RunChange, RunOutcome, Version};
 use dkvs_core::register::state::time_at;
 
@@ -159,12 +159,6 @@ async fn add_register(cluster: &Cluster, key: &Bytes, line: RegisterLine) -> Res
     let now = cluster.timestamp();
     if has_expired(expires, cluster.now()) {
         return Ok(Added::Expired);
-    }
-    if kind == Kind::STREAM {
-        cluster.require_streams().await?;
-    }
-    if value.needs_long_values() {
-        cluster.require_long_values().await?;
     }
     let register = cluster.client.register(db, key.clone());
     // This read saves an upload: `if_absent` would fail only after it.

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use dkvs::register::{Collection, Kind, Register, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs::register::{Collection, Kind, Register, VALUE_LEN_MAX};
 use dkvs::{Bytes, WallMs};
 use dkvs_commands::{Element, EntryOrder, StreamEncoder};
 
@@ -43,7 +43,6 @@ pub(crate) struct Collector {
     kind: Kind,
     keep: Keep,
     flat_len: usize,
-    has_long_element: bool,
     /// The elements, until they are too many for a flat value.
     first: Vec<OwnedElement>,
     large: Option<Sorting>,
@@ -69,8 +68,6 @@ struct Sorting {
 pub(crate) struct Incoming {
     keep: Keep,
     pub(super) flat_len: usize,
-    /// Whether an element has more than 1 MiB.
-    pub(super) has_long_element: bool,
     pub(crate) fingerprint: Fingerprint,
     ordered: Sorted,
     hashed: Sorted,
@@ -82,14 +79,6 @@ impl Payload {
         match self {
             Self::Flat(bytes) => bytes.len(),
             Self::Large(large) => large.flat_len,
-        }
-    }
-
-    /// Whether this is a string above 8 MiB, or has an element above 1 MiB. An older cluster accepts neither.
-    pub(crate) fn needs_long_values(&self) -> bool {
-        match self {
-            Self::Flat(bytes) => bytes.len() > SHORT_STRING_LEN_MAX,
-            Self::Large(large) => large.has_long_element,
         }
     }
 
@@ -125,14 +114,7 @@ impl Payload {
 impl Collector {
     pub(crate) fn new(kind: Kind, keep: Keep) -> Self {
         // A flat collection begins with its count.
-        Self {
-            kind,
-            keep,
-            flat_len: size_of::<u32>(),
-            has_long_element: false,
-            first: Vec::new(),
-            large: None,
-        }
+        Self { kind, keep, flat_len: size_of::<u32>(), first: Vec::new(), large: None }
     }
 
     /// The length that the flat encoding of the elements so far would have.
@@ -142,7 +124,6 @@ impl Collector {
 
     pub(crate) fn push(&mut self, element: Element<'_>) -> io::Result<()> {
         self.flat_len += element.flat_len(self.kind);
-        self.has_long_element |= element.name.len() + element.value.len() > VALUE_LEN_MAX;
         if self.flat_len <= VALUE_LEN_MAX {
             let Element { name, value, score } = element;
             self.first.push(OwnedElement { name: name.into(), value: value.into(), score });
@@ -169,14 +150,8 @@ impl Collector {
             // An encoding of another length than expected means that a name was repeated.
             return Ok(bytes.filter(|bytes| bytes.len() == flat_len).map(Payload::Flat));
         };
-        let large = Incoming {
-            keep,
-            flat_len,
-            has_long_element: self.has_long_element,
-            fingerprint,
-            ordered: ordered.finish()?,
-            hashed: hashed.finish()?,
-        };
+        let large =
+            Incoming { keep, flat_len, fingerprint, ordered: ordered.finish()?, hashed: hashed.finish()? };
         Ok(Some(Payload::Large(large.into())))
     }
 }

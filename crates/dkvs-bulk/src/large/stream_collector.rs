@@ -3,7 +3,7 @@
 //! A file or a Redis supplies [elements](StreamElement). They become records, which are sorted and stored like the
 //! entries of any other collection. Servers do not validate such a value, so all checks are here.
 
-use dkvs::register::{Kind, VALUE_LEN_MAX};
+use dkvs::register::Kind;
 use dkvs_commands::{Element, StreamElement, StreamEncoder};
 
 use super::fingerprint::Fingerprinter;
@@ -15,8 +15,6 @@ pub(crate) struct StreamCollector {
     encoder: StreamEncoder,
     hasher: Fingerprinter,
     records: Collector,
-    /// Whether an entry has more than 1 MiB.
-    has_long_entry: bool,
 }
 
 impl StreamCollector {
@@ -25,7 +23,6 @@ impl StreamCollector {
             encoder: StreamEncoder::default(),
             hasher: Fingerprinter::new(Kind::STREAM),
             records: Collector::new(Kind::STREAM, keep),
-            has_long_entry: false,
         }
     }
 
@@ -38,12 +35,6 @@ impl StreamCollector {
         for record in self.encoder.encode(element).map_err(|reason| reason.to_string())? {
             self.records.push(Element { name: &record, ..Element::default() })?;
         }
-        if let StreamElement::Entry { fields, .. } = element {
-            let lens = fields
-                .iter()
-                .map(|(field, value)| field.0.len() + value.0.len() + 2 * StreamElement::WORD_OVERHEAD);
-            self.has_long_entry |= lens.sum::<usize>() > VALUE_LEN_MAX;
-        }
         self.hasher.add_decoded(element);
         Ok(())
     }
@@ -52,9 +43,8 @@ impl StreamCollector {
         self.encoder.finish().map_err(|reason| reason.to_string())?;
         let mut value = self.records.finish()?.expect("a whole stream has the record of its counters");
         if let Payload::Large(large) = &mut value {
-            // These two fields are computed from the elements. Equal streams may be divided into records differently,
-            // so results from the records would not be comparable.
-            large.has_long_element = self.has_long_entry;
+            // The fingerprint is computed from the elements. Equal streams may be divided into records differently, so
+            // one from the records would not be comparable.
             large.fingerprint = self.hasher.fingerprint;
         }
         Ok(value)

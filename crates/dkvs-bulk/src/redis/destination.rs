@@ -15,7 +15,7 @@ const EXPIRY_TOLERANCE_MS: u64 = 5_000;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keyspace {
     Quorum,
-    Registers { string_len_max: usize, element_len_max: usize, collection_len_max: usize, has_streams: bool },
+    Registers,
 }
 
 /// The quorum keys of a cluster, or one of its databases.
@@ -34,27 +34,19 @@ pub(super) struct CopyJob {
 }
 
 impl Keyspace {
-    /// Registers with the limits of this release.
-    pub(super) const REGISTERS: Self = Self::Registers {
-        string_len_max: STRING_LEN_MAX,
-        element_len_max: ELEMENT_LEN_MAX,
-        collection_len_max: COLLECTION_LEN_MAX,
-        has_streams: true,
-    };
-
     pub(super) fn takes(self, kind: Kind) -> bool {
         self.is_registers() || kind == Kind::STRING
     }
 
     pub(super) fn is_registers(self) -> bool {
-        matches!(self, Self::Registers { .. })
+        matches!(self, Self::Registers)
     }
 
     pub(super) fn value_len_max(self, kind: Kind) -> usize {
         match self {
             Self::Quorum => ClientConfig::default().value_len_max,
-            Self::Registers { string_len_max, .. } if kind == Kind::STRING => string_len_max,
-            Self::Registers { collection_len_max, .. } => collection_len_max,
+            Self::Registers if kind == Kind::STRING => STRING_LEN_MAX,
+            Self::Registers => COLLECTION_LEN_MAX,
         }
     }
 
@@ -66,7 +58,7 @@ impl Keyspace {
     pub(super) fn element_len_max(self) -> usize {
         match self {
             Self::Quorum => VALUE_LEN_MAX,
-            Self::Registers { element_len_max, .. } => element_len_max,
+            Self::Registers => ELEMENT_LEN_MAX,
         }
     }
 
@@ -79,8 +71,8 @@ impl Keyspace {
     pub(super) fn misfit_of_name(self, key: &[u8]) -> Option<String> {
         let names = match self {
             _ if dkvs::check_key(key).is_ok() => return None,
-            Self::Registers { .. } if key.is_empty() => return None,
-            Self::Registers { .. } => "too long",
+            Self::Registers if key.is_empty() => return None,
+            Self::Registers => "too long",
             Self::Quorum => "empty or too long",
         };
         Some(format!("whose names are {names}"))
@@ -94,21 +86,7 @@ impl Destination<'_> {
     }
 
     pub(super) fn keyspace(self) -> Keyspace {
-        match self.db {
-            None => Keyspace::Quorum,
-            Some(_) if self.cluster.client.has_large_collections() => Keyspace::Registers {
-                string_len_max: self.cluster.features().string_len_max(),
-                element_len_max: self.cluster.features().element_len_max(),
-                collection_len_max: COLLECTION_LEN_MAX,
-                has_streams: self.cluster.supports_streams(),
-            },
-            Some(_) => Keyspace::Registers {
-                string_len_max: VALUE_LEN_MAX,
-                element_len_max: VALUE_LEN_MAX,
-                collection_len_max: VALUE_LEN_MAX,
-                has_streams: false,
-            },
-        }
+        if self.db.is_some() { Keyspace::Registers } else { Keyspace::Quorum }
     }
 }
 

@@ -15,9 +15,6 @@ pub(super) const CHANGED: &str = "whose type changed during the import";
 /// The reason for a stream with a group or consumer whose name is too long.
 pub(super) const LONG_NAME: &str = "which have a group or consumer with a name of more than 1048576 bytes";
 
-/// The reason for a stream in a cluster of an older release.
-pub(super) const NO_STREAMS: &str = "which are streams, and need an upgrade of all servers";
-
 /// The reason for a collection that Redis cannot send without harm, not even in pieces.
 pub(super) const NO_MEMORY: &str = "for whose elements Redis has too little memory (raise maxmemory, maxmemory-clients \
                                     or client-output-buffer-limit)";

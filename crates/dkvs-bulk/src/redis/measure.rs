@@ -15,7 +15,7 @@ use dkvs_resp::Reply;
 use super::budget::Budget;
 use super::connection::Redis;
 use super::destination::Keyspace;
-use super::left_out::{NO_MEMORY, NO_STREAMS};
+use super::left_out::NO_MEMORY;
 use super::pieces::{FRAMING_LEN, Pieces, Walk};
 use super::replies::Replies;
 use super::source::Source;
@@ -101,9 +101,6 @@ impl Measured {
         let Some(kind) = self.kind().filter(|kind| into.takes(*kind)) else {
             return Err(format!("which have the type {}", self.type_name));
         };
-        if kind == Kind::STREAM && matches!(into, Keyspace::Registers { has_streams: false, .. }) {
-            return Err(NO_STREAMS.into());
-        }
         let is_too_long =
             if kind == Kind::STRING { self.len > into.value_len_max(kind) } else { self.is_too_long };
         if self.has_long_element {

@@ -304,7 +304,7 @@ mod tests {
 
     async fn content(reply: &str) -> Result<Outcome, Error> {
         let peer = Peer::new(RedisUrl::read("redis://redis.invalid").unwrap());
-        read_stream(&mut Replies::new(&peer, &mut reply.as_bytes()), b"k", Keyspace::REGISTERS).await
+        read_stream(&mut Replies::new(&peer, &mut reply.as_bytes()), b"k", Keyspace::Registers).await
     }
 
     #[tokio::test]

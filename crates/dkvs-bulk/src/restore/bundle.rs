@@ -91,7 +91,6 @@ impl Restore {
 
     /// Restores one bundle. Returns a copy of `before` with the bundle's keys added, so that a failed write adds none.
     async fn visit_bundle(&self, saved: &IncomingBundle, pass: Pass, before: &Tally) -> Result<Tally, Error> {
-        saved.check_types(&self.cluster).await?;
         let mut found = OutgoingBundle::open(&self.cluster, saved.db).await?;
         let mut tally = before.clone();
         tally.gone += saved.expired;

@@ -10,7 +10,7 @@
 use std::cell::LazyCell;
 use std::cmp::Reverse;
 
-use dkvs::register::{self, Kind, Register, RegisterError};
+use dkvs::register::{self, Register, RegisterError};
 use dkvs::{Bytes, Context, RunChange, RunOutcome};
 use dkvs_core::register::state::time_at;
 
@@ -172,13 +172,6 @@ impl Visit<'_> {
     async fn register(&mut self, db: u8, saved: Option<RegisterLine>) -> Result<Effect, Error> {
         let cluster = self.cluster;
         let register = cluster.client.register(db, self.key.clone());
-        // These checks already fail in the plan, and so before the first write.
-        if saved.as_ref().is_some_and(|saved| saved.kind == Kind::STREAM) {
-            cluster.require_streams().await?;
-        }
-        if saved.as_ref().is_some_and(|saved| saved.value.needs_long_values()) {
-            cluster.require_long_values().await?;
-        }
         let wanted = saved.as_ref().map(|saved| (saved.kind, &saved.value));
         let found = if self.may_exist { cluster.retry(|| find(&register, wanted)).await? } else { None };
         self.len += found.as_ref().map_or(0, |found| found.read_len);

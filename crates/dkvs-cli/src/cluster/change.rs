@@ -152,7 +152,7 @@ pub(super) async fn recover_registers(
 ) -> Result<(), Failure> {
     if !client.has_registers() {
         return Err(Failure::NotChanged(
-            "this cluster has no registers: a server is too old, or not all have met yet".into(),
+            "this cluster has no registers: its servers have not all met yet".into(),
         ));
     }
     if !is_sure && !is_dry_run {

@@ -5,7 +5,7 @@ use std::io::Write;
 use dkvs::register::{BUNDLES, RegisterStatus, Voting};
 use dkvs::{Client, Ring};
 use dkvs_bulk::terminal::grouped;
-use dkvs_core::membership::features::BUNDLES_PROTOCOL;
+use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
 use futures::future::join_all;
 use serde::Serialize;
 
@@ -28,7 +28,7 @@ pub(super) async fn ask_all(
     ring: &Ring,
     statuses: &[Option<RegisterStatus>],
 ) -> Vec<BundleStatus> {
-    if !ring.features().speaks(BUNDLES_PROTOCOL) {
+    if !ring.features().has_met() {
         return Vec::new();
     }
     join_all(BUNDLES.map(|db| ask(client, ring, statuses, db))).await.into_iter().flatten().collect()
@@ -49,7 +49,7 @@ async fn ask(
     let keys = client.bundle_key_count(voter, db).await?;
     let owners = owners.into_iter().filter_map(|owner| ring.servers().get(owner));
     let owners = owners.map(|entry| entry.name.to_string()).collect();
-    Some(BundleStatus { db, keys, bytes, bytes_max: client.bundle_len_max(), owners })
+    Some(BundleStatus { db, keys, bytes, bytes_max: BUNDLE_LEN_MAX, owners })
 }
 
 pub(super) fn write_table(bundles: &[BundleStatus], out: &mut Output<impl Write>) -> Result<(), Failure> {

@@ -51,7 +51,6 @@ use dkvs_proto::message::run::{ReadRun, WriteRun};
 use dkvs_proto::message::watch::Watch;
 use dkvs_proto::message::{Answer, Refusal, Request};
 use dkvs_replica::anti_entropy::AntiEntropy;
-use dkvs_replica::throttle::PIECE_LEN;
 use dkvs_replica::{Pacing, PerKind, RecordKind, Replica, ReplicaError, WriteOptions};
 use futures::FutureExt;
 
@@ -312,11 +311,6 @@ impl Dispatcher {
                 self.merge_all(address, without_digests(entries), options, lease, reply);
             }
             Ask::MergeDigested { entries, durability, cause, copies } => {
-                // Before protocol 18, sorted runs arrive in this message. Only their length identifies them: batches of
-                // puts and deletes have fewer than `PIECE_LEN` entries.
-                if entries.len() >= PIECE_LEN {
-                    self.owners.peers.note_run(RecordKind::QuorumKey);
-                }
                 self.merge_all(address, entries, WriteOptions { durability, cause, copies }, lease, reply);
             }
             Ask::MergeRun(entries) => {

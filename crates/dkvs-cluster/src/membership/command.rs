@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use dkvs_core::membership::features::DATACENTERS_PROTOCOL;
 use dkvs_core::membership::view::{ChangeError, Layout, View};
 use dkvs_core::ring::servers::{NameError, ServerName};
 use dkvs_net::join::join_all_local;
@@ -145,8 +144,8 @@ impl Membership {
         if (&next.new, &next.lost, &next.disks) == (&view.new, &view.lost, &view.disks) {
             return Ok(view.clone());
         }
-        if next.has_datacenters() && !next.features().speaks(DATACENTERS_PROTOCOL) {
-            return Err("datacenters need the same release on all servers: finish the upgrade first".into());
+        if next.has_datacenters() && !next.features().has_met() {
+            return Err("datacenters need all servers to have met: start the others".into());
         }
         self.check_space(view, &next, &standings).await?;
         self.check_voters(&next, &standings).await?;

@@ -27,6 +27,7 @@ use dkvs_proto::message::view::Standing;
 use dkvs_proto::message::{Answer, Request};
 use tokio::time::{Instant, sleep};
 
+use super::older_peers::check_release;
 use super::{ANSWER_MAX, Membership, POLL};
 
 /// How long to wait for a new host name to resolve.
@@ -172,6 +173,10 @@ fn disk_of(
     // `stays` says that the server keeps its disk. One that is declared lost keeps only a disk that has joined in the
     // current change, as when the command is repeated.
     let stays = if is_lost { is_filling && has_known_disk } else { is_settled || is_filling };
+    if let Some(standing) = standing {
+        check_release(name, standing)
+            .map_err(|reason| format!("{reason}: install the new programs there"))?;
+    }
     let used = view.features().protocol();
     let spoken = standing.map(|standing| Wish::from_bits(standing.protocol));
     if let Some(Wish { protocol, .. }) = spoken.filter(|spoken| spoken.protocol < used) {
@@ -213,7 +218,7 @@ fn disk_of(
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::membership::view::{FIRST_PROTOCOL, Layout};
+    use dkvs_core::membership::view::Layout;
     use dkvs_core::ring::servers::parse;
     use dkvs_proto::message::view::ViewReport;
 
@@ -236,7 +241,7 @@ mod tests {
             entries,
             is_done: false,
             left: 0,
-            protocol: FIRST_PROTOCOL,
+            protocol: dkvs_proto::PROTOCOL,
             bytes: 0,
             free: None,
         };
@@ -251,5 +256,7 @@ mod tests {
         assert_eq!(disk(true, Some(standing(4, 0))), Ok(4), "the new disk can be lost too");
         let refused = disk(true, Some(standing(4, 6))).unwrap_err();
         assert!(refused.contains("has data already"), "{refused}");
+        let refused = disk(true, Some(Standing { protocol: 17, ..standing(4, 0) })).unwrap_err();
+        assert!(refused.starts_with(&format!("{name} speaks only protocol 17, so it is older")), "{refused}");
     }
 }

@@ -41,11 +41,17 @@ impl Membership {
         Ask::View { epoch: self.views.view().epoch, name: self.views.name.to_string() }
     }
 
+    /// A peer's standing. `None` if it does not answer, or its release is too old.
     async fn standing_of(&self, server: ServerIndex) -> Option<Standing> {
-        match self.owners.peers.ask(server, self.question(), Instant::now() + ANSWER_MAX).await {
-            Ok(ReplicaAnswer::View(standing)) => Some(*standing),
-            Ok(_) | Err(_) => None,
+        let peers = &self.owners.peers;
+        let answer = peers.ask(server, self.question(), Instant::now() + ANSWER_MAX).await;
+        let Ok(ReplicaAnswer::View(standing)) = answer else { return None };
+        let name = peers.name(server);
+        // A stranger must not stop this server, whatever its release.
+        if !is_stranger(&self.views.view(), name, &standing) && self.refuses_as_older(name, &standing) {
+            return None;
         }
+        Some(*standing)
     }
 
     /// Fetches a peer's standing. Schedules gossip if the peer's view is newer, because the server that ended a change

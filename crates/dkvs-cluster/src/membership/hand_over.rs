@@ -41,7 +41,7 @@ pub(super) async fn run(owners: &Owners, views: &Views, answer_max: Duration) {
     for server in peers.others().filter(|&server| !ring.layouts()[0].has(server)) {
         until_done(|| peers.ask(server, Ask::Counts(views.counts()), deadline())).await;
     }
-    if ring.features().has_registers() {
+    if ring.features().has_met() {
         // Sending the two bounds once is enough. The floor cannot rise, since no tombstone is collected during a
         // change. And later promises reach the new owners anyway, since each proposal needs a quorum of the new layout
         // too.

@@ -40,6 +40,7 @@ pub(crate) mod rollback_detection;
 pub(crate) mod revocations;
 
 pub(crate) mod metrics;
+mod older_peers;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -173,6 +174,7 @@ impl Membership {
             finish_and_upgrade,
             self.replace_empty_disks(),
             self.take_up_votes(),
+            self.watch_for_older_peers(),
             self.watch_voters()
         );
     }

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_core::membership::view::View;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::partition_of;
@@ -31,11 +30,8 @@ impl Membership {
         next: &View,
         standings: &Standings,
     ) -> Result<(), String> {
-        let bundles = if view.features().speaks(BUNDLES_PROTOCOL) {
-            self.bundle_lens(standings).await
-        } else {
-            BundleLens::new()
-        };
+        let bundles =
+            if view.features().has_met() { self.bundle_lens(standings).await } else { BundleLens::new() };
         check_space(view, next, standings, &bundles)
     }
 

@@ -31,7 +31,7 @@ impl Membership {
     pub(super) async fn watch_voters(&self) {
         let peers = &self.owners.peers;
         let mut has_warned = false;
-        while peers.ring.is_changing() && peers.ring.features().has_registers() {
+        while peers.ring.is_changing() && peers.ring.features().has_met() {
             if self.owners.replica.voting() == Voting::No {
                 let all =
                     join_all_local(peers.ring.servers().indices().map(|server| self.voting_of(server))).await;
@@ -53,7 +53,7 @@ impl Membership {
     /// allowed, because that disk cannot come back.
     pub(super) async fn check_voters(&self, next: &View, standings: &Standings) -> Result<(), String> {
         let peers = &self.owners.peers;
-        if !next.lost.is_empty() || !peers.ring.features().has_registers() {
+        if !next.lost.is_empty() || !peers.ring.features().has_met() {
             return Ok(());
         }
         // A server that does not answer counts as a voter.

@@ -192,7 +192,7 @@ impl Monitor {
             is_unrepaired: replica.check_up_to_date().is_err(),
             overdue_witnesses: overdue_witnesses.iter().collect(),
             other_db0: Some(features.db0()).filter(|db0| {
-                features.has_registers()
+                features.has_met()
                     && peers.now() > VOTE_TIME
                     && self.config.redis_db0.is_some_and(|own| own != *db0)
             }),
@@ -292,6 +292,7 @@ impl Facts<'_> {
                 Exclusion::OtherDisk => HealthState::OtherDisk,
                 Exclusion::OlderCopy => HealthState::OlderCopy,
                 Exclusion::OtherCluster => HealthState::OtherCluster,
+                Exclusion::OlderPeer => HealthState::OtherRing,
                 Exclusion::Left => HealthState::Left,
             };
             Health::new(state, why.reason())

@@ -139,6 +139,7 @@ impl Status {
         let view = self.membership.views.view();
         match why {
             Exclusion::OtherCluster => true,
+            Exclusion::OlderPeer => false,
             Exclusion::OlderCopy => view.is_alone(),
             Exclusion::EmptyDisk | Exclusion::OtherDisk | Exclusion::Left => view.epoch == 0,
         }

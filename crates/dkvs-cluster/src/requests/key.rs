@@ -2,7 +2,6 @@
 
 use dkvs_core::item::{ItemError, ItemName, SORT_KEY_LEN_MAX, check_partition_key, has_mark};
 use dkvs_core::limits::KEY_LEN_MAX;
-use dkvs_core::membership::features::ITEMS_PROTOCOL;
 use dkvs_core::ring::Ring;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::range::ReadRange;
@@ -19,13 +18,12 @@ pub(crate) fn check_key(key: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Refuses a put whose item name is malformed. Refuses all items while the cluster has older servers, which would place
-/// them on other owners.
+/// Refuses a put whose item name is malformed. Refuses all items until the servers have met.
 pub(crate) fn check_item(key: &[u8], ring: &Ring) -> Result<(), Refusal> {
     if !has_mark(key) {
         return Ok(());
     }
-    if !ring.features().speaks(ITEMS_PROTOCOL) {
+    if !ring.features().has_met() {
         return Err(invalid(ItemError::Mark));
     }
     ItemName::of(key).map_or(Err(ItemError::Mark), ItemName::check).map_err(invalid)

@@ -237,7 +237,7 @@ impl ServerParts {
             }
             tasks.spawn(hinted_handoff::run_for_absent(owners.clone()));
         }
-        if ring.features().has_registers() {
+        if ring.features().has_met() {
             tasks.spawn(dispatcher.registers.clone().run());
         }
         for server in peers.others() {

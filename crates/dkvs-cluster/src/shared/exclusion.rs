@@ -15,6 +15,8 @@ pub(crate) enum Exclusion {
     OlderCopy,
     /// Another cluster runs under the names of most servers of this ring, or claims this lone server's name.
     OtherCluster,
+    /// Another server runs a release that would silently drop some of this one's messages.
+    OlderPeer,
     /// The server has left the cluster.
     Left,
 }
@@ -27,6 +29,10 @@ impl Exclusion {
             Self::OtherDisk => "the cluster knows it with another disk",
             Self::OlderCopy => "its data is an older copy, and deleted values could return",
             Self::OtherCluster => "another cluster uses the same server names",
+            Self::OlderPeer => {
+                "another server, which its log names, is older than 0.5.0: stop all servers, and start them on the new \
+                 programs"
+            }
             Self::Left => "it has left the cluster",
         }
     }
@@ -52,6 +58,7 @@ impl Exclusion {
                  its data directory aside, and start it on an empty one. To keep its own, stop that cluster, \
                  and restart it"
             ),
+            Self::OlderPeer => tracing::error!("this server serves nobody: {reason}"),
             Self::Left => tracing::warn!("this server has left the cluster, and can be stopped"),
         }
     }

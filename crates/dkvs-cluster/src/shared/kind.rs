@@ -22,7 +22,7 @@ pub(crate) enum Repair {
 pub(crate) fn is_known_on(kind: RecordKind, ring: &Ring) -> bool {
     match kind {
         RecordKind::QuorumKey => true,
-        RecordKind::Register => ring.features().has_registers(),
+        RecordKind::Register => ring.features().has_met(),
     }
 }
 

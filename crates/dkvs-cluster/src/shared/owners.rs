@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::Dot;
-use dkvs_core::membership::features::{DIGESTS_PROTOCOL, RUNS_PROTOCOL};
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::placement::copies_implied;
 use dkvs_core::ring::position::Partition;
@@ -104,7 +103,6 @@ impl Owners {
     }
 
     /// Like [`Self::merge`] for a batch in one message, to a remote server. The dots of all records come in one list.
-    /// An older protocol leaves the digests out.
     pub(crate) async fn merge_many(
         &self,
         server: ServerIndex,
@@ -114,7 +112,7 @@ impl Owners {
     ) -> Result<Vec<Dot>, OwnerAnswer> {
         let entries: Vec<DigestedEntry> = entries.into_iter().map(Into::into).collect();
         let has_digests = entries.iter().any(|entry| entry.digest.is_some());
-        let ask = if has_digests && self.peers.ring.features().speaks(DIGESTS_PROTOCOL) {
+        let ask = if has_digests {
             let WriteOptions { durability, cause, copies } = options;
             Ask::MergeDigested { entries, durability, cause, copies }
         } else {
@@ -123,16 +121,13 @@ impl Owners {
         merged(self.peers.ask(server, ask, deadline).await?)
     }
 
-    /// Sends a sorted run for a remote server to merge. Before protocol 18 it is sent as an ordinary batch.
+    /// Sends a sorted run for a remote server to merge.
     pub(crate) async fn send_run(
         &self,
         server: ServerIndex,
         entries: Vec<DigestedEntry>,
         deadline: Instant,
     ) -> Result<(), OwnerAnswer> {
-        if !self.peers.ring.features().speaks(RUNS_PROTOCOL) {
-            return self.merge_many(server, entries, self.catch_up(), deadline).await.map(drop);
-        }
         merged(self.peers.ask(server, Ask::MergeRun(entries), deadline).await?).map(drop)
     }
 

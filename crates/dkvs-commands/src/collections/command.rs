@@ -91,26 +91,6 @@ impl CollectionCommand {
         }
     }
 
-    /// If this is a scan, the same scan without its `COUNT`. Servers below protocol 12 cannot decode a scan with one.
-    #[must_use]
-    pub fn uncounted_scan(&self) -> Option<Command> {
-        let operation = match &*self.operation {
-            Operation::Hash(HashCommand::Scan(scan)) => Operation::Hash(HashCommand::Scan(scan.uncounted())),
-            Operation::Set(SetCommand::Scan(scan)) => Operation::Set(SetCommand::Scan(scan.uncounted())),
-            Operation::SortedSet(SortedSetCommand::Scan(scan)) => {
-                Operation::SortedSet(SortedSetCommand::Scan(scan.uncounted()))
-            }
-            Operation::Hash(_)
-            | Operation::List(_)
-            | Operation::Set(_)
-            | Operation::SortedSet(_)
-            | Operation::Sort(_)
-            | Operation::Stream(_)
-            | Operation::Store(..) => return None,
-        };
-        Some(Command::Collection(Self { operation: Box::new(operation), seed: self.seed }))
-    }
-
     pub(crate) fn for_stream(&self) -> Option<&StreamCommand> {
         if let Operation::Stream(command) = &*self.operation { Some(command) } else { None }
     }

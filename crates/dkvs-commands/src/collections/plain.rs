@@ -75,9 +75,7 @@ impl Collection {
     }
 
     /// The bytes of its longest element, with its field.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn longest_element(&self) -> usize {
+    fn longest_element(&self) -> usize {
         let longest = match self {
             Self::Hash(fields) => fields.iter().map(|(name, value)| name.len() + value.len()).max(),
             Self::List(elements) | Self::Set(elements) => elements.iter().map(Bytes::len).max(),

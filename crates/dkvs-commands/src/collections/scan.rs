@@ -38,10 +38,11 @@ const SHORT_LEN_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Scan {
+    /// Nobody sends this any more. It keeps the numbers of the others.
     Uncounted(Options),
     /// Redis reports wrong options only if there is a collection.
     Wrong(CommandError),
-    /// A scan with its `COUNT`. Needs protocol 12.
+    /// A scan with its `COUNT`.
     Counted(Options, usize),
 }
 
@@ -60,11 +61,6 @@ impl Scan {
 
     pub(super) fn carried_len(&self) -> usize {
         self.options().ok().and_then(|options| options.pattern.as_deref()).map_or(0, <[u8]>::len)
-    }
-
-    /// The same scan for a server that does not know `COUNT`.
-    pub(super) fn uncounted(&self) -> Self {
-        self.options().cloned().map_or_else(Self::Wrong, Self::Uncounted)
     }
 
     pub(super) fn run(&self, draft: &Draft<'_>, shown: Shown, cursor: u64) -> Result<Reply, CommandError> {

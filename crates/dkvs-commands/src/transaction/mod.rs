@@ -82,8 +82,6 @@ mod bundle_prefetch;
 
 mod owner_prefetch;
 
-mod replay;
-
 mod cached_run;
 
 mod runner;
@@ -100,7 +98,7 @@ pub use self::owner_prefetch::prefetch;
 pub use self::page_commit::PageCommit;
 pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};
-pub use self::tree_transaction::{Changes, TreeTransaction};
+pub use self::tree_transaction::Changes;
 pub use self::working_copy::WorkingCopy;
 pub use self::working_copy::{Evicted, Note, ProcedureLimits, Rewrite, Sighting};
 pub use crate::collections::bundle::describe_bundle;

@@ -14,10 +14,7 @@ use crate::tree::{PageLimits, PageSource, Pager};
 /// Runs the commands of a [`Miss`](super::Miss) and drops their results. `source` sees which pages they read.
 pub fn prefetch(encoded: &[u8], source: &dyn PageSource) {
     let Ok(Prefetch { snapshot, commands }) = codec::decode(encoded) else { return };
-    let mut pager = Pager::new(source, PageLimits::default(), PageIds::default());
-    // Long values are allowed even in an older cluster, because nothing is stored here. The client's own run enforces
-    // the limits.
-    pager.has_long_values = true;
+    let pager = Pager::new(source, PageLimits::default(), PageIds::default());
     if let Some(bundle) =
         snapshot.as_ref().filter(|snapshot| snapshot.kind == Kind::BUNDLE).and_then(Descriptor::of)
     {

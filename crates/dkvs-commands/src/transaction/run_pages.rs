@@ -42,17 +42,14 @@ pub struct FetchedPages {
     pub missed_runs: u32,
 }
 
-/// The source of a [`TreeTransaction`](super::TreeTransaction). At most one run on it may be committed.
+/// The source of a [`WorkingCopy`](super::WorkingCopy). At most one run on it may be committed.
 #[derive(Debug)]
 pub struct RunPages {
     fetched: FetchedPages,
     cache: Option<PageCache>,
-    /// The ids for new pages. `None` in a cluster without page commits.
-    pub(super) ids: Option<PageIds>,
+    /// The ids for new pages.
+    pub(super) ids: PageIds,
     pub(super) limits: PageLimits,
-    pub(super) has_paged_strings: bool,
-    pub(super) bundle_len_max: usize,
-    pub(super) has_long_values: bool,
     /// The pages that the run has read. Its page commit needs them again, whatever the cache evicts.
     read: RefCell<PageMap>,
     /// The rest of the budget, in bytes of pages. `None` once the run is over budget.
@@ -64,46 +61,19 @@ pub struct RunPages {
 }
 
 impl RunPages {
-    /// With `ids`, which must be unique to this commit, the run ends in a page commit. Without them it commits its
-    /// commands for replay.
+    /// `ids` must be unique to this commit.
     #[must_use]
-    pub fn new(
-        fetched: FetchedPages,
-        cache: Option<PageCache>,
-        ids: Option<PageIds>,
-        limits: PageLimits,
-    ) -> Self {
+    pub fn new(fetched: FetchedPages, cache: Option<PageCache>, ids: PageIds, limits: PageLimits) -> Self {
         Self {
             fetched,
             cache,
             ids,
             limits,
-            has_paged_strings: false,
-            bundle_len_max: limits.collection_len_max,
-            has_long_values: false,
             read: RefCell::default(),
             work_left: Cell::new(Some(usize::MAX)),
             run_limits: RunLimits::SHORT,
             long_run: None,
         }
-    }
-
-    /// Lets long strings get pages, if all servers support paged strings.
-    #[must_use]
-    pub fn with_paged_strings(self, are_known: bool) -> Self {
-        Self { has_paged_strings: are_known, ..self }
-    }
-
-    /// Lets a bundle grow as large as the cluster allows.
-    #[must_use]
-    pub fn with_bundle_len_max(self, len_max: u64) -> Self {
-        Self { bundle_len_max: self.limits.bundle_len_max(len_max), ..self }
-    }
-
-    /// Allows strings above 8 MiB and elements above 1 MiB, if all servers support them.
-    #[must_use]
-    pub fn with_long_values(self, are_known: bool) -> Self {
-        Self { has_long_values: are_known, ..self }
     }
 
     /// Gives a run on an event loop a budget of work, in bytes of pages.

@@ -20,7 +20,7 @@ use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::items::ITEMS_LEN_MAX;
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::stored_string::{check_string_write, flat_string_len_max, paginate_string};
+use crate::stored_string::{check_string_write, paginate_string};
 use crate::tree::{CHANGE_LEN_MAX, PageLimits, PageMap, PageSource, Pager};
 
 /// *Garbage* is the bytes of replaced pages. Owners sweep it once it exceeds both this many bytes and half of the
@@ -43,27 +43,6 @@ impl<'a> Runner<'a> {
             base: Cell::new(value.and_then(Descriptor::of)),
             is_crowded_out: Cell::new(false),
         }
-    }
-
-    /// Lets long strings get pages, if all servers support paged strings.
-    #[must_use]
-    pub fn with_paged_strings(mut self, are_known: bool) -> Self {
-        self.pager.flat_string_len_max = are_known.then(|| flat_string_len_max(self.pager.limits, false));
-        self
-    }
-
-    /// Lets a bundle grow as large as the cluster allows.
-    #[must_use]
-    pub fn with_bundle_len_max(mut self, len_max: u64) -> Self {
-        self.pager.bundle_len_max = self.pager.limits.bundle_len_max(len_max);
-        self
-    }
-
-    /// Lets strings grow beyond 8 MiB, if all servers support that.
-    #[must_use]
-    pub fn with_long_values(mut self, are_known: bool) -> Self {
-        self.pager.has_long_values = are_known;
-        self
     }
 
     /// Lowers the bytes of stored pages that a command may read, for a server with little memory.
@@ -176,7 +155,7 @@ impl<'a> Runner<'a> {
 pub(super) fn paginate_if_long(value: &mut Value, pager: &Pager<'_>) -> Result<(), CommandError> {
     let len = value.bytes.len();
     if value.kind == Kind::STRING {
-        if pager.flat_string_len_max.is_none_or(|len_max| len <= len_max) {
+        if len <= pager.flat_string_len_max {
             return Ok(());
         }
         check_string_write(len, len, Some(pager))?;

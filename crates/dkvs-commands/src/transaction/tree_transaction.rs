@@ -1,28 +1,27 @@
 //! The pages of one *run*, or attempt, of a client's transaction. It runs commands on values that may be trees, and
 //! makes the commit of the new pages.
 //!
-//! The commit is a [page commit](super::page_commit). Below protocol 12 it is a [replay](super::replay) of the
-//! commands. A *long run*, which is too large for one proposal, uploads its new pages, and commits only their
-//! descriptor. The values themselves belong to the caller, usually a [`WorkingCopy`](super::WorkingCopy).
+//! The commit is a [page commit](super::page_commit). A *long run*, which is too large for one proposal, uploads its
+//! new pages, and commits only their descriptor. The values themselves belong to the
+//! [`WorkingCopy`](super::WorkingCopy).
 
 use dkvs_core::register::Value;
 use dkvs_proto::message::register::Effect;
-use dkvs_proto::page::{Child, Descriptor, PageId, PageIds};
+use dkvs_proto::page::{Child, Descriptor, PageId};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::miss::{Miss, PREFETCH_COMMANDS_MAX, Prefetch, read_ahead};
 use super::page_commit::PageCommit;
-use super::replay::ReplayLog;
 use super::run_pages::RunPages;
 use super::run_source::{Delivery, RunSource};
 use super::runner::paginate_if_long;
 use crate::command::Command;
 use crate::error::CommandError;
 use crate::events::Event;
+use crate::items::Items;
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::stored_string::flat_string_len_max;
-use crate::tree::{CHANGE_LEN_MAX, Fault, PageLimits, PageMap, Pager, RunLimits};
+use crate::tree::{CHANGE_LEN_MAX, Fault, Pager, RunLimits};
 
 /// A run drops the new pages that later commands have replaced, once they may have this many bytes.
 const SCRATCH_LEN_MAX: usize = 1 << 20;
@@ -30,14 +29,12 @@ const SCRATCH_LEN_PER_KEY: usize = 128;
 
 /// One run of a transaction.
 #[derive(Default)]
-pub struct TreeTransaction<'a> {
-    /// `None` in a cluster without pages.
+pub(super) struct TreeTransaction<'a> {
+    /// `None` in a run without pages, whose collections stay within 1 MiB.
     pager: Option<Pager<'a>>,
     pages: Option<&'a RunPages>,
     /// The bytes of new pages that were left when they were last pruned.
     pruned_len: usize,
-    /// The commands to replay. Used only without page commits.
-    replay: ReplayLog,
     /// The value that the first command has found, and the commands that have missed a page.
     prefetch: Option<Prefetch>,
     has_last_missed: bool,
@@ -49,7 +46,6 @@ pub struct TreeTransaction<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
     page_commit: Option<Box<PageCommit>>,
-    replay: ReplayLog,
     /// Whether the owners have all pages already.
     is_uploaded: bool,
     /// How the run's transactions change the use of disk space, by which a nearly full disk admits the commit: the
@@ -59,16 +55,18 @@ pub struct Changes {
 }
 
 impl<'a> TreeTransaction<'a> {
-    /// A run that commits by replaying its commands. `pages` are those fetched so far. Without them, collections stay
-    /// within 1 MiB.
-    #[must_use]
-    pub fn new(pages: Option<&'a PageMap>) -> Self {
-        let pager = pages.map(|pages| Pager::new(pages, PageLimits::default(), PageIds::default()));
-        Self { pager, ..Self::default() }
+    pub(super) fn on(pages: Option<&'a RunPages>, is_bundle: bool) -> Self {
+        let pager = pages.map(|pages| {
+            let mut pager = Pager::new(pages.source(), pages.limits, pages.ids);
+            pager.run_limits = pages.run_limits;
+            pager.flat_string_len_max = pages.limits.flat_string_len_max(is_bundle);
+            pager
+        });
+        Self { pager, pages, ..Self::default() }
     }
 
     /// Like [`Command::run`], for any collection. After a page miss it replies as if the key were absent.
-    pub fn run(&mut self, command: &Command, slot: &mut Slot) -> Reply {
+    pub(super) fn run(&mut self, command: &Command, slot: &mut Slot) -> Reply {
         self.prefetch.get_or_insert_with(|| Prefetch::new(slot.value.clone()));
         let missed_before = self.missed();
         let reply = self.apply(command, slot);
@@ -83,61 +81,13 @@ impl<'a> TreeTransaction<'a> {
     }
 
     /// Whether the last command has missed a page. Its reply means nothing then.
-    #[must_use]
-    pub(crate) fn has_last_missed(&self) -> bool {
+    pub(super) fn has_last_missed(&self) -> bool {
         self.has_last_missed
     }
 
     /// Whether further transactions should wait for the next commit.
-    #[must_use]
-    pub fn is_full(&self) -> bool {
-        self.replay.is_full() || self.pager.as_ref().is_some_and(Pager::is_full)
-    }
-
-    /// A point to [roll back](Self::roll_back) to.
-    #[must_use]
-    pub fn savepoint(&self) -> usize {
-        self.replay.count()
-    }
-
-    /// Forgets the changes since a savepoint. The caller goes back to its slot of that time.
-    pub fn roll_back(&mut self, savepoint: usize) {
-        self.replay.truncate(savepoint);
-    }
-
-    /// Ends the run.
-    ///
-    /// # Errors
-    /// If the run has missed a page.
-    pub fn finish(self) -> Result<Changes, Miss> {
-        if self.has_missed() {
-            return Err(self.into_miss());
-        }
-        Ok(Changes { replay: self.replay, ..Changes::default() })
-    }
-}
-
-/// The further methods that a working copy needs.
-impl<'a> TreeTransaction<'a> {
-    /// Like [`new`](Self::new), but with a cache and page commits.
-    pub(super) fn on(pages: Option<&'a RunPages>) -> Self {
-        let pager = pages.map(|pages| {
-            let mut pager = Pager::new(pages.source(), pages.limits, pages.ids.unwrap_or_default());
-            pager.run_limits = pages.run_limits;
-            pager.has_long_values = pages.has_long_values;
-            pager
-        });
-        Self { pager, pages, ..Self::default() }
-    }
-
-    /// Lets long strings get pages, if its pages allow that.
-    pub(super) fn with_paged_strings(mut self, is_bundle: bool) -> Self {
-        if self.pages.is_some_and(|pages| pages.has_paged_strings)
-            && let Some(pager) = &mut self.pager
-        {
-            pager.flat_string_len_max = Some(flat_string_len_max(pager.limits, is_bundle));
-        }
-        self
+    pub(super) fn is_full(&self) -> bool {
+        self.pager.as_ref().is_some_and(Pager::is_full)
     }
 
     pub(super) fn source(&self) -> Option<&'a dyn RunSource> {
@@ -193,9 +143,8 @@ impl<'a> TreeTransaction<'a> {
     }
 
     /// Whether [`keep_only`](Self::keep_only) is due. It has to scan `key_count` keys, so more keys make it due later.
-    /// It is never due for a replay, since the proposer makes all those pages again.
     pub(super) fn has_many_new_pages(&self, key_count: usize) -> bool {
-        self.pages_for_commit().is_some() && self.made_len() > self.slack() + key_count * SCRATCH_LEN_PER_KEY
+        self.made_len() > self.slack() + key_count * SCRATCH_LEN_PER_KEY
     }
 
     /// The bytes of the new pages.
@@ -226,8 +175,8 @@ impl<'a> TreeTransaction<'a> {
         snapshot: Option<&Value>,
         value: Option<Value>,
     ) -> Result<Changes, CommandError> {
-        let (Some(pages), Some(pager), Some(value)) = (self.pages_for_commit(), self.pager, value) else {
-            return Ok(Changes { replay: self.replay, ..Changes::default() });
+        let (Some(pages), Some(pager), Some(value)) = (self.pages, self.pager, value) else {
+            return Ok(Changes::default());
         };
         let Some(root) = Descriptor::root_of(Some(&value)) else { return Ok(Changes::default()) };
         Ok(match pages.source().deliver(root, &pager)? {
@@ -240,21 +189,17 @@ impl<'a> TreeTransaction<'a> {
     }
 
     /// Runs a command, and prepares the commit of its change. After an error the slot is as it was.
-    fn apply(&mut self, command: &Command, slot: &mut Slot) -> Reply {
-        let has_page_commits = self.pages_for_commit().is_some();
+    fn apply(&self, command: &Command, slot: &mut Slot) -> Reply {
         let Some(pager) = &self.pager else { return command.run_with(slot, None) };
-        let was_paged = Descriptor::root_of(slot.value.as_ref()).is_some();
         let was_changed = std::mem::take(&mut slot.is_changed);
         let reply = pager.guard(slot, pager.run_limits.reply_len_max, |slot| {
             let reply = command.run_with(slot, Some(pager));
-            if slot.is_changed && !pager.has_fault() {
-                let prepared = match &mut slot.value {
-                    // The value gets pages now, because each further command would otherwise copy the whole collection.
-                    Some(value) if has_page_commits => paginate_if_long(value, pager),
-                    Some(_) if was_paged => self.replay.push(command, pager),
-                    Some(_) | None => Ok(()),
-                };
-                prepared.unwrap_or_else(|error| pager.fail(error));
+            // The value gets pages now, because each further command would otherwise copy the whole collection.
+            if slot.is_changed
+                && !pager.has_fault()
+                && let Some(value) = &mut slot.value
+            {
+                paginate_if_long(value, pager).unwrap_or_else(|error| pager.fail(error));
             }
             reply
         });
@@ -285,11 +230,6 @@ impl<'a> TreeTransaction<'a> {
         }
     }
 
-    /// `None` unless the commit is a page commit.
-    fn pages_for_commit(&self) -> Option<&'a RunPages> {
-        self.pages.filter(|pages| pages.ids.is_some())
-    }
-
     /// How many pages the run has missed.
     fn missed(&self) -> usize {
         self.pager.as_ref().map_or(0, |pager| pager.missing.borrow().len())
@@ -312,7 +252,7 @@ impl Changes {
         }
         match self.page_commit {
             Some(page_commit) => Command::Graft(page_commit),
-            None => self.replay.into_commit(slot.now),
+            None => Command::Replay { changes: Items::default(), now: slot.now },
         }
     }
 }

@@ -3,6 +3,7 @@
 //! A short run keeps all its pages in memory, and a [long](super::long_run) one fetches and uploads them as it goes.
 //! Both execute the same code. They differ in their [`RunLimits`], and in their [source of pages](super::PageSource).
 
+use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
 use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX, Value};
 use dkvs_proto::page::Descriptor;
 
@@ -20,7 +21,7 @@ pub(crate) const SHRINKING_LEN_MAX: usize = 48 << 20;
 pub(crate) const UNPAGED_LEN_MAX: usize = 4 << 20;
 
 /// Limit on the bytes of pages that one command reads.
-pub(crate) const READ_LEN_MAX: usize = 256 << 20;
+const READ_LEN_MAX: usize = 256 << 20;
 
 /// Limit on the bytes of all sources of a combination, which bounds its work. A key counts each time that it is named.
 pub(crate) const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
@@ -50,14 +51,20 @@ impl Default for PageLimits {
 }
 
 impl PageLimits {
-    /// The size limit of a bundle, in a cluster that allows `cluster_len_max`. A lowered limit for collections applies
-    /// to bundles too.
+    /// The size limit of a bundle. A lowered limit for collections applies to bundles too.
     #[must_use]
-    pub fn bundle_len_max(self, cluster_len_max: u64) -> usize {
+    pub fn bundle_len_max(self) -> usize {
         if self.collection_len_max < COLLECTION_LEN_MAX {
             return self.collection_len_max;
         }
-        usize::try_from(cluster_len_max).unwrap_or(usize::MAX)
+        usize::try_from(BUNDLE_LEN_MAX).unwrap_or(usize::MAX)
+    }
+
+    /// The longest string that stays flat.
+    pub(crate) fn flat_string_len_max(self, is_in_bundle: bool) -> usize {
+        // This gives 4 KiB and 1 MiB by default. Scaling keeps their ratio under the small limits of tests.
+        let factor = if is_in_bundle { 1 } else { VALUE_LEN_MAX / Self::default().flat_len_max };
+        self.flat_len_max.saturating_mul(factor).min(VALUE_LEN_MAX)
     }
 }
 

@@ -45,11 +45,8 @@ pub(crate) struct Pager<'a> {
     source: &'a dyn PageSource,
     pub(crate) limits: PageLimits,
     pub(crate) run_limits: RunLimits,
-    pub(crate) bundle_len_max: usize,
-    /// A string longer than this gets pages. `None` while some server does not support paged strings.
-    pub(crate) flat_string_len_max: Option<usize>,
-    /// Whether all servers support strings above 8 MiB, and elements above 1 MiB.
-    pub(crate) has_long_values: bool,
+    /// A string longer than this gets pages.
+    pub(crate) flat_string_len_max: usize,
     pub(crate) ids: Cell<PageIds>,
     /// The new pages. None of them is stored yet.
     pub(crate) made: RefCell<PageMap>,
@@ -74,9 +71,7 @@ impl<'a> Pager<'a> {
             source,
             limits,
             run_limits: RunLimits::SHORT,
-            bundle_len_max: limits.collection_len_max,
-            flat_string_len_max: None,
-            has_long_values: false,
+            flat_string_len_max: limits.flat_string_len_max(false),
             ids: Cell::new(ids),
             made: RefCell::default(),
             made_len: Cell::new(0),
@@ -102,7 +97,7 @@ impl<'a> Pager<'a> {
         let reply = command(slot);
         self.is_stopped.set(false);
         let (len_max, error) = if slot.value.as_ref().is_some_and(|value| value.kind == Kind::BUNDLE) {
-            (self.bundle_len_max, CommandError::BundleFull)
+            (self.limits.bundle_len_max(), CommandError::BundleFull)
         } else {
             (self.limits.collection_len_max, CommandError::CollectionFull)
         };

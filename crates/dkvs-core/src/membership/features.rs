@@ -13,75 +13,19 @@
 //!        14        no membership change has happened, although the epoch is above 1
 //!        15        Redis database 0 is atomic, or a bundle
 //! ```
-//! Releases without bundles read bit 7 as a part of the protocol. That does no harm, since the bit is only set together
-//! with a protocol that is above theirs anyway.
 //!
 //! A server reports its own protocol and setting in the same way: see [`Wish`].
 
 use serde::{Deserialize, Serialize};
 
-/// The protocol of the first release.
+/// The protocol of a new cluster, until its servers have [met](Features::has_met).
 pub const FIRST_PROTOCOL: u16 = 1;
 
-/// The first protocol with registers.
-pub const REGISTERS_PROTOCOL: u16 = 2;
-
-/// The protocol in which transactions run on the proposer's clock. It also adds register counts to reports, and lets a
-/// proposal state its *purpose* (such as deleting a value), by which a nearly full disk decides whether to accept it.
-pub const REGISTER_CLOCKS_PROTOCOL: u16 = 3;
-
-/// The protocol in which servers report failures to their neighbors, and front ends exchange their subscriptions.
-pub const NEIGHBORS_PROTOCOL: u16 = 4;
-
-/// The protocol with datacenters.
-pub const DATACENTERS_PROTOCOL: u16 = 5;
-
-/// The protocol with watches, locks with a queue of waiters, and contexts that identify their put.
-pub const WATCH_PROTOCOL: u16 = 6;
-
-/// The protocol in which records travel with their digests.
-pub const DIGESTS_PROTOCOL: u16 = 7;
-
-/// The protocol with items and their ranges.
-pub const ITEMS_PROTOCOL: u16 = 8;
-
-/// The protocol in which large collections are trees of pages.
-pub const PAGES_PROTOCOL: u16 = 9;
-
-/// The protocol with counters and collections that merge.
-pub const MERGING_PROTOCOL: u16 = 10;
-
-/// The protocol in which an increment goes to the newest element of its name, so that older shares can be summed into
-/// one.
-pub const FOLDING_PROTOCOL: u16 = 11;
-
-/// The protocol in which a transaction on a large collection commits its pages.
-pub const PAGE_COMMITS_PROTOCOL: u16 = 12;
-
-/// The protocol in which front ends confirm their cached reads with barriers.
-pub const BARRIERS_PROTOCOL: u16 = 13;
-
-/// The protocol with bundles.
-pub const BUNDLES_PROTOCOL: u16 = 14;
-
-/// The protocol with streams.
-pub const STREAMS_PROTOCOL: u16 = 15;
-
-/// The protocol in which servers report their slowest commands, their busiest keys and the capacity of their disks.
-pub const ACTIVITY_PROTOCOL: u16 = 16;
-
-/// The protocol in which a commit declares its effect on disk usage, so that a queue's workers can continue on a full
-/// disk.
-pub const EFFECTS_PROTOCOL: u16 = 17;
-
-/// The protocol in which a long step reserves its register while it runs, and uploads its pages before its commit.
-pub const LONG_STEPS_PROTOCOL: u16 = 17;
-
-/// The protocol in which long strings are trees of pages.
-pub const PAGED_STRINGS_PROTOCOL: u16 = 17;
-
-/// The protocol in which a front end asks the others to end their long scripts.
-pub const SCRIPT_KILL_PROTOCOL: u16 = 18;
+/// The oldest protocol that a server may speak, which is that of release 0.5.0.
+///
+/// A stored view may have a lower number, which counts as this one. Only Paxos raises it, because the id of a ring
+/// includes it.
+pub const OLDEST_PROTOCOL: u16 = 18;
 
 /// The protocol in which front ends tell each other where the writes of departed clients wait.
 pub const HELD_UP_PROTOCOL: u16 = 19;
@@ -89,34 +33,8 @@ pub const HELD_UP_PROTOCOL: u16 = 19;
 /// The protocol in which front ends tell each other of lost pub/sub messages.
 pub const GAPS_PROTOCOL: u16 = 19;
 
-/// The protocol in which servers report the limit and the use of their memory.
-pub const MEMORY_PROTOCOL: u16 = 18;
-
-/// The protocol that adds sorted runs, for backups and for filling a server.
-pub const RUNS_PROTOCOL: u16 = 18;
-
-/// The protocol in which a bundle may be larger than a collection.
-pub const LARGE_BUNDLES_PROTOCOL: u16 = 18;
-
-/// The protocol in which front ends ask the owners of a bundle how much of it to evict.
-pub const BUNDLE_EVICTION_PROTOCOL: u16 = 18;
-
-/// The protocol with strings above 8 MiB, and elements above 1 MiB.
-pub const LONG_VALUES_PROTOCOL: u16 = 18;
-
-/// The protocol in which owners run `PFADD`, and a bundle's descriptor has the flags of keyspace notifications.
-pub const NOTIFICATIONS_PROTOCOL: u16 = 18;
-
 /// The protocol in which servers share the names of revoked clients.
 pub const REVOCATIONS_PROTOCOL: u16 = 19;
-
-/// The former name of [`REGISTER_CLOCKS_PROTOCOL`].
-#[deprecated(note = "use `REGISTER_CLOCKS_PROTOCOL`")]
-pub const THIRD_PROTOCOL: u16 = REGISTER_CLOCKS_PROTOCOL;
-
-/// The former name of [`PAGE_COMMITS_PROTOCOL`].
-#[deprecated(note = "use `PAGE_COMMITS_PROTOCOL`")]
-pub const GRAFTS_PROTOCOL: u16 = PAGE_COMMITS_PROTOCOL;
 
 const PROTOCOL: u16 = 0x7f;
 const BUNDLE: u16 = 1 << 7;
@@ -125,7 +43,7 @@ const RECOVERIES_MAX: u16 = 63;
 const FIRST_LAYOUT: u16 = 1 << 14;
 const ATOMIC: u16 = 1 << 15;
 
-/// The flags of a [`Wish`]. Releases without bundles ignore bit 13, so they see no setting, and keep the mode.
+/// The flags of a [`Wish`].
 const WISHES: [(u16, Db0); 3] = [(1 << 13, Db0::Bundle), (1 << 14, Db0::Quorum), (1 << 15, Db0::Atomic)];
 
 /// The kind of keys in Redis database 0.
@@ -149,14 +67,6 @@ impl Db0 {
             Self::Bundle => "bundle",
         }
     }
-
-    /// The first protocol that supports this mode.
-    fn protocol(self) -> u16 {
-        match self {
-            Self::Quorum | Self::Atomic => REGISTERS_PROTOCOL,
-            Self::Bundle => BUNDLES_PROTOCOL,
-        }
-    }
 }
 
 /// The settings that all servers share.
@@ -176,20 +86,20 @@ pub struct ClusterSettings {
 
 impl ClusterSettings {
     /// The settings after applying `wish`, which all servers share. The protocol never decreases, and the mode of
-    /// database 0 changes only if the resulting protocol supports the new mode.
+    /// database 0 changes only once the servers have met.
     #[must_use]
     pub fn granted(self, wish: Wish) -> Self {
         let protocol = self.protocol.max(wish.protocol);
         let redis_db0 = match wish.db0 {
-            Some(wished) if protocol >= wished.protocol() => wished,
+            Some(wished) if protocol > FIRST_PROTOCOL => wished,
             _ => self.redis_db0,
         };
         Self { protocol, redis_db0, ..self }
     }
 
-    /// The settings after one more recovery. `None` if the protocol has no registers, or the count is at its limit.
+    /// The settings after one more recovery. `None` if the servers have not met, or the count is at its limit.
     pub(crate) fn recovered(self) -> Option<Self> {
-        if self.protocol < REGISTERS_PROTOCOL || self.recoveries >= RECOVERIES_MAX {
+        if self.protocol <= FIRST_PROTOCOL || self.recoveries >= RECOVERIES_MAX {
             return None;
         }
         Some(Self { recoveries: self.recoveries + 1, has_first_layout: false, ..self })
@@ -235,16 +145,17 @@ impl Features {
         self.decode().protocol
     }
 
-    /// Whether all servers know the messages of `protocol`.
+    /// Whether all servers know the messages of `protocol`, which is above [`OLDEST_PROTOCOL`].
     #[must_use]
     pub fn speaks(self, protocol: u16) -> bool {
         self.protocol() >= protocol
     }
 
-    /// Whether the protocol has registers.
+    /// Whether all servers have *met*: they have been in contact, and agreed on a protocol. Until then, a cluster has
+    /// only plain quorum keys.
     #[must_use]
-    pub fn has_registers(self) -> bool {
-        self.speaks(REGISTERS_PROTOCOL)
+    pub fn has_met(self) -> bool {
+        self.protocol() > FIRST_PROTOCOL
     }
 
     /// See [`ClusterSettings::redis_db0`].

@@ -53,7 +53,7 @@ impl<'a> Editor<'a> {
         Self { ended_before: time, ..self }
     }
 
-    /// Lets an increment prepare a fold once its number has `shares_max` shares. All owners must speak protocol 11.
+    /// Lets an increment prepare a fold once its number has `shares_max` shares.
     #[must_use]
     pub fn with_shares_max(self, shares_max: usize) -> Self {
         Self { shares_max, ..self }

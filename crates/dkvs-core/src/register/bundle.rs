@@ -3,20 +3,13 @@
 
 use std::ops::Range;
 
-use super::{COLLECTION_LEN_MAX, DATABASES};
-use crate::membership::features::{Features, LARGE_BUNDLES_PROTOCOL};
+use super::DATABASES;
 
 /// The databases that are bundles.
 pub const BUNDLES: Range<u8> = DATABASES..2 * DATABASES;
 
-/// Largest bundle, in bytes. Below protocol 18 it is [`COLLECTION_LEN_MAX`].
+/// Largest bundle, in bytes.
 pub const BUNDLE_LEN_MAX: u64 = 32 << 30;
-
-/// The largest bundle that all servers of a cluster can hold.
-#[must_use]
-pub fn bundle_len_max(features: Features) -> u64 {
-    if features.speaks(LARGE_BUNDLES_PROTOCOL) { BUNDLE_LEN_MAX } else { COLLECTION_LEN_MAX as u64 }
-}
 
 /// The key of the register that holds database `db`. Keys differ, so that bundles spread over the ring.
 #[must_use]

@@ -52,7 +52,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::causal::hlc::WallMs;
-use crate::membership::features::{Features, LONG_VALUES_PROTOCOL, PAGED_STRINGS_PROTOCOL};
 pub use crate::membership::paxos::Ballot as Round;
 use crate::ring::position::Partition;
 
@@ -62,37 +61,14 @@ pub const DATABASES: u8 = 16;
 /// Longest value without pages, and longest collection that is read as a whole, in bytes.
 pub const VALUE_LEN_MAX: usize = 1 << 20;
 
-/// Longest string, in bytes. It is 8 MiB with protocol 17, and [`VALUE_LEN_MAX`] below that.
+/// Longest string, in bytes.
 pub const STRING_LEN_MAX: usize = 64 << 20;
 
 /// Longest string that travels in one message, in bytes. Clients upload and fetch the pages of a longer one.
 pub const SHORT_STRING_LEN_MAX: usize = 8 << 20;
 
-/// Longest element of a collection with its field, or entry of a stream, in bytes. Below protocol 18 it is
-/// [`VALUE_LEN_MAX`].
+/// Longest element of a collection with its field, or entry of a stream, in bytes.
 pub const ELEMENT_LEN_MAX: usize = 8 << 20;
-
-impl Features {
-    /// The longest string in a register or a bundle, in bytes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn string_len_max(self) -> usize {
-        if self.speaks(LONG_VALUES_PROTOCOL) {
-            STRING_LEN_MAX
-        } else if self.speaks(PAGED_STRINGS_PROTOCOL) {
-            SHORT_STRING_LEN_MAX
-        } else {
-            VALUE_LEN_MAX
-        }
-    }
-
-    /// The longest element of a collection in a register or a bundle, in bytes.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn element_len_max(self) -> usize {
-        if self.speaks(LONG_VALUES_PROTOCOL) { ELEMENT_LEN_MAX } else { VALUE_LEN_MAX }
-    }
-}
 
 /// Largest hash, list, set or sorted set, in bytes of its *flat* encoding, as one value without pages.
 pub const COLLECTION_LEN_MAX: usize = 1 << 30;

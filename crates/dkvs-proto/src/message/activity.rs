@@ -1,4 +1,4 @@
-//! Reports of a server's slowest commands and busiest keys. They need protocol 16.
+//! Reports of a server's slowest commands and busiest keys.
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;

@@ -67,19 +67,19 @@ pub enum AdminRequest {
         /// The epoch that the operator has seen.
         epoch: u64,
     },
-    /// The server's registers by database. Needs protocol 3.
+    /// The server's registers by database.
     RegisterCounts,
-    /// A request about the view, from a client that knows datacenters. Needs protocol 5.
+    /// A request about the view, from a client that knows datacenters.
     Aware(AboutView),
-    /// How far the other datacenters may be behind this server. Needs protocol 5.
+    /// How far the other datacenters may be behind this server.
     Lag,
-    /// The server's slowest commands and busiest keys. Needs protocol 16.
+    /// The server's slowest commands and busiest keys.
     Activity,
-    /// The size of the file system that has the server's data. Needs protocol 16.
+    /// The size of the file system that has the server's data.
     DiskCapacity,
-    /// The memory of the server's process. Needs protocol 18.
+    /// The memory of the server's process.
     Memory,
-    /// How far the bundle of this database has to shrink to fit the server's eviction budget. Needs protocol 18.
+    /// How far the bundle of this database has to shrink to fit the server's eviction budget.
     EvictionGoal(u8),
 }
 

@@ -1,4 +1,4 @@
-//! Read barriers: a front end asks an owner which keys have changed. They need protocol 13.
+//! Read barriers: a front end asks an owner which keys have changed.
 //!
 //! An owner that has not changed a key would answer a read of its own copy as it did before. So one barrier confirms
 //! all answers that the front end has cached from this owner, except those that it lists.

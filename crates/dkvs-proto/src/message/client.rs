@@ -56,7 +56,7 @@ pub enum ClientRequest {
     ScopedGet(Get, Scoped),
     /// Wait until one owner's copies of some keys change.
     Watch(Watch),
-    /// Ask any server whether it would accept a context. Needs protocol 6.
+    /// Ask any server whether it would accept a context.
     CheckContext {
         /// The key.
         #[serde(with = "wire::bytes")]
@@ -64,29 +64,29 @@ pub enum ClientRequest {
         /// The context.
         context: Token,
     },
-    /// Read one owner's copies of a range of items. Needs protocol 8.
+    /// Read one owner's copies of a range of items.
     ReadRange(ReadRange),
-    /// List the names of the items that one owner holds. Needs protocol 8.
+    /// List the names of the items that one owner holds.
     ListItems(List),
-    /// Read pages of a large collection. This and the next two need protocol 9.
+    /// Read pages of a large collection.
     ReadPages(ReadPages),
     /// Upload pages of a large collection.
     WritePages(WritePages),
     /// List the server's largest collections.
     LargestCollections,
-    /// Change a counter or a collection that merges. Executed at most once. Needs protocol 10.
+    /// Change a counter or a collection that merges. Executed at most once.
     Edit(Edit),
     /// Ask for the outcomes so far of a `Propose` that is not answered yet. The id is that of its earliest change that
-    /// is not a retry. Needs protocol 12.
+    /// is not a retry.
     OutcomesSoFar(OpId),
-    /// Ask one owner which keys have changed. Needs protocol 13.
+    /// Ask one owner which keys have changed.
     Barrier(Barrier),
     /// Like `WritePages`, for a long step. The step's effect on disk usage decides whether a nearly full disk accepts
-    /// the pages. Needs protocol 17.
+    /// the pages.
     WritePagesFor(WritePages, Effect),
-    /// Read one owner's copies of a range of partitions, or the XOR of their digests. Needs protocol 18.
+    /// Read one owner's copies of a range of partitions, or the XOR of their digests.
     ReadRun(ReadRun),
-    /// Write many keys. Needs protocol 18.
+    /// Write many keys.
     WriteRun(WriteRun),
 }
 

@@ -1,4 +1,4 @@
-//! Messages for edits: commands on a counter or a collection that merges. They need protocol 10.
+//! Messages for edits: commands on a counter or a collection that merges.
 
 use bytes::Bytes;
 use dkvs_core::quorum::scope::Scoped;

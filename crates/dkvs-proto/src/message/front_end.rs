@@ -1,8 +1,7 @@
 //! What the Redis front ends of different servers ask each other: pub/sub, their addresses for Sentinel clients,
 //! their long steps, and the databases in which departed clients have left writes behind.
 //!
-//! A server only passes these requests to the front end of its process. They need protocol 2, and do not depend on the
-//! ring.
+//! A server only passes these requests to the front end of its process. They do not depend on the ring.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -23,17 +22,17 @@ pub enum FrontEndAsk {
     Topics(Topic),
     /// Asks for all topics that have a subscriber. If the receiver gains a topic within a minute, it sends
     /// [`FrontEndAsk::Subscribed`] to the caller, whose server the field names. The receiver may decline, by answering
-    /// with an empty list of counts. Needs protocol 4.
+    /// with an empty list of counts.
     Interest(#[serde(with = "wire::text")] String),
     /// The front end of the named server has a new topic, so its answer to [`FrontEndAsk::Interest`] no longer holds.
     Subscribed(#[serde(with = "wire::text")] String),
     /// Like [`FrontEndAsk::Publish`], but for all front ends of the receiver's datacenter.
     Spread(#[serde(with = "wire::list")] Vec<Published>),
-    /// Asks for the front end's slowest commands and busiest keys. Only its own server sends this. Needs protocol 16.
+    /// Asks for the front end's slowest commands and busiest keys. Only its own server sends this.
     Activity,
-    /// Asks for the long steps that the front end is running. Needs protocol 18.
+    /// Asks for the long steps that the front end is running.
     LongSteps,
-    /// Ends the script with this [id](LongStepReport::id), unless its commit has begun. Needs protocol 18.
+    /// Ends the script with this [id](LongStepReport::id), unless its commit has begun.
     KillScript(u64),
     /// Only servers of protocol 18 send this. It is answered and ignored.
     Abandoned(#[serde(with = "wire::list")] Vec<AbandonedWrite>),

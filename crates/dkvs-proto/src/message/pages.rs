@@ -1,4 +1,4 @@
-//! Messages about the [pages](crate::page) of large collections. They need protocol 9.
+//! Messages about the [pages](crate::page) of large collections.
 //!
 //! These messages name no ring: a page is the same wherever it comes from, and has no effect until Paxos accepts a tree
 //! that contains it.

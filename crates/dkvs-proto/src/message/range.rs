@@ -1,4 +1,4 @@
-//! A client's read of a range of [items](dkvs_core::item) from one owner. It needs protocol 8.
+//! A client's read of a range of [items](dkvs_core::item) from one owner.
 
 use bytes::Bytes;
 use dkvs_core::item::Direction;

@@ -44,7 +44,7 @@ pub enum Compare {
     },
     /// Ends the exchange. The receiver syncs its disk before it answers.
     Done,
-    /// The XOR of the digests of the sender's next 1,024 entries in one partition. It needs protocol 8.
+    /// The XOR of the digests of the sender's next 1,024 entries in one partition.
     Sum {
         /// The start cursor, exclusive.
         #[serde(with = "wire::bytes")]

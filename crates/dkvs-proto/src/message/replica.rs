@@ -139,8 +139,7 @@ pub enum Ask {
     },
     /// A request about registers.
     Register(RegisterAsk),
-    /// The servers that the sender does not see as up. The receiver pings those about which it disagrees. Needs
-    /// protocol 4.
+    /// The servers that the sender does not see as up. The receiver pings those about which it disagrees.
     Suspects(#[serde(with = "wire::list")] Vec<ServerIndex>),
     /// Merge these records, and forward them to the other owners in the receiver's datacenter. The receiver is then
     /// called the *relay*.
@@ -158,7 +157,7 @@ pub enum Ask {
     /// Asks how long ago the receiver was last *catching up*: receiving missed writes by hints or anti-entropy.
     /// Anti-entropy between datacenters waits for that to end.
     Quiet,
-    /// Like `MergeExtra`, but for records with their digests. It needs protocol 7.
+    /// Like `MergeExtra`, but for records with their digests.
     MergeDigested {
         /// The records.
         #[serde(with = "wire::list")]
@@ -173,11 +172,9 @@ pub enum Ask {
     /// The quorum read before edits: return the digests of these keys' newest records, committed or not. Needs protocol
     /// 10.
     Digests(#[serde(with = "wire::keys")] Vec<Bytes>),
-    /// Anti-entropy: merge this sorted run. Its records are in storage order, and mostly new to the receiver. Needs
-    /// protocol 18.
+    /// Anti-entropy: merge this sorted run. Its records are in storage order, and mostly new to the receiver.
     MergeRun(#[serde(with = "wire::list")] Vec<DigestedEntry>),
-    /// Like `Digests`, for the keys of a client's *run* (a bulk write), but reads from the disk if necessary. This
-    /// request and the next need protocol 18.
+    /// Like `Digests`, for the keys of a client's *run* (a bulk write), but reads from the disk if necessary.
     DigestRun {
         /// The keys.
         #[serde(with = "wire::keys")]

@@ -1,4 +1,4 @@
-//! Bulk reads and writes for clients. A *run* is many keys in storage order, sent in one message. Needs protocol 18.
+//! Bulk reads and writes for clients. A *run* is many keys in storage order, sent in one message.
 //!
 //! A backup reads the keys of a range of partitions with their values:
 //!

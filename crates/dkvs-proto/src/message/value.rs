@@ -19,7 +19,7 @@ pub enum PutBody {
     Value(#[serde(with = "wire::bytes")] Bytes),
     /// A deletion.
     Tombstone,
-    /// A counter or a collection that merges, encoded as in a register. It occurs only in answers. Needs protocol 10.
+    /// A counter or a collection that merges, encoded as in a register. It occurs only in answers.
     Merged(Kind, #[serde(with = "wire::bytes")] Bytes),
 }
 

@@ -1,4 +1,4 @@
-//! Messages of watches, by which a client long-polls an owner for changes of keys. They need protocol 6.
+//! Messages of watches, by which a client long-polls an owner for changes of keys.
 //!
 //! ```text
 //!   client ── revision 1: add key 7 ─────────> owner

@@ -61,7 +61,7 @@ impl Descriptor {
         u16::try_from(self.insertions >> KEY_COUNT_BITS).unwrap_or(0)
     }
 
-    /// Sets a bundle's flags of `notify-keyspace-events`. Any value but 0 needs protocol 18.
+    /// Sets a bundle's flags of `notify-keyspace-events`.
     #[must_use]
     pub fn with_event_bits(self, bits: u16) -> Self {
         Self { insertions: u64::from(bits) << KEY_COUNT_BITS | self.key_count(), ..self }

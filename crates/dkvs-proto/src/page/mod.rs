@@ -8,7 +8,7 @@
 //!   child   u64 key | u128 id | u32 leaf entries below it | u32 their bytes          an entry of an inner page
 //! ```
 //! Integers are big-endian. The *key* of an entry is its first eight bytes, and a child has the key of its first entry.
-//! A child with 4 GiB or more is *wide*: it has a u64 for its bytes. Only bundles grow so large, from protocol 18 on.
+//! A child with 4 GiB or more is *wide*: it has a u64 for its bytes. Only bundles grow so large.
 //!
 //! The leaves of a bundle's directory have level 64, above any collection. An entry there whose ninth byte has
 //! [`LINK_FLAG`] ends in a descriptor, and that descriptor's tree is a child of the leaf. So the code that copies,

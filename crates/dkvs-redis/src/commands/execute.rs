@@ -144,11 +144,6 @@ fn write_all(
 ) -> Result<Running, Failure> {
     // A bad key must not fail the command halfway. A register's key may be empty.
     check_keys(operations.iter().map(|operation| &operation.key).filter(|key| !key.is_empty()))?;
-    // A string that is too long for an older cluster must not fail the command halfway either.
-    let has_long_string = operations.iter().any(|operation| operation.command.carries_long_string());
-    if has_long_string && keyspace != Keyspace::Quorum && !caller.front_end.registers.has_long_values() {
-        return Err(Failure::value_too_long());
-    }
     start(async move {
         let write = |KeyOperation { key, command, .. }| {
             let written = run_operation(&caller, keyspace, key.clone(), command);

@@ -4,8 +4,6 @@
 //! error, which a single Redis never sends. In the other databases an outage hits only some keys, so a connection stays
 //! useful, and gets the error.
 
-use dkvs_core::membership::features::BUNDLES_PROTOCOL;
-
 use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::spec::Answer;
@@ -33,8 +31,8 @@ impl Connection {
     /// What an outage does in the selected database.
     fn outage(&self) -> Outage {
         let front_end = self.session.front_end();
-        // A cluster that is too old for bundles has none, and the client needs the error that says so.
-        if !front_end.cluster.ring().features().speaks(BUNDLES_PROTOCOL) {
+        // A cluster whose servers have not met has no bundles, and the client needs the error that says so.
+        if !front_end.cluster.ring().features().has_met() {
             return Outage::FailsCommand;
         }
         front_end.databases.keyspace(self.session.caller.db).map_or(Outage::FailsCommand, Keyspace::outage)

@@ -116,7 +116,7 @@ impl Databases {
                 return Err(Failure::of(
                     FailureKind::Unavailable,
                     "TRYAGAIN the cluster has not decided the mode of database 0 yet: all its servers must have met \
-                     once, and none may be too old for registers",
+                     once",
                 ));
             }
             self.is_awaited.notify_one();

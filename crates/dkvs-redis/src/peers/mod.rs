@@ -23,7 +23,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use dkvs::{Client, Ring, ServerName};
-use dkvs_core::membership::features::{HELD_UP_PROTOCOL, NEIGHBORS_PROTOCOL};
+use dkvs_core::membership::features::HELD_UP_PROTOCOL;
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
@@ -98,7 +98,7 @@ impl ByDistance {
 /// front ends learn which topics the others have subscribers for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Nameless {
-    /// No server of the ring leads to this front end, or the protocol is too old.
+    /// No server of the ring leads to this front end, or the servers have not met.
     Unreachable,
     /// A server of this process has not answered.
     Unknown,
@@ -118,7 +118,7 @@ impl Peers {
         })
     }
 
-    /// Fails while a server may be too old for pub/sub.
+    /// Fails until the servers have met.
     pub(crate) async fn check_protocol(&self) -> Result<(), Failure> {
         if !self.cluster.has_registers() {
             self.cluster.await_protocol().await.map_err(|error| {
@@ -247,7 +247,7 @@ impl Peers {
     /// could not be notified of new ones.
     fn tell_interest(self: &Arc<Self>, server: &str) -> Option<Vec<Topic>> {
         let outbox = self.outbox(server)?;
-        if !self.cluster.ring().features().speaks(NEIGHBORS_PROTOCOL) {
+        if !self.cluster.ring().features().has_met() {
             return None;
         }
         // The answer is recorded first, so that a subscription on another thread is either in the answer or announced.
@@ -266,7 +266,7 @@ impl Peers {
         if let Some(name) = self.own_name.get() {
             return Ok(name.clone());
         }
-        if !self.cluster.ring().features().speaks(NEIGHBORS_PROTOCOL) {
+        if !self.cluster.ring().features().has_met() {
             return Err(Nameless::Unreachable);
         }
         for server in self.cluster.own_servers() {

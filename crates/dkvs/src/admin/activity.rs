@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::item::ItemName;
-use dkvs_core::membership::features::ACTIVITY_PROTOCOL;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::join::join_all;
 use dkvs_proto::message::activity::{ActivityReport, KeyTraffic};
@@ -97,9 +96,6 @@ impl Client {
     }
 
     async fn activity_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Option<ActivityReport> {
-        if !snapshot.ring.features().speaks(ACTIVITY_PROTOCOL) {
-            return None;
-        }
         let answer = self.ask_admin(snapshot, server, AdminRequest::Activity).await;
         if let Ok(AdminAnswer::Activity(report)) = answer { Some(*report) } else { None }
     }

@@ -21,7 +21,6 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use dkvs_core::membership::features::DATACENTERS_PROTOCOL;
 pub use dkvs_core::membership::view::{ChangeError, Layout, View};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::{PARTITIONS, Partition};
@@ -173,10 +172,6 @@ impl Client {
         goal: Option<Layout>,
         lost: &BTreeSet<ServerName>,
     ) -> Result<u64, Error> {
-        if goal.as_ref().is_some_and(|goal| !goal.datacenters().is_empty()) {
-            // An older server would drop the zones that it cannot read.
-            self.with_protocol(DATACENTERS_PROTOCOL, "datacenters").await?;
-        }
         let change = Change { epoch, goal: goal.as_ref().map(LayoutReport::from), lost: reports(lost) };
         let is_done = |view: &View| {
             goal.as_ref() == Some(view.goal()) && (lost.is_subset(&view.lost) || view.new.is_none())

@@ -1,12 +1,10 @@
 //! Health checks.
 //!
-//! Each server computes its own state. The request is an `Explain` of the empty key. An older release refuses that, so
-//! its state is derived from its status.
+//! Each server computes its own state. The request is an `Explain` of the empty key. Early releases refuse that.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::membership::failure_detector::Reason;
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::CallOptions;
@@ -145,7 +143,11 @@ fn judge(
     let health = match (answer, status) {
         (_, Err(error)) if has_met_another(error) => return Err(error.clone()),
         (Ok(Ok(health)), _) => health,
-        (Ok(Err(refusal)), Ok(status)) => of_older_release(ring, refusal, status),
+        (Ok(Err(_)), Ok(Status { version, .. })) => {
+            return Err(Error::Usage(format!(
+                "release {version} does not report its health: stop all servers, and start them on the new programs"
+            )));
+        }
         (Ok(Err(_)) | Err(_), Err(error)) => return Err(error.clone()),
         (Err(error), Ok(_)) => return Err(error),
     };
@@ -157,80 +159,4 @@ fn judge(
         }
         Ok(_) | Err(_) => health,
     })
-}
-
-/// Derives the health of a server that refused the request. Cannot detect hung disks or certificate problems.
-fn of_older_release(ring: &Ring, refusal: Refusal, status: &Status) -> Health {
-    let firewall = status.peers.iter().find_map(|peer| {
-        let other = &ring.servers().get(peer.server)?.name;
-        if peer.reason != Reason::NoStream(other.port()).to_string() {
-            return None;
-        }
-        Some(format!("{other} {}", peer.reason))
-    });
-    if let Some(failure) = &status.poisoned {
-        Health::new(HealthState::StoreFailed, failure)
-    } else if let Refusal::Storage(reason) = refusal {
-        // Only a server that has detected a rollback of its disk refuses like this before it looks at the request's
-        // key.
-        Health::new(HealthState::OlderCopy, reason)
-    } else if let Some(free) = status.disk_free
-        && status.is_full()
-    {
-        Health::disk_full(&status.data_dir, free, status.disk_free_min)
-    } else {
-        firewall.map(|reason| Health::new(HealthState::TcpBlocked, reason)).unwrap_or_default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use dkvs_core::ring::servers::parse;
-
-    use super::*;
-
-    #[test]
-    fn the_state_of_an_older_release_follows_from_its_refusal_and_its_status() {
-        let ring = Ring::new(parse("192.0.2.1 1 1\n", "servers.txt").unwrap());
-        let well = Status {
-            version: "0.1.0".into(),
-            ring: ring.id().to_string(),
-            uptime: Duration::ZERO,
-            keys: 0,
-            tombstones: 0,
-            bytes: 0,
-            data_dir: String::new(),
-            clock_skew: Duration::ZERO,
-            junk_datagrams: 0,
-            poisoned: None,
-            disk_free: Some(5),
-            disk_free_min: 5,
-            damaged_found: 0,
-            damaged_waiting: 0,
-            scrubs: 0,
-            siblings_warned: 0,
-            partitions_unread: 0,
-            reaped: 0,
-            longest_turn: Duration::ZERO,
-            converges: None,
-            secret: None,
-            secrets_shown: Vec::new(),
-            requests: Vec::new(),
-            peers: Vec::new(),
-        };
-        let empty_key = || Refusal::Invalid("the key is empty".into());
-        for (refusal, status, state) in [
-            (empty_key(), well.clone(), HealthState::Ok),
-            (
-                empty_key(),
-                Status { poisoned: Some("failed".into()), ..well.clone() },
-                HealthState::StoreFailed,
-            ),
-            (empty_key(), Status { disk_free: Some(4), ..well.clone() }, HealthState::DiskFull),
-            (empty_key(), Status { ring: "0".into(), ..well.clone() }, HealthState::OtherRing),
-            (Refusal::Storage("its data is an older copy".into()), well.clone(), HealthState::OlderCopy),
-        ] {
-            assert_eq!(judge(&ring, Ok(Err(refusal)), &Ok(status)).unwrap().state, state);
-        }
-    }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::{ACTIVITY_PROTOCOL, MEMORY_PROTOCOL};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::join::join_all;
@@ -281,17 +280,11 @@ impl Client {
     }
 
     pub(crate) async fn disk_capacity_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Option<u64> {
-        if !snapshot.ring.features().speaks(ACTIVITY_PROTOCOL) {
-            return None;
-        }
         let answer = self.ask_admin(snapshot, server, AdminRequest::DiskCapacity).await;
         if let Ok(AdminAnswer::DiskCapacity(capacity)) = answer { capacity } else { None }
     }
 
     pub(crate) async fn memory_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Option<MemoryReport> {
-        if !snapshot.ring.features().speaks(MEMORY_PROTOCOL) {
-            return None;
-        }
         let answer = self.ask_admin(snapshot, server, AdminRequest::Memory).await;
         if let Ok(AdminAnswer::Memory(report)) = answer { report } else { None }
     }

@@ -6,7 +6,6 @@
 
 use dkvs_commands::transaction::{CachedRun, find_cached, run_cached};
 use dkvs_commands::{Command, Reply};
-use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_core::register::bundle::bundle_key;
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -64,7 +63,7 @@ impl Register {
     fn fill_for_later(self) {
         let client = self.client.clone();
         if client.with_cache(|cache| cache.count_miss(CacheKey::Register(&self.name))) == Some(true)
-            && client.snapshot().ring.features().speaks(BUNDLES_PROTOCOL)
+            && client.snapshot().ring.features().has_met()
             && let Some(memory) = client.registers().page_memory.get()
             && let Some(permit) = memory.background_fetches.try_take(1)
         {

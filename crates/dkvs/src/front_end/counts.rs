@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use dkvs_core::membership::features::REGISTER_CLOCKS_PROTOCOL;
 use dkvs_core::register::DATABASES;
 use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_core::ring::position::Partition;
@@ -17,12 +16,12 @@ use crate::client::Client;
 const PARTITIONS: u32 = 1 << 16;
 
 impl Client {
-    /// Estimates the keys of each database, without reading any. `None` if the cluster's protocol is too old, or
+    /// Estimates the keys of each database, without reading any. `None` if the servers have not met, or
     /// no server has counts within `time_max`. Needs the role admin.
     #[doc(hidden)]
     pub async fn register_counts(&self, time_max: Duration) -> Option<Vec<u64>> {
         let snapshot = &self.snapshot();
-        if !snapshot.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL) {
+        if !snapshot.ring.features().has_met() {
             return None;
         }
         let ask = |server| async move {

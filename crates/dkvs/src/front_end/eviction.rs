@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use dkvs_core::eviction::EvictionGoal;
-use dkvs_core::membership::features::BUNDLE_EVICTION_PROTOCOL;
 use dkvs_net::join::join_all;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use tokio::time::timeout;
@@ -17,7 +16,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn eviction_goals(&self, db: u8, time_max: Duration) -> Vec<EvictionGoal> {
         let snapshot = &self.snapshot();
-        if !snapshot.ring.features().speaks(BUNDLE_EVICTION_PROTOCOL) {
+        if !snapshot.ring.features().has_met() {
             return Vec::new();
         }
         let ask = |owner| async move {

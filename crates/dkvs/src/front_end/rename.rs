@@ -170,11 +170,7 @@ impl Rename<'_> {
         let (stamp, _waiting) = source.client.stamp(&source.name, None);
         let op = stamp.op;
         let hold_ms = u16::try_from(hold.as_millis()).unwrap_or(u16::MAX);
-        let reserve = if source.client.has_pages() {
-            Action::ReserveStored { op, hold_ms }
-        } else {
-            Action::Reserve { op, hold_ms }
-        };
+        let reserve = Action::ReserveStored { op, hold_ms };
         let reserved = source.submit(reserve, Instant::now(), false, None).await?;
         let Outcome::Reserved { version, reply, .. } = &reserved.outcome else { return Err(nonsense()) };
         let value = value_of(Reply::decode(reply).ok_or_else(nonsense)?)?;

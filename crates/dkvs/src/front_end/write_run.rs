@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::RUNS_PROTOCOL;
 use dkvs_core::register::{name_of, partition_of};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
@@ -70,7 +69,7 @@ impl Client {
         let mut outcomes = vec![RunOutcome::Untouched; changes.len()];
         // A run carries no N. So if the client has an N of its own, the caller has to write each quorum key alone.
         let has_usual_copies = db.is_some() || self.config().n.is_none_or(|n| n == ring.copies());
-        if !ring.features().speaks(RUNS_PROTOCOL) || !has_usual_copies {
+        if !ring.features().has_met() || !has_usual_copies {
             return outcomes;
         }
         let send = async |Message { owner, indices, writes, .. }| {

@@ -32,7 +32,6 @@ mod range;
 use bytes::Bytes;
 use dkvs_core::item::ItemName;
 pub use dkvs_core::item::{PARTITION_KEY_LEN_MAX, SORT_KEY_LEN_MAX};
-use dkvs_core::membership::features::ITEMS_PROTOCOL;
 use futures::{StreamExt, stream};
 
 pub use self::cursor::{RangeCursor, RangeCursorParseError};
@@ -74,11 +73,11 @@ impl Client {
         Items { client: self.with_item_names(), partition_key: partition_key.into_bytes() }
     }
 
-    /// Whether all servers are known to be new enough for items, which requires that they have all been in contact
-    /// once. [`Client::refresh`] updates the answer.
+    /// Whether the cluster is known to have items, which requires that all servers have been in contact once.
+    /// [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn has_items(&self) -> bool {
-        self.snapshot().ring.features().speaks(ITEMS_PROTOCOL)
+        self.snapshot().ring.features().has_met()
     }
 }
 

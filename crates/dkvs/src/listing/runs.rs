@@ -5,14 +5,13 @@
 //!                                └──differs──> they list their digests ──> each key with equal ones is settled
 //! ```
 //! Such a page of keys with values is a *run*. A *settled* key has the same digest at R owners, so its value is the one
-//! that a direct read would find. The caller reads the unsettled keys one by one. In a cluster that is too old for
-//! runs, all keys are unsettled.
+//! that a direct read would find. The caller reads the unsettled keys one by one. Until the servers have met,
+//! all keys are unsettled.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::RUNS_PROTOCOL;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::quorum::scope::Count;
 use dkvs_core::ring::position::Partition;
@@ -187,7 +186,7 @@ impl RunReader {
         Ok(true)
     }
 
-    /// Requests a run, or its hash, from one owner. `None` if the owner fails, or the cluster is too old for runs. An
+    /// Requests a run, or its hash, from one owner. `None` if the owner fails, or the servers have not met. An
     /// error means that the owner has a newer view, or is of another cluster.
     async fn ask(
         &mut self,
@@ -196,7 +195,7 @@ impl RunReader {
         records: u32,
         wanted: RunPart,
     ) -> Result<Option<ClientAnswer>, Error> {
-        if !request.snapshot.ring.features().speaks(RUNS_PROTOCOL) {
+        if !request.snapshot.ring.features().has_met() {
             return Ok(None);
         }
         let names = match self.listing {

@@ -86,11 +86,11 @@ impl RegisterStatus {
 }
 
 impl Client {
-    /// Whether all servers are known to be new enough for registers, which requires that they have all been in contact
-    /// once. [`Client::refresh`] updates the answer.
+    /// Whether the cluster is known to have registers, which requires that all servers have been in contact once.
+    /// [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn has_registers(&self) -> bool {
-        self.snapshot().ring.features().has_registers()
+        self.snapshot().ring.features().has_met()
     }
 
     /// The kind of keys in Redis database 0, as far as the client knows. [`Client::refresh`] updates the answer.
@@ -121,13 +121,13 @@ impl Client {
         server: impl Into<ServerRef>,
     ) -> Result<Option<RegisterStatus>, Error> {
         let (known, server) = self.find(server.into()).await?;
-        if !known.ring.features().has_registers() {
+        if !known.ring.features().has_met() {
             // The client's view may be stale, so the server's own view decides whether it supports the request.
             let answer = self.ask_admin(&known, server, AdminRequest::Ring).await?;
             let has_registers = matches!(
                 answer,
                 AdminAnswer::Ring(ring) | AdminAnswer::ScopedRing(ring, _)
-                    if Features(ring.view.protocol).has_registers()
+                    if Features(ring.view.protocol).has_met()
             );
             if !has_registers {
                 return Ok(None);

@@ -52,7 +52,7 @@ impl Register {
                 self.client.with_cache(|cache| cache.penalize(key));
             }
         }
-        let decided = self.read_since(began, self.client.encode_command(command)).await?;
+        let decided = self.read_since(began, command.encode()).await?;
         Ok(Changed { version: decided.version, result: decided.reply()? })
     }
 

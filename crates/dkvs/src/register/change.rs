@@ -7,7 +7,7 @@ use dkvs_commands::{Collection, Command, CommandError, Reply};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
 use dkvs_core::register::state::{Condition, Stamp};
-use dkvs_core::register::{Kind, STRING_LEN_MAX, VALUE_LEN_MAX, Value};
+use dkvs_core::register::{Kind, STRING_LEN_MAX, Value};
 use dkvs_proto::message::register::Action;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -26,9 +26,6 @@ pub struct Change<T> {
     expires: Option<WallMs>,
     above: u64,
     id: Option<OperationId>,
-    /// Whether a new collection has an element above 1 MiB. The client must track this, because servers do not inspect
-    /// an upload.
-    has_long_element: bool,
     /// Converts the number in the reply.
     result: fn(i64) -> T,
 }
@@ -64,11 +61,7 @@ impl Register {
     /// with the timeout for each, and still replaces the value atomically.
     pub fn set_collection(&self, collection: &Collection) -> Change<()> {
         match collection.encode_large() {
-            Ok(bytes) => {
-                let mut change = self.set_encoded(collection.kind(), bytes);
-                change.has_long_element = collection.longest_element() > VALUE_LEN_MAX;
-                change
-            }
+            Ok(bytes) => self.set_encoded(collection.kind(), bytes),
             Err(error) => self.edit(RegisterEdit::Rejected(error), drop),
         }
     }
@@ -98,7 +91,6 @@ impl Register {
             expires: None,
             above: 0,
             id: None,
-            has_long_element: false,
             result,
         }
     }
@@ -205,12 +197,8 @@ impl<T> Change<T> {
 
     /// Uploads a value that is too long for a message, and replaces it by the descriptor of its pages.
     async fn upload(&self, value: &mut Value) -> Result<(), RegisterError> {
-        let Register { client, timeout, .. } = &self.register;
         if value.kind == Kind::STRING && value.bytes.len() > STRING_LEN_MAX {
             return Err(RegisterError::Rejected(CommandError::TooLong));
-        }
-        if value.kind == Kind::STRING || self.has_long_element {
-            client.with_long_values(Instant::now() + *timeout).await?;
         }
         self.register.upload_value(value).await
     }

@@ -9,7 +9,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
-use dkvs_core::membership::features::WATCH_PROTOCOL;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -201,8 +200,7 @@ impl Lock {
         }
         self.register.check()?;
         let client = &self.register.client;
-        client.with_registers(Instant::now() + self.register.timeout).await?;
-        client.with_protocol(WATCH_PROTOCOL, "locks").await
+        client.with_registers(Instant::now() + self.register.timeout).await.map(drop)
     }
 
     fn join(&self, contender: &Contender, since: u64) -> LockCommand {

@@ -4,7 +4,6 @@
 
 use std::pin::pin;
 
-use dkvs_core::membership::features::PAGE_COMMITS_PROTOCOL;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Answered, CallError, CallOptions, Capacity, Extension, Packed};
 use dkvs_proto::message::Answer;
@@ -77,10 +76,8 @@ impl Client {
         let batch = batch_id(&commands);
         let sending = pin!(self.send_commands(&to, &[], commands, deadline, extension));
         let outcomes = match batch {
-            Some(batch) if to.snapshot.ring.features().speaks(PAGE_COMMITS_PROTOCOL) => {
-                self.with_early_outcomes(&to, batch, &mut callers, sending).await
-            }
-            Some(_) | None => sending.await,
+            Some(batch) => self.with_early_outcomes(&to, batch, &mut callers, sending).await,
+            None => sending.await,
         };
         let mut outcomes = outcomes.map(Vec::into_iter);
         for caller in callers {

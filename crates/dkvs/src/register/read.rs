@@ -76,7 +76,7 @@ struct RegisterRead<'a> {
 impl Register {
     /// Runs a command that changes nothing.
     pub(crate) fn read(&self, command: &Command) -> impl Future<Output = Result<Decided, Error>> {
-        self.read_since(Instant::now(), self.client.encode_command(command))
+        self.read_since(Instant::now(), command.encode())
     }
 
     /// Runs an encoded read-only command. The timeout runs from `began`.

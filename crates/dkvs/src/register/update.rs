@@ -5,6 +5,7 @@ use std::future::ready;
 use bytes::Bytes;
 use dkvs_commands::transaction::{Changes, RunPages};
 use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
+use dkvs_core::register::STRING_LEN_MAX;
 use dkvs_core::register::{SHORT_STRING_LEN_MAX, Value};
 
 use super::transaction::Transaction;
@@ -27,8 +28,7 @@ impl Register {
             }
             let before = if let Reply::Bulk(bytes) = &found { Some(bytes) } else { None };
             let after = change(before);
-            let len_max = self.client.snapshot().ring.features().string_len_max();
-            if after.as_ref().is_some_and(|after| after.len() > len_max) {
+            if after.as_ref().is_some_and(|after| after.len() > STRING_LEN_MAX) {
                 return Err(CommandError::TooLong);
             }
             let expires = slot.value.as_ref().and_then(|value| value.expires);

@@ -70,11 +70,8 @@ impl Register {
     }
 
     pub(super) fn topic(&self, command: &Command, is_reply_only: bool) -> Topic {
-        let interest = Interest::Register {
-            name: self.name.clone(),
-            command: self.client.encode_command(command),
-            is_reply_only,
-        };
+        let interest =
+            Interest::Register { name: self.name.clone(), command: command.encode(), is_reply_only };
         Topic { interest, chosen: Chosen::default() }
     }
 

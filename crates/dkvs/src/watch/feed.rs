@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_core::quorum::scope::Quorums;
 use dkvs_core::quorum::slots::Slots;
 use dkvs_core::register::partition_of;
@@ -235,10 +234,10 @@ fn publish(feed: &Feed, status: &mut FeedStatus, next: Option<State>, outage: Op
 }
 
 impl Placement {
-    /// Registers the feed with the key's owners. `None` if the servers are too old for watches, or the key's quorum is
+    /// Registers the feed with the key's owners. `None` if the servers have not met, or the key's quorum is
     /// not known yet.
     fn new(client: &Client, feed: &Arc<Feed>, snapshot: Arc<Snapshot>) -> Option<Self> {
-        let ring = Some(&snapshot.ring).filter(|ring| ring.features().speaks(WATCH_PROTOCOL))?;
+        let ring = Some(&snapshot.ring).filter(|ring| ring.features().has_met())?;
         let (partition, quorums) = match &feed.topic.interest {
             Interest::Key(key) => {
                 let quorums = snapshot.read_quorums(snapshot.with_majority(feed.topic.chosen)).ok()?;

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_metrics::Backoff;
 use dkvs_net::CallOptions;
 use dkvs_proto::context;
@@ -147,7 +146,7 @@ impl WatchedKey {
     async fn check(&self, context: &Context) -> Result<(), Error> {
         let snapshot = &self.client.snapshot();
         let start = Instant::now();
-        if !snapshot.ring.features().speaks(WATCH_PROTOCOL) {
+        if !snapshot.ring.features().has_met() {
             return Ok(());
         }
         let deadline = start + self.client.timeout();

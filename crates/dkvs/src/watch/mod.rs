@@ -8,7 +8,7 @@
 //! A *session* keeps a request parked at one owner, which answers with a *notice* when its copy of a key changes. A
 //! key's [`feed`], the task that follows it for all its watchers, adopts a state once a read quorum has reported it. If
 //! the owners differ for long, or too few of them are reachable, the feed reads the key instead. So notices only save
-//! time and traffic: a lost owner, a new ring or an older release causes more reads, but loses no state.
+//! time and traffic: a lost owner or a new ring causes more reads, but loses no state.
 //!
 //! Invariants:
 //! - A feed moves only to a state that [`order`] proves to be later, or that all owners hold. [`expiry`] has the rules

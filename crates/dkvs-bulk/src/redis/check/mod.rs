@@ -125,10 +125,10 @@ impl Survey {
             seen += keys.len() as u64;
             let budget = source.retry(async |source| source.budget().await).await?;
             for found in
-                source.retry(async |source| measure(source, &keys, Keyspace::REGISTERS).await).await?
+                source.retry(async |source| measure(source, &keys, Keyspace::Registers).await).await?
             {
                 self.databases.entry(number).or_default().add(&found);
-                if let Ok(kind) = found.fit(Keyspace::REGISTERS) {
+                if let Ok(kind) = found.fit(Keyspace::Registers) {
                     needs.add(&found, kind, budget);
                 }
             }
@@ -146,7 +146,7 @@ impl Database {
         let amount = self.types.entry(found.type_name.clone()).or_default();
         amount.keys += 1;
         amount.bytes = amount.bytes.saturating_add(found.len as u64);
-        match found.fit(Keyspace::REGISTERS) {
+        match found.fit(Keyspace::Registers) {
             Ok(_) => self.bundled_len = self.bundled_len.saturating_add(bundles::len_of(found)),
             Err(reason) => self.left_out.add(&reason, &found.key),
         }

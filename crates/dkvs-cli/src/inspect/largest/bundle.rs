@@ -7,6 +7,7 @@ use dkvs::Client;
 use dkvs::register::{BUNDLES, Db0, KeySize, KeySizes};
 use dkvs_bulk::terminal::{Progress, aligned, grouped, note, shell_word};
 use dkvs_commands::ReadableBytes;
+use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
 use serde_json::json;
 
 use super::percent;
@@ -67,7 +68,7 @@ impl Contents {
             progress.update(live_len, || keys_text(key_count));
         }
         let expired_len = len.saturating_sub(live_len);
-        let len_max = client.bundle_len_max();
+        let len_max = BUNDLE_LEN_MAX;
         Ok(Self { db, len, len_max, key_count, expired_len, keys, prefixes: prefixes.largest(count) })
     }
 

@@ -10,6 +10,7 @@ use dkvs::Client;
 use dkvs::register::{COLLECTION_LEN_MAX, Kind, LargeCollection};
 use dkvs_bulk::terminal::{aligned, escaped, grouped, note};
 use dkvs_commands::ReadableBytes;
+use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
 use serde_json::json;
 
 use crate::failure::Failure;
@@ -21,8 +22,9 @@ pub(super) async fn run(client: &Client, count: u8, out: &mut Output<impl Write>
     for server in &largest.unanswered {
         note(&format!("{server} has not answered, so the list may lack keys"));
     }
-    let len_max =
-        |kind: Kind| if kind == Kind::BUNDLE { client.bundle_len_max() } else { COLLECTION_LEN_MAX as u64 };
+    let len_max = |kind: Kind| {
+        if kind == Kind::BUNDLE { BUNDLE_LEN_MAX } else { COLLECTION_LEN_MAX as u64 }
+    };
     if matches!(out.format(), Format::Json) {
         let json = |LargeCollection { db, key, kind, len, .. }: &LargeCollection| {
             let key = ReadableBytes(key);

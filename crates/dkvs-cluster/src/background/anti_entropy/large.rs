@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::ITEMS_PROTOCOL;
 use dkvs_core::merkle::{EntryHash, LEAF_LEVEL, Node};
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::repair::{Compare, RepairAnswer};
@@ -57,10 +56,9 @@ impl Rests {
 }
 
 impl AntiEntropyRound<'_> {
-    /// Whether this kind of record and the cluster's protocol support comparing XOR sums of digests.
-    /// [`Self::compare_large`] needs that.
+    /// Whether this kind of record supports comparing XOR sums of digests. [`Self::compare_large`] needs that.
     pub(super) fn has_sums(&self) -> bool {
-        self.kind == RecordKind::QuorumKey && self.owners.peers.ring.features().speaks(ITEMS_PROTOCOL)
+        self.kind == RecordKind::QuorumKey
     }
 
     /// Returns whether a differing partition is resting, and if so marks the round as incomplete.

@@ -18,7 +18,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::RUNS_PROTOCOL;
 use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::client::OwnerAnswer;
@@ -110,9 +109,6 @@ impl AntiEntropyRound<'_> {
         len: usize,
         at_peer: &BTreeSet<EntryHash>,
     ) -> Result<Pushed, Halt> {
-        if !self.owners.peers.ring.features().speaks(RUNS_PROTOCOL) {
-            return Ok(Pushed::Nothing);
-        }
         let Some(run) = self.owners.replica.register_run_after(after.clone(), until, len).await? else {
             return Ok(Pushed::Nothing);
         };

@@ -10,7 +10,6 @@ use dkvs_commands::transaction::{ExpiryRun, expiry_runs};
 use dkvs_commands::tree::PageSource;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::eviction::EvictionGoal;
-use dkvs_core::membership::features::BUNDLE_EVICTION_PROTOCOL;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::name_of;
 use dkvs_proto::page::Descriptor;
@@ -70,7 +69,7 @@ impl Evictor {
 
     async fn runs_of(&self, bundle: &CacheBundle, len: u64) -> Option<Vec<ExpiryRun>> {
         let owners = &self.coordinator.owners;
-        if !owners.peers.ring.features().speaks(BUNDLE_EVICTION_PROTOCOL) {
+        if !owners.peers.ring.features().has_met() {
             return None;
         }
         let name = name_of(bundle.db, &bundle_key(bundle.db));

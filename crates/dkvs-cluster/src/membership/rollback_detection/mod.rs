@@ -122,7 +122,7 @@ async fn count_seen_by_peers(membership: &Membership, start: Start, disk: DiskId
             // The registers ask this too, but only after reads have been let in.
             let replica = &membership.owners.replica;
             if start != Start::New
-                && peers.ring.features().has_registers()
+                && peers.ring.features().has_met()
                 && highest_seen(peers, server, Counter::Votes, disk).await.ok()? > replica.vote_counter_due()
             {
                 replica.lose_vote();

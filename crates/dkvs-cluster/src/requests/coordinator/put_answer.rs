@@ -7,7 +7,6 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::WATCH_PROTOCOL;
 use dkvs_core::quorum::write::WriteStep;
 use dkvs_core::quorum::{Answer, Progress};
 use dkvs_core::ring::servers::ServerIndex;
@@ -81,8 +80,8 @@ impl Coordinator {
             answers.filter(|(_, answer)| matches!(answer, Answer::Ok)).map(|(server, _)| server).collect();
         let contexts = self.owners.peers.endpoint.keys().contexts();
         let context = match event {
-            // From this protocol on, a context also identifies its put.
-            Some(event) if clients_ring.features().speaks(WATCH_PROTOCOL) => {
+            // Once the servers have met, a context also identifies its put.
+            Some(event) if clients_ring.features().has_met() => {
                 let is_only_in_hints = acked.is_empty();
                 contexts.encode_put(key, &event.seen, event.dot, is_only_in_hints)
             }

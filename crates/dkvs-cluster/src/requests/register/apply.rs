@@ -64,15 +64,12 @@ impl Registers {
         let reads_bits = commands.iter().any(|command| matches!(command.job, Job::Read(Command::Bits(_))));
         // A `Runner` gives commands their pages, and meters their work. All other commands only copy strings, so they
         // need none.
-        if !(may_have_pages || reads_bits) || !self.has_pages() {
+        if !(may_have_pages || reads_bits) {
             return Some(AppliedBatch::of(jobs, proposal, clock, None));
         }
         let ids = PageIds::new(clock.now, self.views.random());
         self.owners.replica.with_pages_now(name, INLINE_LEN_MAX * COMMANDS_MAX / 2, |source| {
-            let runner = Runner::new(source, self.config.page_limits, ids, proposal.state.value.as_ref())
-                .with_paged_strings(self.has_paged_strings())
-                .with_bundle_len_max(self.bundle_len_max())
-                .with_long_values(self.has_long_values());
+            let runner = Runner::new(source, self.config.page_limits, ids, proposal.state.value.as_ref());
             AppliedBatch::of(jobs, proposal, clock, Some(runner))
         })
     }
@@ -96,14 +93,8 @@ impl Registers {
                 in_time_before = jobs.iter().flatten().count();
                 let ids = PageIds::new(clock.now, self.views.random());
                 let limits = self.config.page_limits;
-                let has_paged_strings = self.has_paged_strings();
-                let has_long_values = self.has_long_values();
-                let bundle_len_max = self.bundle_len_max();
                 move |source: &dyn PageSource| {
                     let runner = Runner::new(source, limits, ids, proposal.state.value.as_ref())
-                        .with_paged_strings(has_paged_strings)
-                        .with_bundle_len_max(bundle_len_max)
-                        .with_long_values(has_long_values)
                         .with_read_len_max(memory::share(Share::LongCommands));
                     AppliedBatch::of(jobs.iter().map(Option::as_ref), proposal, clock, Some(runner))
                 }

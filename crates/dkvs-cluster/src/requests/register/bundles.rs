@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 
 use dkvs_core::eviction::EvictionGoal;
-use dkvs_core::membership::features::BUNDLES_PROTOCOL;
-use dkvs_core::register::bundle::{BUNDLES, bundle_key, bundle_len_max, is_bundle};
+use dkvs_core::register::bundle::{BUNDLES, bundle_key};
 use dkvs_core::register::name_of;
-use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::RegisterCounts;
 use dkvs_proto::page::Descriptor;
 
@@ -47,10 +45,6 @@ impl Registers {
         sizes
     }
 
-    pub(super) fn bundle_len_max(&self) -> u64 {
-        bundle_len_max(self.owners.peers.ring.features())
-    }
-
     /// The descriptor of a bundle, if this server owns and holds it.
     pub(crate) async fn own_bundle(&self, db: u8) -> Option<Descriptor> {
         let name = name_of(db, &bundle_key(db));
@@ -66,15 +60,5 @@ impl Registers {
 
     pub(crate) fn set_eviction_goals(&self, goals: BTreeMap<u8, EvictionGoal>) {
         self.eviction_goals.replace(goals);
-    }
-
-    /// Refuses a bundle while some server may run a release that would treat its pages as corrupt.
-    pub(super) fn check_bundle(&self, name: &[u8]) -> Result<(), Refusal> {
-        if is_bundle(name) && !self.owners.peers.ring.features().speaks(BUNDLES_PROTOCOL) {
-            return Err(Refusal::Invalid(format!(
-                "the databases 16 to 31 need all servers to speak protocol {BUNDLES_PROTOCOL}: upgrade the others"
-            )));
-        }
-        Ok(())
     }
 }

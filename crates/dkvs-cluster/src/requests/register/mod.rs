@@ -173,12 +173,12 @@ impl Registers {
         tokio::join!(biased; self.publish_totals(), self.maintain_pages(), others);
     }
 
-    /// Fails unless the ring has registers, and this server is still on it. Call it again after every wait.
+    /// Fails unless the servers have met, and this one is still on the ring. Call it again after every wait.
     pub(crate) fn check(&self) -> Result<(), Refusal> {
         let peers = &self.owners.peers;
         peers.check()?;
-        let refusal = || Refusal::Invalid("registers need all servers to have met, with protocol 2".into());
-        if peers.ring.features().has_registers() { Ok(()) } else { Err(refusal()) }
+        let refusal = || Refusal::Invalid("registers need all servers to have met".into());
+        if peers.ring.features().has_met() { Ok(()) } else { Err(refusal()) }
     }
 
     /// The cluster's time. `None` until enough other servers have reported their clocks.
@@ -198,7 +198,6 @@ impl Registers {
     /// The group of a register. Fails if the name is invalid, or this server is not an owner.
     fn own_group(&self, name: &[u8]) -> Result<&Group, Refusal> {
         check_name(name)?;
-        self.check_bundle(name)?;
         Some(self.group(name))
             .filter(|group| group.owners.contains(&self.owners.peers.me))
             .ok_or(Refusal::NotOwner)

@@ -25,7 +25,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::REGISTER_CLOCKS_PROTOCOL;
 use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep};
 use dkvs_core::register::state::State;
 use dkvs_core::register::{Ballot, Round};
@@ -211,11 +210,7 @@ impl Registers {
                         // Giving up early from here on would make the outcome unknown.
                         timer.as_mut().reset(deadline);
                     }
-                    // Servers with an older protocol do not understand the *purpose*, which decides whether a nearly
-                    // full disk accepts the state.
-                    let purpose =
-                        batch.purpose.filter(|_| peers.ring.features().speaks(REGISTER_CLOCKS_PROTOCOL));
-                    let phase = accept_phase(purpose, proposal.bytes().clone(), batch.delta.take());
+                    let phase = accept_phase(batch.purpose, proposal.bytes().clone(), batch.delta.take());
                     let vote = Vote { name: name.clone(), phase };
                     votes = Some(self.ask_owners(group, vote, Some(own_vote), deadline));
                 }

@@ -20,7 +20,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_core::membership::features::RUNS_PROTOCOL;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::proposer::{Base, Promise, Proposer, ProposerStep};
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, Proposal, State};
@@ -222,9 +221,7 @@ impl<'a> RunProposer<'a> {
     /// Chooses the registers of the run, and promises their rounds. Returns the commit of those promises.
     fn promise_here(&self, names: &'a [Bytes]) -> (Vec<Candidate<'a>>, u64) {
         let registers = self.registers;
-        let may_propose = registers.owners.peers.ring.features().speaks(RUNS_PROTOCOL)
-            && registers.check().is_ok()
-            && registers.confirmed_time().is_some();
+        let may_propose = registers.check().is_ok() && registers.confirmed_time().is_some();
         let mut rounds = BTreeMap::<GroupId, Option<(Round, u64)>>::new();
         let mut candidates = Vec::new();
         for (index, name) in names.iter().enumerate().filter(|(_, name)| may_propose && !is_bundle(name)) {

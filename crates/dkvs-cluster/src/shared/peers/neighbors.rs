@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
 use dkvs_core::membership::neighbors::{are_neighbors, intervals_per_cycle};
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
@@ -21,14 +20,12 @@ pub(super) const VISITS_MAX: usize = 8;
 /// has the same default, so all visits to a peer share one handshake.
 pub(crate) const ROUND_ROBIN_PINGS: u32 = 10;
 
-/// The neighbors of a server. Older protocols spread no news of failures, so there all servers are neighbors.
+/// The neighbors of a server.
 pub(super) fn of(ring: &Ring, server: ServerIndex) -> BTreeSet<ServerIndex> {
     let counts = |other: &ServerIndex| ring.layouts().iter().any(|layout| layout.has(*other));
     let members: Vec<_> = ring.servers().indices().filter(counts).collect();
-    let is_old = ring.epoch() > 0 && !ring.features().speaks(NEIGHBORS_PROTOCOL);
     let own = members.partition_point(|&member| member < server);
-    let positions =
-        (0..members.len()).filter(|&position| is_old || are_neighbors(own, position, members.len()));
+    let positions = (0..members.len()).filter(|&position| are_neighbors(own, position, members.len()));
     positions.map(|position| members[position]).filter(|&member| member != server).collect()
 }
 

@@ -13,7 +13,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dkvs_core::membership::failure_detector::CallEnd;
-use dkvs_core::membership::features::NEIGHBORS_PROTOCOL;
 use dkvs_core::membership::neighbors::intervals_per_cycle;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::client::OwnerAnswer;
@@ -94,7 +93,7 @@ impl Peers {
 
     async fn tell_suspects(&self, neighbor: ServerIndex) {
         let mut told = Vec::new();
-        while self.has_non_neighbors() && self.ring.features().speaks(NEIGHBORS_PROTOCOL) {
+        while self.has_non_neighbors() && self.ring.features().has_met() {
             let suspects = self.suspects();
             let next = Instant::now() + self.ping_interval;
             if suspects == told || !self.is_up(neighbor) {

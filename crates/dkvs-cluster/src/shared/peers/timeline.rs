@@ -112,7 +112,7 @@ impl Peers {
         let Timeline { replica, views, reverted } = &self.timeline;
         let witness = views.view().disks.get(self.name(peer)).copied();
         let Some((witness, disk)) = witness.zip(views.known_disk()) else { return Ok(()) };
-        if !self.ring.features().has_registers() || !replica.is_confirmed_by(witness) {
+        if !self.ring.features().has_met() || !replica.is_confirmed_by(witness) {
             return Ok(());
         }
         let answer = self.ask(peer, Ask::Register(RegisterAsk::CountOf(disk)), deadline).await?;

@@ -55,7 +55,7 @@ use crate::collections::bundle::describe_bundle;
 use crate::collections::bundle::directory::{TouchedKey, TouchedKeys};
 use crate::collections::bundle::entry::KeyRecord;
 use crate::command::Command;
-use crate::error::{CommandError, StreamError};
+use crate::error::CommandError;
 use crate::events::{Event, EventFlags};
 use crate::reply::Reply;
 use crate::slot::Slot;
@@ -66,8 +66,6 @@ static ONLY_KEY: Bytes = Bytes::new();
 
 /// One run of a batch. A key whose pages are missing seems absent, and the run then ends in a [`Miss`].
 pub struct WorkingCopy<'a> {
-    /// Whether all servers support streams. Otherwise stream commands are refused.
-    pub has_streams: bool,
     /// The limits of scripts and of the front end's other work on this copy.
     pub procedure_limits: ProcedureLimits,
     is_bundle: bool,
@@ -114,7 +112,6 @@ struct Totals {
 #[derive(Default)]
 struct Undo {
     totals: Totals,
-    tree_savepoint: usize,
     journal_size: JournalSize,
     /// The keys that were written since the savepoint, as they were before.
     keys: Vec<(Bytes, TouchedKey)>,
@@ -148,14 +145,13 @@ impl<'a> WorkingCopy<'a> {
             ..Totals::default()
         };
         let limits = pages.map_or_else(PageLimits::default, |pages| pages.limits);
-        let len_max = pages.map_or(limits.collection_len_max, |pages| pages.bundle_len_max);
+        let len_max = limits.bundle_len_max();
         Self {
-            has_streams: true,
             procedure_limits: ProcedureLimits::NONE,
             is_bundle,
             snapshot,
             clock,
-            tree: TreeTransaction::on(pages).with_paged_strings(is_bundle),
+            tree: TreeTransaction::on(pages, is_bundle),
             contents: Contents { root, touched: TouchedKeys::new() },
             totals,
             transaction_number: 0,
@@ -183,12 +179,7 @@ impl<'a> WorkingCopy<'a> {
     /// Begins a transaction.
     pub fn savepoint(&mut self) {
         self.transaction_number += 1;
-        self.undo = Undo {
-            totals: self.totals,
-            tree_savepoint: self.tree.savepoint(),
-            journal_size: self.journal.size(),
-            ..Undo::default()
-        };
+        self.undo = Undo { totals: self.totals, journal_size: self.journal.size(), ..Undo::default() };
         self.growth.reset();
         self.has_run_xadd = false;
         self.command_count = 0;
@@ -197,13 +188,12 @@ impl<'a> WorkingCopy<'a> {
 
     /// Undoes the present transaction.
     pub fn roll_back(&mut self) {
-        let Undo { totals, tree_savepoint, journal_size, keys, contents } = std::mem::take(&mut self.undo);
+        let Undo { totals, journal_size, keys, contents } = std::mem::take(&mut self.undo);
         if let Some(contents) = contents {
             self.contents = contents;
         }
         self.contents.touched.extend(keys);
         self.totals = totals;
-        self.tree.roll_back(tree_savepoint);
         self.journal.roll_back(journal_size);
         self.savepoint();
     }
@@ -282,9 +272,6 @@ impl<'a> WorkingCopy<'a> {
 
     /// Like [`run`](Self::run), but returns an error reply as `Err`.
     pub(super) fn try_run(&mut self, name: &Bytes, command: &Command) -> Result<Reply, CommandError> {
-        if !self.has_streams && command.is_for_streams() {
-            return Err(StreamError::NotUpgraded.into());
-        }
         self.uses_time |= command.needs_time();
         self.has_run_xadd |= matches!(command, Command::Collection(it) if it.adds_entry());
         self.begin_command()?;

@@ -1,4 +1,4 @@
-//! Messages about registers ([`dkvs_core::register`]). They need protocol 2.
+//! Messages about registers ([`dkvs_core::register`]).
 //!
 //! ```text
 //!   client ──ReadRegisters──> a quorum of owners
@@ -128,8 +128,7 @@ pub enum Action {
     Release(OpId),
     /// Have all owners accept the newest state again. Only servers ask for this.
     Settle,
-    /// End a transaction: a `Change` with the condition `Unchanged`, whose expiry the client has computed. Needs
-    /// protocol 3.
+    /// End a transaction: a `Change` with the condition `Unchanged`, whose expiry the client has computed.
     Commit {
         /// The command that stores the result.
         #[serde(with = "wire::bytes")]
@@ -142,14 +141,14 @@ pub enum Action {
         /// expiry.
         has_your_time: bool,
     },
-    /// Like `Reserve`, for a client that reads pages: it gets the descriptor of a large collection. Needs protocol 9.
+    /// Like `Reserve`, for a client that reads pages: it gets the descriptor of a large collection.
     ReserveStored {
         /// The transaction.
         op: OpId,
         /// How long to hold other orders back at most, in milliseconds.
         hold_ms: u16,
     },
-    /// Like `Commit`, with the transaction's effect on disk usage. Needs protocol 17.
+    /// Like `Commit`, with the transaction's effect on disk usage.
     CommitFor {
         /// The command that stores the result.
         #[serde(with = "wire::bytes")]
@@ -165,7 +164,7 @@ pub enum Action {
         effect: Effect,
     },
     /// Like `ReserveStored`, for a long step. Sending it again renews the reservation. Meanwhile the proposer serves
-    /// reads, and sends changes back with [`Outcome::Elsewhere`]. Needs protocol 17.
+    /// reads, and sends changes back with [`Outcome::Elsewhere`].
     ReserveLong {
         /// The transaction.
         op: OpId,

@@ -43,10 +43,9 @@ pub enum RegisterAsk {
     Erase(#[serde(with = "wire::keys")] Vec<Bytes>),
     /// Tombstone GC: remove these tombstones, if they are unchanged.
     Forget(#[serde(with = "wire::list")] Vec<Tombstone>),
-    /// Fetch pages for a *pull*, in which an owner copies a tree that it lacks. Needs protocol 9.
+    /// Fetch pages for a *pull*, in which an owner copies a tree that it lacks.
     Pages(Box<ReadPages>),
-    /// Ask which states of the sender's sorted run the receiver lacks, before a `Copy`. This request and the next two
-    /// need protocol 18.
+    /// Ask which states of the sender's sorted run the receiver lacks, before a `Copy`.
     Holds {
         /// The storage key before the run.
         #[serde(with = "wire::bytes")]
@@ -123,9 +122,9 @@ pub enum Phase {
     },
     /// Store this state, in the format of [`crate::register`].
     Accept(#[serde(with = "wire::bytes")] Bytes),
-    /// Like `Accept`, for a state that may use the reserved space of a full disk. Protocol 3.
+    /// Like `Accept`, for a state that may use the reserved space of a full disk.
     AcceptFor(Purpose, #[serde(with = "wire::bytes")] Bytes),
-    /// Like `AcceptFor`, for a descriptor with its new pages. Protocol 9.
+    /// Like `AcceptFor`, for a descriptor with its new pages.
     AcceptPages(Option<Purpose>, #[serde(with = "wire::bytes")] Bytes, Box<Delta>),
 }
 
@@ -136,9 +135,9 @@ pub enum Purpose {
     Background,
     /// A read has found the state undecided or expired. Owners accept it as long as they can store anything.
     Read,
-    /// A queue's worker takes, moves or ends a job ([`Effect::Job`](super::Effect::Job)). Protocol 17.
+    /// A queue's worker takes, moves or ends a job ([`Effect::Job`](super::Effect::Job)).
     Job,
-    /// The state adds a lock or a heartbeat, which expires ([`Effect::Lock`](super::Effect::Lock)). Protocol 17.
+    /// The state adds a lock or a heartbeat, which expires ([`Effect::Lock`](super::Effect::Lock)).
     Lock,
 }
 
@@ -161,6 +160,6 @@ pub enum Voted {
     TooLate(Round),
     /// The acceptor does not vote. After `Overloaded` it may be asked again.
     Refused(Refusal),
-    /// The acceptor lacks pages of the proposed tree, and is pulling them. It may be asked again. Needs protocol 9.
+    /// The acceptor lacks pages of the proposed tree, and is pulling them. It may be asked again.
     Behind,
 }

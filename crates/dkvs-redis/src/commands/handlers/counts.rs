@@ -8,14 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{BUNDLES, DATABASES, Db0};
+use dkvs::register::{BUNDLES, Db0};
 use dkvs::types::Placed;
 use dkvs::{Partition, Quorum};
-use dkvs_net::join::join_all;
 use dkvs_resp::Reply;
-use futures::future::ready;
 use futures::{FutureExt, TryStreamExt};
-use tokio::time::timeout;
 
 use super::listing::pages;
 use crate::commands::spec::Running;
@@ -27,9 +24,6 @@ use crate::session::Caller;
 
 /// Timeout for the servers' counts. Many clients send `INFO` first, so it must not wait for down servers.
 const COUNTING_MAX: Duration = Duration::from_millis(100);
-
-/// Servers of this protocol have registers, but keep no counts by database.
-const UNCOUNTED_PROTOCOL: u16 = 2;
 
 /// `DBSIZE` is exact up to this many keys.
 const EXACT_MAX: u64 = 10_000;
@@ -142,9 +136,7 @@ async fn quorum_keys(caller: &Caller) -> u64 {
 /// Updates the front end's counts of registers. They stay as they are if no server answers.
 async fn update_registers(caller: &Caller) {
     let front_end = &caller.front_end;
-    if front_end.cluster.ring().features().protocol() == UNCOUNTED_PROTOCOL {
-        let _ = timeout(COUNTING_MAX, sample_registers(caller)).await;
-    } else if let Some(counts) = front_end.cluster.register_counts(COUNTING_MAX).await {
+    if let Some(counts) = front_end.cluster.register_counts(COUNTING_MAX).await {
         front_end
             .register_counts
             .iter()
@@ -153,32 +145,10 @@ async fn update_registers(caller: &Caller) {
     }
 }
 
-/// Estimates each database by sampling. One such task runs at a time, and it continues if its caller stops waiting.
-async fn sample_registers(caller: &Caller) {
-    let counting = caller.front_end.counting.clone();
-    let caller = caller.clone();
-    if let Ok(guard) = counting.clone().try_lock_owned() {
-        tokio::spawn(async move {
-            let caller = &caller;
-            let first = u8::from(caller.front_end.cluster.redis_db0() == Db0::Quorum);
-            let counts = (first..DATABASES).map(|db| async move {
-                if let Ok(count) =
-                    count(sample(caller, Keyspace::Registers(db)), SAMPLE_MIN, ready(None)).await
-                {
-                    caller.front_end.register_counts[usize::from(db)].store(count, Ordering::Relaxed);
-                }
-            });
-            join_all(counts).await;
-            drop(guard);
-        });
-    }
-    // The lock is free again once the sampling task has ended, whoever started it.
-    drop(counting.lock().await);
-}
-
 #[cfg(test)]
 mod tests {
     use dkvs::KeyPage;
+    use futures::future::ready;
     use futures::{StreamExt, stream};
 
     use super::*;

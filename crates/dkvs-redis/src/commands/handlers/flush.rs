@@ -8,10 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{BUNDLES, DATABASES};
+use dkvs::register::BUNDLES;
 use dkvs::{Durability, KeyWalk, Listing, RunChange, RunOutcome};
 use dkvs_commands::{Command, is};
-use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_metrics::Outcome;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
@@ -54,15 +53,13 @@ pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, 
     let caller = caller.clone();
     start(async move {
         let cluster = &caller.front_end.cluster;
-        let has_bundles = || cluster.ring().features().speaks(BUNDLES_PROTOCOL);
-        // The view may be out of date, and the bundles would then keep their keys.
-        if !has_bundles() {
+        // The view may be out of date, and the other databases would then keep their keys.
+        if !cluster.has_registers() {
             refresh(cluster, false).await;
         }
         let db0 = caller.front_end.databases.await_db0().await?;
-        let others = 1..if cluster.has_registers() { DATABASES } else { 1 };
-        let bundles = if has_bundles() { BUNDLES } else { 0..0 };
-        let others = others.chain(bundles).map(Keyspace::numbered).filter(|other| *other != db0);
+        let others = 1..if cluster.has_registers() { BUNDLES.end } else { 1 };
+        let others = others.map(Keyspace::numbered).filter(|other| *other != db0);
         let keyspaces: Vec<_> = others.chain([db0]).collect();
         all_written(each(keyspaces, |keyspace| flush(&caller, keyspace)).await)?;
         Ok(Reply::OK)

@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use dkvs::ServerName;
-use dkvs_core::membership::features::SCRIPT_KILL_PROTOCOL;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, LongStepReport};
 use dkvs_resp::Reply;
 use futures::future::join_all;
@@ -61,8 +60,8 @@ async fn find_and_kill(caller: &Caller) -> Answer {
 async fn find(front_end: &FrontEnd) -> (Vec<Found>, Option<String>) {
     let own = front_end.registers.long_steps.reports();
     let mut steps: Vec<Found> = own.into_iter().map(|step| (None, step)).collect();
-    if !front_end.cluster.ring().features().speaks(SCRIPT_KILL_PROTOCOL) {
-        return (steps, Some("Until all servers are upgraded, send SCRIPT KILL to each.".into()));
+    if !front_end.cluster.ring().features().has_met() {
+        return (steps, Some("Until all servers have met, send SCRIPT KILL to each.".into()));
     }
     let mut silent = None;
     for (server, answer) in front_end.peers.ask_each(&FrontEndAsk::LongSteps).await {

@@ -56,8 +56,6 @@ pub(super) struct Batch {
     pub(super) is_cache: bool,
     /// Whether clients of this front end cache some of the register's keys.
     pub(super) has_tracked_keys: bool,
-    /// Whether all servers know streams.
-    pub(super) has_streams: bool,
     /// Whether its first transaction, if it exceeds the limits of a batch, runs again as a [long
     /// step](super::long_steps).
     pub(super) may_become_long: bool,
@@ -70,7 +68,6 @@ pub(super) struct Ran {
     pub(super) changes: Changes,
     /// The outcomes of a prefix of the transactions. Empty only if all are latecomers.
     pub(super) outcomes: Vec<Outcome>,
-    pub(super) took: Duration,
     pub(super) has_used_time: bool,
     /// Whether its only changes are deletions of a bundle's expired keys, so that the replies hold without a commit.
     pub(super) has_only_read: bool,
@@ -89,13 +86,8 @@ pub(super) struct Ran {
 impl Batch {
     /// Runs the batch. `pages` is `None` in a cluster without pages. The inner error is a limit that the changes exceed
     /// together.
-    pub(super) fn run(
-        &self,
-        pages: Option<&RunPages>,
-        began: Instant,
-    ) -> Result<Result<Ran, CommandError>, Miss> {
+    pub(super) fn run(&self, pages: Option<&RunPages>) -> Result<Result<Ran, CommandError>, Miss> {
         let mut copy = self.snapshot.working_copy(pages);
-        copy.has_streams = self.has_streams;
         copy.procedure_limits = self.procedure_limits;
         if self.has_tracked_keys {
             copy.note_writes();
@@ -174,7 +166,6 @@ impl Batch {
                 slot,
                 changes,
                 outcomes,
-                took: began.elapsed(),
                 has_used_time,
                 has_only_read,
                 has_fresh_expiry,
@@ -191,7 +182,6 @@ impl Batch {
             slot: self.snapshot.slot.clone(),
             changes: Changes::default(),
             outcomes: vec![Err(failure)],
-            took: Duration::ZERO,
             has_used_time: false,
             has_only_read: false,
             has_fresh_expiry: false,
@@ -268,11 +258,10 @@ mod tests {
             purges: false,
             is_cache: false,
             has_tracked_keys: false,
-            has_streams: true,
             may_become_long: false,
             procedure_limits: procedure_limits::short(),
         };
-        batch.run(None, Instant::now()).unwrap().unwrap()
+        batch.run(None).unwrap().unwrap()
     }
 
     // With paused time, no batch ends because the machine is slow.

@@ -94,7 +94,7 @@ impl BundleSizes {
 impl Registers {
     /// The size beyond which a bundle refuses to grow.
     pub(crate) fn bundle_len_max(&self) -> u64 {
-        self.page_memory.limits().bundle_len_max(self.cluster.bundle_len_max()) as u64
+        self.page_memory.limits().bundle_len_max() as u64
     }
 
     /// The size beyond which a bundle that is a cache evicts, whatever the other caches hold. It is at most two thirds

@@ -135,13 +135,12 @@ impl LongStep<'_> {
         self.check()?;
         let pages = transaction.long_pages()?;
         let limits = self.steps.limits;
-        let began = Instant::now();
         let is_cancelled = Arc::<AtomicBool>::default();
         let _cancel = CancelOnDrop(is_cancelled.clone());
         let mut worker = LongWorker::start(move |ask| {
             let run = LongRun::new(limits, ask, is_cancelled);
             let pages = pages.with_long_run(run.with_value_len_max(memory::share(Share::StepValue)));
-            batch.run(Some(&pages), began).expect("a long run fetches what it lacks, so it misses no page")
+            batch.run(Some(&pages)).expect("a long run fetches what it lacks, so it misses no page")
         })?;
         loop {
             match timeout(TICK, worker.next()).await {

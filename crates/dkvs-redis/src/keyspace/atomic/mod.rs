@@ -52,9 +52,6 @@ use std::time::Duration;
 use dkvs::Client;
 use dkvs::register::{Changed, PageMemory, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
-use dkvs_core::membership::features::{
-    LONG_STEPS_PROTOCOL, LONG_VALUES_PROTOCOL, NOTIFICATIONS_PROTOCOL, STREAMS_PROTOCOL,
-};
 use dkvs_metrics::{Budget, LenEstimate, Permit};
 use tokio::sync::Semaphore;
 
@@ -164,9 +161,9 @@ impl Registers {
     ) -> Result<Charged<Reply>, Failure> {
         let fits_message = command.class() != Class::Long && !command.carries_long_string();
         let is_direct = fits_message || command.is_too_long();
-        if name.keyspace().owners_run_commands() && is_direct && self.owners_know(&command) {
+        if name.keyspace().owners_run_commands() && is_direct {
             let ran = self.run_directly(&name, &command).await.map(|(ran, charge)| (ran.result, charge));
-            if !self.needs_transaction(&ran) {
+            if !Self::needs_transaction(&ran) {
                 return ran;
             }
         }
@@ -201,34 +198,13 @@ impl Registers {
 
     /// Whether a command has done nothing at its proposer, but may succeed as a transaction. A transaction can become a
     /// *long step*, which has higher limits and blocks its register, or can wait for another one to end.
-    fn needs_transaction(&self, ran: &Result<Charged<Reply>, Failure>) -> bool {
+    fn needs_transaction(ran: &Result<Charged<Reply>, Failure>) -> bool {
         let kind = match ran {
             Ok((Reply::Error(error), _)) => Failure::from(*error).kind(),
             Ok(_) => return false,
             Err(failure) => failure.kind(),
         };
-        matches!(kind, FailureKind::Oversized | FailureKind::Held) && self.has_long_steps()
-    }
-
-    /// Whether all owners can decode the command. If older ones cannot, a transaction runs it at the front end, or
-    /// refuses it.
-    fn owners_know(&self, command: &Command) -> bool {
-        if matches!(command, Command::Bits(bits) if bits.is_for_hyperloglog()) {
-            return self.cluster.ring().features().speaks(NOTIFICATIONS_PROTOCOL);
-        }
-        !command.is_for_streams() || self.has_streams()
-    }
-
-    fn has_long_steps(&self) -> bool {
-        self.cluster.ring().features().speaks(LONG_STEPS_PROTOCOL)
-    }
-
-    pub(crate) fn has_long_values(&self) -> bool {
-        self.cluster.ring().features().speaks(LONG_VALUES_PROTOCOL)
-    }
-
-    fn has_streams(&self) -> bool {
-        self.cluster.ring().features().speaks(STREAMS_PROTOCOL)
+        matches!(kind, FailureKind::Oversized | FailureKind::Held)
     }
 
     async fn read_value(&self, name: &RegisterName, command: &Command) -> Result<Changed<Reply>, Failure> {

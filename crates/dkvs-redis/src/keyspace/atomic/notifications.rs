@@ -14,7 +14,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::transaction::{Note, WorkingCopy};
 use dkvs_commands::{Event, EventFlags};
-use dkvs_core::membership::features::NOTIFICATIONS_PROTOCOL;
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_resp::Reply;
 use tokio::task::coop::consume_budget;
@@ -62,11 +61,6 @@ impl Registers {
     ) -> Result<(), Failure> {
         if self.event_flags(&bundle).await? == flags {
             return Ok(());
-        }
-        if !self.cluster.ring().features().speaks(NOTIFICATIONS_PROTOCOL) {
-            return Err(Failure::unsupported(
-                "keyspace notifications need all servers to speak protocol 18: upgrade the others",
-            ));
         }
         self.run_job(bundle, Job::Procedure(Arc::new(SetFlags(flags)))).await.map(drop)
     }

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use dkvs::register::BUNDLES;
 use dkvs_core::eviction::EvictionGoal;
-use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::sleep;
@@ -112,7 +111,7 @@ impl Registers {
     /// them: the first that is up, among those of the owners and then of all servers.
     pub(super) fn is_on_duty(&self, db: u8) -> bool {
         let ring = self.cluster.ring();
-        if !ring.features().speaks(BUNDLES_PROTOCOL) {
+        if !ring.features().has_met() {
             return false;
         }
         let servers = ring.servers();

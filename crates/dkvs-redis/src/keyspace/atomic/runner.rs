@@ -11,7 +11,6 @@ use std::time::Duration;
 use dkvs::register::Transaction as RegisterTransaction;
 use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{Miss, ProcedureLimits, RunPages};
-use tokio::time::Instant;
 
 use super::Registers;
 use super::batch::{Batch, Ran};
@@ -35,52 +34,28 @@ pub(super) enum StepRunner<'a> {
 /// When a step stops repeating attempts that fail because other writers commit first.
 #[derive(Clone, Copy)]
 pub(super) struct RetryRules {
-    pub(super) is_slow: fn(RunTimes) -> bool,
+    /// An attempt is slow if its runs, and the fetches between them, take at least this long.
+    pub(super) slow_from: Duration,
     pub(super) slow_attempts_max: usize,
     pub(super) can_become_long: bool,
-}
-
-/// How long an attempt has run its batch.
-#[derive(Clone, Copy)]
-pub(super) struct RunTimes {
-    /// The time of all runs of the attempt, and of the fetches between them.
-    pub(super) total: Duration,
-    /// The time of the run that had all its pages.
-    pub(super) last: Duration,
 }
 
 impl RetryRules {
     /// The rules for a short step. Its reservation would expire during an attempt of more than a second, so such an
     /// attempt might never commit while another writer is active.
-    const SHORT: Self = Self {
-        is_slow: |times| times.total > Duration::from_secs(1),
-        slow_attempts_max: 1,
-        can_become_long: true,
-    };
+    const SHORT: Self =
+        Self { slow_from: Duration::from_secs(1), slow_attempts_max: 1, can_become_long: true };
 
     /// The rules for a long step. Its attempt is outdated only if it loses its reservation or its pages, as in a
     /// failover. A purge before a refusal ends the step, so the count of attempts then starts again.
-    const LONG: Self = Self { is_slow: |_| true, slow_attempts_max: 5, can_become_long: false };
-
-    /// In a cluster that is too old for long steps, the attempts on an ordinary register repeat until the timeout.
-    const OLD: Self = Self { is_slow: |_| false, slow_attempts_max: 1, can_become_long: false };
-
-    /// In a bundle of a cluster without long steps, attempts are limited, because all other keys would wait behind a
-    /// run that no reservation covers.
-    const OLD_BUNDLE: Self =
-        Self { is_slow: |times| times.last > Duration::from_secs(2), slow_attempts_max: 2, ..Self::OLD };
+    const LONG: Self = Self { slow_from: Duration::ZERO, slow_attempts_max: 5, can_become_long: false };
 }
 
 impl StepRunner<'_> {
-    /// The rules may change with the first read, before which a new cluster's protocol is unknown.
-    pub(super) fn retry_rules(&self, registers: &Registers, queue: &Queue<'_>) -> RetryRules {
+    pub(super) fn retry_rules(&self) -> RetryRules {
         match self {
             Self::Long(_) => RetryRules::LONG,
-            Self::Short { .. } if registers.has_long_steps() => RetryRules::SHORT,
-            Self::Short { .. } => match queue.name.keyspace().shared_register() {
-                Some(_) => RetryRules::OLD_BUNDLE,
-                None => RetryRules::OLD,
-            },
+            Self::Short { .. } => RetryRules::SHORT,
         }
     }
 
@@ -133,18 +108,17 @@ impl Registers {
         batch: Arc<Batch>,
         mut pages: Option<RunPages>,
     ) -> Result<Result<Ran, CommandError>, Miss> {
-        let began = Instant::now();
         if let Some(work_left) = batch.inline_work_left() {
             // The number of pages that a run touches is known only by running it, so the run gets a budget.
             pages = pages.map(|pages| pages.with_work_max(work_left));
-            let ran = batch.run(pages.as_ref(), began);
+            let ran = batch.run(pages.as_ref());
             if !pages.as_ref().is_some_and(RunPages::is_over_budget) {
                 return ran;
             }
             pages = pages.map(|pages| pages.with_work_max(usize::MAX));
         }
         let shared = batch.clone();
-        let ran = self.work_queue.run(move || shared.run(pages.as_ref(), began)).await;
+        let ran = self.work_queue.run(move || shared.run(pages.as_ref())).await;
         ran.unwrap_or_else(|failure| Ok(Ok(batch.failed(failure))))
     }
 }

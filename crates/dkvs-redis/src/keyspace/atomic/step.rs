@@ -14,7 +14,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use dkvs::register::{RegisterSnapshot, Transaction as RegisterTransaction};
 use dkvs::{Error, ErrorKind};
@@ -29,7 +28,7 @@ use super::kill_switch::KillSwitch;
 use super::next::{Attempt, Ended, Next, is_oversized, next};
 use super::notifications::CommitStatus;
 use super::queue::Queue;
-use super::runner::{RunTimes, StepRunner};
+use super::runner::StepRunner;
 use super::undecided::{Sent, await_outcome};
 use super::{FETCH_SHORT, Registers};
 use crate::failure::Failure;
@@ -122,7 +121,7 @@ impl<'a> Step<'a> {
     }
 
     fn circumstances(&self, queue: &Queue<'_>) -> Attempt {
-        let rules = self.runner.retry_rules(self.registers, queue);
+        let rules = self.runner.retry_rules();
         Attempt {
             can_become_long: rules.can_become_long,
             may_purge: self.may_purge,
@@ -163,8 +162,7 @@ impl<'a> Step<'a> {
             purges: is_shared && queue.name.keyspace().shared_register().is_some(),
             is_cache: self.registers.evicts_from(&queue.name),
             has_tracked_keys: self.registers.audience.tracking.has_keys_in(queue.name.db),
-            has_streams: self.registers.has_streams(),
-            may_become_long: self.runner.retry_rules(self.registers, queue).can_become_long,
+            may_become_long: self.runner.retry_rules().can_become_long,
             procedure_limits: self.runner.procedure_limits(),
         }
     }
@@ -181,9 +179,8 @@ impl<'a> Step<'a> {
         let count = batch.transactions.len();
         let ran = ran.map_err(|failure| Ended::Refused { count, failure })?;
 
-        let rules = self.runner.retry_rules(self.registers, queue);
-        let last = ran.as_ref().map_or(Duration::ZERO, |ran| ran.took);
-        self.slow_attempts += usize::from((rules.is_slow)(RunTimes { total: began.elapsed(), last }));
+        let rules = self.runner.retry_rules();
+        self.slow_attempts += usize::from(began.elapsed() >= rules.slow_from);
 
         let ran = ran.ok_or(Ended::Outdated { count })?;
         match &ran.outcomes[..] {

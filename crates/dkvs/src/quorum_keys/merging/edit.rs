@@ -35,7 +35,7 @@ impl MergingKey {
         stops_at_error: bool,
     ) -> BoxFuture<'a, Result<Edited, Error>> {
         let request = move |AttemptFields { ring, n, r, w, scoped, timeout_ms, .. }| {
-            let commands = commands.iter().map(|command| self.client.encode_command(command)).collect();
+            let commands = commands.iter().map(Command::encode).collect();
             ClientRequest::Edit(Edit {
                 ring,
                 key: self.key.clone(),
@@ -58,7 +58,7 @@ impl MergingKey {
             let mut permit =
                 self.client.window(QuorumKind::Write).enter(Instant::now(), self.timeout).await?;
             let task = self.task(permit.start);
-            self.client.with_merging(task.deadline).await?;
+            self.client.once_met("the keys that merge", task.deadline).await?;
             let Done { answer, snapshot, .. } = self
                 .client
                 .coordinate(task, request, read)

@@ -37,7 +37,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::membership::features::BARRIERS_PROTOCOL;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_metrics::Level;
@@ -272,7 +271,7 @@ impl ReadCache {
     /// Adopts a new snapshot. This invalidates all entries, because it may have other owners and quorums.
     pub(crate) fn follow(&mut self, snapshot: Arc<Snapshot>) {
         let began = self.tick();
-        let has_barriers = snapshot.ring.features().speaks(BARRIERS_PROTOCOL);
+        let has_barriers = snapshot.ring.features().has_met();
         let servers = if has_barriers { snapshot.ring.servers().len() } else { 0 };
         self.feeds = (0..servers).map(|_| Feed::new(began)).collect();
         self.wanted.clear();

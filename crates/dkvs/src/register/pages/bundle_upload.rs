@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dkvs_commands::transaction::{KeyRecord, describe_bundle, paginate};
 use dkvs_commands::tree::{PageLimits, TreeBuilder};
 use dkvs_commands::{CommandError, EventFlags};
-use dkvs_core::register::Kind;
+use dkvs_core::register::{Kind, STRING_LEN_MAX};
 use dkvs_proto::message::pages::PAGES_LEN_MAX;
 use dkvs_proto::page::{Page, PageId};
 
@@ -33,7 +33,7 @@ pub struct BundleUpload {
 
 impl BundleUpload {
     pub(super) async fn begin(register: &Register) -> Result<Self, Error> {
-        register.await_feature().await?;
+        register.await_meeting().await?;
         let mut ids = register.client.page_ids();
         let pin = ids.next(0);
         Ok(Self {
@@ -59,15 +59,13 @@ impl BundleUpload {
     /// there were none.
     pub async fn push_key(&mut self, name: &[u8], mut record: KeyRecord) -> Result<(), Error> {
         let value = &mut record.value;
-        let may_have_pages = value.kind != Kind::STRING || self.client.has_paged_strings();
-        let string_len_max = self.client.snapshot().ring.features().string_len_max();
-        if value.kind == Kind::STRING && value.bytes.len() > string_len_max {
+        if value.kind == Kind::STRING && value.bytes.len() > STRING_LEN_MAX {
             return Err(Error::Rejected(CommandError::TooLong));
         }
         if let Some((descriptor, batches)) = self.collection.take().and_then(|tree| tree.finish(value.kind)) {
             value.bytes = descriptor.encode();
             self.add(batches).await?;
-        } else if may_have_pages && value.bytes.len() > PageLimits::default().flat_len_max {
+        } else if value.bytes.len() > PageLimits::default().flat_len_max {
             let (_, pages) = paginate(value, self.client.page_ids()).map_err(Error::Rejected)?;
             // The order is reversed, because parents sort before their children but must be sent after them.
             self.add(vec![pages.into_values().rev().collect()]).await?;

@@ -44,11 +44,11 @@ impl Client {
     /// Asks each server for its largest collections. They keep an index, so this scans nothing.
     ///
     /// # Errors
-    /// Fails if no server answers, or some are of an older release.
+    /// Fails if no server answers.
     pub fn largest_collections(&self) -> BoxFuture<'_, Result<LargestCollections, Error>> {
         Box::pin(async move {
             let start = Instant::now();
-            let snapshot = self.with_pages(start + self.register_timeout()).await?;
+            let snapshot = self.with_registers(start + self.register_timeout()).await?;
             let servers = snapshot.ring.servers();
             let deadline = Instant::now() + self.register_timeout();
             let ask =
@@ -76,7 +76,7 @@ impl Client {
     /// Whether the cluster accepts collections above 1 MiB, as far as the client knows.
     #[must_use]
     pub fn has_large_collections(&self) -> bool {
-        self.has_pages()
+        self.has_registers()
     }
 }
 

@@ -21,7 +21,6 @@ pub(crate) mod upload;
 
 use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
-use dkvs_core::membership::features::BUNDLES_PROTOCOL;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
 use dkvs_core::register::{Kind, Value};
@@ -101,18 +100,9 @@ impl Register {
     #[doc(hidden)]
     pub fn open(&self) -> BoxFuture<'_, Result<Opened, Error>> {
         Box::pin(async move {
-            self.await_feature().await?;
-            let command = if self.client.snapshot().ring.features().speaks(BUNDLES_PROTOCOL) {
-                Command::FetchClocked
-            } else if self.client.has_pages() {
-                Command::FetchStored
-            } else {
-                Command::Fetch
-            };
-            let decided = self.read(&command).await?;
-            let reply = decided.reply()?;
-            let (value, clock) =
-                with_clock(if let Reply::Whole(value) = reply { Reply::Timed(value, 0) } else { reply })?;
+            self.await_meeting().await?;
+            let decided = self.read(&Command::FetchClocked).await?;
+            let (value, clock) = with_clock(decided.reply()?)?;
             let reader = PageReader::new(self.clone(), value.as_ref());
             let slot = Slot::new(value, self.client.wall_ms());
             Ok(Opened { slot, version: decided.version, reader, clock })
@@ -137,14 +127,10 @@ impl Register {
         Box::pin(bundle_upload::BundleUpload::begin(&self)).await
     }
 
-    /// Waits until the cluster has registers, or bundles if this register holds one.
-    async fn await_feature(&self) -> Result<(), Error> {
+    /// Waits until the servers have met, which a new cluster needs for its registers.
+    async fn await_meeting(&self) -> Result<(), Error> {
         let deadline = self.client.allow_for_start(Instant::now() + self.timeout);
-        if is_bundle(&self.name) {
-            self.client.with_bundles(deadline).await.map(drop)
-        } else {
-            self.client.with_registers(deadline).await.map(drop)
-        }
+        self.client.with_registers(deadline).await.map(drop)
     }
 
     /// Makes the reply to [`Command::Fetch`] for a string that is too long for a server's reply.

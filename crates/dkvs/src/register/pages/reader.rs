@@ -11,7 +11,6 @@ use bytes::Bytes;
 use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{FetchedPages, Miss, RunPages, younger_pages};
 use dkvs_commands::tree::{PageLimits, PageMap};
-use dkvs_core::membership::features::PAGE_COMMITS_PROTOCOL;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_metrics::Permit;
@@ -121,14 +120,9 @@ impl PageReader {
     /// Like [`pages`](Self::pages), but adds the client's cache and ids for new pages. Each commit needs fresh ids.
     pub(in crate::register) fn run_pages(&self) -> RunPages {
         let client = &self.register.client;
-        let has_page_commits = client.snapshot().ring.features().speaks(PAGE_COMMITS_PROTOCOL);
-        let ids = if has_page_commits { Some(client.page_ids()) } else { None };
         let cache = self.memory().map(|memory| memory.cache.clone());
         let limits = self.memory().map_or_else(PageLimits::default, |memory| memory.limits);
-        RunPages::new(self.fetched.clone(), cache, ids, limits)
-            .with_paged_strings(client.has_paged_strings())
-            .with_bundle_len_max(client.bundle_len_max())
-            .with_long_values(client.has_long_values())
+        RunPages::new(self.fetched.clone(), cache, client.page_ids(), limits)
     }
 
     pub(in crate::register) fn has_fetched(&self) -> bool {

@@ -208,7 +208,7 @@ impl Register {
 
     /// Ids for new pages. Fails unless the cluster supports pages.
     async fn new_page_ids(&self) -> Result<PageIds, Error> {
-        self.client.with_pages(Instant::now() + self.timeout).await?;
+        self.await_meeting().await?;
         Ok(self.client.page_ids())
     }
 

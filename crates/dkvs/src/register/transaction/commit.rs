@@ -9,9 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::transaction::Changes;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
-use dkvs_core::membership::features::EFFECTS_PROTOCOL;
 use dkvs_core::register::Value;
-use dkvs_core::register::state::{Condition, Stamp};
+use dkvs_core::register::state::Stamp;
 use dkvs_proto::message::register::{Action, Effect};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
@@ -156,14 +155,10 @@ impl Transaction {
         let command = self.encode_commit(run, command);
         // `has_your_time` is a placeholder: each attempt sets it according to whether it goes to the owner that
         // supplied the run's time.
-        let action = if let Some(effect) = effect
-            && client.snapshot().ring.features().speaks(EFFECTS_PROTOCOL)
-        {
+        let action = if let Some(effect) = effect {
             Action::CommitFor { command, version: run.version, stamp, has_your_time: false, effect }
-        } else if self.has_register_clocks() {
-            Action::Commit { command, version: run.version, stamp, has_your_time: false }
         } else {
-            Action::Change { command, condition: Condition::Unchanged(run.version), stamp }
+            Action::Commit { command, version: run.version, stamp, has_your_time: false }
         };
         let is_batched = has_company && run.reservation.is_none();
         let may_lack_pages = run.timekeeper.is_none() || self.rules.uploads_pages;

@@ -38,7 +38,6 @@ pub(super) mod snapshot;
 mod step_rules;
 
 use dkvs_commands::transaction::{Miss, RunPages};
-use dkvs_core::membership::features::REGISTER_CLOCKS_PROTOCOL;
 use dkvs_core::register::state::Stamp;
 use dkvs_proto::message::register::Action;
 use tokio::time::Instant;
@@ -178,7 +177,7 @@ impl Transaction {
         }
     }
 
-    /// Makes the transaction a long step, which needs protocol 17. If it may write, it reserves the register at once.
+    /// Makes the transaction a long step. If it may write, it reserves the register at once.
     ///
     /// In place of [`run`](Self::run), the caller starts one run on [`long_pages`](Self::long_pages). Until that run
     /// ends, the caller [serves](Self::serve) its requests, and calls [`keep_alive`](Self::keep_alive) a few times a
@@ -208,10 +207,6 @@ impl Transaction {
         };
         self.start = self.start.max(permit.start);
         Ok(!self.permit.insert(permit).is_only())
-    }
-
-    fn has_register_clocks(&self) -> bool {
-        self.register.client.snapshot().ring.features().speaks(REGISTER_CLOCKS_PROTOCOL)
     }
 }
 

@@ -36,30 +36,18 @@ impl Transaction {
             let Register { client, name, timeout, .. } = &self.register;
             let is_bundle = is_bundle(name);
             let deadline = client.allow_for_start(self.start + *timeout);
-            if is_bundle {
-                client.with_bundles(deadline).await?;
-            } else {
-                client.with_registers(deadline).await?;
-            }
-            let has_pages = client.has_pages();
+            client.with_registers(deadline).await?;
             let source = std::mem::take(&mut self.forecast.source);
             let Taken { value, clock, mut run } = match (source, self.forecast.written) {
                 (SnapshotSource::Guess(value), Some(version)) => self.guess(value, version),
-                (SnapshotSource::Read, _) if self.has_register_clocks() => {
-                    self.read_directly(has_pages).await?
-                }
-                // A reservation also replaces the direct read in an older cluster, where that returns no time.
-                (SnapshotSource::Read | SnapshotSource::Reservation | SnapshotSource::Guess(_), _) => {
-                    self.reserve(has_pages).await?
-                }
+                (SnapshotSource::Read, _) => self.read_directly().await?,
+                (SnapshotSource::Reservation | SnapshotSource::Guess(_), _) => self.reserve().await?,
             };
             let slot = Slot::new(value, clock.now);
-            if has_pages {
-                let new = || Box::new(PageReader::new(self.register.clone(), None));
-                let reader = run.reader.insert(self.previous_reader.take().unwrap_or_else(new));
-                reader.move_to(slot.value.as_ref());
-                reader.catch_up(slot.value.as_ref()).await;
-            }
+            let new = || Box::new(PageReader::new(self.register.clone(), None));
+            let reader = run.reader.insert(self.previous_reader.take().unwrap_or_else(new));
+            reader.move_to(slot.value.as_ref());
+            reader.catch_up(slot.value.as_ref()).await;
             run.long_step = (self.rules.start_renewals)(&self.register, &run);
             let is_guess = run.timekeeper.is_none();
             let snapshot = RegisterSnapshot { slot, clock, version: run.version, is_guess, is_bundle };
@@ -74,21 +62,18 @@ impl Transaction {
         Taken { value, clock, run: TransactionRun::new(version, None) }
     }
 
-    async fn read_directly(&self, has_pages: bool) -> Result<Taken, Error> {
-        let command = match has_pages {
-            true if is_bundle(&self.register.name) => Command::FetchClocked,
-            true => Command::FetchStored,
-            false => Command::FetchTimed,
-        };
+    async fn read_directly(&self) -> Result<Taken, Error> {
+        let command =
+            if is_bundle(&self.register.name) { Command::FetchClocked } else { Command::FetchStored };
         let decided = self.register.read(&command).await?;
         let (value, clock) = with_clock(decided.reply()?)?;
         Ok(Taken { value, clock, run: TransactionRun::new(decided.version, Some(decided.source)) })
     }
 
-    async fn reserve(&mut self, has_pages: bool) -> Result<Taken, Error> {
+    async fn reserve(&mut self) -> Result<Taken, Error> {
         self.enter_window().await?;
         let (stamp, waiting) = self.register.client.commit_stamp(&self.register.name);
-        let action = (self.rules.reservation)(stamp.op, self.hold_ms, has_pages);
+        let action = (self.rules.reservation)(stamp.op, self.hold_ms);
         let reserved = self.submit(action, false, None).await?;
         let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
         let reply = Reply::decode(reply).ok_or_else(nonsense)?;

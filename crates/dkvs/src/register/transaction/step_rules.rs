@@ -17,7 +17,7 @@ const UNTIMED_RUNS: usize = 3;
 /// How one kind of step reserves its register, runs and commits.
 pub(super) struct StepRules {
     /// Makes the request that reserves the register.
-    pub(super) reservation: fn(op: OpId, hold_ms: u16, has_pages: bool) -> Action,
+    pub(super) reservation: fn(op: OpId, hold_ms: u16) -> Action,
     /// Starts the renewals of the reservation and of the pages' pins, if this kind of step needs them.
     pub(super) start_renewals: fn(&Register, &TransactionRun) -> Option<Box<LongRunState>>,
     /// Returns the time from which the timeout counts after a run. `runs` includes that run.
@@ -28,9 +28,7 @@ pub(super) struct StepRules {
 
 /// A short step reserves the register once, and its commit carries all its new pages.
 pub(super) static SHORT: StepRules = StepRules {
-    reservation: |op, hold_ms, has_pages| {
-        if has_pages { Action::ReserveStored { op, hold_ms } } else { Action::Reserve { op, hold_ms } }
-    },
+    reservation: |op, hold_ms| Action::ReserveStored { op, hold_ms },
     start_renewals: |_, _| None,
     timeout_start: |start, run_time, runs| if runs <= UNTIMED_RUNS { start + run_time } else { start },
     uploads_pages: false,
@@ -38,7 +36,7 @@ pub(super) static SHORT: StepRules = StepRules {
 
 /// A long step renews its reservation, uploads pages while it runs, and gets a whole timeout for its commit.
 pub(super) static LONG: StepRules = StepRules {
-    reservation: |op, _, _| long_reservation(op),
+    reservation: |op, _| long_reservation(op),
     start_renewals: |register, run| Some(Box::new(LongRunState::start(register, run))),
     timeout_start: |_, _, _| Instant::now(),
     uploads_pages: true,

@@ -31,7 +31,6 @@ use bytes::Bytes;
 use dkvs_commands::Command;
 use dkvs_core::item::{ItemError, has_mark};
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
-use dkvs_core::membership::features::MERGING_PROTOCOL;
 use dkvs_core::register::Kind;
 use dkvs_net::Lease;
 use dkvs_proto::message::Refusal;
@@ -63,10 +62,8 @@ impl Coordinator {
     }
 
     fn checked_commands(&self, edit: &Edit) -> Result<Vec<Command>, Refusal> {
-        if !self.owners.peers.ring.features().speaks(MERGING_PROTOCOL) {
-            return Err(Refusal::Invalid(format!(
-                "keys that merge need all servers to speak protocol {MERGING_PROTOCOL}"
-            )));
+        if !self.owners.peers.ring.features().has_met() {
+            return Err(Refusal::Invalid("keys that merge need all servers to have met".into()));
         }
         if has_mark(&edit.key) {
             return Err(Refusal::Invalid(ItemError::Mark.to_string()));

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use dkvs_commands::{Class, Command, CommandError, MergingRun, Reply};
 use dkvs_core::causal::record::Record;
 use dkvs_core::limits::RECORD_LEN_MAX;
-use dkvs_core::membership::features::FOLDING_PROTOCOL;
 use dkvs_core::merging::Editor;
 use dkvs_core::quorum::scope::{Count, Quorums};
 use dkvs_core::quorum::slots::Slots;
@@ -103,12 +102,7 @@ impl Coordinator {
     /// The number of shares that a counter may have before old ones are summed into one. It is two per datacenter: one
     /// for the coordinator, and one for its successor after a failover.
     fn shares_max(&self) -> usize {
-        let ring = &self.owners.peers.ring;
-        if ring.features().speaks(FOLDING_PROTOCOL) {
-            2 * ring.datacenters().len().max(1)
-        } else {
-            usize::MAX
-        }
+        2 * self.owners.peers.ring.datacenters().len().max(1)
     }
 
     /// Answers the edits of a round once its record has a quorum, or has missed it.

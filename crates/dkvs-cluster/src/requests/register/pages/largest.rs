@@ -27,7 +27,7 @@ pub(crate) struct Largest {
 impl Registers {
     pub(super) async fn find_largest(&self) -> Result<Largest, ReplicaError> {
         let limits = self.config.page_limits;
-        let bundle_len_max = limits.bundle_len_max(self.bundle_len_max());
+        let bundle_len_max = limits.bundle_len_max();
         let mut found = Vec::new();
         for CollectionSize { name, len, .. } in
             self.owners.replica.largest_collections(BUNDLES.len() + 1).await?

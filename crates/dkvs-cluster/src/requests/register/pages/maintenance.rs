@@ -52,7 +52,7 @@ struct Sweeps {
 impl Registers {
     /// Runs until dropped. A server without large collections reads nothing after the first tick.
     pub(in crate::requests::register) async fn maintain_pages(self: &Rc<Self>) {
-        if !self.has_pages() {
+        if !self.owners.peers.ring.features().has_met() {
             return;
         }
         let replica = &self.owners.replica;

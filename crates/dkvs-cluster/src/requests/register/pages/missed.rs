@@ -118,7 +118,7 @@ impl Registers {
     }
 
     fn may_miss_pages(&self) -> bool {
-        self.has_pages() && self.owners.peers.others().next().is_some()
+        self.owners.peers.ring.features().has_met() && self.owners.peers.others().next().is_some()
     }
 
     /// Requests the largest collections from the live peers that are not yet in `asked`. Returns the large ones that

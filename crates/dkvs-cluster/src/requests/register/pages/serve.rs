@@ -8,7 +8,6 @@ use bytes::Bytes;
 use dkvs_commands::transaction::{Runner, prefetch};
 use dkvs_commands::tree::{PageMap, PageSource};
 use dkvs_commands::{Command, Slot};
-use dkvs_core::membership::features::{LONG_VALUES_PROTOCOL, PAGED_STRINGS_PROTOCOL, PAGES_PROTOCOL};
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::pages::{IDS_MAX, PAGES_LEN_MAX, ReadPages, WritePages};
@@ -50,21 +49,6 @@ struct Collector<'a> {
 }
 
 impl Registers {
-    /// Whether all servers support pages.
-    pub(in crate::requests::register) fn has_pages(&self) -> bool {
-        self.owners.peers.ring.features().speaks(PAGES_PROTOCOL)
-    }
-
-    /// Whether all servers support strings with pages.
-    pub(in crate::requests::register) fn has_paged_strings(&self) -> bool {
-        self.owners.peers.ring.features().speaks(PAGED_STRINGS_PROTOCOL)
-    }
-
-    /// Whether all servers support strings above 8 MiB.
-    pub(in crate::requests::register) fn has_long_values(&self) -> bool {
-        self.owners.peers.ring.features().speaks(LONG_VALUES_PROTOCOL)
-    }
-
     /// The encoded reply to a read. `None` if that would hold up the event loop.
     pub(in crate::requests::register) fn read_now(
         &self,
@@ -143,11 +127,6 @@ impl Registers {
         effect: Effect,
     ) -> Result<(), Refusal> {
         self.check().and_then(|()| self.own_group(&name))?;
-        if !self.has_pages() {
-            return Err(Refusal::Invalid(
-                "a collection above 1 MiB needs all servers to speak protocol 9".into(),
-            ));
-        }
         let replica = &self.owners.replica;
         let store = async {
             let pin = replica.pin(&name, root)?;
