@@ -20,7 +20,7 @@ const SHA_LEN: usize = 6;
 /// `top --json`. The client's timeout ends the wait.
 pub(super) async fn write_json(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
     let activity = client.activity(Duration::MAX).await;
-    // Older servers report no activity either, but they answer a refresh.
+    // A busy server reports no activity either, but it answers a refresh.
     if activity.missing.len() == client.ring().servers().len() && client.refresh().await.is_err() {
         out.json(&OutcomeJson::of(Some(&Failure::NobodyAnswered)))?;
         out.finish()?;
