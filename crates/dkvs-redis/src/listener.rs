@@ -60,8 +60,7 @@ pub async fn serve_on(
     config: Config,
     stop: CancellationToken,
 ) {
-    let threads = threads.into_iter().map(|(runtime, client)| (runtime, client));
-    serve_tcp(listener, client, threads.collect(), config, stop).await;
+    serve_tcp(listener, client, threads, config, stop).await;
 }
 
 fn serve_tcp(

@@ -115,7 +115,7 @@ impl Register {
     /// Fails without a majority of the owners, or if the cluster does not support pages yet.
     #[doc(hidden)]
     pub async fn begin_upload(&self) -> Result<upload::Upload, Error> {
-        Box::pin(upload::Upload::begin(&self)).await
+        Box::pin(upload::Upload::begin(self)).await
     }
 
     /// Begins the upload of a whole bundle. This must be the bundle's register.
@@ -124,7 +124,7 @@ impl Register {
     /// Fails without a majority of the owners, or if the cluster does not support bundles yet.
     #[doc(hidden)]
     pub async fn begin_bundle_upload(&self) -> Result<bundle_upload::BundleUpload, Error> {
-        Box::pin(bundle_upload::BundleUpload::begin(&self)).await
+        Box::pin(bundle_upload::BundleUpload::begin(self)).await
     }
 
     /// Waits until the servers have met, which a new cluster needs for its registers.
