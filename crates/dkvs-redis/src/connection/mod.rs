@@ -28,7 +28,7 @@ mod blocking;
 
 mod transaction;
 
-mod runs;
+mod repeats;
 
 mod multi;
 

@@ -3,8 +3,8 @@
 //! If all queued commands that touch a key touch the same register, they run as one transaction on it. Otherwise they
 //! are a *batch* of separate steps, which others may see half done. A batch cannot honor a `WATCH`, so it is refused if
 //! a key is watched. In a batch, neighbors with the same register, or the same key that merges, are still one step.
-//! Each step waits for the one before, except in a [long run](super::runs) of the same command on different keys. All
-//! keys of a bundle are one register. Commands without a key, such as `PUBLISH`, run after the transaction.
+//! Each step waits for the one before, except in a [long run](super::repeats) of the same command on different keys.
+//! All keys of a bundle are one register. Commands without a key, such as `PUBLISH`, run after the transaction.
 //!
 //! A command that exceeds a [limit](Failure::is_limit) of DKVS discards the whole transaction. It discards a batch only
 //! if the arguments show the excess before anything runs.
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::activity::LONG_REPLY_LEN;
 use super::pacing::pace_commands;
-use super::runs::{SingleKeyCommand, concurrent_len};
+use super::repeats::{SingleKeyCommand, concurrent_len};
 use super::{Connection, End};
 use crate::commands::handlers::pubsub;
 use crate::commands::handlers::scripting::load_script;
@@ -106,7 +106,7 @@ fn commands_on<'a>(
     })
 }
 
-/// Describes a command for the search for [runs](super::runs). `None` unless it has exactly one key.
+/// Describes a command for the search for [runs](super::repeats). `None` unless it has exactly one key.
 fn single_key_command((part, queued): &(ExecPart, Queued)) -> Option<SingleKeyCommand<'_>> {
     let Queued { spec, arguments, .. } = queued;
     let key = match part {
