@@ -139,7 +139,7 @@ impl<'a> StoredString<'a> {
         WorkBudget(Some(pager)).spend_copy(len)?;
         let mut bytes = Vec::new();
         self.pass(range, |_, part| {
-            // Memory is reserved only here, because most runs that miss a page never get this far.
+            // Memory is reserved only here, because most attempts that miss a page never get this far.
             bytes.reserve_exact(len.saturating_sub(bytes.len()));
             bytes.extend_from_slice(part);
             true
@@ -176,8 +176,8 @@ impl<'a> StringDraft<'a> {
         self.len
     }
 
-    /// The byte at an offset, or zero beyond the end. A missing page reads as zeros, so that one run finds all missing
-    /// pages.
+    /// The byte at an offset, or zero beyond the end. A missing page reads as zeros, so that one attempt finds all
+    /// missing pages.
     pub(crate) fn byte(&self, offset: usize) -> u8 {
         let chunk_len = self.stored.chunk_len();
         let position = offset / chunk_len;
@@ -248,7 +248,7 @@ impl<'a> StringDraft<'a> {
     }
 }
 
-/// Fails unless a string may have `len` bytes, and this run may write `written_len` of them.
+/// Fails unless a string may have `len` bytes, and this attempt may write `written_len` of them.
 pub(crate) fn check_string_write(
     len: usize,
     written_len: usize,

@@ -180,7 +180,7 @@ impl Leaves {
     #[must_use]
     pub fn unknown() -> Self {
         let mut unknown = PartitionSet::empty();
-        unknown.add_run(&(0..=u16::MAX));
+        unknown.add_range(&(0..=u16::MAX));
         Self { unknown, unknown_len: PARTITIONS, ..Self::empty() }
     }
 
@@ -211,7 +211,7 @@ impl Leaves {
         let last = known.or(next).map_or(u16::MAX, |end| end.number().saturating_sub(1));
         let empty = first..=last;
         // The sum of an unknown leaf is zero already.
-        self.unknown.remove_run(&empty);
+        self.unknown.remove_range(&empty);
         self.unknown_len -= empty.len();
         known.is_none() && next.is_some()
     }

@@ -23,8 +23,8 @@ pub trait Host {
     fn random(&self) -> u64;
 
     /// Whether a command has had a *page miss*: it needed a page of a large collection or a bundle that is not cached.
-    /// The host has then returned a placeholder reply, and will discard the run, including any error. A placeholder may
-    /// keep the script in a loop, so the run's work limit is lowered.
+    /// The host has then returned a placeholder reply, and will discard the execution, including any error. A
+    /// placeholder may keep the script in a loop, so the execution's work limit is lowered.
     fn has_page_miss(&self) -> bool {
         false
     }
@@ -52,8 +52,9 @@ pub trait Host {
     }
 }
 
-/// Lets functions that live as long as the VM reach a host that is borrowed for one run. Only a scoped Lua function can
-/// hold that borrow, so they call `serve`. The request and the answer bypass Lua, through the other two fields.
+/// Lets functions that live as long as the VM reach a host that is borrowed for one execution. Only a scoped Lua
+/// function can hold that borrow, so they call `serve`. The request and the answer bypass Lua, through the other two
+/// fields.
 #[derive(Default)]
 pub(crate) struct HostLink {
     serve: RefCell<Option<Function>>,

@@ -3,7 +3,7 @@
 //! Scripts of all clients share one VM, inside the server's process. Three rules make that safe:
 //!
 //! - **A script leaves nothing behind.** It sees globals and libraries only through read-only proxies
-//!   (`environment`, `proxy`). Settings such as the random seed last for one run.
+//!   (`environment`, `proxy`). Settings such as the random seed last for one execution.
 //! - **All work is metered** (`meter`). A hook counts VM instructions, and library functions charge for their own work.
 //!   Metered versions (`libraries`) replace each of Lua's C functions that a script could keep busy without bound.
 //! - **A limit cannot be caught.** Each way to catch an error checks the meter first (`errors`, `prelude.lua`). A VM

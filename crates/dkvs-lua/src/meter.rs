@@ -1,4 +1,4 @@
-//! Enforces the limits of one run of a script: work, CPU time and memory.
+//! Enforces the limits of one execution of a script: work, CPU time and memory.
 //!
 //! Work is counted in *units*. A VM instruction costs two, and native code charges in proportion to its work, so the
 //! same script on the same data always stops at the same point. Bytes are charged *before* native code copies them, so
@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 const UNITS_MAX: usize = 10_000_000;
-/// After a *page miss*, when a command has needed a page that is not cached, a run may still spend at least this many
-/// units between two commands.
+/// After a *page miss*, when a command has needed a page that is not cached, an execution may still spend at least this
+/// many units between two commands.
 const UNITS_AFTER_MISS_MIN: usize = 100_000;
 pub(crate) const CPU_TIME_MAX: Duration = Duration::from_secs(1);
 /// The limit of Lua's heap, including garbage that is not collected yet.
@@ -41,10 +41,11 @@ const CHECK_UNITS: usize = 128;
 /// The cost of moving one value between Lua and Rust.
 pub(crate) const VALUE_UNITS: usize = 6;
 const BYTES_PER_UNIT: usize = 8;
-/// The start of a run that is not timed. Reading the CPU time is a system call, which shorter scripts thus avoid.
+/// The start of an execution that is not timed. Reading the CPU time is a system call, which shorter scripts thus
+/// avoid.
 const UNTIMED: Duration = Duration::from_millis(5);
 
-/// The error that ends a run. [`Meter::reason`] has the message.
+/// The error that ends an execution. [`Meter::reason`] has the message.
 #[derive(Debug)]
 pub(crate) struct Stopped;
 
@@ -56,7 +57,7 @@ pub(crate) struct Meter {
     next_cpu_check: Cell<Instant>,
     cpu_time_max: Duration,
     cpu_deadline: Cell<Option<Duration>>,
-    /// The multiple of the usual units and CPU time that this run may use. Above 1 only in a long step.
+    /// The multiple of the usual units and CPU time that this execution may use. Above 1 only in a long step.
     allowances: Cell<u32>,
     /// The most memory that the host allows the script.
     host_memory_bytes: Cell<usize>,
@@ -82,7 +83,7 @@ impl Meter {
         }
     }
 
-    /// Begins a run. A stopped meter stays stopped.
+    /// Begins an execution. A stopped meter stays stopped.
     pub(crate) fn restart(&self) {
         self.units.set(0);
         self.units_max.set(UNITS_MAX);
@@ -93,7 +94,7 @@ impl Meter {
         self.cancellation.take();
     }
 
-    /// Lets another thread end the run.
+    /// Lets another thread end the execution.
     pub(crate) fn cancel_with(&self, cancellation: Option<Arc<AtomicBool>>) {
         self.cancellation.replace(cancellation);
     }
@@ -120,9 +121,9 @@ impl Meter {
         self.host_memory_bytes.set(bytes_max.min(LONG_MEMORY_BYTES_MAX));
     }
 
-    /// Limits the work until the next command after a [page miss](crate::Host::has_page_miss). The run will be
+    /// Limits the work until the next command after a [page miss](crate::Host::has_page_miss). The execution will be
     /// discarded, and goes on only to find more missing pages. It may double the units that it has used so far, so that
-    /// a script with much work between its commands does not need a new run for each command.
+    /// a script with much work between its commands does not need a new execution for each command.
     pub(crate) fn limit_after_page_miss(&self) {
         let units = self.units.get();
         self.units_max.set(units.saturating_add(units).saturating_add(UNITS_AFTER_MISS_MIN).min(UNITS_MAX));
@@ -149,15 +150,15 @@ impl Meter {
         self.charge(len.div_ceil(BYTES_PER_UNIT))
     }
 
-    /// Ends the run: all further charges fail. Only the first reason is kept.
+    /// Ends the execution: all further charges fail. Only the first reason is kept.
     pub(crate) fn stop(&self, reason: String) -> Stopped {
         self.reason.borrow_mut().get_or_insert(reason);
         self.next_check_units.set(0);
         Stopped
     }
 
-    /// Ends the run because it exceeded a library limit that Redis does not have. Unlike the meter's own limits, this
-    /// leaves the VM usable.
+    /// Ends the execution because it exceeded a library limit that Redis does not have. Unlike the meter's own limits,
+    /// this leaves the VM usable.
     pub(crate) fn refuse(&self, limit: std::fmt::Arguments<'_>) -> Stopped {
         self.stop(format!("ERR the script passed its limit of {limit}, and had no effect"))
     }
@@ -166,7 +167,7 @@ impl Meter {
         self.stop_at_limit(format_args!("{} MiB of memory", self.memory_bytes_max() >> 20))
     }
 
-    /// The error for the client, if the run was stopped.
+    /// The error for the client, if the execution was stopped.
     pub(crate) fn reason(&self) -> Option<String> {
         self.reason.borrow().clone()
     }

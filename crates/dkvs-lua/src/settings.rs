@@ -1,4 +1,4 @@
-//! What the libraries remember during one run of a script.
+//! What the libraries remember during one execution of a script.
 
 use dkvs_resp::Version;
 
@@ -7,7 +7,7 @@ use crate::rand48::Rand48;
 /// The default of both depth settings of `cjson`. Higher ones have no effect, because the recursion must fit the stack.
 pub(crate) const JSON_DEPTH_MAX: i64 = 1000;
 
-/// The state of the libraries. Each run starts with a new one.
+/// The state of the libraries. Each execution starts with a new one.
 #[derive(Clone, Copy)]
 pub(crate) struct Settings {
     pub(crate) sha: [u8; 40],
@@ -16,8 +16,8 @@ pub(crate) struct Settings {
     pub(crate) random: Rand48,
     pub(crate) json: JsonSettings,
     pub(crate) logged_lines: usize,
-    /// The smallest heap size that `collectgarbage` has seen in this run, in bytes. Scripts see only the growth above
-    /// it.
+    /// The smallest heap size that `collectgarbage` has seen in this execution, in bytes. Scripts see only the growth
+    /// above it.
     pub(crate) heap_floor: usize,
 }
 

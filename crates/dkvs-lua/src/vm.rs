@@ -18,7 +18,7 @@ use crate::settings::Settings;
 use crate::{Script, convert, environment, errors};
 
 const COMPILED_MAX: usize = 1000;
-/// The heap that a VM may hold between runs. It counts against the next script's limit.
+/// The heap that a VM may hold between executions. It counts against the next script's limit.
 const IDLE_BYTES_MAX: usize = 4 << 20;
 
 pub(crate) struct Vm {
@@ -26,8 +26,8 @@ pub(crate) struct Vm {
     globals: Table,
     xpcall: Function,
     uncaught: Function,
-    /// Compiled scripts by SHA-1. A script's function has no upvalues and a fixed environment, so a run cannot change
-    /// it.
+    /// Compiled scripts by SHA-1. A script's function has no upvalues and a fixed environment, so an execution cannot
+    /// change it.
     compiled: HashMap<String, RegistryKey>,
     lua: Lua,
 }
@@ -86,7 +86,7 @@ impl Vm {
         &self.state.meter
     }
 
-    /// Prepares for the next run. `None` if the VM holds too much memory, in compiled scripts or in stacks.
+    /// Prepares for the next execution. `None` if the VM holds too much memory, in compiled scripts or in stacks.
     pub(crate) fn recycle(self) -> Option<Self> {
         self.state.thrown.take();
         let has_grown = self.meter().memory_bytes_max() > MEMORY_BYTES_MAX;
@@ -135,7 +135,7 @@ impl Vm {
     }
 
     /// Restarts the meter and sets the hook again. That resets the hook's instruction count, so that the work charged
-    /// does not depend on the previous run. The hook is global, so coroutines inherit it.
+    /// does not depend on the previous execution. The hook is global, so coroutines inherit it.
     fn start_meter(&self) -> mlua::Result<()> {
         self.state.meter.restart();
         let state = Rc::clone(&self.state);

@@ -262,16 +262,16 @@ impl Shared {
                         self.send(None, to, &hello, hello.len());
                     }
                 }
-                Some(Leaving::Messages(to, mut run, sealer, oldest)) => {
+                Some(Leaving::Messages(to, mut batch, sealer, oldest)) => {
                     if let Some(sealer) = sealer {
                         let local = sealer.local;
-                        run.send(sealer, oldest, |bytes, len| {
+                        batch.send(sealer, oldest, |bytes, len| {
                             self.send(local, to, bytes, len);
                         });
                     } else {
                         Counters::count(&self.counters.unsent);
                     }
-                    lock(&self.datagrams).outbox.recycle(run);
+                    lock(&self.datagrams).outbox.recycle(batch);
                 }
             }
         }

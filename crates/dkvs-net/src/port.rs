@@ -16,7 +16,7 @@ use crate::udp::watched::Watched;
 /// Socket buffer size requested for each direction: enough for a burst of a few thousand datagrams. The kernel caps it.
 const KERNEL_BUFFER_LEN: usize = 4 << 20;
 
-/// Receive buffers per system call. With receive offload (GRO), each holds a *run*: consecutive datagrams from one
+/// Receive buffers per system call. With receive offload (GRO), each holds a batch of consecutive datagrams from one
 /// sender.
 const BUFFERS: usize = 8;
 const BUFFER_LEN: usize = 64 * 1024;
@@ -37,7 +37,7 @@ pub struct Port {
     received: Mutex<Received>,
 }
 
-/// Runs of datagrams received from the kernel. Each call of [`Socket::try_recv`] delivers one run.
+/// Batches of datagrams received from the kernel. Each call of [`Socket::try_recv`] delivers one batch.
 struct Received {
     buffers: Vec<u8>,
     metas: [RecvMeta; BUFFERS],
@@ -236,13 +236,13 @@ impl Socket for Port {
     ) -> io::Result<()> {
         let to = self.in_our_family(to);
         // Segmentation offload (GSO) where the kernel has it; otherwise one datagram per system call.
-        let run_len = segment_len * self.state.max_gso_segments().max(1);
-        for run in bytes.chunks(run_len.max(1)) {
+        let batch_len = segment_len * self.state.max_gso_segments().max(1);
+        for batch in bytes.chunks(batch_len.max(1)) {
             let transmit = Transmit {
                 destination: to,
                 ecn: None,
-                contents: run,
-                segment_size: (run.len() > segment_len).then_some(segment_len),
+                contents: batch,
+                segment_size: (batch.len() > segment_len).then_some(segment_len),
                 src_ip: local,
             };
             // The send bypasses Tokio, which would not try before it has seen the socket writable.
@@ -268,9 +268,9 @@ impl Socket for Port {
         let Some(at) = left.next() else { return Err(io::ErrorKind::WouldBlock.into()) };
         let meta = metas[at];
         let from = SocketAddr::new(meta.addr.ip().to_canonical(), meta.addr.port());
-        let run = &mut buffers[at * BUFFER_LEN..][..meta.len];
+        let batch = &mut buffers[at * BUFFER_LEN..][..meta.len];
         let local = meta.dst_ip.filter(|ip| self.serves_all_addresses() && can_be_source(*ip));
-        for datagram in run.chunks_mut(meta.stride.max(1)) {
+        for datagram in batch.chunks_mut(meta.stride.max(1)) {
             each(from, local, datagram);
         }
         Ok(())

@@ -15,12 +15,12 @@ pub(super) fn warnings(ring: &Ring) -> Vec<String> {
     }
     let copies = ring.copies();
     let mut partitions = BTreeMap::<&Host, usize>::new();
-    for (run, _) in ring.runs() {
-        let owners = ring.owners(Partition::new(*run.start()), copies);
+    for (range, _) in ring.ranges_with_owners() {
+        let owners = ring.owners(Partition::new(*range.start()), copies);
         let mut seen = BTreeSet::new();
         let owner_hosts = owners.iter().map(|&owner| ring.servers()[owner].name.host());
         for host in owner_hosts.filter(|host| !seen.insert(*host)).collect::<BTreeSet<_>>() {
-            *partitions.entry(host).or_default() += run.len();
+            *partitions.entry(host).or_default() += range.len();
         }
     }
     let advice = if hosts.len() < copies {

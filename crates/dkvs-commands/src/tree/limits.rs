@@ -1,6 +1,6 @@
-//! The sizes of trees, and the limits of a *run*: one attempt at some commands.
+//! The sizes of trees, and the limits of one attempt at some commands.
 //!
-//! A short run keeps all its pages in memory, and a [long](super::long_run) one fetches and uploads them as it goes.
+//! A short step keeps all its pages in memory, and a [long](super::long_run) one fetches and uploads them as it goes.
 //! Both execute the same code. They differ in their [`RunLimits`], and in their [source of pages](super::PageSource).
 
 use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
@@ -68,7 +68,7 @@ impl PageLimits {
     }
 }
 
-/// How much one run may do. Each length is in bytes, and `usize::MAX` means no limit.
+/// How much one attempt may do. Each length is in bytes, and `usize::MAX` means no limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunLimits {
     /// The commands of one transaction. A front end sets it to `StepLimits::short_commands_max` if a long step may
@@ -96,7 +96,7 @@ pub(crate) struct RunLimits {
     pub(crate) sources_len_max: usize,
     /// The value that a command on several keys stores.
     pub(crate) result_len_max: usize,
-    /// The keys that one `SORT` looks up, each with its memory overhead in the run.
+    /// The keys that one `SORT` looks up, each with its memory overhead in the attempt.
     pub(crate) looked_up_len_max: usize,
 
     /// The number of touched keys beyond which a bundle writes them to its directory.
@@ -106,7 +106,7 @@ pub(crate) struct RunLimits {
 }
 
 impl RunLimits {
-    /// The limits of a run that keeps all its pages in memory, and commits them in one proposal.
+    /// The limits of an attempt that keeps all its pages in memory, and commits them in one proposal.
     pub(crate) const SHORT: Self = Self {
         commands_max: usize::MAX,
         arguments_len_max: VALUE_LEN_MAX,

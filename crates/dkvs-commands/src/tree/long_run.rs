@@ -1,9 +1,9 @@
-//! The pages of a *long run*: an attempt at a transaction that is too large to keep its pages in memory, or to begin
-//! again after each page miss. The front end calls such a transaction a *long step*.
+//! The pages of one attempt at a *long step*: a transaction that is too large to keep its pages in memory, or to begin
+//! again after each page miss.
 //!
-//! A long run has a thread of its own, and so may wait for the register's owners:
+//! A long step has a thread of its own, and so may wait for the register's owners:
 //!
-//! | when | a short run | a long run |
+//! | when | a short step | a long step |
 //! |---|---|---|
 //! | it lacks a page | notes a miss, and is repeated | fetches the page, and continues |
 //! | it has read many pages | fails | evicts some |
@@ -32,32 +32,32 @@ const RECENT_PARENTS: usize = 8;
 /// The sizes of steps. Tests lower them, so that a few commands make a long step.
 #[derive(Clone, Copy, Debug)]
 pub struct StepLimits {
-    /// A transaction with more commands than this, summed over all its runs, becomes a long step.
+    /// A transaction with more commands than this, summed over all its attempts, becomes a long step.
     pub short_commands_max: usize,
-    /// A long run uploads its new pages once they have this many bytes.
+    /// A long step uploads its new pages once they have this many bytes.
     pub new_len_max: usize,
-    /// The bytes of stored pages that a long run keeps in memory.
+    /// The bytes of stored pages that a long step keeps in memory.
     pub kept_len_max: usize,
-    /// A long run writes its touched keys to the bundle's directory once there are this many.
+    /// A long step writes its touched keys to the bundle's directory once there are this many.
     pub touched_keys_max: usize,
 }
 
-/// What a long run asks of the register's owners.
+/// What a long step asks of the register's owners.
 #[derive(Debug)]
 pub enum PageRequest {
     /// Fetch at least one of these pages.
     Fetch(Vec<PageId>),
-    /// Store pages whose children the owners already have. The [`Effect`] says whether the run frees or fills space, by
-    /// which a nearly full disk admits the pages.
+    /// Store pages whose children the owners already have. The [`Effect`] says whether the attempt frees or fills
+    /// space, by which a nearly full disk admits the pages.
     Upload(Vec<Page>, Effect),
     /// Store the root of the result, after which a commit may name it.
     UploadRoot(Page, Effect),
 }
 
-/// Sends a request to the owners, and waits for their answer, which has the pages of a fetch. `None` ends the run.
+/// Sends a request to the owners, and waits for their answer, which has the pages of a fetch. `None` ends the attempt.
 pub type AskOwners = Box<dyn Fn(PageRequest) -> Option<Vec<Page>> + Send>;
 
-/// The source of a long run's stored pages, which also uploads its new pages.
+/// The source of a long step's stored pages, which also uploads its new pages.
 pub struct LongRun {
     pub(crate) limits: StepLimits,
     /// The most bytes that a command holds in one piece: its sources, its result or its reply.
@@ -66,16 +66,16 @@ pub struct LongRun {
     pub(crate) is_cancelled: Arc<AtomicBool>,
     has_failed: Cell<bool>,
     kept: PageCache,
-    /// The page cache that the front end's other runs share.
+    /// The page cache that the front end's other attempts share.
     pub(crate) shared: Option<PageCache>,
     /// The total bytes that have been inserted into `kept`, including pages that it has evicted since.
     given_len: Cell<usize>,
     recent_parents: RefCell<VecDeque<PageId>>,
-    /// The stored pages with children that the run has read, which a page commit needs. `None` once the run must
-    /// upload.
+    /// The stored pages with children that the attempt has read, which a page commit needs. `None` once the attempt
+    /// must upload.
     parents: RefCell<Option<PageMap>>,
     parents_len: Cell<usize>,
-    /// What the run has done to the disk so far.
+    /// What the attempt has done to the disk so far.
     pub(crate) effect: Cell<Effect>,
 }
 
@@ -114,7 +114,7 @@ impl StepLimits {
 }
 
 impl LongRun {
-    /// Another thread may end the run with `is_cancelled`. Its result then means nothing.
+    /// Another thread may end the attempt with `is_cancelled`. Its result then means nothing.
     #[must_use]
     pub fn new(limits: StepLimits, ask_owners: AskOwners, is_cancelled: Arc<AtomicBool>) -> Self {
         Self {
@@ -140,7 +140,8 @@ impl LongRun {
         Self { value_len_max: self.value_len_max.min(len_max), ..self }
     }
 
-    /// The run's limits. A long run evicts and uploads pages, so only what a command holds in one piece has a limit.
+    /// The attempt's limits. A long step evicts and uploads pages, so only what a command holds in one piece has a
+    /// limit.
     pub(crate) fn run_limits(&self) -> RunLimits {
         RunLimits {
             commands_max: usize::MAX,
@@ -160,7 +161,7 @@ impl LongRun {
         }
     }
 
-    /// Whether the run was cancelled, or a request to the owners has failed.
+    /// Whether the attempt was cancelled, or a request to the owners has failed.
     pub(crate) fn is_over(&self) -> bool {
         self.has_failed.get() || self.is_cancelled.load(Ordering::Relaxed)
     }

@@ -1,4 +1,4 @@
-//! The pages of one *run*, which is one attempt at some commands: those that it reads, makes and misses.
+//! The pages of one attempt at some commands: those that it reads, makes and misses.
 //!
 //! Reading a tree returns no errors. A page miss or a limit is noted here as a *fault*, and the command that has caused
 //! it is undone at its end. So the code of a command is the same for a value without pages and for a tree.

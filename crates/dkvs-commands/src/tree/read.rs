@@ -1,7 +1,7 @@
 //! Reads a counted B-tree: finds entries by their positions, and positions by *keys*. An entry's key is its first eight
 //! bytes.
 //!
-//! A missing page reads as empty. Other subtrees are still visited, so that one run finds many of
+//! A missing page reads as empty. Other subtrees are still visited, so that one attempt finds many of
 //! the pages that it lacks.
 
 use std::cell::{Cell, OnceCell};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use dkvs_proto::page::{Page, PageId};
 
-/// Where a *run*, one attempt at some commands, finds stored pages.
+/// Where an attempt at some commands finds stored pages.
 pub trait PageSource {
     /// Returns a stored page, or `None` if it is not available.
     fn page(&self, id: PageId) -> Option<Page>;
 
-    /// Charges work other than reading stored pages, measured in bytes of pages. `false` means that the run is over
+    /// Charges work other than reading stored pages, measured in bytes of pages. `false` means that the attempt is over
     /// budget: an event loop has spent enough on it, and its caller repeats it on another thread.
     fn try_spend(&self, _len: usize) -> bool {
         true
@@ -20,21 +20,21 @@ pub trait PageSource {
         self.page(id).map_or(PageLookup::Missing, PageLookup::Found)
     }
 
-    /// Offers the run's new pages, which have `len` bytes. Returns whether the source has taken them all. They are
+    /// Offers the attempt's new pages, which have `len` bytes. Returns whether the source has taken them all. They are
     /// stored pages from then on.
     fn take_new_pages(&self, _pages: &mut PageMap, _len: usize) -> bool {
         false
     }
 }
 
-/// What a [`PageSource`] answers when a run asks it for a page.
+/// What a [`PageSource`] answers when an attempt asks it for a page.
 #[derive(Debug)]
 pub enum PageLookup {
     /// The page that was asked for.
     Found(Page),
-    /// The page is not available. The run's caller may fetch it, and repeat the run.
+    /// The page is not available. The attempt's caller may fetch it, and repeat the attempt.
     Missing,
-    /// The source gives no more pages, so the run must stop.
+    /// The source gives no more pages, so the attempt must stop.
     Ended,
 }
 

@@ -1,7 +1,6 @@
 //! A set of partitions, as a bitmap that leaves out its empty blocks.
 //!
-//! A server has a set for each peer. In a large cluster two servers share few partitions, so most blocks are empty. A
-//! *run* is a range of consecutive partitions.
+//! A server has a set for each peer. In a large cluster two servers share few partitions, so most blocks are empty.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -37,16 +36,16 @@ impl PartitionSet {
         Self { block_indices: Box::new([0; _]), blocks: vec![[0; _]] }
     }
 
-    /// Adds a run of partitions.
-    pub fn add_run(&mut self, run: &RangeInclusive<u16>) {
-        for (word, bits) in words_of(run) {
+    /// Adds a range of partitions.
+    pub fn add_range(&mut self, range: &RangeInclusive<u16>) {
+        for (word, bits) in words_of(range) {
             *self.word_mut(word) |= bits;
         }
     }
 
-    /// Removes a run of partitions.
-    pub fn remove_run(&mut self, run: &RangeInclusive<u16>) {
-        for (word, bits) in words_of(run) {
+    /// Removes a range of partitions.
+    pub fn remove_range(&mut self, range: &RangeInclusive<u16>) {
+        for (word, bits) in words_of(range) {
             *self.word_mut(word) &= !bits;
         }
     }
@@ -92,9 +91,9 @@ impl PartitionSet {
         first_bit(&(from.number()..=u16::MAX), |index| self.word(index))
     }
 
-    /// The first partition of `run` that is not in the set.
-    pub(super) fn first_missing(&self, run: &RangeInclusive<u16>) -> Option<Partition> {
-        first_bit(run, |index| !self.word(index))
+    /// The first partition of `range` that is not in the set.
+    pub(super) fn first_missing(&self, range: &RangeInclusive<u16>) -> Option<Partition> {
+        first_bit(range, |index| !self.word(index))
     }
 
     /// The bits of 64 partitions.
@@ -112,18 +111,18 @@ impl PartitionSet {
     }
 }
 
-/// The first partition of a run whose bit is set in a bitmap.
-fn first_bit(run: &RangeInclusive<u16>, word_at: impl Fn(usize) -> u64) -> Option<Partition> {
-    let mut words = words_of(run).map(|(index, bits)| (index, word_at(index) & bits));
+/// The first partition of a range whose bit is set in a bitmap.
+fn first_bit(range: &RangeInclusive<u16>, word_at: impl Fn(usize) -> u64) -> Option<Partition> {
+    let mut words = words_of(range).map(|(index, bits)| (index, word_at(index) & bits));
     let (index, word) = words.find(|(_, word)| *word != 0)?;
     let number = index * 64 + word.trailing_zeros() as usize;
     u16::try_from(number).ok().map(Partition::new)
 }
 
-/// The words of a [`PartitionSet`] that a run of partitions touches, each with the bits of the run.
-pub(super) fn words_of(run: &RangeInclusive<u16>) -> impl Iterator<Item = (usize, u64)> + use<> {
-    let first = usize::from(*run.start());
-    let last = usize::from(*run.end());
+/// The words of a [`PartitionSet`] that a range of partitions touches, each with the bits of the range.
+pub(super) fn words_of(range: &RangeInclusive<u16>) -> impl Iterator<Item = (usize, u64)> + use<> {
+    let first = usize::from(*range.start());
+    let last = usize::from(*range.end());
     (first / 64..last / 64 + 1).map(move |word| {
         let from = u64::MAX << first.saturating_sub(word * 64);
         let to = u64::MAX >> (word * 64 + 63).saturating_sub(last);
@@ -159,23 +158,23 @@ mod tests {
 
         #[test]
         fn a_set_holds_what_was_added_and_not_removed(
-            runs in prop::collection::vec((any::<u16>(), 0_u16..2_000, any::<bool>()), 0..24),
+            ranges in prop::collection::vec((any::<u16>(), 0_u16..2_000, any::<bool>()), 0..24),
         ) {
             let mut set = PartitionSet::empty();
             let mut model = BTreeSet::new();
-            for (first, len, is_added) in runs {
-                let run = first..=first.saturating_add(len);
+            for (first, len, is_added) in ranges {
+                let range = first..=first.saturating_add(len);
                 let mut alone = PartitionSet::empty();
-                alone.add_run(&run);
-                prop_assert_eq!(set.overlaps(&alone), model.range(run.clone()).next().is_some());
+                alone.add_range(&range);
+                prop_assert_eq!(set.overlaps(&alone), model.range(range.clone()).next().is_some());
                 let next = set.next_from(Partition::new(first));
                 prop_assert_eq!(next.map(Partition::number), model.range(first..).next().copied());
                 if is_added {
-                    set.add_run(&run);
-                    model.extend(run);
+                    set.add_range(&range);
+                    model.extend(range);
                 } else {
-                    set.remove_run(&run);
-                    model.retain(|number| !run.contains(number));
+                    set.remove_range(&range);
+                    model.retain(|number| !range.contains(number));
                 }
             }
             prop_assert_eq!((set.len(), set.is_empty()), (model.len(), model.is_empty()));

@@ -41,13 +41,13 @@ pub enum ProposerStep<S> {
         /// The ballot of the newest state that the proposer has. Acceptors need to send only newer states.
         known: Option<Ballot>,
     },
-    /// Run the commands on this state, and report with [`Proposer::applied`]. It replaces any earlier run.
+    /// Run the commands on this state, and report with [`Proposer::applied`]. It replaces any earlier execution.
     Apply(Base<S>),
     /// Have this server accept the result under this ballot. If it does, send it to the other owners.
     Accept(Ballot),
     /// Wait for the next vote, or for the deadline.
     Wait,
-    /// The attempt is over: the results of the last run are decided.
+    /// The attempt is over: the results of the last execution are decided.
     Answer,
     /// The attempt is over: a higher round or a later proposal has preempted it. The next attempt may succeed.
     Outbid,
@@ -207,7 +207,7 @@ impl<'a, S: Clone> Proposer<'a, S> {
     /// The next action. `rounds` must be the [`Rounds`] that supplied this attempt's round.
     ///
     /// # Panics
-    /// If the caller has not reported its run of the commands.
+    /// If the caller has not reported its execution of the commands.
     pub fn next(&mut self, rounds: &mut Rounds) -> ProposerStep<S> {
         match self.stage {
             Stage::Begun if self.may_skip_first_phase() => self.apply(BaseStatus::LastProposal),

@@ -65,8 +65,8 @@ impl Group {
     }
 }
 
-/// For each *run* (range of consecutive partitions) with the same owners, its last partition and its group. A server
-/// uses few of the thousands of groups, so each is built at its first use.
+/// For each range of consecutive partitions with the same owners, its last partition and its group. A server uses few
+/// of the thousands of groups, so each is built at its first use.
 pub(super) type Groups = Box<[(u16, OnceLock<Box<Group>>)]>;
 
 impl Ring {
@@ -74,24 +74,25 @@ impl Ring {
     #[must_use]
     pub fn group(&self, partition: Partition) -> &Group {
         let groups =
-            self.groups.get_or_init(|| self.ranges().map(|run| (*run.end(), OnceLock::new())).collect());
-        let run = groups.partition_point(|(last, _)| *last < partition.number());
-        groups[run].1.get_or_init(|| {
+            self.groups.get_or_init(|| self.ranges().map(|range| (*range.end(), OnceLock::new())).collect());
+        let range = groups.partition_point(|(last, _)| *last < partition.number());
+        groups[range].1.get_or_init(|| {
             let is_alike = |other| {
                 let mut layouts = self.layouts.iter();
                 layouts.all(|layout| {
                     layout.owners(other, layout.copies).eq(layout.owners(partition, layout.copies))
                 })
             };
-            // A group has the number of its first run.
-            let id = groups.iter().position(|(last, _)| is_alike(Partition::new(*last))).unwrap_or(run);
+            // A group has the number of its first range.
+            let id = groups.iter().position(|(last, _)| is_alike(Partition::new(*last))).unwrap_or(range);
             Box::new(Group::new(id, self.acceptors(partition)))
         })
     }
 
     /// Whether the servers that `votes` selects are a quorum for every register, in each layout.
     pub fn has_quorums(&self, votes: impl Fn(ServerIndex) -> bool) -> bool {
-        self.ranges().all(|run| Group::new(0, self.acceptors(Partition::new(*run.start()))).is_quorum(&votes))
+        self.ranges()
+            .all(|range| Group::new(0, self.acceptors(Partition::new(*range.start()))).is_quorum(&votes))
     }
 
     fn acceptors(&self, partition: Partition) -> Vec<Acceptors> {

@@ -397,22 +397,24 @@ impl Ring {
         owners
     }
 
-    /// The ring's *runs*: maximal ranges of partitions with one preference list, in order, each with its owners in all
-    /// layouts.
-    pub fn runs(&self) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
-        self.ranges().map(|run| (run.clone(), self.all_owners(Partition::new(*run.start()))))
+    /// The maximal ranges of partitions with one preference list, in order, each with its owners in all layouts.
+    pub fn ranges_with_owners(&self) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
+        self.ranges().map(|range| (range.clone(), self.all_owners(Partition::new(*range.start()))))
     }
 
-    /// The [runs](Ring::runs) in which `server` is an owner.
-    fn runs_of(&self, server: ServerIndex) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
-        self.ranges().filter_map(move |run| {
-            let first = Partition::new(*run.start());
+    /// Those of the [ranges](Ring::ranges_with_owners) in which `server` is an owner.
+    fn ranges_owned_by(
+        &self,
+        server: ServerIndex,
+    ) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
+        self.ranges().filter_map(move |range| {
+            let first = Partition::new(*range.start());
             let owns = self.layouts.iter().any(|layout| layout.is_owner(server, first));
-            if owns { Some((run, self.all_owners(first))) } else { None }
+            if owns { Some((range, self.all_owners(first))) } else { None }
         })
     }
 
-    /// The partitions of each run.
+    /// The maximal ranges of partitions with one preference list, in order.
     fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u16>> + use<> {
         let mut ends: Vec<_> = self.layouts.iter().flat_map(|layout| layout.table.ends()).collect();
         ends.push(u16::MAX);

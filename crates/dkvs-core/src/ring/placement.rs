@@ -75,9 +75,9 @@ pub fn copies_implied(ring: &Ring, me: ServerIndex, key: &[u8]) -> u16 {
 #[must_use]
 pub fn shared_partitions(ring: &Ring, me: ServerIndex) -> Vec<PartitionSet> {
     let mut shared = vec![PartitionSet::empty(); ring.servers().len()];
-    for (partitions, owners) in ring.runs_of(me) {
+    for (partitions, owners) in ring.ranges_owned_by(me) {
         for owner in owners.iter().filter(|&&owner| owner != me) {
-            shared[owner.as_usize()].add_run(&partitions);
+            shared[owner.as_usize()].add_range(&partitions);
         }
     }
     shared
@@ -94,10 +94,10 @@ pub fn led_partitions(ring: &Ring, me: ServerIndex, far: ServerIndex) -> Partiti
     if (is_in_new_datacenter(ring, me) || is_in_new_datacenter(ring, far)) && source(me) != source(far) {
         return led;
     }
-    for (partitions, owners) in ring.runs_of(me) {
+    for (partitions, owners) in ring.ranges_owned_by(me) {
         let is_first = |server| owners.iter().find(|&&owner| !ring.is_far(owner, server)) == Some(&server);
         if is_first(me) && is_first(far) {
-            led.add_run(&partitions);
+            led.add_range(&partitions);
         }
     }
     led
@@ -116,8 +116,8 @@ pub fn is_in_new_datacenter(ring: &Ring, server: ServerIndex) -> bool {
 pub fn partners_in_change(ring: &Ring, me: ServerIndex) -> BTreeSet<ServerIndex> {
     let mut partners = BTreeSet::new();
     let [old, new] = ring.layouts() else { return partners };
-    for run in ring.ranges() {
-        let partition = Partition::new(*run.start());
+    for range in ring.ranges() {
+        let partition = Partition::new(*range.start());
         let before = || old.owners(partition, old.copies());
         let stays = old.copies() == new.copies() && before().eq(new.owners(partition, new.copies()));
         if stays {
@@ -137,7 +137,7 @@ pub fn partitions_of_others(ring: &Ring, me: ServerIndex) -> PartitionSet {
     let mut others = PartitionSet::empty();
     let owns = |first| ring.layouts()[0].is_owner(me, Partition::new(first));
     for partitions in ring.ranges().filter(|partitions| !owns(*partitions.start())) {
-        others.add_run(&partitions);
+        others.add_range(&partitions);
     }
     others
 }

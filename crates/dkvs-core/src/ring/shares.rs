@@ -7,9 +7,9 @@ impl Ring {
     #[must_use]
     pub fn shares(&self) -> Vec<f64> {
         let mut shares = vec![0.0; self.servers.len()];
-        for run in self.ranges() {
-            for owner in self.owners(Partition::new(*run.start()), self.copies()) {
-                shares[owner.as_usize()] += run.len() as f64 / PARTITIONS as f64;
+        for range in self.ranges() {
+            for owner in self.owners(Partition::new(*range.start()), self.copies()) {
+                shares[owner.as_usize()] += range.len() as f64 / PARTITIONS as f64;
             }
         }
         shares

@@ -6,7 +6,7 @@
 //!             monitoring/prometheus.yml, monitor.credential
 //! ```
 //!
-//! It checks all input before it writes, and never replaces a file. So a second run keeps the key and the operator's
+//! It checks all input before it writes, and never replaces a file. So a second call keeps the key and the operator's
 //! edits, and only adds what is missing. It contacts no machine, and resolves no name.
 
 mod machines;
@@ -132,8 +132,8 @@ fn write(
     Ok(report + &next_steps(directory, count, !allow.is_empty()))
 }
 
-/// The number of servers per machine and their COUNT of virtual nodes, if an earlier run has chosen them. They are kept
-/// because that cluster may be running.
+/// The number of servers per machine and their COUNT of virtual nodes, if an earlier call has chosen them. They are
+/// kept because that cluster may be running.
 fn earlier_sizes(directory: &Path) -> Option<(u16, u32)> {
     let bytes = crate::small_file::read(&directory.join("servers.txt")).ok()?;
     let list = servers::parse(text::decode(&bytes).ok()?, "servers.txt").ok()?;
@@ -179,7 +179,7 @@ fn create(path: &Path, text: &str) -> anyhow::Result<()> {
             .map_or(Ok(()), |parent| DirBuilder::new().recursive(true).mode(0o700).create(parent))?;
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         let written = file.write_all(text.as_bytes()).and_then(|()| file.sync_all());
-        // A partial file is removed, because the next run would keep it.
+        // A partial file is removed, because the next call would keep it.
         written.inspect_err(|_| drop(fs::remove_file(path)))
     };
     write().with_context(|| format!("cannot write {}", path.display()))

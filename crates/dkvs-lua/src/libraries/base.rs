@@ -43,8 +43,8 @@ fn collectgarbage(call: &Call<'_>) -> Outcome {
     }
 }
 
-/// The heap size that the script sees. It is relative to the smallest size that this run has observed, because the real
-/// size would leak information about other clients' scripts.
+/// The heap size that the script sees. It is relative to the smallest size that this execution has observed, because
+/// the real size would leak information about other clients' scripts.
 fn heap_len(call: &Call<'_>) -> usize {
     const EMPTY_HEAP_LEN: usize = 64 << 10;
     let used = call.lua.used_memory();

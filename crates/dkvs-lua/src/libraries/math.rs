@@ -1,7 +1,7 @@
 //! `math.random` with the generator of Redis, so that a seed gives the same numbers.
 //!
-//! Redis keeps one generator for all scripts. Here each run starts with a random seed, so that no script can set or
-//! observe another's numbers.
+//! Redis keeps one generator for all scripts. Here each execution starts with a random seed, so that no script can set
+//! or observe another's numbers.
 
 use crate::native::{Call, Failure, Native, Outcome};
 use crate::number::low_bits;

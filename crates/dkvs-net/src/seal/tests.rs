@@ -195,9 +195,9 @@ async fn no_damaged_datagram_is_taken_and_none_twice() {
 async fn no_counter_seals_two_datagrams() {
     let (mut client, server) = connected();
     let mut counters = BTreeSet::new();
-    for run in [1, 3, 1, 64, 2] {
-        let mut sealer = client.channels.sealer(server.address, run, Instant::now()).unwrap();
-        for _ in 0..run {
+    for count in [1, 3, 1, 64, 2] {
+        let mut sealer = client.channels.sealer(server.address, count, Instant::now()).unwrap();
+        for _ in 0..count {
             let mut datagram = [0; HEADER_LEN + TAG_LEN];
             sealer.seal(&mut datagram);
             assert!(counters.insert(Header::parse(&datagram).unwrap().counter), "{counters:?}");

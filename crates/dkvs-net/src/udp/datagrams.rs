@@ -18,7 +18,7 @@ use crate::counters::Counters;
 use crate::rpc::client::distance::Bound;
 use crate::rpc::client::in_flight::Peers;
 use crate::seal::channels::{Arrival, Channels, Junk, Sealer, Sender};
-use crate::udp::outbox::{DatagramRun, Outbox};
+use crate::udp::outbox::{DatagramBatch, Outbox};
 
 /// A port's UDP state: channels, calls in flight, and the messages to send at the end of the tick.
 #[derive(Debug)]
@@ -49,9 +49,9 @@ pub(crate) enum Leaving {
     /// A hello. It is sent from the local address of the channel that it renews, so that the peer can keep calling us
     /// there.
     Hello(SocketAddr, Option<IpAddr>, Vec<u8>),
-    /// A *run*, all datagrams to one address, with the sealer that encrypts them (`None` if there is no channel), and
-    /// the oldest id that still awaits an answer.
-    Messages(SocketAddr, DatagramRun, Option<Sealer>, u64),
+    /// All datagrams to one address, with the sealer that encrypts them (`None` if there is no channel), and the oldest
+    /// id that still awaits an answer.
+    Messages(SocketAddr, DatagramBatch, Option<Sealer>, u64),
 }
 
 impl Datagrams {
@@ -117,15 +117,15 @@ impl Datagrams {
         }
     }
 
-    /// The next hello or run of datagrams to send.
+    /// The next hello or batch of datagrams to send.
     pub(crate) fn next(&mut self, now: Instant) -> Option<Leaving> {
         let Self { channels, peers, outbox, .. } = self;
         if let Some(to) = outbox.next_greeted() {
             return Some(Leaving::Hello(to, channels.local(to), channels.hello(to, now)));
         }
-        let (to, run) = outbox.pop()?;
-        let sealer = channels.sealer(to, run.datagrams(), now);
-        Some(Leaving::Messages(to, run, sealer, peers.oldest(to)))
+        let (to, batch) = outbox.pop()?;
+        let sealer = channels.sealer(to, batch.datagrams(), now);
+        Some(Leaving::Messages(to, batch, sealer, peers.oldest(to)))
     }
 }
 

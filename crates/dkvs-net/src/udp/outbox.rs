@@ -1,4 +1,4 @@
-//! The outbox: coalesces a tick's messages, called *frames*, into one *run* of consecutive datagrams for each
+//! The outbox: coalesces a tick's messages, called *frames*, into one batch of consecutive datagrams for each
 //! destination.
 //!
 //! A datagram costs the kernel microseconds, almost regardless of its length. So a tick's messages share datagrams, and
@@ -25,8 +25,8 @@ use crate::udp::path_mtu::PathMtus;
 const HEAD_LEN: usize = HEADER_LEN + OLDEST_LEN;
 
 /// The kernel's limits for one send: 64 segments, and 65,535 bytes in all.
-const RUN_SEGMENTS_MAX: usize = 64;
-const RUN_LEN_MAX: usize = 65_000;
+const BATCH_SEGMENTS_MAX: usize = 64;
+const BATCH_LEN_MAX: usize = 65_000;
 
 /// Bytes queued within one tick. Further messages are dropped, which callers treat as packet loss.
 const OUTBOX_BYTES_MAX: usize = 64 << 20;
@@ -47,7 +47,7 @@ pub(crate) enum Pushed {
 
 /// The datagrams to one destination. They are sealed when sent.
 #[derive(Debug)]
-pub(crate) struct DatagramRun {
+pub(crate) struct DatagramBatch {
     bytes: Vec<u8>,
     /// Where the last datagram begins.
     last: usize,
@@ -55,7 +55,7 @@ pub(crate) struct DatagramRun {
     datagram_len: usize,
 }
 
-impl DatagramRun {
+impl DatagramBatch {
     fn begin_datagram(&mut self) {
         self.last = self.bytes.len();
         self.bytes.resize(self.last + HEAD_LEN, 0);
@@ -84,9 +84,9 @@ impl DatagramRun {
             datagram[HEADER_LEN..HEAD_LEN].copy_from_slice(&oldest.to_be_bytes());
             sealer.seal(datagram);
         }
-        let segments = (RUN_LEN_MAX / datagram_len).clamp(1, RUN_SEGMENTS_MAX);
-        for run in self.bytes.chunks(segments * datagram_len) {
-            send(run, datagram_len.min(run.len()));
+        let segments = (BATCH_LEN_MAX / datagram_len).clamp(1, BATCH_SEGMENTS_MAX);
+        for batch in self.bytes.chunks(segments * datagram_len) {
+            send(batch, datagram_len.min(batch.len()));
         }
     }
 }
@@ -94,7 +94,7 @@ impl DatagramRun {
 /// The messages of one tick.
 #[derive(Debug)]
 pub(crate) struct Outbox {
-    runs: BTreeMap<SocketAddr, DatagramRun>,
+    batches: BTreeMap<SocketAddr, DatagramBatch>,
     /// Servers that get a *hello*, which begins a handshake, before anything else is sent.
     greeted: BTreeSet<SocketAddr>,
     len: usize,
@@ -107,8 +107,16 @@ pub(crate) struct Outbox {
 impl Outbox {
     pub(crate) fn new(datagram_len_max: usize) -> Self {
         let gauge = Gauge::new(OUTBOX_BYTES_MAX);
-        let (runs, greeted, spare) = Default::default();
-        Self { runs, greeted, len: 0, paths: PathMtus::new(datagram_len_max), spare, is_closed: false, gauge }
+        let (batches, greeted, spare) = Default::default();
+        Self {
+            batches,
+            greeted,
+            len: 0,
+            paths: PathMtus::new(datagram_len_max),
+            spare,
+            is_closed: false,
+            gauge,
+        }
     }
 
     /// Drops all queued and future messages.
@@ -123,7 +131,7 @@ impl Outbox {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.runs.is_empty() && self.greeted.is_empty()
+        self.batches.is_empty() && self.greeted.is_empty()
     }
 
     /// Queues a hello.
@@ -140,7 +148,7 @@ impl Outbox {
     /// Makes sure that a datagram goes to `to` in this tick, even one without frames.
     pub(crate) fn show_up(&mut self, to: SocketAddr) {
         if !self.is_closed {
-            self.run(to);
+            self.batch(to);
         }
     }
 
@@ -189,49 +197,49 @@ impl Outbox {
             self.gauge.was_full();
             return Pushed::Lost;
         }
-        let run = self.run(to);
-        let start = run.bytes.len();
-        let datagram_len = run.datagram_len;
-        let is_written = write(&mut run.bytes);
-        let frame_len = run.bytes.len() - start;
+        let batch = self.batch(to);
+        let start = batch.bytes.len();
+        let datagram_len = batch.datagram_len;
+        let is_written = write(&mut batch.bytes);
+        let frame_len = batch.bytes.len() - start;
         if !is_written || ENVELOPE_LEN + frame_len > datagram_len {
-            run.bytes.truncate(start);
+            batch.bytes.truncate(start);
             return Pushed::TooLong;
         }
-        if run.bytes.len() + TAG_LEN - run.last > datagram_len {
-            run.begin_datagram_with(start);
+        if batch.bytes.len() + TAG_LEN - batch.last > datagram_len {
+            batch.begin_datagram_with(start);
         }
-        let added = run.bytes.len() - start;
+        let added = batch.bytes.len() - start;
         self.len += added;
         self.gauge.set(self.len);
         Pushed::Queued
     }
 
-    fn run(&mut self, to: SocketAddr) -> &mut DatagramRun {
-        let Self { runs, spare, paths, .. } = self;
-        runs.entry(to).or_insert_with(|| {
+    fn batch(&mut self, to: SocketAddr) -> &mut DatagramBatch {
+        let Self { batches, spare, paths, .. } = self;
+        batches.entry(to).or_insert_with(|| {
             let datagram_len = paths.datagram_len_max(to.ip());
-            let mut run = DatagramRun { bytes: spare.pop().unwrap_or_default(), last: 0, datagram_len };
-            run.begin_datagram();
-            run
+            let mut batch = DatagramBatch { bytes: spare.pop().unwrap_or_default(), last: 0, datagram_len };
+            batch.begin_datagram();
+            batch
         })
     }
 
     /// The next destination and its datagrams.
-    pub(crate) fn pop(&mut self) -> Option<(SocketAddr, DatagramRun)> {
-        let next = self.runs.pop_first();
-        if self.runs.is_empty() {
+    pub(crate) fn pop(&mut self) -> Option<(SocketAddr, DatagramBatch)> {
+        let next = self.batches.pop_first();
+        if self.batches.is_empty() {
             self.len = 0;
             self.gauge.set(0);
         }
         next
     }
 
-    /// Keeps the buffer of a sent run for reuse.
-    pub(crate) fn recycle(&mut self, mut run: DatagramRun) {
-        if self.spare.len() < SPARE_MAX && run.bytes.capacity() <= SPARE_LEN_MAX {
-            run.bytes.clear();
-            self.spare.push(run.bytes);
+    /// Keeps the buffer of a sent batch for reuse.
+    pub(crate) fn recycle(&mut self, mut batch: DatagramBatch) {
+        if self.spare.len() < SPARE_MAX && batch.bytes.capacity() <= SPARE_LEN_MAX {
+            batch.bytes.clear();
+            self.spare.push(batch.bytes);
         }
     }
 }
@@ -252,11 +260,11 @@ mod tests {
 
     /// The frame ids to one destination, in sending order, and the number of datagrams.
     fn sent(outbox: &mut Outbox) -> (Vec<u64>, usize) {
-        let (_, mut run) = outbox.pop().unwrap();
-        let (mut ids, mut datagrams, expected) = (Vec::new(), 0, run.datagrams());
-        run.send(Sealer::new(SealKey::new(&KEY), 5), 3, |run, segment_len| {
-            assert!(run.len() <= RUN_LEN_MAX && run.len().div_ceil(segment_len) <= RUN_SEGMENTS_MAX);
-            for datagram in run.chunks(segment_len) {
+        let (_, mut batch) = outbox.pop().unwrap();
+        let (mut ids, mut datagrams, expected) = (Vec::new(), 0, batch.datagrams());
+        batch.send(Sealer::new(SealKey::new(&KEY), 5), 3, |batch, segment_len| {
+            assert!(batch.len() <= BATCH_LEN_MAX && batch.len().div_ceil(segment_len) <= BATCH_SEGMENTS_MAX);
+            for datagram in batch.chunks(segment_len) {
                 let (header, mut sealed) =
                     (Header::parse(datagram).unwrap(), datagram[HEADER_LEN..].to_vec());
                 assert_eq!((header.receiver, header.counter), (5, datagrams as u64));
@@ -268,7 +276,7 @@ mod tests {
             }
         });
         assert_eq!(datagrams, expected);
-        outbox.recycle(run);
+        outbox.recycle(batch);
         (ids, datagrams)
     }
 

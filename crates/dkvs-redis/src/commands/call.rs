@@ -21,7 +21,7 @@ use crate::session::Session;
 /// worker thread.
 const QUICK_WORDS_MAX: usize = 16;
 
-/// A command as a procedure. It keeps the command's words, because a transaction may run several times and each run
+/// A command as a procedure. It keeps the command's words, because a transaction may run several times and each attempt
 /// must parse them into a new [`Plan`].
 pub(super) struct Call {
     spec: &'static Spec,

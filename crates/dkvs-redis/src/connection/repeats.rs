@@ -2,23 +2,23 @@
 //! registers, so that it cannot be atomic.
 //!
 //! Programs rely on the order within a `MULTI`: they raise one flag and then read another. But libraries also wrap bulk
-//! writes in it, as Django's `set_many` does, and in strict order those would need a sync for each key. The two cases
-//! are told apart by *runs*. A run repeats one command, each time on another key. The commands of a long run execute
+//! writes in it, as Django's `set_many` does, and in strict order those would need a sync for each key. A bulk write
+//! shows as a long series of the same command, each time on another key. The commands of such a series execute
 //! concurrently, like the keys of an `MSET`.
 //!
 //! ```text
 //!   MSET a … z │ EXPIRE a, EXPIRE b, … EXPIRE y │ EXPIRE z │ GET a        each │ waits for all before it
 //! ```
-//! The last command of a run waits for the others, because it may announce that they are done.
+//! The last command of a series waits for the others, because it may announce that they are done.
 
 use std::collections::HashSet;
 
-/// The commands of a shorter run execute in order. That costs few syncs, and such a run may be written by hand, with an
-/// order that matters.
-const RUN_LEN_MIN: usize = 16;
+/// The commands of a shorter series execute in order. That costs few syncs, and such a series may be written by hand,
+/// with an order that matters.
+const SERIES_LEN_MIN: usize = 16;
 
-/// A longer run is split, so that the search for its end does not hold up other connections.
-const RUN_LEN_MAX: usize = 4_096;
+/// A longer series is split, so that the search for its end does not hold up other connections.
+const SERIES_LEN_MAX: usize = 4_096;
 
 /// A command that touches exactly one key.
 #[derive(Clone, Copy)]
@@ -32,13 +32,13 @@ pub(super) struct SingleKeyCommand<'a> {
 /// How many commands at the front may be in flight together: at least one. An item is `None` for a command with no key
 /// or with several.
 pub(super) fn concurrent_len<'a>(commands: impl Iterator<Item = Option<SingleKeyCommand<'a>>>) -> usize {
-    let mut commands = commands.take(RUN_LEN_MAX).map_while(|command| command).peekable();
+    let mut commands = commands.take(SERIES_LEN_MAX).map_while(|command| command).peekable();
     let Some(&first) = commands.peek() else { return 1 };
     let mut keys = HashSet::new();
-    let run_len = commands
+    let series_len = commands
         .take_while(|next| next.name == first.name && next.script == first.script && keys.insert(next.key))
         .count();
-    if run_len < RUN_LEN_MIN { 1 } else { run_len - 1 }
+    if series_len < SERIES_LEN_MIN { 1 } else { series_len - 1 }
 }
 
 #[cfg(test)]
@@ -66,20 +66,20 @@ mod tests {
         Some(SingleKeyCommand { name, script, key: key.as_bytes() })
     }
 
-    fn run(command: &str, len: usize) -> Vec<String> {
+    fn series(command: &str, len: usize) -> Vec<String> {
         (0..len).map(|key| format!("{command} {key}")).collect()
     }
 
     #[test]
-    fn a_long_run_goes_together_and_its_last_command_waits() {
-        assert_eq!(groups(&run("set", 16)), [15, 1]);
-        assert_eq!(groups(&run("evalsha a", 20)), [19, 1]);
-        assert_eq!(groups(&[vec!["mset".into()], run("expire", 400)].concat()), [1, 399, 1]);
+    fn a_long_series_goes_together_and_its_last_command_waits() {
+        assert_eq!(groups(&series("set", 16)), [15, 1]);
+        assert_eq!(groups(&series("evalsha a", 20)), [19, 1]);
+        assert_eq!(groups(&[vec!["mset".into()], series("expire", 400)].concat()), [1, 399, 1]);
     }
 
     #[test]
-    fn a_short_run_keeps_its_order() {
-        assert_eq!(groups(&run("set", 15)), [1; 15]);
+    fn a_short_series_keeps_its_order() {
+        assert_eq!(groups(&series("set", 15)), [1; 15]);
     }
 
     #[test]
@@ -88,20 +88,20 @@ mod tests {
             let alternating: Vec<_> = (0..40).map(|key| format!("{} {key}", names[key % 2])).collect();
             assert_eq!(groups(&alternating), [1; 40]);
         }
-        assert_eq!(groups(&[run("set", 20), run("get", 30)].concat()), [19, 1, 29, 1]);
+        assert_eq!(groups(&[series("set", 20), series("get", 30)].concat()), [19, 1, 29, 1]);
     }
 
     #[test]
-    fn a_run_ends_at_a_repeated_key_and_at_a_command_without_one() {
-        assert_eq!(groups(&[run("incr", 20), run("incr", 2)].concat()), [19, 1, 1, 1]);
+    fn a_series_ends_at_a_repeated_key_and_at_a_command_without_one() {
+        assert_eq!(groups(&[series("incr", 20), series("incr", 2)].concat()), [19, 1, 1, 1]);
         assert_eq!(groups(&vec!["incr a".to_owned(); 20]), [1; 20]);
-        let mut commands = run("set", 21);
+        let mut commands = series("set", 21);
         commands[10] = "select".into();
         assert_eq!(groups(&commands), [1; 21]);
     }
 
     #[test]
-    fn a_very_long_run_is_split() {
-        assert_eq!(groups(&run("del", RUN_LEN_MAX + 100)), [RUN_LEN_MAX - 1, 100, 1]);
+    fn a_very_long_series_is_split() {
+        assert_eq!(groups(&series("del", SERIES_LEN_MAX + 100)), [SERIES_LEN_MAX - 1, 100, 1]);
     }
 }

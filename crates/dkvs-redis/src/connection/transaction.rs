@@ -3,7 +3,7 @@
 //! If all queued commands that touch a key touch the same register, they run as one transaction on it. Otherwise they
 //! are a *batch* of separate steps, which others may see half done. A batch cannot honor a `WATCH`, so it is refused if
 //! a key is watched. In a batch, neighbors with the same register, or the same key that merges, are still one step.
-//! Each step waits for the one before, except in a [long run](super::repeats) of the same command on different keys.
+//! Each step waits for the one before, except in a [long series](super::repeats) of the same command on different keys.
 //! All keys of a bundle are one register. Commands without a key, such as `PUBLISH`, run after the transaction.
 //!
 //! A command that exceeds a [limit](Failure::is_limit) of DKVS discards the whole transaction. It discards a batch only
@@ -106,7 +106,7 @@ fn commands_on<'a>(
     })
 }
 
-/// Describes a command for the search for [runs](super::repeats). `None` unless it has exactly one key.
+/// Describes a command for the search for [repeated commands](super::repeats). `None` unless it has exactly one key.
 fn single_key_command((part, queued): &(ExecPart, Queued)) -> Option<SingleKeyCommand<'_>> {
     let Queued { spec, arguments, .. } = queued;
     let key = match part {
@@ -282,7 +282,8 @@ impl Connection {
         }
     }
 
-    /// Runs the commands in order: each begins when the one before has taken effect, unless both belong to a long run.
+    /// Runs the commands in order: each begins when the one before has taken effect, unless both belong to a long
+    /// series.
     async fn batch(&mut self, mut parts: VecDeque<(ExecPart, Queued)>) -> Result<(), End> {
         // Replies are sent while later commands still run. So all keys that the batch writes are invalidated in the
         // clients' caches before it begins.

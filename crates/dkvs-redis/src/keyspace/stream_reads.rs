@@ -27,8 +27,8 @@ const SMALLER_COUNTS: [usize; 4] = [10_000, 500, 16, 1];
 /// change about as much, so a backlog in many streams blocks the bundle no longer than a backlog in one.
 const STEP_CHANGED_LEN_MAX: usize = 1 << 20;
 
-/// A run that lacks a B-tree page delivers nothing, and only finds out which pages to fetch. Each further stream is
-/// then assumed to change this many bytes. Otherwise each step would fetch the backlogs of all streams.
+/// An attempt that lacks a B-tree page delivers nothing, and only finds out which pages to fetch. Each further stream
+/// is then assumed to change this many bytes. Otherwise each step would fetch the backlogs of all streams.
 const MISSED_STREAM_LEN: usize = STEP_CHANGED_LEN_MAX / 16;
 
 /// Builds the command for the stream at the given index.

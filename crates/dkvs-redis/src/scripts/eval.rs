@@ -62,7 +62,8 @@ impl RegisterJob {
     }
 }
 
-/// Starts a script whose register is not known. Its first run has no key, and ends at the first one that it touches.
+/// Starts a script whose register is not known. Its first attempt has no key, and ends at the first one that it
+/// touches.
 pub(crate) fn start_keyless(
     caller: &Caller,
     keyspace: Keyspace,

@@ -35,7 +35,7 @@ use crate::pubsub::message_len;
 /// The estimated overhead of a reply or an argument, beside its values.
 const REPLY_LEN: usize = 16;
 
-/// Serves one run of a script.
+/// Serves one attempt at a script.
 pub(super) struct Host<'a, 'p> {
     invocation: &'a Invocation,
     reach: Reach<'a>,
@@ -75,7 +75,7 @@ impl<'a, 'p> Host<'a, 'p> {
         }
     }
 
-    /// Converts what the sandbox has returned into the result of the run.
+    /// Converts what the sandbox has returned into the result of the attempt.
     pub(super) fn conclude(mut self, ran: Result<Reply, String>) -> Result<Returned, Abort> {
         if let Some(abort) = self.abort {
             return Err(abort);

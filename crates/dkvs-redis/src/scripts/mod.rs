@@ -4,9 +4,9 @@
 //! a copy of its key's value. Its writes and messages take effect together afterwards, or not at all. Servers never see
 //! Lua.
 //!
-//! In a bundle a script may touch all keys. Elsewhere, a script that declares several keys, or a quorum key, first runs
-//! without any. If it then touches one of them, that run is thrown away, and the script runs again on that key's
-//! register. If the key is a quorum key, the script is refused.
+//! In a bundle a script may touch all keys. Elsewhere, a script that declares several keys, or a quorum key, first
+//! attempts without any. If it then touches one of them, that attempt is thrown away, and the script runs again on that
+//! key's register. If the key is a quorum key, the script is refused.
 
 pub(crate) mod eval;
 
@@ -46,15 +46,15 @@ pub(crate) struct Invocation {
     pub(crate) role: Option<Role>,
     pub(crate) db: u8,
     pub(crate) may_flush: bool,
-    /// The random seed. Each run draws the same numbers, so that it needs the pages that were fetched for the run
-    /// before.
+    /// The random seed. Each attempt draws the same numbers, so that it needs the pages that were fetched for the
+    /// attempt before.
     pub(crate) seed: u64,
     pub(crate) subscriptions: Arc<Subscriptions>,
-    /// The time of all its runs so far.
+    /// The time of all its attempts so far.
     pub(crate) run_time: Mutex<Duration>,
 }
 
-/// How a run without a key has ended.
+/// How an attempt without a key has ended.
 pub(crate) enum Keyless {
     Returned(Returned),
     /// The script needs this key.
@@ -117,7 +117,7 @@ impl Procedure for Invocation {
         self.run_within(reach, copy).map_err(|abort| match abort {
             Abort::Refused(failure) => failure,
             Abort::NeedsPages => Failure::PAGE_MISS,
-            Abort::NeedsKey(_) => unreachable!("only a run without a key looks for one"),
+            Abort::NeedsKey(_) => unreachable!("only an attempt without a key looks for one"),
         })
     }
 }

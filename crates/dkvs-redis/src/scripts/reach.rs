@@ -1,4 +1,4 @@
-//! The keys that one run of a script may touch, and the ways in which its host ends it early.
+//! The keys that one attempt at a script may touch, and the ways in which its host ends it early.
 
 use std::fmt::Display;
 
@@ -10,31 +10,31 @@ use crate::failure::Failure;
 /// An error shows at most this many bytes of a key.
 const SHOWN_KEY_LEN_MAX: usize = 128;
 
-/// The keys that a run may touch.
+/// The keys that an attempt may touch.
 #[derive(Clone, Copy)]
 pub(super) enum Reach<'a> {
     /// All keys of a bundle.
     Bundle,
     /// The one key of a register.
     Key(&'a Bytes),
-    /// No key yet. The run only finds out which of these declared keys the script needs.
+    /// No key yet. The attempt only finds out which of these declared keys the script needs.
     OneOf(&'a [Bytes]),
 }
 
-/// Why a run has ended early. The script cannot catch that, and the run has no effect.
+/// Why an attempt has ended early. The script cannot catch that, and the attempt has no effect.
 pub(super) enum Abort {
     /// The script has hit a limit, or needs a feature that DKVS lacks. Its client gets this error, unless the script
     /// can run again with higher limits, as a long step.
     Refused(Failure),
     /// The script has touched this one of its declared keys, and must run again on that key's register.
     NeedsKey(Bytes),
-    /// The run has missed pages, and has used up its budget for discovering more. It must run again once they are
+    /// The attempt has missed pages, and has used up its budget for discovering more. It must run again once they are
     /// fetched.
     NeedsPages,
 }
 
 impl Reach<'_> {
-    /// Ends the run unless its working copy has this key.
+    /// Ends the attempt unless its working copy has this key.
     pub(super) fn touch(self, key: &Bytes) -> Result<(), Abort> {
         match self {
             Self::Bundle => Ok(()),

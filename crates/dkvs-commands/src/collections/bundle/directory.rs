@@ -38,7 +38,7 @@ pub(crate) type TouchedKeys = BTreeMap<Bytes, TouchedKey>;
 
 #[derive(Clone, Default)]
 pub(crate) struct TouchedKey {
-    /// The key's record, with the run's changes so far.
+    /// The key's record, with the attempt's changes so far.
     pub(crate) record: Option<KeyRecord>,
     /// The number of the transaction that has written it last, if any has.
     pub(crate) written_in: Option<usize>,

@@ -126,7 +126,7 @@ impl StreamCommand {
         stream.records.apply(draft).map(|()| reply)
     }
 
-    /// The event of a run that has changed the stream. The run itself may add [another](Stream::event).
+    /// The event of a command that has changed the stream. Its execution may add [another](Stream::event).
     pub(in crate::collections) fn event(&self) -> Option<Event> {
         let name = match self {
             Self::Add(_) => "xadd",

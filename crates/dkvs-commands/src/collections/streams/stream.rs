@@ -201,7 +201,7 @@ impl<'a> Stream<'a> {
     }
 }
 
-/// Like `collect`, but continues after an error, so that one run finds the missing pages of all lookups.
+/// Like `collect`, but continues after an error, so that one attempt finds the missing pages of all lookups.
 pub(super) fn try_all<T>(
     lookups: impl Iterator<Item = Result<T, CommandError>>,
 ) -> Result<Vec<T>, CommandError> {

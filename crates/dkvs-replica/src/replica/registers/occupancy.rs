@@ -52,7 +52,7 @@ impl Occupancy {
     pub(super) fn new(has_registers: bool) -> Self {
         let mut partitions = PartitionSet::empty();
         if has_registers {
-            partitions.add_run(&(0..=u16::MAX));
+            partitions.add_range(&(0..=u16::MAX));
         }
         Self { partitions: vec![partitions; DATABASES.into()], listings: Vec::new() }
     }
@@ -116,7 +116,7 @@ impl Occupancy {
             for slots in empty {
                 let mut run = (partition_from(slots.start)..partition_from(slots.end)).map(number);
                 if let Some(first) = run.next() {
-                    partitions.remove_run(&(first..=run.next_back().unwrap_or(first)));
+                    partitions.remove_range(&(first..=run.next_back().unwrap_or(first)));
                 }
             }
         }
@@ -127,7 +127,7 @@ impl Occupancy {
 
     fn occupy(&mut self, slot: Slot) {
         let partition = number(slot / PER_PARTITION);
-        self.partitions[(slot % PER_PARTITION) as usize].add_run(&(partition..=partition));
+        self.partitions[(slot % PER_PARTITION) as usize].add_range(&(partition..=partition));
     }
 }
 
