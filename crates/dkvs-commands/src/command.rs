@@ -220,7 +220,7 @@ impl Command {
     }
 
     /// Whether the command carries a string that is too long for a message. A client must then upload its pages, or run
-    /// the command as a *long step*: a transaction with higher limits.
+    /// the command as a long step.
     #[must_use]
     pub fn carries_long_string(&self) -> bool {
         self.carries_string() && self.carried_len() > SHORT_STRING_LEN_MAX

@@ -10,8 +10,8 @@ pub(crate) const SHORT_REPLY_LEN_MAX: usize = 2 * VALUE_LEN_MAX;
 /// The limit for a reply that a client builds from the pages of a large collection.
 pub(crate) const LONG_REPLY_LEN_MAX: usize = 64 << 20;
 
-/// The most bytes that a command of a *long step*, a transaction too large for a batch, holds in memory at once: its
-/// arguments, its sources, its result or its reply.
+/// The most bytes that a command of a long step holds in memory at once: its arguments, its sources, its result or its
+/// reply.
 pub(crate) const LONG_STEP_LEN_MAX: usize = 256 << 20;
 
 /// The advice that ends each refusal of a step with several keys.

@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{CommandError, LONG_STEP_LEN_MAX, SHORT_REPLY_LEN_MAX};
 
-/// The default limit on a buffer. Any *flat* collection, one that is stored as a single value, fits it as a whole. So
-/// only repeated elements can make its reply longer.
+/// The default limit on a buffer. Any flat collection fits it as a whole. So only repeated elements can make its reply
+/// longer.
 pub(crate) const ITEMS_LEN_MAX: usize = SHORT_REPLY_LEN_MAX;
 
 /// Beyond this length a buffer grows to its limit at once. The allocator would keep the blocks that doubling leaves

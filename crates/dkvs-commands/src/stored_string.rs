@@ -1,9 +1,9 @@
 //! The two forms of a string, behind one interface.
 //!
-//! A short string is *flat*: it is the bytes of its value. A long one has the kind
-//! [`PAGED_STRING`](Kind::PAGED_STRING), and its value is the descriptor of a [tree](crate::tree) whose entries are
-//! *chunks*. All but the last have the same length, so an offset determines its chunk. A command reads and writes only
-//! the chunks that it touches, and a command such as `EXPIRE` touches none.
+//! A short string is flat: it is the bytes of its value. A long one has the kind [`PAGED_STRING`](Kind::PAGED_STRING),
+//! and its value is the descriptor of a [tree](crate::tree) whose entries are *chunks*. All but the last have the same
+//! length, so an offset determines its chunk. A command reads and writes only the chunks that it touches, and a command
+//! such as `EXPIRE` touches none.
 //!
 //! | in | a string gets pages beyond | because |
 //! |---|---|---|
@@ -13,7 +13,7 @@
 //! No command shortens a string, so it keeps its pages until it is replaced.
 //!
 //! A server neither accepts nor returns more than 8 MiB of a string in one command. A client reads the pages of a
-//! longer string. To write one, it uploads the pages, or runs a *long step*: a transaction with higher limits.
+//! longer string. To write one, it uploads the pages, or runs a long step.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

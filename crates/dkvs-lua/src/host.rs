@@ -34,8 +34,8 @@ pub trait Host {
         None
     }
 
-    /// Whether the script is a *long step*, one that works on too much data for the usual limits. Each command on data
-    /// then resets the script's work and CPU time, and its limits grow with [its data](Self::data_len).
+    /// Whether the script is a long step. Each command on data then resets the script's work and CPU time, and its
+    /// limits grow with [its data](Self::data_len).
     fn renews_limits(&self) -> bool {
         false
     }

@@ -7,7 +7,7 @@
 //! Some single instructions take time in proportion to the heap, such as `..` and `<` on long strings, or a lookup
 //! among colliding keys. A limit on the thread's CPU time catches those.
 //!
-//! A *long step* is a script that works on too much data for the usual limits. Its units and its CPU time are reset
+//! A script that works on too much data for the usual limits runs as a long step. Its units and its CPU time are reset
 //! after each command on data, and all limits grow with the data that it has received. So only the host's limit ends a
 //! script on a million keys, while an endless loop without commands still ends soon.
 

@@ -256,8 +256,7 @@ impl Shared {
             match next {
                 None => return,
                 Some(Leaving::Hello(to, local, hello)) => {
-                    // The machine may have lost that local address, so a failed *hello*, which begins a handshake, is
-                    // retried from any address.
+                    // The machine may have lost that local address, so a failed handshake is retried from any address.
                     if !self.send(local, to, &hello, hello.len()) && local.is_some() {
                         self.send(None, to, &hello, hello.len());
                     }

@@ -29,7 +29,7 @@ pub struct Scripted(Channels);
 pub enum Heard {
     /// A caller begins a handshake. Send these bytes back to complete it.
     Hello(Vec<u8>),
-    /// The other side has answered our *hello*, the first message of a handshake.
+    /// The other side has answered the first message of our handshake.
     Answer,
     /// Messages, perhaps none.
     Messages(Vec<Message>),

@@ -35,7 +35,7 @@ pub(crate) enum FailureKind {
     /// A *refusal*: DKVS rejects a command that Redis would have run. Many libraries swallow errors, so refusals are
     /// counted and logged.
     Refused(RefusalReason),
-    /// The command exceeded a size or work limit of ordinary steps. It may succeed as a *long step*, which has higher
+    /// The command exceeded a size or work limit of ordinary steps. It may succeed as a long step, which has higher
     /// limits and blocks its register while it runs.
     Oversized,
     /// A script or command was aborted, because B-tree pages that it needs were not cached. It runs again once they are

@@ -86,8 +86,7 @@ impl Metrics {
         *lock(&self.long_steps) = steps;
     }
 
-    /// The age of the oldest *long step*: a script or transaction so large that it blocks its register. Only an overdue
-    /// step gets labels, to avoid many short-lived series.
+    /// The age of the oldest long step. Only an overdue step gets labels, to avoid many short-lived series.
     fn long_step_metric(&self) -> Metric {
         let steps = lock(&self.long_steps);
         let oldest = steps.iter().max_by_key(|step| step.age_ms);

@@ -5,8 +5,7 @@
 //! could deadlock. One of them at a time may therefore exceed the budget: it holds the *overdraft*.
 //!
 //! The requests of one database may reserve only half of the budget when they begin. So if a large script or
-//! transaction (a *long step*) blocks one database, the requests that wait behind it leave the other half to other
-//! databases.
+//! transaction blocks one database, the requests that wait behind it leave the other half to other databases.
 
 use std::sync::Arc;
 use std::time::Duration;

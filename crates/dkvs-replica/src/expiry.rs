@@ -4,7 +4,7 @@
 //! skew. This task then finds it in the expiry index (`disk::expiry`). Dropping is irreversible and spreads to the
 //! other replicas, so the clock of a peer, the *witness*, must agree first.
 //!
-//! Values that expire together have the same order in the index as on disk, so they are processed as a *run*, with one
+//! Values that expire together have the same order in the index as on disk, so they are processed as a run, with one
 //! scan instead of a lookup each (`replica::runs`). The task keeps up with clients' writes (`replica::keep_up`). A
 //! backlog is processed only as fast as client latency allows.
 

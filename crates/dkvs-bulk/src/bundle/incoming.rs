@@ -29,7 +29,7 @@ use crate::terminal::key_text;
 const INLINE_TAG: u8 = 1;
 /// The tag of a collection above 1 MiB. The values file has the entries of its tree.
 const TREE_TAG: u8 = 2;
-/// The tag of a long *flat* value: a string, or a collection that is encoded as one byte string. The values file has it
+/// The tag of a long flat value: a string, or a collection that is encoded as one byte string. The values file has it
 /// as one entry.
 const LONG_FLAT_TAG: u8 = 3;
 

@@ -1,6 +1,5 @@
-//! Writes many keys concurrently. A *run* is a batch of writes, each of which applies only if its key has no value.
-//! Short values are tried in a run first. All other keys, and those that a run did not write, are handled *alone*, with
-//! requests of their own.
+//! Writes many keys concurrently. Short values are first tried in a run, whose writes apply only to keys without a
+//! value. All other keys, and those that a run did not write, are handled *alone*, with requests of their own.
 //!
 //! ```text
 //!   push ──a short value──> a run ──written──────────────────> next

@@ -12,8 +12,7 @@ use crate::error::Error;
 use crate::format::{Content, Holds, RegisterLine, Sibling};
 use crate::large::Payload;
 
-/// The longest value in a *run*: a batch of writes, each of which applies only if its key has no value. A longer value
-/// gains nothing from batching.
+/// The longest value in a run. A longer value gains nothing from batching.
 const RUN_VALUE_LEN_MAX: usize = 32 << 10;
 
 /// Converts a line of a file to a change in a run. `None` if it has to be written alone.

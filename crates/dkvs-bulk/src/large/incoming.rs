@@ -14,7 +14,7 @@ use crate::error::Error;
 /// A value to be stored in a register.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Payload {
-    /// A string, or a collection in its *flat* encoding: all elements in one byte string, instead of a tree.
+    /// A string, or a collection in its flat encoding.
     Flat(Bytes),
     Large(Box<Incoming>),
 }

@@ -18,8 +18,8 @@ pub(super) const PART_LEN: usize = 512 << 10;
 /// The bytes charged for each element on top of its name and value.
 const ELEMENT_LEN: usize = 16;
 
-/// A register's value: either *flat*, which means whole in one byte string, or a large collection. With the default
-/// `L`, only the descriptor has been read, which may also be that of a string above 8 MiB.
+/// A register's value: either one byte string, or a large collection. With the default `L`, only the descriptor has
+/// been read, which may also be that of a string above 8 MiB.
 pub(crate) enum Fetched<L = Box<Download>> {
     Flat(Versioned),
     Large(L),

@@ -1,6 +1,6 @@
 //! An external merge sort of a tree's entries.
 //!
-//! Entries are sorted in memory in *runs*, which follow each other in one temporary file. A reader merges all runs at
+//! Entries are sorted in memory in runs, which follow each other in one temporary file. A reader merges all runs at
 //! once, and holds a buffer and one entry of each. The largest collection has 200 runs, and the largest bundle 1,000.
 //! If entries are too long for that, groups of runs are first merged into a new file.
 //!

@@ -347,7 +347,7 @@ pub(crate) fn note_siblings(of: &str, got: &Got) {
     }
 }
 
-/// Counts the servers that answered, such as `2 owners, 1 stand-in`. A *stand-in* answers for an owner that is down.
+/// Counts the servers that answered, such as `2 owners, 1 stand-in`.
 fn owners_and_stand_ins(owners: usize, stand_ins: usize) -> String {
     format!("{}, {}", counted(owners as u64, "owner"), counted(stand_ins as u64, "stand-in"))
 }

@@ -1,5 +1,5 @@
-//! Routes the requests about registers. The caller has checked role and ring. Many carry the sender's *vote counter*
-//! (`count`), which peers store so that they can detect a disk that has lost votes.
+//! Routes the requests about registers. The caller has checked role and ring. Many carry the sender's vote counter
+//! (`count`).
 
 use std::rc::Rc;
 

@@ -79,7 +79,7 @@ pub(crate) struct Findings {
     pub(crate) is_unsure: bool,
     /// Servers that answered by UDP and not by TCP when they were last probed.
     tcp_blocked: BTreeSet<ServerName>,
-    /// The oldest *long step* of the Redis front end, if it is overdue: a command or script so large that other clients
+    /// The oldest long step of the Redis front end, if it is overdue: a command or script so large that other clients
     /// of its key or bundle wait for it.
     long_step: Option<LongStepReport>,
 }

@@ -208,7 +208,7 @@ impl Owners {
         self.lags.report(|target| self.replica.hints_for(target).hints > 0)
     }
 
-    /// What this server knows of a key as a *stand-in* for an owner in a sloppy quorum: its hints, and its record if it
+    /// What this server knows of a key as a stand-in for an owner in a sloppy quorum: its hints, and its record if it
     /// is an owner in another datacenter.
     pub(crate) async fn stand_in_record(&self, key: &Bytes) -> Result<Record, ReplicaError> {
         let mut record = self.replica.fetch_hints(key).await?;

@@ -1,5 +1,5 @@
-//! Helpers for *runs*, the bulk writes of the coordinator and the proposer. Both divide a run's keys among the owners,
-//! and wait for all of them.
+//! Helpers for the runs that the coordinator and the proposer write. Both divide a run's keys among the owners, and
+//! wait for all of them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

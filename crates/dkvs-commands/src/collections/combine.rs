@@ -127,7 +127,7 @@ impl Combination {
         Ok(Reply::length(count))
     }
 
-    /// The result as a *flat* value, one without pages, and the number of its members.
+    /// The result as a flat value, and the number of its members.
     pub(crate) fn value<'a>(
         &self,
         values: impl Iterator<Item = Option<&'a Value>>,

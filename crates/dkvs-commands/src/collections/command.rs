@@ -104,8 +104,7 @@ impl CollectionCommand {
         self.for_stream().is_some_and(StreamCommand::needs_time)
     }
 
-    /// Whether the arguments are too long for a message. Only a *long step*, a transaction with higher limits, can then
-    /// run the command.
+    /// Whether the arguments are too long for a message. Only a long step can then run the command.
     pub(crate) fn has_long_arguments(&self) -> bool {
         self.carried_len() > VALUE_LEN_MAX
     }
@@ -224,7 +223,7 @@ impl CollectionCommand {
         }
     }
 
-    /// Whether the command may scan all of a *flat* value, one without pages, as every change does.
+    /// Whether the command may scan all of a flat value, as every change does.
     fn passes_flat_value(&self) -> bool {
         self.class() != Class::Read
             || self.reads_many()

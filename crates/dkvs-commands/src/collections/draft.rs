@@ -21,8 +21,8 @@ pub(crate) struct Draft<'a> {
     /// The collection before the command. It is empty if the key has no value.
     pub(crate) table: Table<'a>,
     pub(super) budget: WorkBudget<'a>,
-    /// The new *flat* value, which has all elements, or the descriptor of the new tree. `Some(None)` if the last
-    /// element is gone.
+    /// The new flat value, which has all elements, or the descriptor of the new tree. `Some(None)` if the last element
+    /// is gone.
     written: Option<Option<Bytes>>,
     keeps_expiry: bool,
 }

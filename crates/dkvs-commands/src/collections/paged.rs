@@ -60,7 +60,7 @@ impl<'a> Paged<'a> {
         Some(Self { kind: value.kind, pager, descriptor, tree: Tree::new(descriptor.root, pager) })
     }
 
-    /// Makes the pages of a *flat* collection, one that is a single byte string, and returns its descriptor.
+    /// Makes the pages of a flat collection, and returns its descriptor.
     pub(crate) fn from_flat(value: &Value, pager: &Pager<'_>) -> Result<Bytes, CommandError> {
         let kind = value.kind;
         let flat = Flat::open(kind, &value.bytes)?.checked()?;

@@ -139,8 +139,8 @@ impl Scan {
     }
 }
 
-/// One part of the scan of a *flat* collection, one without pages. It equals the part that the paged form would return,
-/// so a scan survives a change of form.
+/// One part of the scan of a flat collection. It equals the part that the paged form would return, so a scan survives a
+/// change of form.
 fn flat_part(flat: Flat<'_>, cursor: u64, count: usize) -> (Vec<Element<'_>>, u64) {
     let mut rest: Vec<_> =
         flat.all().map(|element| (hash(element.name), element)).filter(|(key, _)| *key >= cursor).collect();

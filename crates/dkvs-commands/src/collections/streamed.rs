@@ -51,7 +51,7 @@ impl EntryOrder {
 }
 
 impl<'a> Element<'a> {
-    /// The elements of a *flat* collection, one that is a single byte string. `None` if the bytes are malformed.
+    /// The elements of a flat collection. `None` if the bytes are malformed.
     #[must_use]
     pub fn all_of(kind: Kind, bytes: &'a [u8]) -> Option<impl Iterator<Item = Self>> {
         Flat::open(kind, bytes).and_then(Flat::checked).ok().map(Flat::all)

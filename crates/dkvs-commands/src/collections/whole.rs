@@ -7,7 +7,7 @@ use crate::error::CommandError;
 use crate::stored_string::StoredString;
 use crate::tree::Pager;
 
-/// The value itself, or for a B-tree of pages its *flat* form: a single byte string.
+/// The value itself, or for a B-tree of pages its flat form.
 pub(crate) fn whole(value: Option<&Value>, pager: Option<&Pager<'_>>) -> Result<Option<Value>, CommandError> {
     if let Some(value) = value.filter(|value| value.kind == Kind::PAGED_STRING) {
         let bytes = StoredString::of(Some(value), pager)?.map(|string| string.whole()).transpose()?;

@@ -29,7 +29,7 @@ pub(crate) const SOURCES_LEN_MAX: usize = 32 * VALUE_LEN_MAX;
 /// The sizes of trees. Tests lower them, so that a few elements make a deep tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PageLimits {
-    /// A longer collection gets pages. Below a quarter of this it becomes *flat* again: a single value.
+    /// A longer collection gets pages. Below a quarter of this it becomes flat again.
     pub flat_len_max: usize,
     /// The most entries in a page; at least 2.
     pub entries_max: usize,

@@ -1,4 +1,4 @@
-//! The pages of one attempt at a *long step*: a transaction that is too large to keep its pages in memory, or to begin
+//! The pages of one attempt at a long step, a transaction that is too large to keep its pages in memory, or to begin
 //! again after each page miss.
 //!
 //! A long step has a thread of its own, and so may wait for the register's owners:

@@ -2,7 +2,7 @@
 //!
 //! The coordinator applies the put locally and replicates the resulting record to every owner. It answers the client
 //! once W owners hold it. Each owner has a *slot* in the quorum, which in a sloppy put another server may fill as its
-//! *stand-in*. [`Write`] decides each action. The caller carries out the actions and reports the results:
+//! stand-in. [`Write`] decides each action. The caller carries out the actions and reports the results:
 //!
 //! ```text
 //!   caller                              Write

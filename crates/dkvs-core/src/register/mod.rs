@@ -70,7 +70,7 @@ pub const SHORT_STRING_LEN_MAX: usize = 8 << 20;
 /// Longest element of a collection with its field, or entry of a stream, in bytes.
 pub const ELEMENT_LEN_MAX: usize = 8 << 20;
 
-/// Largest hash, list, set or sorted set, in bytes of its *flat* encoding, as one value without pages.
+/// Largest hash, list, set or sorted set, in bytes of its encoding as one value without pages.
 pub const COLLECTION_LEN_MAX: usize = 1 << 30;
 
 /// Longest answer that a state keeps for retries of the command, in bytes.

@@ -9,8 +9,7 @@ const MIB: u64 = 1 << 20;
 /// The sizes for which [`Share::mib`] has a column. The last is what the kernel leaves of 24 GiB.
 const SIZES_MIB: [u64; 5] = [512, 1 << 10, 4 << 10, 16 << 10, 23 << 10];
 
-/// How many *long steps* run at a time, at each size in `SIZES_MIB`. A long step is a Redis command, script or
-/// transaction that is too large for the ordinary limits.
+/// How many long steps of the Redis front end run at a time, at each size in `SIZES_MIB`.
 const LONG_STEPS: [u64; 5] = [1, 1, 2, 2, 4];
 
 /// The least memory for two concurrent long steps. It is below 4 GiB, so that a machine of 4 GiB runs two, although its

@@ -23,8 +23,7 @@ use super::queue::{OVERHEAD_LEN, SHARE_LEN};
 use crate::seal::handshake::ChannelKeys;
 use crate::tcp::framing::malformed;
 
-/// The channel number by which the first message of a handshake, the *hello*, asks for a link. A connection for single
-/// calls has 0.
+/// The channel number by which the first message of a handshake asks for a link. A connection for single calls has 0.
 pub(crate) const LINK_INDEX: u32 = 1;
 
 /// An incomplete record is a sign of life each time it has grown by this many bytes. Smaller growth does not count: a

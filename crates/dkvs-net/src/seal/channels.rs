@@ -1,4 +1,4 @@
-//! The *channels* of one port: the pairs of keys that handshakes have produced. A handshake begins with a *hello*, and
+//! The *channels* of one port: the pairs of keys that handshakes have produced. A handshake begins with a hello, and
 //! tells each side the other's *session*, the random id of its process.
 //!
 //! ```text

@@ -1,5 +1,5 @@
 //! From datagrams to messages and back, without a socket. A *channel* holds the keys for one peer. It comes from a
-//! handshake, which begins with a *hello*.
+//! handshake, which begins with a hello.
 //!
 //! ```text
 //!   datagram ──> channels ──> answers ──> calls in flight

@@ -95,7 +95,7 @@ impl DatagramBatch {
 #[derive(Debug)]
 pub(crate) struct Outbox {
     batches: BTreeMap<SocketAddr, DatagramBatch>,
-    /// Servers that get a *hello*, which begins a handshake, before anything else is sent.
+    /// Servers that get a handshake's hello before anything else is sent.
     greeted: BTreeSet<SocketAddr>,
     len: usize,
     pub(crate) paths: PathMtus,

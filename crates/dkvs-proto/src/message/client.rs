@@ -165,7 +165,7 @@ pub struct Put {
     pub durability: Durability,
     /// When the value expires. `None` for never, and for a deletion.
     pub expires: Option<Expiry>,
-    /// Whether the quorum is sloppy: other servers, the *stand-ins*, count for owners that do not answer.
+    /// Whether the quorum is sloppy: other servers count for owners that do not answer.
     pub sloppy: bool,
     /// The original timestamp of a value that this put rewrites, for example to change its expiry. Keeping it stops the
     /// value from sorting ahead of a later sibling. `None` for a new value, which the coordinator timestamps.

@@ -25,8 +25,7 @@ pub struct ReadPages {
     /// The register.
     #[serde(with = "wire::bytes")]
     pub name: Bytes,
-    /// The root of a tree that the caller will keep reading. The server *pins* that tree: it keeps its pages for some
-    /// more seconds.
+    /// The root of a tree that the caller will keep reading. The server keeps that tree's pages for some more seconds.
     pub pin: Option<PageId>,
     /// The pages, the most urgent first.
     #[serde(with = "wire::list")]

@@ -174,7 +174,7 @@ pub enum Ask {
     Digests(#[serde(with = "wire::keys")] Vec<Bytes>),
     /// Anti-entropy: merge this sorted run. Its records are in storage order, and mostly new to the receiver.
     MergeRun(#[serde(with = "wire::list")] Vec<DigestedEntry>),
-    /// Like `Digests`, for the keys of a client's *run* (a bulk write), but reads from the disk if necessary.
+    /// Like `Digests`, for the keys of a client's run of writes, but reads from the disk if necessary.
     DigestRun {
         /// The keys.
         #[serde(with = "wire::keys")]

@@ -1,4 +1,4 @@
-//! Bulk reads and writes for clients. A *run* is many keys in storage order, sent in one message.
+//! The messages in which clients read and write runs: many keys at once, in storage order.
 //!
 //! A backup reads the keys of a range of partitions with their values:
 //!

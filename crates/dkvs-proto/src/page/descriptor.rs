@@ -4,9 +4,8 @@
 //!   u32 0 | u8 layout version, 1 | the root, as a child | u32 flat length
 //!         | u64 insertions | u32 garbage | u32 generation
 //! ```
-//! The leading 0 distinguishes a descriptor from a *flat* collection, one without pages, which begins with its nonzero
-//! number of elements. With a *wide* root, one of 4 GiB or more, the version is 2, and the flat length and the garbage
-//! are u64.
+//! The leading 0 distinguishes a descriptor from a collection without pages, which begins with its nonzero number of
+//! elements. With a *wide* root, one of 4 GiB or more, the version is 2, and the flat length and the garbage are u64.
 
 use bytes::Bytes;
 use dkvs_core::register::{Kind, Value};

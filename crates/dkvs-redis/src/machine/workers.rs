@@ -19,7 +19,7 @@ pub(crate) const THREADS_MAX: usize = 16;
 /// The fewest worker threads. With only one, each slow script would delay all others.
 const THREADS_MIN: usize = 2;
 
-/// The memory limit of a script on a worker. A *long step*, which has a thread of its own, has another limit.
+/// The memory limit of a script on a worker. A long step, which has a thread of its own, has another limit.
 pub(crate) fn script_bytes_max() -> usize {
     memory::share(Share::Scripts) / thread_count()
 }

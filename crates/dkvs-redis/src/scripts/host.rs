@@ -101,7 +101,7 @@ impl<'a, 'p> Host<'a, 'p> {
 
     /// The failure of a script that the sandbox has ended at one of its own limits.
     fn sandbox_limit(&self, text: String) -> Failure {
-        // `Oversized` makes the script run again as a *long step*, with higher limits. Those rise only with the work on
+        // `Oversized` makes the script run again as a long step, with higher limits. Those rise only with the work on
         // data, so a script without data would gain nothing. Nor would one that has missed a page, because the dummy
         // replies after a miss may have kept it in a loop.
         let has_data = self.key_commands > 0 || self.data_len >= DATA_LEN_PER_ALLOWANCE;

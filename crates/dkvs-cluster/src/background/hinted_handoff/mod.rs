@@ -1,7 +1,7 @@
 //! Hinted handoff: delivers the writes that an owner missed, as soon as it is back (DeCandia et al. 2007, §4.6).
 //!
 //! A *hint* is a record stored on behalf of another server, its *target*. A coordinator stores one when an owner does
-//! not acknowledge a put. So does a *stand-in*, a server that takes an owner's place in a sloppy quorum.
+//! not acknowledge a put. So does a stand-in in a sloppy quorum.
 //!
 //! ```text
 //!   put ──> B is down ──> A stores a hint ──> B is up ──> B merges and commits it ──> A deletes the hint

@@ -13,7 +13,7 @@
 //! frozen until a reply comes: if it rose meanwhile, a peer would report the new value, and the disk would look rolled
 //! back.
 //!
-//! [`far`] extends the check to another datacenter. A rollback without GC in between shows in the disk's *vote counter*,
+//! [`far`] extends the check to another datacenter. A rollback without GC in between shows in the disk's vote counter,
 //! which a [`witness`], a peer that stores a disk's counters, reports in the same way. Such a disk can resurrect
 //! nothing, so it only loses its vote, and counts in no read until it is repaired. A machine that is reverted with its
 //! memory has no startup, and [`crate::shared::peers`] detects it.

@@ -39,8 +39,8 @@ pub(super) struct ActivePut {
     /// The state machine that decides the put's next action.
     pub(super) write: Write<OwnerAnswer>,
     pub(super) options: WriteOptions,
-    /// Set if this server is a *stand-in*, which takes an owner's place in a sloppy quorum. The events then go into the
-    /// hint for that owner.
+    /// Set if this server is a stand-in for an owner in a sloppy quorum. The events then go into the hint for that
+    /// owner.
     pub(super) hint_for: Option<Target>,
 
     pub(super) asked: AskedWriteQuorum,

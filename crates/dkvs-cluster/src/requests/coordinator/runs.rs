@@ -1,5 +1,5 @@
-//! Coordinates a *run*: a large batch of writes, as from a restore. It does the work of a get and a put for each key,
-//! with only two messages to each owner.
+//! Coordinates a run of writes, as from a restore. It does the work of a get and a put for each key, with only two
+//! messages to each owner.
 //!
 //! ```text
 //!   coordinator ──the keys──> other owners       they answer with the digests of their records

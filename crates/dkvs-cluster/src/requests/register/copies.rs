@@ -1,5 +1,4 @@
-//! Copies decided states to an owner that lacks most registers. They are sent in *runs*: batches in their order on
-//! disk.
+//! Copies decided states to an owner that lacks most registers. They are sent in runs.
 //!
 //! ```text
 //!   sender ──Holds: the digests of its run──> other owners of the old layout    which of them do you lack?

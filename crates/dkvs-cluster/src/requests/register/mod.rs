@@ -212,7 +212,7 @@ impl Registers {
         group.owners.iter().copied().find(is_able)
     }
 
-    /// This disk's *vote counter*, which peers store so that they can detect if the disk loses votes.
+    /// This disk's vote counter, which peers store so that they can detect if the disk loses votes.
     fn vote_count(&self) -> VoteCount {
         VoteCount { disk: self.disk(), count: self.owners.replica.vote_counter() }
     }

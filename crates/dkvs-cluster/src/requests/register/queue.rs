@@ -4,8 +4,8 @@
 //! one proposal. So a hot key costs one sync for 32 commands.
 //!
 //! A request has one answer, which waits for its slowest command. Meanwhile its client may ask for the outcomes so far.
-//! A transaction may *reserve* a register, which holds back other commands until it ends. A *long step*, a very large
-//! command or script, may do so for minutes.
+//! A transaction may *reserve* a register, which holds back other commands until it ends. A very large command or
+//! script may do so for minutes.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -91,7 +91,7 @@ pub(super) struct Request {
     pub(super) lease: Lease,
     /// The owners that the client has already tried without success.
     pub(super) passed_over: Vec<ServerIndex>,
-    /// The trees that the client has uploaded for the request's commands to store. Each *pin* keeps the sweep from
+    /// The trees that the client has uploaded for the request's commands to store. Each pin keeps the sweep from
     /// deleting a tree's pages.
     uploads: RefCell<Vec<Rc<Pin>>>,
     outcomes: RefCell<Vec<Outcome>>,

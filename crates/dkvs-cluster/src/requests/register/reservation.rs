@@ -2,10 +2,9 @@
 //! transaction ends or its time limit passes. Its final commit or release skips the queue. Safety does not depend on
 //! the reservation, only on the condition of that commit.
 //!
-//! A *long step*, a very large command or script, renews its reservation for as long as it runs, which may be minutes.
-//! A command that waited that long would make its client try another proposer, which does not know of the reservation.
-//! So changes are sent back at once, and their clients retry. Reads continue, since the register does not change
-//! meanwhile.
+//! A long step renews its reservation for as long as it runs, which may be minutes. A command that waited that long
+//! would make its client try another proposer, which does not know of the reservation. So changes are sent back at
+//! once, and their clients retry. Reads continue, since the register does not change meanwhile.
 
 use std::time::Duration;
 

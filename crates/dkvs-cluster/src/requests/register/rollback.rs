@@ -2,7 +2,7 @@
 //!
 //! A majority that includes such a disk may have forgotten a decision. The view's disk ids expose an empty disk, but an
 //! older copy has the right id. So each disk counts its commits with votes, and the time up to its last
-//! write. The other servers, its *witnesses*, store that *vote counter*:
+//! write. The other servers, its *witnesses*, store that vote counter:
 //!
 //! ```text
 //!   all the time:   votes carry the counter, and a server sends each rise: to its neighbors within a second,

@@ -1,4 +1,4 @@
-//! Decides changes of many registers together, as a *run*: for a restore, `FLUSHDB`, expiry and tombstone GC.
+//! Decides changes of many registers together, as a run: for a restore, `FLUSHDB`, expiry and tombstone GC.
 //!
 //! Each register still gets its own attempt of a [`Proposer`], with the usual votes. But a phase is one message to each
 //! owner, which works through it as a [run](dkvs_replica::Replica::visit_run), and no register needs a task.

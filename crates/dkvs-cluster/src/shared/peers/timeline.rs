@@ -2,7 +2,7 @@
 //!
 //! Such a process has no startup, and nothing on its machine tells it. It continues with its old incarnation, so it
 //! gives new values the dots of lost ones, and the other owners would drop them as known. Only its peers know better.
-//! Their clocks have gone on, and they have stored a higher *vote counter* than this disk has:
+//! Their clocks have gone on, and they have stored a higher vote counter than this disk has:
 //!
 //! ```text
 //!   a peer answers ──> is its clock where we expect it? ──yes──> the answer counts

@@ -105,8 +105,8 @@ impl StreamElement {
     /// What a field or a value adds to its entry, beside its bytes. The limit of an entry counts it.
     pub const WORD_OVERHEAD: usize = BULK_OVERHEAD;
 
-    /// What an entry adds to a *flat* stream, one that is stored as a single value, beside its fields and values: the
-    /// address that its record begins with, and its end offset.
+    /// What an entry adds to a flat stream, beside its fields and values: the address that its record begins with, and
+    /// its end offset.
     pub const ENTRY_OVERHEAD: usize = 3 * size_of::<u64>() + size_of::<u32>();
 }
 

@@ -170,8 +170,8 @@ impl Call {
         }
     }
 
-    /// Queues the call's datagram if there is a *channel*, the keys from a handshake. Queues a *hello*, which begins a
-    /// handshake, if the channel is missing or old.
+    /// Queues the call's datagram if there is a *channel*, the keys from a handshake. Begins a handshake if the channel
+    /// is missing or old.
     pub(super) fn send(
         &mut self,
         now: Instant,

@@ -14,8 +14,8 @@ use super::round_trip::RoundTrips;
 use crate::link::local::Said;
 use crate::udp::outbox::Outbox;
 
-/// After this many retransmission timeouts of silence, the caller sends a *hello*, which begins a new handshake, in
-/// case the server has restarted and lost its keys.
+/// After this many retransmission timeouts of silence, the caller begins a new handshake, in case the server has
+/// restarted and lost its keys.
 const PAUSES_UNHEARD_MAX: u32 = 2;
 
 /// Replaces `PAUSES_UNHEARD_MAX` for a busy server, in multiples of `retransmit_min`. Such a server answers late, and

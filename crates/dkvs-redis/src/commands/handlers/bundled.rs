@@ -150,7 +150,7 @@ pub(crate) fn keys(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext
     if found.len() <= count_max {
         Ok(Reply::Array(found))
     } else {
-        // This kind of failure lets the command run again as a *long step*, which may list more keys.
+        // This kind of failure lets the command run again as a long step, which may list more keys.
         Err(Failure::new(FailureKind::Oversized, too_many_keys(count_max).text().to_owned()))
     }
 }

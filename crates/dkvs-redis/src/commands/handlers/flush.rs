@@ -1,8 +1,8 @@
 //! `FLUSHDB` and `FLUSHALL`, which list the keys in pages, and delete one page at a time. Only a bundle is flushed
 //! atomically.
 //!
-//! Each page is deleted as a *run*, a bulk write of many keys. Keys that the run does not delete are then deleted one
-//! by one, with retries. Any delete may also remove a value that was written since the flush began.
+//! Each page is deleted as one run. Keys that the run does not delete are then deleted one by one, with retries. Any
+//! delete may also remove a value that was written since the flush began.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;

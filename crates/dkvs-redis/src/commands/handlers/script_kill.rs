@@ -1,7 +1,6 @@
 //! `SCRIPT KILL`: finds the long scripts of all front ends, and ends those that the operator most likely means.
 //!
-//! Only *long steps* are found: scripts and transactions so large that they block their register. Any other script ends
-//! by itself within a second, or becomes a long step.
+//! Only long steps are found. Any other script ends by itself within a second, or becomes a long step.
 
 use bytes::Bytes;
 use dkvs::ServerName;

@@ -7,7 +7,7 @@
 //! ```
 //! Eviction is FIFO with a second chance (CLOCK). *Dirty* entries, which have an uncommitted version, stay until they
 //! are *clean* again. An entry that a request waits for is pinned until it is used, even if the capacity is zero. A
-//! *run*, a bulk operation on neighboring keys, only lends its entries to the cache.
+//! run only lends its entries to the cache.
 //!
 //! If the store was empty at startup and nothing has been evicted, the cache is *complete*: a miss needs no read.
 

@@ -6,9 +6,9 @@
 //!
 //! A hint holds the whole record. So it survives corruption of the coordinator's copy, and a non-owner can hold one.
 //!
-//! A *stand-in* is a server that takes a write in place of an owner that is down. Its hint *counts* towards a sloppy
-//! quorum. That hint is exempt from the budget, and is delivered at least as durably as its write required. A stand-in
-//! also serves sloppy reads from its hints, and coordinates puts on them.
+//! A stand-in takes a write in place of an owner that is down. Its hint *counts* towards a sloppy quorum. That hint is
+//! exempt from the budget, and is delivered at least as durably as its write required. A stand-in also serves sloppy
+//! reads from its hints, and coordinates puts on them.
 //!
 //! Each target has a byte budget. Anti-entropy takes over for hints that exceed it or are corrupt.
 

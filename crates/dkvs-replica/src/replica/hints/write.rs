@@ -1,6 +1,6 @@
 //! The replica's operations that store, shrink and delete hints.
 //!
-//! A coordinator's hint is best effort. A *stand-in* takes a write in place of the hint's *target*, an owner that is
+//! A coordinator's hint is best effort. A stand-in takes a write in place of the hint's *target*, an owner that is
 //! down. Its hint counts towards a quorum, so it is as durable as the write.
 
 use bytes::Bytes;

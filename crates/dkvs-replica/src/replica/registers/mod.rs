@@ -1,4 +1,4 @@
-//! The acceptor's data: the states of registers, the promises, and the vote counter. The *vote counter* rises with each
+//! The acceptor's data: the states of registers, the promises, and the vote counter. The vote counter rises with each
 //! commit that has votes, so that other servers can notice a disk that was restored from a backup. One entry, the
 //! *note*, stores it with the promises.
 //!

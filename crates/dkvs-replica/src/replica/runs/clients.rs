@@ -1,5 +1,5 @@
-//! Serves the *runs* that a backup reads: pages of a listing with their values, in disk order. Other owners confirm a
-//! run by the XOR of its digests, its *sum*.
+//! Serves the runs that a backup reads: pages of a listing with their values, in disk order. Other owners confirm a run
+//! by the XOR of its digests, its *sum*.
 //!
 //! Both are background work, and give way to other clients.
 

@@ -1,4 +1,5 @@
-//! *Runs*: all entries of one kind between two storage keys, in their order on the disk.
+//! A *run* is a sorted batch of records. Here it has all entries of one kind between two storage keys, in their order
+//! on the disk.
 //!
 //! A scan reads each block of the disk once, and bypasses the cache. Point reads of the same entries would cost several
 //! times as much. So all bulk transfers use runs: [`read`] makes them for a peer that lacks most keys, and [`clients`]

@@ -1,4 +1,4 @@
-//! Reads a *run*, all entries of a range in disk order, for a peer that lacks most of them.
+//! Reads a run for a peer that lacks most of them.
 
 use std::collections::BTreeSet;
 

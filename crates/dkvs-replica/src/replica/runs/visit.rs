@@ -1,5 +1,4 @@
-//! Reads and changes the entries of a *run*, many keys that are neighbors on the disk, without a lookup for each key,
-//! and without filling the cache.
+//! Reads and changes the entries of a run without a lookup for each key, and without filling the cache.
 //!
 //! A write needs its key's current entry. A scan finds the entries of many neighboring keys at once, and shows which
 //! keys have none. Each entry is *lent* to the cache while the caller works on it. It is removed afterwards or, if it

@@ -64,8 +64,7 @@ struct CatchUp {
 
 /// A chain of proposals that build on each other, coalesced into one.
 struct Backlog {
-    /// The *pin* that keeps the sweep from deleting the base tree of the first proposal, and the leaves of all
-    /// proposals.
+    /// The pin that keeps the sweep from deleting the base tree of the first proposal, and the leaves of all proposals.
     base: Rc<Pin>,
     inner_pages: PageMap,
     permit: Permit,

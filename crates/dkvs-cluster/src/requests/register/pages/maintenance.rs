@@ -22,7 +22,7 @@ use crate::requests::register::Registers;
 const TICK: Duration = Duration::from_millis(500);
 
 /// The delay between the start of a sweep and its first deletion. A tree that was current can therefore be read for
-/// this long without a *pin*, which protects a tree from sweeps.
+/// this long without a pin.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// Limits for the sweeps that have begun, and for those that read and delete concurrently.

@@ -1,7 +1,7 @@
 //! The pull: copies the pages of a tree that this server lacks, from any owners that have them.
 //!
 //! A page is stored only after its children. So a pull skips the whole subtree of each page that it finds here. A pull
-//! also repairs, because a corrupt page counts as lacking. Meanwhile a *pin* keeps the sweep from deleting the tree's
+//! also repairs, because a corrupt page counts as lacking. Meanwhile a pin keeps the sweep from deleting the tree's
 //! pages.
 //!
 //! A pull first gathers as many inner pages as its memory allows, and then requests their children in their order on

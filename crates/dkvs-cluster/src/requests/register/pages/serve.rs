@@ -56,7 +56,7 @@ impl Registers {
         command: &Command,
         slot: &mut Slot,
     ) -> Option<Bytes> {
-        // A *flat* value is one without pages. Any other read of it does no more than copy it, so it needs no limit.
+        // Any other read of a value without pages does no more than copy it, so it needs no limit.
         let may_be_much_work = matches!(command, Command::Collection(_) | Command::Bits(_));
         if !may_be_much_work && Descriptor::root_of(slot.value.as_ref()).is_none() {
             return Some(command.run(slot).encode());
@@ -97,8 +97,8 @@ impl Registers {
         let name = request.name.clone();
         self.check().and_then(|()| check_name(&name))?;
         if let Some(root) = request.pin {
-            // A *pin* keeps the sweep from deleting this tree's pages between two requests. Ignore a failure to pin:
-            // the reader may then have to start over, which is better than not starting at all.
+            // A pin keeps the sweep from deleting this tree's pages between two requests. Ignore a failure to pin: the
+            // reader may then have to start over, which is better than not starting at all.
             let _ = replica.pin(&name, root);
         }
         if request.prefetch.is_empty() && request.ids.len() >= BULK_IDS_MIN {

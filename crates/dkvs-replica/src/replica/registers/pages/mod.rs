@@ -1,7 +1,7 @@
 //! The pages of this server's large collections.
 //!
 //! The *held* tree is the one that this server's newest state of the register names. The *index* is
-//! `Keyspace::RegistersDue`, where a row can mark a register for a *sweep*, which deletes its unused pages. A *pin*
+//! `Keyspace::RegistersDue`, where a row can mark a register for a *sweep*, which deletes its unused pages. A pin
 //! protects a tree from the sweep while it is read or received.
 //!
 //! # Invariants
