@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use dkvs::{ClientConfig, Peer, ServerIndex};
-use dkvs_tests::{Cluster, Plan, TestClient};
+use dkvs::{Client, ClientConfig, Peer, ServerIndex};
+use dkvs_tests::{Cluster, Plan};
 use futures::{StreamExt, stream};
 
 /// Concurrent puts while keys are written, and concurrent gets while gets are measured.
@@ -177,7 +177,7 @@ fn key(number: usize) -> String {
     format!("key {number:010}")
 }
 
-async fn put_all(client: &TestClient, numbers: Range<usize>, w: usize) {
+async fn put_all(client: &Client, numbers: Range<usize>, w: usize) {
     let puts = numbers.map(|number| client.put(key(number), vec![7; VALUE_LEN]).w(w).into_future());
     stream::iter(puts).buffer_unordered(WRITERS).for_each(|put| async { drop(put.unwrap()) }).await;
 }
@@ -192,7 +192,7 @@ async fn equal(cluster: &Cluster, one: ServerIndex, other: ServerIndex, keys: &[
 }
 
 /// Waits until each of these servers has found the other running ones equal, after this call.
-async fn agreed(client: &TestClient, servers: &[ServerIndex]) {
+async fn agreed(client: &Client, servers: &[ServerIndex]) {
     let began = Instant::now();
     loop {
         let mut is_agreed = true;
@@ -211,26 +211,26 @@ async fn agreed(client: &TestClient, servers: &[ServerIndex]) {
 }
 
 /// The status of one server's view of another.
-async fn peer(client: &TestClient, server: ServerIndex, of: ServerIndex) -> Peer {
+async fn peer(client: &Client, server: ServerIndex, of: ServerIndex) -> Peer {
     let status = client.status(server).await.unwrap();
     status.peers.into_iter().find(|peer| peer.server == of).unwrap()
 }
 
 /// Waits until the first server has just found the other equal. Its next comparison is then a full interval
 /// away.
-async fn just_agreed(client: &TestClient, first: ServerIndex, other: ServerIndex) {
+async fn just_agreed(client: &Client, first: ServerIndex, other: ServerIndex) {
     while peer(client, first, other).await.agreed.is_none_or(|ago| ago > INTERVAL / 10) {
         tokio::time::sleep(INTERVAL / 50).await;
     }
 }
 
 /// Number of records that the two servers' comparisons have copied since their starts.
-async fn moved(client: &TestClient, one: ServerIndex, other: ServerIndex) -> u64 {
+async fn moved(client: &Client, one: ServerIndex, other: ServerIndex) -> u64 {
     peer(client, one, other).await.records_moved + peer(client, other, one).await.records_moved
 }
 
 /// Measures the latencies of gets of random keys.
-async fn gets(client: &Arc<TestClient>, keys: Range<usize>, duration: Duration) -> Vec<Duration> {
+async fn gets(client: &Arc<Client>, keys: Range<usize>, duration: Duration) -> Vec<Duration> {
     let getter = || {
         let (client, keys) = (client.clone(), keys.clone());
         tokio::spawn(async move {

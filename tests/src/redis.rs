@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dkvs::{ClientConfig, ServerIndex};
+use dkvs::{Client, ClientConfig, ServerIndex};
 use dkvs_auth::Keys;
 use dkvs_redis::{Config, Inbox};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::keys::secrets;
-use crate::{Cluster, PATIENCE, SILENCE_MAX, TestClient, WALL_MS};
+use crate::{Cluster, PATIENCE, SILENCE_MAX, WALL_MS};
 
 /// A Redis front end. It closes when dropped.
 pub struct RedisFrontEnd {
@@ -56,7 +56,7 @@ impl RedisFrontEnd {
         front_end
     }
 
-    async fn start(cluster: &Cluster, client: TestClient, config: Config) -> Self {
+    async fn start(cluster: &Cluster, client: Client, config: Config) -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970").as_millis();
         let skew = i64::try_from(now).expect("a time") - WALL_MS;
         cluster.skew_all_clocks(skew);

@@ -36,7 +36,7 @@ use std::time::Duration;
 use rand::RngExt;
 use tokio::time::Instant;
 
-pub use self::cluster::{Cluster, TestClient, WALL_MS};
+pub use self::cluster::{Cluster, WALL_MS};
 pub use self::disk::TestDisk;
 pub use self::plan::{Plan, name};
 

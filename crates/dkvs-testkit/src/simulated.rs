@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use dkvs::Client;
 use dkvs_cluster::{HostError, Server};
 use dkvs_net::faults::FaultySocket;
 use dkvs_net::{EndpointConfig, Socket};
@@ -19,7 +18,6 @@ use crate::network::{Network, Port};
 use crate::plan::Plan;
 
 pub type SimCluster = Cluster<Tasks>;
-pub type SimClient = Client;
 
 /// Starts the servers of a plan, and waits until they have agreed on a view.
 pub async fn simulate(plan: Plan) -> SimCluster {

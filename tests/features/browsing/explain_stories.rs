@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use dkvs::{Error, KeyReport, ServerIndex, SiblingState};
+use dkvs::{Client, Error, KeyReport, ServerIndex, SiblingState};
 use dkvs_core::merkle::EntryHash;
 use dkvs_storage::Keyspace;
-use dkvs_testkit::simulated::{SimClient, simulate};
+use dkvs_testkit::simulated::simulate;
 use dkvs_testkit::{Plan, eventually};
 
-async fn explain(client: &SimClient, server: ServerIndex, key: &'static str) -> KeyReport {
+async fn explain(client: &Client, server: ServerIndex, key: &'static str) -> KeyReport {
     client.explain(server, key).await.unwrap()
 }
 

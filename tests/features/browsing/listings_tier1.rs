@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dkvs::{Partition, WallMs};
-use dkvs_tests::{Cluster, Plan, TestClient};
+use dkvs::{Client, Partition, WallMs};
+use dkvs_tests::{Cluster, Plan};
 
 /// All keys, and the number of pages.
-async fn keys(client: &TestClient, records: usize) -> (Vec<Bytes>, usize) {
+async fn keys(client: &Client, records: usize) -> (Vec<Bytes>, usize) {
     let (mut keys, mut pages, mut next) = (Vec::new(), 0, Some(Partition::new(0)));
     while let Some(from) = next {
         let page = client.keys(from, records).await.unwrap();

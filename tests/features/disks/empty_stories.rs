@@ -3,18 +3,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use dkvs::ServerIndex;
 use dkvs::cluster::MemberState;
+use dkvs::{Client, ServerIndex};
 use dkvs_storage::Keyspace;
 use dkvs_testkit::many::{client, delete_all, key, put_all};
-use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::simulated::{SimCluster, simulate};
 use dkvs_testkit::{PATIENCE, Plan, eventually, eventually_within};
 use tokio::time::Instant;
 
 const KEYS: usize = 30;
 
 /// Servers that have all keys.
-async fn filled(plan: Plan) -> (SimCluster, SimClient) {
+async fn filled(plan: Plan) -> (SimCluster, Client) {
     let cluster = simulate(plan).await;
     let client = cluster.client().await;
     let copies = cluster.servers().len().min(3);
@@ -55,7 +55,7 @@ async fn stores_reach(cluster: &SimCluster, what: &str, is_met: impl Fn(usize, u
 }
 
 /// The command `cluster replace --lost X X`.
-async fn replace(cluster: &SimCluster, client: &SimClient, server: ServerIndex) -> u64 {
+async fn replace(cluster: &SimCluster, client: &Client, server: ServerIndex) -> u64 {
     let view = client.cluster().await.unwrap().view;
     let lost = BTreeSet::from([cluster.ring().servers()[server].name.clone()]);
     client.change(view.epoch, Some(view.goal().clone()), &lost).await.unwrap()

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{Error, ServerIndex};
+use dkvs::{Client, Error, ServerIndex};
 use dkvs_core::causal::record::Body;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, Get, OwnerAnswer};
 use dkvs_storage::Keyspace;
 use dkvs_testkit::many::{delete_all, key, put_all};
-use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::simulated::{SimCluster, simulate};
 use dkvs_testkit::{Plan, eventually};
 
 /// The default of `disk_free_bytes_min`.
@@ -67,7 +67,7 @@ async fn fill(cluster: &SimCluster, servers: &[ServerIndex], free_bytes: u64) {
     tokio::time::sleep(SPACE_KNOWN_FOR).await;
 }
 
-async fn value(client: &SimClient, key: &'static str, r: usize) -> Option<Bytes> {
+async fn value(client: &Client, key: &'static str, r: usize) -> Option<Bytes> {
     client.get(key).r(r).await.unwrap().value().unwrap().cloned()
 }
 

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{EXPIRES_MAX, Error, ServerIndex, TTL_MAX};
+use dkvs::{Client, EXPIRES_MAX, Error, ServerIndex, TTL_MAX};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::merkle::EntryHash;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Expiry, Failure, Get, Put, PutBody};
 use dkvs_proto::message::{Durability, Refusal};
 use dkvs_storage::Keyspace;
-use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::simulated::{SimCluster, simulate};
 use dkvs_testkit::{Plan, eventually};
 
 const TTL: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ fn text(text: &str) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(text.as_bytes()))
 }
 
-async fn values(client: &SimClient, key: &'static str) -> Vec<Option<Bytes>> {
+async fn values(client: &Client, key: &'static str) -> Vec<Option<Bytes>> {
     client.get(key).await.unwrap().siblings().to_vec()
 }
 

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{ClientConfig, Error, ServerIndex, ServerName};
+use dkvs::{Client, ClientConfig, Error, ServerIndex, ServerName};
 use dkvs_core::causal::record::Body;
 use dkvs_storage::Keyspace;
-use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::simulated::{SimCluster, simulate};
 use dkvs_testkit::{Plan, SILENCE_MAX, eventually};
 
 const KEY: &str = "k";
@@ -15,7 +15,7 @@ const KEY: &str = "k";
 /// Five servers. The first two or three in the key's order of preference own it. The others can stand in.
 struct Story {
     cluster: SimCluster,
-    client: SimClient,
+    client: Client,
     /// All servers, in the key's order of preference.
     preference: Vec<ServerIndex>,
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use dkvs::{Liveness, ServerIndex};
+use dkvs::{Client, Liveness, ServerIndex};
 use dkvs_core::causal::record::Record;
 use dkvs_storage::Keyspace;
 use dkvs_testkit::background::hints::converged;
 use dkvs_testkit::many::{client, key, put_all};
-use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::simulated::{SimCluster, simulate};
 use dkvs_testkit::{Plan, eventually};
 use futures::{StreamExt, stream};
 
@@ -26,7 +26,7 @@ async fn hinted(cluster: &SimCluster, holders: &[ServerIndex], target: ServerInd
 }
 
 /// Three servers. The last one is down and has missed this number of puts. The others keep hints for it.
-async fn hinting(keys: usize) -> (SimCluster, SimClient, [ServerIndex; 2], ServerIndex) {
+async fn hinting(keys: usize) -> (SimCluster, Client, [ServerIndex; 2], ServerIndex) {
     let mut cluster = simulate(Plan::of(3)).await;
     let client = client(&cluster).await;
     let [up_a, up_b, down] = cluster.servers()[..] else { panic!("three servers") };

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use bytes::Bytes;
-use dkvs::{Error, ServerIndex};
+use dkvs::{Client, Error, ServerIndex};
 use dkvs_core::causal::record::OpId;
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, OwnerAnswer, Put, PutBody};
 use dkvs_testkit::Plan;
-use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::simulated::{SimCluster, simulate};
 use futures::future::join_all;
 
-async fn values(client: &SimClient, key: &'static str) -> Vec<Option<Bytes>> {
+async fn values(client: &Client, key: &'static str) -> Vec<Option<Bytes>> {
     client.get(key).await.unwrap().siblings().to_vec()
 }
 

@@ -1,13 +1,14 @@
 //! Puts that race on real threads.
 
 use bytes::Bytes;
+use dkvs::Client;
 use dkvs_core::causal::record::OpId;
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Put, PutBody};
-use dkvs_tests::{Cluster, PATIENCE, Plan, TestClient};
+use dkvs_tests::{Cluster, PATIENCE, Plan};
 use tokio::time::Instant;
 
-async fn values(client: &TestClient, key: &'static str) -> Vec<Option<Bytes>> {
+async fn values(client: &Client, key: &'static str) -> Vec<Option<Bytes>> {
     client.get(key).await.unwrap().siblings().to_vec()
 }
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use dkvs::ServerIndex;
+use dkvs::{Client, ServerIndex};
 use dkvs_core::ring::servers::ServerEntry;
-use dkvs_tests::{Cluster, Plan, TestClient, eventually, name};
+use dkvs_tests::{Cluster, Plan, eventually, name};
 
-async fn keys_held(client: &TestClient, server: ServerIndex) -> BTreeSet<Bytes> {
+async fn keys_held(client: &Client, server: ServerIndex) -> BTreeSet<Bytes> {
     let mut held = BTreeSet::new();
     let mut after = None;
     loop {

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use dkvs::Client;
 use dkvs_storage::Keyspace;
 use dkvs_testkit::background::reaping::{ROUND, count, reaped, reaping, value};
 use dkvs_testkit::many::{client, delete_all, key, put_all};
-use dkvs_testkit::simulated::{SimClient, SimCluster, simulate};
+use dkvs_testkit::simulated::{SimCluster, simulate};
 use dkvs_testkit::{Plan, eventually};
 use tokio::time::Instant;
 
-async fn forgotten(cluster: &SimCluster, client: &SimClient) -> u64 {
+async fn forgotten(cluster: &SimCluster, client: &Client) -> u64 {
     let mut sum = 0;
     for server in cluster.servers() {
         sum += client.status(server).await.unwrap().reaped;

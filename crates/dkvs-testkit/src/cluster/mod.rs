@@ -30,9 +30,6 @@ use crate::disk::TestDisk;
 use crate::plan::{Plan, name};
 use crate::{PATIENCE, POLL, SILENCE_MAX, eventually};
 
-/// A client of a test cluster.
-pub type TestClient = Client;
-
 /// The time at which the clocks of servers stand still, in milliseconds since 1970.
 pub const WALL_MS: i64 = 1_700_000_000_000;
 
