@@ -55,8 +55,8 @@ pub enum CommandError {
     ReplyTooLong,
     /// The command would block its thread for too long.
     #[error(
-        "ERR the command takes too much work (about 8 million comparisons for a pattern, 32 MiB of sets outside a bundle, or \
-         about 43,000 operations of BITFIELD): use a simpler pattern, or fewer arguments"
+        "ERR the command takes too much work (about 8 million comparisons for a pattern, 32 MiB of sets outside \
+         a bundle, or about 43,000 operations of BITFIELD): use a simpler pattern, or fewer arguments"
     )]
     TooMuchWork,
     /// Like [`ParseError::Syntax`], for commands in which Redis checks the key before the options.
@@ -100,8 +100,8 @@ pub enum CommandError {
     ArgumentsTooLong,
     /// One command or transaction would write too much.
     #[error(
-        "ERR change exceeds maximum allowed size (256 MiB for a stored result, or about 4 million places for LREM; less \
-         on a server with little memory; 16 MiB outside the Redis port): make it in several steps"
+        "ERR change exceeds maximum allowed size (256 MiB for a stored result, or about 4 million places for \
+         LREM; less on a server with little memory; 16 MiB outside the Redis port): make it in several steps"
     )]
     ChangeTooLarge,
     /// One command or transaction would read too many pages.
@@ -133,9 +133,9 @@ pub enum CommandError {
     NeedsAgreement,
     /// A bundle has no space for the change.
     #[error(
-        "OOM this database is full: it takes no new work beyond 15/16 of its limit, which is 32 GiB, or 1 GiB until all \
-         servers run release 0.5. 'dkvs-client largest' shows what fills it. Delete or trim those keys, or move some \
-         to another of the databases 16 to 31"
+        "OOM this database is full: it takes no new work beyond 15/16 of its limit, which is 32 GiB, or 1 GiB \
+         until all servers run release 0.5. 'dkvs-client largest' shows what fills it. Delete or trim those keys, or \
+         move some to another of the databases 16 to 31"
     )]
     BundleFull,
     /// The name of a key in a bundle is too long.

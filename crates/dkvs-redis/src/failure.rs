@@ -106,7 +106,8 @@ impl Failure {
     /// The refusal of values or replies whose total length exceeds `len_max`.
     pub(crate) fn too_many_bytes(what: &str, len_max: usize) -> Self {
         Self::limit(format_args!(
-            "the {what} have more than {len_max} bytes, a limit that follows the server's memory: ask for less at a time"
+            "the {what} have more than {len_max} bytes, a limit that follows the server's memory: ask for less \
+             at a time"
         ))
     }
 

@@ -42,7 +42,8 @@ async fn a_failed_job_shows_all_its_fields_on_a_laptop() {
     );
     let hidden = format!(
         "[...document.querySelectorAll({FIELD_NAMES:?})].filter(name => {{ const box = name.getBoundingClientRect(); \
-         return !name.contains(document.elementFromPoint(box.left + 1, box.bottom - 1)) }}).map(name => name.textContent)"
+         return !name.contains(document.elementFromPoint(box.left + 1, box.bottom - 1)) }}).map(name => \
+         name.textContent)"
     );
     assert_eq!(page.value(&hidden), json!([]));
     let values = page.texts("#value .json");

@@ -15,7 +15,8 @@ use super::pages::{Owner, prepare};
 /// `_` is a number that may be negative, `%` an offset in bytes and `@` one in bits.
 const PATTERNS: &str = "SET 0123456789abcdefghij|SET _ GET|SET '' KEEPTTL|APPEND tail_|APPEND ''|SETRANGE % x|\
     SETRANGE % across-three-chunks|GET|GETRANGE _ _|GETRANGE % -1|STRLEN|GETEX PX 9|GETDEL|INCRBY _|INCRBYFLOAT _.5|\
-    DELIFEQ 0123456789abcdefghij|SETBIT @ 1|SETBIT @ 0|GETBIT @|BITCOUNT _ _|BITCOUNT @ -1 BIT|BITPOS 1 _|BITPOS 0 @ @ BIT|\
+    DELIFEQ 0123456789abcdefghij|SETBIT @ 1|SETBIT @ 0|GETBIT @|BITCOUNT _ _|BITCOUNT @ -1 BIT|BITPOS 1 _|\
+    BITPOS 0 @ @ BIT|\
     BITFIELD SET i64 @ _ GET u13 @ INCRBY i7 @ _|BITFIELD OVERFLOW FAIL INCRBY u2 @ _|TYPE|PTTL|PEXPIRE 5|LLEN|RPUSH a";
 
 fn commands() -> impl Strategy<Value = Vec<Command>> {

@@ -93,7 +93,8 @@ fn explain_tells_what_a_name_is_and_how_to_read_it() {
 #[test]
 fn a_script_learns_of_items_and_of_another_type_but_pays_for_no_search() {
     let cluster = with_each_kind();
-    let hint = "not found\n\"room:7\" is a partition key, with 2 items. Read it with:\n  dkvs-client item range room:7\n";
+    let hint = "not found\n\"room:7\" is a partition key, with 2 items. Read it with:\n  dkvs-client item range \
+        room:7\n";
     cluster.run("get room:7").is(1, "FAIL\n", hint);
     assert_eq!(cluster.run("get --json room:7").stderr, "");
     cluster.run("get mode").is(1, "FAIL\n", "not found\n");

@@ -1,9 +1,9 @@
 //! The cluster's time, by which values expire. The wall clock of this machine may be wrong, so it decides nothing.
 //!
 //! The read of a register returns the median of the servers' clocks, and the monotonic clock extrapolates that. Two
-//! clocks that differ have no median. Then the earlier one judges expiries and the later one sets them, so no live value
-//! is taken for expired. Registers need a majority. Without one the time stays unknown, values are written with their
-//! expiries as they are, and the servers judge them.
+//! clocks that differ have no median. Then the earlier one judges expiries and the later one sets them, so no live
+//! value is taken for expired. Registers need a majority. Without one the time stays unknown, values are written with
+//! their expiries as they are, and the servers judge them.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};

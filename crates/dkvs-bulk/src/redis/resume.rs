@@ -222,7 +222,8 @@ impl Identity {
         let mut run_ids = Vec::new();
         for server in 0..topology.servers() {
             let info = Info::of(&topology.connect(server).await?, "server").await?;
-            let reason = "it does not tell its run_id, so a restart would go unnoticed. Allow INFO, or leave out --resume";
+            let reason = "it does not tell its run_id, so a restart would go unnoticed. Allow INFO, or leave \
+                out --resume";
             run_ids.push(info.text("run_id").ok_or_else(|| failed(url, reason))?.to_owned());
         }
         Ok(Self {
@@ -281,7 +282,8 @@ fn read_saved(
         Ok(saved) if databases(&saved.identity) != databases(identity) => {
             let (from, into) = databases(&saved.identity);
             return Err(io::Error::other(format!(
-                "it has the progress of an import from database {from} into {into}: check the URL and --db, or remove it"
+                "it has the progress of an import from database {from} into {into}: check the URL and --db, or \
+                 remove it"
             )));
         }
         Ok(saved) if saved.identity != *identity => {

@@ -70,7 +70,8 @@ pub(super) fn with_layout(command: Command) -> Command {
     let heading = command.get_styles().get_header();
     let groups = group_lines(&command).join("\n");
     let template = format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}\n\n{heading}Options:{heading:#}\n{{options}}{{after-help}}"
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{groups}\n\n\
+         {heading}Options:{heading:#}\n{{options}}{{after-help}}"
     );
     let asked = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
     command.help_template(template).max_term_width(asked.unwrap_or(COLUMNS))

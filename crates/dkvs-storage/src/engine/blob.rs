@@ -30,8 +30,8 @@ const FILE_LEN_MAX: u64 = 32 << 20;
 /// Longer values bypass the buffer.
 const BUFFER_LEN: usize = 64 << 10;
 
-/// The most files that stay open. Opening a file costs as much as reading a page, and pages are mostly read in the order
-/// of their files.
+/// The most files that stay open. Opening a file costs as much as reading a page, and pages are mostly read in the
+/// order of their files.
 const OPEN_FILES_MAX: usize = 4;
 
 const ENDING: &str = ".blob";

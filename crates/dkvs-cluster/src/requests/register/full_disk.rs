@@ -1,8 +1,8 @@
 //! What a proposer does with changes that full disks refuse.
 //!
-//! A refusal alone does not tell the outcome of a repeated change, because a minority may have accepted an earlier copy.
-//! So the proposer *settles* it: it proposes a state with the same value, which lists the change as refused. A full disk
-//! accepts that like a repair, and no copy of the change can take effect afterwards.
+//! A refusal alone does not tell the outcome of a repeated change, because a minority may have accepted an earlier
+//! copy. So the proposer *settles* it: it proposes a state with the same value, which lists the change as refused. A
+//! full disk accepts that like a repair, and no copy of the change can take effect afterwards.
 //!
 //! If only the proposer had space, its own state has the change. It *takes that back* by leaving the first phase to the
 //! other owners, in a new round, in which they can no longer accept a late copy of the proposal. A new round interrupts

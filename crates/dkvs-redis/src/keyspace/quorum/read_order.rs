@@ -1,7 +1,7 @@
 //! Admits reads of long values in the order in which they began.
 //!
-//! A pipeline's replies leave in that order. If a later value took the reply budget first, an earlier read would wait for
-//! memory that only its own reply can free.
+//! A pipeline's replies leave in that order. If a later value took the reply budget first, an earlier read would wait
+//! for memory that only its own reply can free.
 
 use std::collections::BTreeSet;
 
