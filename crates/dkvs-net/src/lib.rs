@@ -14,7 +14,7 @@
 //!
 //! Invariants:
 //! - an answer is accepted only from the address that was called, and with the request's id;
-//! - a put is executed at most once for each *session* (a calling endpoint) and request id, unless the server has to
+//! - a put is executed at most once for each calling endpoint and request id, unless the server has to
 //!   evict the session;
 //! - no request is started after its caller has given up on it ([`rpc::lease`]);
 //! - only holders of a credential ([`dkvs_auth`]) are answered, and nobody else can read or alter a datagram;

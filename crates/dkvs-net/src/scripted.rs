@@ -1,8 +1,7 @@
 //! A scripted peer for tests, which control every datagram that it sends.
 //!
 //! The peer *seals* (encrypts) and opens datagrams like a real port, but has no socket and follows no protocol rules:
-//! it neither retransmits nor deduplicates. Its keys are derived from its *session*, the id of its process, so they are
-//! not secret.
+//! it neither retransmits nor deduplicates. Its keys are derived from the id of its process, so they are not secret.
 
 use std::io;
 use std::net::SocketAddr;

@@ -127,8 +127,8 @@ struct Facts<'a> {
     has_lost_votes: bool,
     /// Whether the disk may still lack quorum keys that it has lost in a rollback.
     is_unrepaired: bool,
-    /// The *witnesses*, peers that must confirm that this server's disk has lost no votes, whose answers are overdue.
-    /// The server does not vote on registers without them.
+    /// The peers that must confirm that this server's disk has lost no votes, and whose answers are overdue. The server
+    /// does not vote on registers without them.
     overdue_witnesses: Vec<&'a ServerName>,
     /// The cluster's mode of Redis database 0, if this server is set to another.
     other_db0: Option<Db0>,

@@ -66,7 +66,7 @@ pub struct LongRun {
     pub(crate) is_cancelled: Arc<AtomicBool>,
     has_failed: Cell<bool>,
     kept: PageCache,
-    /// The page cache that the front end's other attempts share.
+    /// The page cache that the front end's other transactions share.
     pub(crate) shared: Option<PageCache>,
     /// The total bytes that have been inserted into `kept`, including pages that it has evicted since.
     given_len: Cell<usize>,

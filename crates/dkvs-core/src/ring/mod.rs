@@ -397,7 +397,7 @@ impl Ring {
         owners
     }
 
-    /// The maximal ranges of partitions with one preference list, in order, each with its owners in all layouts.
+    /// The maximal ranges of partitions with one preference list, in order, and their owners in all layouts.
     pub fn ranges_with_owners(&self) -> impl Iterator<Item = (RangeInclusive<u16>, Vec<ServerIndex>)> {
         self.ranges().map(|range| (range.clone(), self.all_owners(Partition::new(*range.start()))))
     }

@@ -35,7 +35,7 @@ pub(crate) struct LocalRequest {
     pub(crate) request: Arc<Request>,
 }
 
-/// An answer on its way back, or a *notice*: a reply of the transport itself, such as `Working` or `Overloaded`.
+/// An answer on its way back, or a notice such as `Working` or `Overloaded`.
 #[derive(Debug)]
 pub(crate) struct Reply {
     pub(crate) id: u64,

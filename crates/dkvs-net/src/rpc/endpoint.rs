@@ -57,8 +57,8 @@ impl Drop for Open {
 
 impl<S: Socket> Endpoint<S> {
     /// A client-only endpoint. Its event loop is a task on the current runtime; if that shuts down, all calls end as
-    /// [closed](crate::CallError::Closed). `seed` determines the *session*, by which servers know this endpoint, and
-    /// the jitter, and must be unpredictable.
+    /// [closed](crate::CallError::Closed). `seed` determines the random id by which servers know this endpoint, and the
+    /// jitter, and must be unpredictable.
     ///
     /// Must be called within a Tokio runtime.
     pub fn start(socket: S, config: EndpointConfig, seed: u64) -> Self {

@@ -1,5 +1,5 @@
 //! The *channels* of one port: the pairs of keys that handshakes have produced. A handshake begins with a hello, and
-//! tells each side the other's *session*, the random id of its process.
+//! tells each side the other's session.
 //!
 //! ```text
 //!   Incoming, by number:   key to open, window ────> session and role of the sender

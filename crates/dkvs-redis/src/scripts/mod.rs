@@ -4,9 +4,9 @@
 //! a copy of its key's value. Its writes and messages take effect together afterwards, or not at all. Servers never see
 //! Lua.
 //!
-//! In a bundle a script may touch all keys. Elsewhere, a script that declares several keys, or a quorum key, first
-//! attempts without any. If it then touches one of them, that attempt is thrown away, and the script runs again on that
-//! key's register. If the key is a quorum key, the script is refused.
+//! In a bundle a script may touch all keys. Elsewhere, a script that declares several keys, or a quorum key, first runs
+//! without any. If it then touches one of them, that attempt is thrown away, and the script runs again on that key's
+//! register. If the key is a quorum key, the script is refused.
 
 pub(crate) mod eval;
 

@@ -1,4 +1,4 @@
-//! Builds a *notice*, which describes this server's copy of a watched key to the client.
+//! Builds the notice that describes this server's copy of a watched key to the client.
 //!
 //! A copy can change without a commit: its value expires, or it becomes usable when the server's startup checks end. So
 //! reading a copy also returns when to read it next.

@@ -1,5 +1,5 @@
-//! A watch session: the keys that one client watches at this owner, and which *notices*, the reports on those keys, the
-//! client has received. A key is *marked* while it may have changed since its last notice.
+//! A watch session: the keys that one client watches at this owner, and which notices the client has received. A key is
+//! *marked* while it may have changed since its last notice.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

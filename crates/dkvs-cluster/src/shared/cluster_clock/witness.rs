@@ -1,5 +1,4 @@
-//! Asks peers, the *witnesses*, for the time before expired values are dropped, so that one fast clock cannot destroy
-//! data.
+//! Asks the witnesses for the time before expired values are dropped, so that one fast clock cannot destroy data.
 //!
 //! The clocks of a datacenter may be wrong together, so the witnesses are in another one, if there is one.
 

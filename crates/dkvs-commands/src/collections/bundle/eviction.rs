@@ -15,8 +15,8 @@ use super::directory::{CHUNK_LEN, Directory, DueKeys, chunks_of};
 use super::entry::{KeyRecord, Timeline, order};
 use crate::tree::{PageLimits, PageSource, Pager};
 
-/// The estimate groups consecutive keys into *runs*. A run has as many keys as precede it, divided by this. So a
-/// million keys need about 200 runs.
+/// The estimate groups consecutive keys into runs. A run has as many keys as precede it, divided by this. So a million
+/// keys need about 200 runs.
 const RUN_DIVISOR: usize = 16;
 
 /// Consecutive keys on a bundle's timeline.

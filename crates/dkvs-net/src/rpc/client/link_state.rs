@@ -35,7 +35,7 @@ pub(super) struct LinkState {
 pub(super) struct Link {
     /// Distinguishes this link from earlier links to the server, whose tasks may still run.
     pub(super) number: u64,
-    /// The *session* of the server: the random id of its process. `None` for a local link.
+    /// The random id of the server's process. `None` for a local link.
     session: Option<u64>,
     /// Whether the server has answered the first ping.
     pub(super) is_open: bool,

@@ -27,7 +27,7 @@ const BUSY_MEMORY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// The *session*, or random id, of the server process that got the requests; 0 before the first handshake.
+    /// The random id of the server process that got the requests; 0 before the first handshake.
     pub(super) session: u64,
     /// When the first request was sent since the server's last frame. Any frame resets it.
     pub(super) unheard: Option<Instant>,

@@ -1,8 +1,7 @@
 //! Calls on a TCP connection of their own. Connections are pooled, and a request is resent if its connection breaks.
 //!
-//! A request keeps its id and its *session*, the id of its endpoint, on every connection, so the server deduplicates
-//! retries. It carries a lease, as by UDP: after an outage, TCP may deliver a put that its caller gave up on minutes
-//! ago.
+//! A request keeps its id and that of its endpoint on every connection, so the server deduplicates retries. It carries
+//! a lease, as by UDP: after an outage, TCP may deliver a put that its caller gave up on minutes ago.
 //!
 //! TCP cannot tell a slow server from a frozen one, whose kernel still accepts connections and bytes. So a call with
 //! failover probes the server by UDP.

@@ -17,7 +17,7 @@ const BACKLOG_PART: usize = 4;
 /// The most ids of long answers that a link remembers. A retransmission of an older request is executed again.
 const ANSWERED_MAX: usize = 16_384;
 
-/// The latest link of each caller, by its *session*, the random id of its endpoint.
+/// The latest link of each caller, by the random id of its endpoint.
 #[derive(Default)]
 pub(super) struct Links(RefCell<BTreeMap<u64, Rc<Inbound>>>);
 

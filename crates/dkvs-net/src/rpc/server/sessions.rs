@@ -1,11 +1,10 @@
 //! At-most-once execution: deduplicates puts, and remembers their answers.
 //!
-//! A *session*, the random id of a calling endpoint, and a request id identify a request in all its transmissions. A
-//! request in progress is not started again. A put's answer is kept until the caller acknowledges it (its datagrams
-//! carry `oldest`, the lowest id that it still waits for), or until no duplicate can arrive (the keys of a *channel*,
-//! from one handshake, expire after a minute). This is RIFL (Lee et al. 2015, *Implementing Linearizability at Large
-//! Scale and Low Latency*) without durability: a restarted server forgets everything, and refuses requests sent before
-//! the restart.
+//! A session and a request id identify a request in all its transmissions. A request in progress is not started again.
+//! A put's answer is kept until the caller acknowledges it (its datagrams carry `oldest`, the lowest id that it still
+//! waits for), or until no duplicate can arrive (the keys of a *channel*, from one handshake, expire after a minute).
+//! This is RIFL (Lee et al. 2015, *Implementing Linearizability at Large Scale and Low Latency*) without durability: a
+//! restarted server forgets everything, and refuses requests sent before the restart.
 //!
 //! Only requests that are not idempotent need a session entry: puts, publishes, and the first transmission of a
 //! register's change. This file calls them all *puts*. Entries are bounded, and a caller can invent sessions for free.

@@ -2,8 +2,8 @@
 //!
 //! A disk that was restored from a copy has its old id, but has lost votes and writes. So each commit with votes raises
 //! the disk's vote counter, and changes of any key raise it once a tick. The other servers store the highest value that
-//! they have received. A server requests that value from these *witnesses* at startup. A value above its own counter
-//! proves a rollback. The server then stops voting, and counts in no read until anti-entropy has repaired it.
+//! they have received. A server requests that value from them at startup. A value above its own counter proves a
+//! rollback. The server then stops voting, and counts in no read until anti-entropy has repaired it.
 //!
 //! In a *recovery*, an operator lets all servers vote again with what they hold. It raises every counter above all
 //! values that were sent before it, so all disks pass that check again.

@@ -1,4 +1,4 @@
-//! Reads a run for a peer that lacks most of them.
+//! Reads a run for a peer that lacks most of its entries.
 
 use std::collections::BTreeSet;
 

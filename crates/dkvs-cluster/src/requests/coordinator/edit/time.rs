@@ -1,7 +1,7 @@
 //! What a write needs to know about the [cluster's time](crate::shared::cluster_clock).
 //!
 //! An edit's effect depends on whether its key has expired, and a put turns its TTL into an expiry. Both effects are
-//! permanent. So these writes wait until *witnesses*, the peers whose clocks this server polls, confirm the time.
+//! permanent. So these writes wait until the peers whose clocks this server polls confirm the time.
 
 use std::time::Duration;
 
