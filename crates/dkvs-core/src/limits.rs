@@ -14,6 +14,10 @@ pub const RECORD_LEN_MAX: usize = 64 * 1024 * 1024;
 /// Longest TTL, in milliseconds: 100 years. Adding it to the wall clock cannot overflow.
 pub const TTL_MS_MAX: u64 = 100 * 365 * 24 * 60 * 60 * 1_000;
 
+/// Earliest expiry time that HTTP and imports accept, to catch wrong units: 1973 in milliseconds, but the year 5138 in
+/// seconds.
+pub const EXPIRES_MIN: u64 = 100_000_000_000;
+
 /// Latest expiry time, in milliseconds since 1970: the largest that fits a timestamp, in the year 10889.
 pub const EXPIRES_MAX: u64 = (1 << 48) - 1;
 

@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, StatusCode, Uri};
 use bytes::Bytes;
 use dkvs::check_key;
 use dkvs::register::{BUNDLES, DATABASES};
+use dkvs_core::limits::EXPIRES_MIN;
 use futures::StreamExt;
 use percent_encoding::percent_decode_str;
 use tokio::time::{Instant, timeout_at};
@@ -77,14 +78,11 @@ pub(crate) fn ttl(seconds: Option<f64>) -> Result<Option<Duration>, Early> {
     ttl.map_err(|_| usage("ttl must be a number of seconds, such as 60 or 0.5"))
 }
 
-/// The earliest expiry accepted, to catch wrong units: 1973 in milliseconds, but the year 5138 in seconds.
-const EXPIRES_MS_MIN: u64 = 100_000_000_000;
-
 pub(crate) fn check_one_expiry(ttl: Option<f64>, expires_ms: Option<u64>) -> Result<(), Early> {
     if ttl.is_some() && expires_ms.is_some() {
         return Err(usage("send either ttl or expires_ms, not both; nothing was written"));
     }
-    if expires_ms.is_some_and(|time| time < EXPIRES_MS_MIN) {
+    if expires_ms.is_some_and(|time| time < EXPIRES_MIN) {
         return Err(usage(
             "expires_ms is before 1973: send milliseconds since 1970, or ttl; nothing was written",
         ));

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use dkvs::register::{BUNDLES, Kind};
 use dkvs::{EXPIRES_MAX, Hlc, WallMs};
 use dkvs_core::item::ItemName;
-use dkvs_core::limits::{KEY_LEN_MAX, SIBLINGS_LEN_MAX};
+use dkvs_core::limits::{EXPIRES_MIN, KEY_LEN_MAX, SIBLINGS_LEN_MAX};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -14,9 +14,6 @@ use crate::format::mistakes::{mistake, other_format};
 use crate::format::text_fields::bytes;
 use crate::format::{elements, line_limits};
 use crate::large::Payload;
-
-/// The earliest expiry accepted, to catch wrong units: 1973 in milliseconds, but the year 5138 in seconds.
-const EXPIRES_MIN: WallMs = 100_000_000_000;
 
 /// The longest first line. That line lists the servers, and the longest possible list fits.
 const START_LEN_MAX: usize = 2 << 20;
