@@ -15,7 +15,7 @@
 //! Invariants:
 //! - an answer is accepted only from the address that was called, and with the request's id;
 //! - a put is executed at most once for each calling endpoint and request id, unless the server has to
-//!   evict the session;
+//!   evict that endpoint's session;
 //! - no request is started after its caller has given up on it ([`rpc::lease`]);
 //! - only holders of a credential ([`dkvs_auth`]) are answered, and nobody else can read or alter a datagram;
 //! - an unverified address is sent fewer bytes than it sent, so a server cannot amplify an attack;

@@ -24,7 +24,7 @@ pub(super) struct KindState {
     scans: Vec<Weak<ScannedRange>>,
 }
 
-/// A range of storage keys that is being scanned for a [run](super::runs), a bulk operation on neighboring keys.
+/// A range of storage keys that is being scanned for a [run](super::runs).
 pub(super) struct ScannedRange {
     range: RangeInclusive<Bytes>,
     /// The storage keys in the range that commits have changed since the scan began.

@@ -1,5 +1,5 @@
 //! The index from watched keys to the sessions that watch them. After a commit, the index marks the key as changed in
-//! every session that watches it.
+//! each of those sessions.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeSet, HashMap};

@@ -1,6 +1,5 @@
-//! Requests between servers about registers: the phases of Paxos, and the background work around them. A *sorted run*
-//! is many registers in storage order. The vote counter ([`VoteCount`]) lets other servers detect a disk that was
-//! rolled back.
+//! Requests between servers about registers: the phases of Paxos, and the background work around them. The vote counter
+//! ([`VoteCount`]) lets other servers detect a disk that was rolled back.
 
 use bytes::Bytes;
 use dkvs_core::membership::view::DiskId;
