@@ -228,7 +228,7 @@ impl<'a> StringDraft<'a> {
         let count = tree.root.count;
         let removed = self.written.range(..count).map(|(position, _)| *position..position + 1).collect();
         let added = self.written.into_iter().map(|(position, chunk)| (position.min(count), chunk)).collect();
-        let root = Splice { removed, added }.apply(&tree, tree.pager.run_limits.change_len_max)?;
+        let root = Splice { removed, added }.apply(&tree, tree.pager.size_limits.change_len_max)?;
         let root = root.ok_or(CommandError::Malformed)?;
         let bytes = Descriptor { root, flat_len: root.len, ..descriptor }.encode();
         Ok(Value { kind: Kind::PAGED_STRING, bytes, expires })
@@ -257,7 +257,7 @@ pub(crate) fn check_string_write(
     let len_max = if pager.is_some() { STRING_LEN_MAX } else { VALUE_LEN_MAX };
     if len > len_max {
         Err(CommandError::TooLong)
-    } else if written_len > WorkBudget(pager).run_limits().string_write_len_max {
+    } else if written_len > WorkBudget(pager).size_limits().string_write_len_max {
         Err(CommandError::ChangeTooLarge)
     } else {
         Ok(())

@@ -7,7 +7,7 @@
 use dkvs_core::register::{ELEMENT_LEN_MAX, VALUE_LEN_MAX};
 
 use crate::error::CommandError;
-use crate::tree::{Pager, RunLimits};
+use crate::tree::{Pager, SizeLimits};
 
 /// The work of looking up, drawing or sorting one element.
 const ELEMENT_WORK: usize = 128;
@@ -17,8 +17,8 @@ const ELEMENT_WORK: usize = 128;
 pub(crate) struct WorkBudget<'a>(pub(crate) Option<&'a Pager<'a>>);
 
 impl<'a> WorkBudget<'a> {
-    pub(crate) fn run_limits(self) -> &'a RunLimits {
-        self.0.map_or(&RunLimits::SHORT, |pager| &pager.run_limits)
+    pub(crate) fn size_limits(self) -> &'a SizeLimits {
+        self.0.map_or(&SizeLimits::SHORT, |pager| &pager.size_limits)
     }
 
     /// The longest element that a command may add.

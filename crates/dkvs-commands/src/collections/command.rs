@@ -182,7 +182,7 @@ impl CollectionCommand {
         let carried_len = self.carried_len();
         if self.is_too_long(budget.element_len_max()) {
             return Err(CommandError::ArgumentsTooLong);
-        } else if carried_len > budget.run_limits().arguments_len_max {
+        } else if carried_len > budget.size_limits().arguments_len_max {
             return Err(CommandError::ChangeTooLarge);
         }
         budget.spend_bytes(carried_len)?;

@@ -109,7 +109,7 @@ impl Draft<'_> {
         if self.table.kind() != Kind::STREAM && edit.added.iter().any(is_too_long) {
             return Err(CommandError::ArgumentsTooLong);
         }
-        let flat_len_max = self.budget.0.map(|pager| pager.run_limits.unpaged_len_max);
+        let flat_len_max = self.budget.0.map(|pager| pager.size_limits.unpaged_len_max);
         let written = match self.table {
             Table::Paged(set) if set.kind == Kind::SORTED_SET && edit.added.is_empty() => {
                 remove_ranks(set, edit.removed)

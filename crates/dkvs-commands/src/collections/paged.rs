@@ -147,7 +147,7 @@ impl<'a> Paged<'a> {
 
     /// Fails if one command may not read all elements.
     pub(super) fn check_whole_pass(&self) -> Result<(), CommandError> {
-        if self.tree.is_longer(&(0..self.len()), self.pager.run_limits.pass_len_max) {
+        if self.tree.is_longer(&(0..self.len()), self.pager.size_limits.pass_len_max) {
             Err(CommandError::ReadTooLarge)
         } else {
             Ok(())
@@ -248,7 +248,7 @@ impl<'a> Paged<'a> {
             let hashed = self.place_by_hash(added, &mut insertions);
             splice.added.extend(hashed.into_iter().map(|placed| (placed.position, placed.entry)));
         }
-        let root = splice.apply(&self.tree, self.pager.run_limits.change_len_max)?;
+        let root = splice.apply(&self.tree, self.pager.size_limits.change_len_max)?;
         Ok(root.map(|root| self.describe(root, insertions)))
     }
 

@@ -51,7 +51,7 @@ pub(super) fn remove_ranks(
     } else {
         let by_name = find_by_name(set, &removed)?;
         removed.extend(by_name);
-        Splice { removed, added: Vec::new() }.apply(&set.tree, set.pager.run_limits.shrinking_len_max)?
+        Splice { removed, added: Vec::new() }.apply(&set.tree, set.pager.size_limits.shrinking_len_max)?
     };
     Ok(root.map(|root| set.describe(root, set.descriptor.insertions)))
 }
@@ -59,7 +59,7 @@ pub(super) fn remove_ranks(
 /// The positions of the second entries, by which names are found, for the members with these ascending ranks.
 fn find_by_name(set: &Paged<'_>, ranks: &[Range<usize>]) -> Result<Vec<Range<usize>>, CommandError> {
     // Each lookup may read a leaf, so this many lookups could exceed the limits for reading or writing pages.
-    if count(ranks) > set.pager.run_limits.pass_len_max / FILL_MAX {
+    if count(ranks) > set.pager.size_limits.pass_len_max / FILL_MAX {
         return Err(CommandError::ChangeTooLarge);
     }
     let mut members = Vec::new();
@@ -111,7 +111,7 @@ fn rebuild(
     })?;
     removed.push(set.hashed());
     let cut = Splice { removed, added: Vec::new() };
-    let Some(by_score) = cut.apply(&set.tree, set.pager.run_limits.shrinking_len_max)? else {
+    let Some(by_score) = cut.apply(&set.tree, set.pager.size_limits.shrinking_len_max)? else {
         return Ok(None);
     };
 

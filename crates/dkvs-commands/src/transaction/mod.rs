@@ -64,6 +64,8 @@
 //! a commit. Most reads need no transaction either, even in a bundle: a front end [runs](run_cached) them on the state
 //! in its read cache.
 
+mod step_kind;
+
 mod working_copy;
 
 mod across;
@@ -98,6 +100,7 @@ pub use self::owner_prefetch::prefetch;
 pub use self::page_commit::PageCommit;
 pub use self::run_pages::{FetchedPages, RunPages};
 pub use self::runner::{Runner, flatten, paginate};
+pub use self::step_kind::StepKind;
 pub use self::tree_transaction::Changes;
 pub use self::working_copy::WorkingCopy;
 pub use self::working_copy::{Evicted, Note, ProcedureLimits, Rewrite, Sighting};

@@ -8,7 +8,7 @@ use dkvs_proto::page::{Page, PageId, PageIds, total_len};
 
 use super::run_source::{Delivery, RunSource};
 use crate::error::CommandError;
-use crate::tree::{LongRun, PageCache, PageLimits, PageMap, PageSource, Pager, RunLimits};
+use crate::tree::{LongRun, PageCache, PageLimits, PageMap, PageSource, Pager, SizeLimits};
 
 /// Even commands that do not depend on each other may need this many runs with a page miss. Read-ahead begins after
 /// them.
@@ -54,7 +54,7 @@ pub struct RunPages {
     read: RefCell<PageMap>,
     /// The rest of the budget, in bytes of pages. `None` once the run is over budget.
     work_left: Cell<Option<usize>>,
-    pub(super) run_limits: RunLimits,
+    pub(super) size_limits: SizeLimits,
     /// The source that takes the place of the fetched pages in a *long run*, which has its own thread and waits for
     /// missing pages.
     long_run: Option<LongRun>,
@@ -71,7 +71,7 @@ impl RunPages {
             limits,
             read: RefCell::default(),
             work_left: Cell::new(Some(usize::MAX)),
-            run_limits: RunLimits::SHORT,
+            size_limits: SizeLimits::SHORT,
             long_run: None,
         }
     }
@@ -87,14 +87,14 @@ impl RunPages {
     #[must_use]
     pub fn with_commands_max(self, count: usize) -> Self {
         let commands_max = count / (self.fetched.missed_runs as usize + 1);
-        Self { run_limits: RunLimits { commands_max, ..self.run_limits }, ..self }
+        Self { size_limits: SizeLimits { commands_max, ..self.size_limits }, ..self }
     }
 
     /// Makes this a long run, with the limits and the page source of `long_run`.
     #[must_use]
     pub fn with_long_run(self, mut long_run: LongRun) -> Self {
         long_run.shared.clone_from(&self.cache);
-        Self { run_limits: long_run.run_limits(), long_run: Some(long_run), ..self }
+        Self { size_limits: long_run.size_limits(), long_run: Some(long_run), ..self }
     }
 
     /// Whether the run has exceeded its work budget. Its result must then be discarded.

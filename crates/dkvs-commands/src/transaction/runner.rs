@@ -48,7 +48,7 @@ impl<'a> Runner<'a> {
     /// Lowers the bytes of stored pages that a command may read, for a server with little memory.
     #[must_use]
     pub fn with_read_len_max(mut self, len_max: usize) -> Self {
-        let limits = &mut self.pager.run_limits;
+        let limits = &mut self.pager.size_limits;
         limits.read_len_max = limits.read_len_max.min(len_max);
         self
     }

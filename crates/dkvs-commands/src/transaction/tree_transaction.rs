@@ -21,7 +21,7 @@ use crate::events::Event;
 use crate::items::Items;
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::tree::{CHANGE_LEN_MAX, Fault, Pager, RunLimits};
+use crate::tree::{CHANGE_LEN_MAX, Fault, Pager, SizeLimits};
 
 /// A run drops the new pages that later commands have replaced, once they may have this many bytes.
 const SCRATCH_LEN_MAX: usize = 1 << 20;
@@ -58,7 +58,7 @@ impl<'a> TreeTransaction<'a> {
     pub(super) fn on(pages: Option<&'a RunPages>, is_bundle: bool) -> Self {
         let pager = pages.map(|pages| {
             let mut pager = Pager::new(pages.source(), pages.limits, pages.ids);
-            pager.run_limits = pages.run_limits;
+            pager.size_limits = pages.size_limits;
             pager.flat_string_len_max = pages.limits.flat_string_len_max(is_bundle);
             pager
         });
@@ -98,8 +98,8 @@ impl<'a> TreeTransaction<'a> {
         self.pager.as_ref()?.stream_event.get()
     }
 
-    pub(super) fn limits(&self) -> &'a RunLimits {
-        self.pages.map_or(&RunLimits::SHORT, |pages| &pages.run_limits)
+    pub(super) fn limits(&self) -> &'a SizeLimits {
+        self.pages.map_or(&SizeLimits::SHORT, |pages| &pages.size_limits)
     }
 
     /// Runs `work`, which is not a command, within the limits of a command. `None` if it misses a page of the tree
@@ -111,7 +111,7 @@ impl<'a> TreeTransaction<'a> {
     ) -> Result<Option<A>, CommandError> {
         let missed_before = self.missed();
         let pager = self.pager.as_ref().ok_or(CommandError::Malformed)?;
-        pager.begin_command(pager.run_limits.reply_len_max);
+        pager.begin_command(pager.size_limits.reply_len_max);
         let result = work(pager);
         let checked = pager.check();
         self.note_misses(missed_before, || root);
@@ -192,7 +192,7 @@ impl<'a> TreeTransaction<'a> {
     fn apply(&self, command: &Command, slot: &mut Slot) -> Reply {
         let Some(pager) = &self.pager else { return command.run_with(slot, None) };
         let was_changed = std::mem::take(&mut slot.is_changed);
-        let reply = pager.guard(slot, pager.run_limits.reply_len_max, |slot| {
+        let reply = pager.guard(slot, pager.size_limits.reply_len_max, |slot| {
             let reply = command.run_with(slot, Some(pager));
             // The value gets pages now, because each further command would otherwise copy the whole collection.
             if slot.is_changed

@@ -1,7 +1,7 @@
 //! The sizes of trees, and the limits of one attempt at some commands.
 //!
 //! A short step keeps all its pages in memory, and a [long](super::long_run) one fetches and uploads them as it goes.
-//! Both execute the same code. They differ in their [`RunLimits`], and in their [source of pages](super::PageSource).
+//! Both execute the same code. They differ in their [`SizeLimits`], and in their [source of pages](super::PageSource).
 
 use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
 use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX, Value};
@@ -70,7 +70,7 @@ impl PageLimits {
 
 /// How much one attempt may do. Each length is in bytes, and `usize::MAX` means no limit.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RunLimits {
+pub(crate) struct SizeLimits {
     /// The commands of one transaction. A front end sets it to `StepLimits::short_commands_max` if a long step may
     /// follow.
     pub(crate) commands_max: usize,
@@ -105,7 +105,7 @@ pub(crate) struct RunLimits {
     pub(crate) touched_len_max: usize,
 }
 
-impl RunLimits {
+impl SizeLimits {
     /// The limits of an attempt that keeps all its pages in memory, and commits them in one proposal.
     pub(crate) const SHORT: Self = Self {
         commands_max: usize::MAX,

@@ -20,7 +20,7 @@ use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Page, PageId, total_len};
 
 use super::cache::PageCache;
-use super::limits::RunLimits;
+use super::limits::SizeLimits;
 use super::read::FILL_MAX;
 use super::source::{PageLookup, PageMap, PageSource};
 use crate::error::LONG_STEP_LEN_MAX;
@@ -140,10 +140,9 @@ impl LongRun {
         Self { value_len_max: self.value_len_max.min(len_max), ..self }
     }
 
-    /// The attempt's limits. A long step evicts and uploads pages, so only what a command holds in one piece has a
-    /// limit.
-    pub(crate) fn run_limits(&self) -> RunLimits {
-        RunLimits {
+    /// A long step evicts and uploads pages, so only what a command holds in one piece has a limit.
+    pub(crate) fn size_limits(&self) -> SizeLimits {
+        SizeLimits {
             commands_max: usize::MAX,
             arguments_len_max: usize::MAX,
             read_len_max: usize::MAX,

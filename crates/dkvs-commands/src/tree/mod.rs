@@ -36,7 +36,7 @@ mod long_run;
 pub use self::builder::TreeBuilder;
 pub use self::cache::PageCache;
 pub use self::limits::PageLimits;
-pub(crate) use self::limits::{CHANGE_LEN_MAX, RunLimits, SOURCES_LEN_MAX, UNPAGED_LEN_MAX};
+pub(crate) use self::limits::{CHANGE_LEN_MAX, SOURCES_LEN_MAX, SizeLimits, UNPAGED_LEN_MAX};
 pub use self::long_run::{AskOwners, LongRun, PageRequest, StepLimits};
 pub(crate) use self::pager::{Fault, Pager, fits_proposal};
 pub(crate) use self::pass::Route;

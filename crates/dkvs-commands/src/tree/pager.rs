@@ -10,7 +10,7 @@ use dkvs_core::register::{Kind, Value};
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::page::{Child, Descriptor, Page, PageId, PageIds, reachable};
 
-use super::limits::{CHANGE_LEN_MAX, PageLimits, RunLimits};
+use super::limits::{CHANGE_LEN_MAX, PageLimits, SizeLimits};
 use super::source::{PageLookup, PageMap, PageSource};
 use crate::error::{CommandError, LONG_REPLY_LEN_MAX};
 use crate::events::Event;
@@ -44,7 +44,7 @@ impl From<Fault> for CommandError {
 pub(crate) struct Pager<'a> {
     source: &'a dyn PageSource,
     pub(crate) limits: PageLimits,
-    pub(crate) run_limits: RunLimits,
+    pub(crate) size_limits: SizeLimits,
     /// A string longer than this gets pages.
     pub(crate) flat_string_len_max: usize,
     pub(crate) ids: Cell<PageIds>,
@@ -70,7 +70,7 @@ impl<'a> Pager<'a> {
         Self {
             source,
             limits,
-            run_limits: RunLimits::SHORT,
+            size_limits: SizeLimits::SHORT,
             flat_string_len_max: limits.flat_string_len_max(false),
             ids: Cell::new(ids),
             made: RefCell::default(),
@@ -113,7 +113,7 @@ impl<'a> Pager<'a> {
     pub(crate) fn begin_command(&self, reply_len_max: usize) {
         self.fault.set(None);
         self.is_stopped.set(false);
-        self.read_len_left.set(self.run_limits.read_len_max);
+        self.read_len_left.set(self.size_limits.read_len_max);
         self.reply_len_max.set(reply_len_max);
     }
 
@@ -253,7 +253,7 @@ pub(crate) fn fits_proposal<'p>(
     after: Option<&Value>,
 ) -> bool {
     pages.len() <= LIST_LEN_MAX
-        && pages.map(charged_len).sum::<usize>() <= RunLimits::SHORT.proposal_len_max(before, after)
+        && pages.map(charged_len).sum::<usize>() <= SizeLimits::SHORT.proposal_len_max(before, after)
 }
 
 fn collection_len(slot: &Slot) -> usize {

@@ -51,7 +51,7 @@ impl Tree<'_> {
         if let Some(top) = self.top() {
             // A pass over listed positions never ends early unless it fails, so the inner pages already show whether it
             // is too long. Without this check, a front end would fill its memory with leaves before it hit the limit.
-            let len_max = self.pager.run_limits.pass_len_max;
+            let len_max = self.pager.size_limits.pass_len_max;
             if matches!(route, Route::Listed(_)) && self.root.len > len_max {
                 if self.leaves_len(top, 0, route) > len_max {
                     return Err(CommandError::ReadTooLarge);

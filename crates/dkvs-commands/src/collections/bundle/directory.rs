@@ -149,7 +149,7 @@ pub(crate) fn write(
     // The entries were added in the order of their names, which this stable sort keeps among equal tree keys.
     splice.added.sort_by_key(|(_, entry)| key_of(entry));
     match &directory {
-        Some(directory) => splice.apply(&directory.tree, pager.run_limits.change_len_max),
+        Some(directory) => splice.apply(&directory.tree, pager.size_limits.change_len_max),
         None => Ok(build_from(DIRECTORY_LEVEL, splice.added.into_iter().map(|(_, entry)| entry), pager)),
     }
 }

@@ -111,7 +111,7 @@ impl<'a> Records<'a> {
     fn change(&mut self, address: Address, record: Option<Vec<u8>>) -> Result<(), CommandError> {
         self.budget.spend_elements(1)?;
         self.changed_len += record.as_ref().unwrap_or(&address).len();
-        if self.changed_len > self.budget.run_limits().change_len_max {
+        if self.changed_len > self.budget.size_limits().change_len_max {
             return Err(CommandError::ChangeTooLarge);
         }
         self.changed.insert(address, record);

@@ -120,7 +120,7 @@ impl WorkingCopy<'_> {
 /// Copies a value's tree, if it has one, because no page may belong to two keys.
 fn with_new_pages(value: Value, pager: &Pager<'_>) -> Result<Value, CommandError> {
     let Some(descriptor) = Descriptor::of(&value) else { return Ok(value) };
-    if descriptor.root.len > pager.run_limits.change_len_max {
+    if descriptor.root.len > pager.size_limits.change_len_max {
         return Err(CommandError::ChangeTooLarge);
     }
     let root = copy(descriptor.root.id, None, pager).ok_or(CommandError::Malformed)?;

@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicBool;
 use super::WorkingCopy;
 use crate::error::CommandError;
 use crate::transaction::run_source::RunSource;
-use crate::tree::RunLimits;
+use crate::tree::SizeLimits;
 
 /// The limits of the front end's own work on a working copy, such as a script. The front end sets and applies them.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +46,7 @@ impl<'a> WorkingCopy<'a> {
         self.tree.source()?.cancellation().cloned()
     }
 
-    pub(in crate::transaction) fn limits(&self) -> &'a RunLimits {
+    pub(in crate::transaction) fn limits(&self) -> &'a SizeLimits {
         self.tree.limits()
     }
 

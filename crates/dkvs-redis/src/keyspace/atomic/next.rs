@@ -28,6 +28,8 @@
 //! | a long step holds the register | the server is not stopping | wait |
 //! | the bundle is full | it may still have expired keys, or keys to evict | purge |
 
+use dkvs_commands::transaction::StepKind;
+
 use super::jobs::Outcome;
 use crate::failure::{Failure, FailureKind};
 
@@ -39,8 +41,7 @@ const OUTPACED: Failure = Failure::of(
 /// The circumstances of an attempt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Attempt {
-    /// Whether the attempt ran as a short step, in a cluster that supports long steps.
-    pub(super) can_become_long: bool,
+    pub(super) kind: StepKind,
     /// Whether the attempt's batch may also delete expired keys, so that those deletions may be the cause of a refusal.
     pub(super) may_purge: bool,
     /// Whether the step has reached its limit of slow attempts. Another attempt would probably lose to other writers
@@ -112,11 +113,11 @@ pub(super) fn next(attempt: &Attempt, ended: Ended) -> Next {
         Ended::Decided { outcomes, chunks_owed } => attempt.reply(outcomes, chunks_owed),
 
         Ended::Outdated { .. } if !attempt.is_outpaced => Next::Reread,
-        Ended::Outdated { count: 1 } if attempt.can_become_long => Next::BecomeLong,
+        Ended::Outdated { count: 1 } if attempt.kind.can_become_long() => Next::BecomeLong,
         Ended::Outdated { count: 1 } => attempt.fail(1, OUTPACED),
         Ended::Outdated { count } => Next::Separate { count },
 
-        Ended::Refused { count: 1, failure } if attempt.can_become_long && is_oversized(&failure) => {
+        Ended::Refused { count: 1, failure } if attempt.kind.can_become_long() && is_oversized(&failure) => {
             Next::BecomeLong
         }
         Ended::Refused { count: 1, failure } if !attempt.may_purge => attempt.fail(1, failure),
@@ -174,13 +175,13 @@ mod tests {
 
     /// The first attempt of a batch on a register.
     const SHORT: Attempt = Attempt {
-        can_become_long: true,
+        kind: StepKind::Short,
         may_purge: false,
         is_outpaced: false,
         purge_chunks: Some(4),
         is_stopping: false,
     };
-    const LONG: Attempt = Attempt { can_become_long: false, ..SHORT };
+    const LONG: Attempt = Attempt { kind: StepKind::Long, ..SHORT };
     const WITH_PURGE: Attempt = Attempt { may_purge: true, ..SHORT };
 
     const DONE: Outcome = Ok(Applied { results: None, replies_len: 0, effect: None });

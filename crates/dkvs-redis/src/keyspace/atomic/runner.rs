@@ -1,16 +1,11 @@
-//! What differs between a *short* step, which runs in a batch, and a [long](super::long_steps) one, which runs alone
-//! with higher limits: the source of pages, the limits of scripts, and the rules for retries.
-//!
-//! The lower layers have their own such differences. `StepRules` in the client library sets the timeout and the
-//! *reservation*, during which the proposer holds back other changes of the register. `RunLimits` in `dkvs-commands`
-//! sets the sizes.
+//! Runs a batch on a snapshot, in the way that the [`StepKind`] asks for. A short step runs on the front end's own
+//! thread if it is quick, and else on a worker. A [long](super::long_steps) one has a thread of its own.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dkvs::register::Transaction as RegisterTransaction;
 use dkvs_commands::CommandError;
-use dkvs_commands::transaction::{Miss, ProcedureLimits, RunPages};
+use dkvs_commands::transaction::{Miss, ProcedureLimits, RunPages, StepKind};
 
 use super::Registers;
 use super::batch::{Batch, Ran};
@@ -31,31 +26,11 @@ pub(super) enum StepRunner<'a> {
     Long(LongStep<'a>),
 }
 
-/// When a step stops repeating attempts that fail because other writers commit first.
-#[derive(Clone, Copy)]
-pub(super) struct RetryRules {
-    /// An attempt is slow if its runs, and the fetches between them, take at least this long.
-    pub(super) slow_from: Duration,
-    pub(super) slow_attempts_max: usize,
-    pub(super) can_become_long: bool,
-}
-
-impl RetryRules {
-    /// The rules for a short step. Its reservation would expire during an attempt of more than a second, so such an
-    /// attempt might never commit while another writer is active.
-    const SHORT: Self =
-        Self { slow_from: Duration::from_secs(1), slow_attempts_max: 1, can_become_long: true };
-
-    /// The rules for a long step. Its attempt is outdated only if it loses its reservation or its pages, as in a
-    /// failover. A purge before a refusal ends the step, so the count of attempts then starts again.
-    const LONG: Self = Self { slow_from: Duration::ZERO, slow_attempts_max: 5, can_become_long: false };
-}
-
 impl StepRunner<'_> {
-    pub(super) fn retry_rules(&self) -> RetryRules {
+    pub(super) fn kind(&self) -> StepKind {
         match self {
-            Self::Long(_) => RetryRules::LONG,
-            Self::Short { .. } => RetryRules::SHORT,
+            Self::Short { .. } => StepKind::Short,
+            Self::Long(_) => StepKind::Long,
         }
     }
 

@@ -39,7 +39,7 @@ struct Step<'a> {
     registers: &'a Registers,
     transaction: RegisterTransaction,
     runner: StepRunner<'a>,
-    /// How many of the step's attempts were slow, by the runner's rules.
+    /// How many of the step's attempts were slow.
     slow_attempts: usize,
     /// See [`Attempt::may_purge`].
     may_purge: bool,
@@ -121,11 +121,11 @@ impl<'a> Step<'a> {
     }
 
     fn circumstances(&self, queue: &Queue<'_>) -> Attempt {
-        let rules = self.runner.retry_rules();
+        let kind = self.runner.kind();
         Attempt {
-            can_become_long: rules.can_become_long,
+            kind,
             may_purge: self.may_purge,
-            is_outpaced: self.slow_attempts >= rules.slow_attempts_max,
+            is_outpaced: self.slow_attempts >= kind.slow_attempts_max(),
             purge_chunks: queue.purge_chunks(),
             is_stopping: self.registers.long_steps.is_stopping(),
         }
@@ -162,7 +162,7 @@ impl<'a> Step<'a> {
             purges: is_shared && queue.name.keyspace().shared_register().is_some(),
             is_cache: self.registers.evicts_from(&queue.name),
             has_tracked_keys: self.registers.audience.tracking.has_keys_in(queue.name.db),
-            may_become_long: self.runner.retry_rules().can_become_long,
+            may_become_long: self.runner.kind().can_become_long(),
             procedure_limits: self.runner.procedure_limits(),
         }
     }
@@ -179,13 +179,13 @@ impl<'a> Step<'a> {
         let count = batch.transactions.len();
         let ran = ran.map_err(|failure| Ended::Refused { count, failure })?;
 
-        let rules = self.runner.retry_rules();
-        self.slow_attempts += usize::from(began.elapsed() >= rules.slow_from);
+        let kind = self.runner.kind();
+        self.slow_attempts += usize::from(kind.is_slow(began.elapsed()));
 
         let ran = ran.ok_or(Ended::Outdated { count })?;
         match &ran.outcomes[..] {
             // The transaction may still succeed as a long step, so there is nothing to commit yet.
-            [Err(failure)] if rules.can_become_long && is_oversized(failure) => {
+            [Err(failure)] if kind.can_become_long() && is_oversized(failure) => {
                 Err(Ended::Refused { count: 1, failure: failure.clone() })
             }
             _ => Ok(ran),

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::Changes;
+use dkvs_commands::transaction::{Changes, StepKind};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::Value;
 use dkvs_core::register::state::Stamp;
@@ -22,6 +22,9 @@ use crate::error::Error;
 use crate::failure_reason::FailureReason;
 use crate::register::id::PendingChange;
 use crate::register::shared::ProposerHint;
+
+/// The time of this many short runs is not charged to the timeout, which should bound only the wait for the cluster.
+const UNTIMED_RUNS: usize = 3;
 
 /// The request that stores the result of a run.
 pub(super) struct Commit {
@@ -44,7 +47,12 @@ impl Transaction {
                 self.run.take().ok_or_else(|| Error::Usage("a transaction reads before it ends".into()))?;
             let run_time = run.began.elapsed();
             self.runs += 1;
-            self.start = (self.rules.timeout_start)(self.start, run_time, self.runs);
+            match self.kind {
+                StepKind::Short if self.runs <= UNTIMED_RUNS => self.start += run_time,
+                StepKind::Short => {}
+                // A long step gets a whole timeout for its commit.
+                StepKind::Long => self.start = Instant::now(),
+            }
             if !slot.is_changed {
                 return Ok(self.end_unchanged(run).await);
             }
@@ -161,7 +169,7 @@ impl Transaction {
             Action::Commit { command, version: run.version, stamp, has_your_time: false }
         };
         let is_batched = has_company && run.reservation.is_none();
-        let may_lack_pages = run.timekeeper.is_none() || self.rules.uploads_pages;
+        let may_lack_pages = run.timekeeper.is_none() || self.kind.uploads_pages();
         let commit = Commit { action, may_lack_pages, _waiting };
         self.send_commit(commit, is_batched, run.timekeeper).await
     }

@@ -20,7 +20,7 @@
 //!
 //! A transaction that is too large for that runs once, as a [long step](long_step).
 //!
-//! [`read`] takes the snapshot, and [`commit`] ends the run. Both follow the [`step_rules`] of a short or a long step.
+//! [`read`] takes the snapshot, and [`commit`] ends the run. Both follow the [`StepKind`].
 //!
 //! # Invariants
 //! - A snapshot has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
@@ -35,9 +35,8 @@ pub(super) mod forecast;
 mod long_step;
 mod read;
 pub(super) mod snapshot;
-mod step_rules;
 
-use dkvs_commands::transaction::{Miss, RunPages};
+use dkvs_commands::transaction::{Miss, RunPages, StepKind};
 use dkvs_core::register::state::Stamp;
 use dkvs_proto::message::register::Action;
 use tokio::time::Instant;
@@ -45,7 +44,6 @@ use tokio::time::Instant;
 use self::commit::Commit;
 use self::forecast::{Forecast, SnapshotSource};
 use self::long_step::LongRunState;
-use self::step_rules::{LONG, SHORT, StepRules};
 use super::id::PendingChange;
 use super::pages::reader::PageReader;
 use super::propose::Executed;
@@ -61,7 +59,7 @@ const HOLD_MS: u16 = 100;
 /// repeat until `end` returns a version.
 pub struct Transaction {
     register: Register,
-    rules: &'static StepRules,
+    kind: StepKind,
     /// Where the next run gets its snapshot. After the last run, this is advice for the register's next transaction.
     forecast: Forecast,
     /// Whether other clients are known to write the register too.
@@ -111,7 +109,7 @@ impl Register {
     pub fn transaction(&self, forecast: Forecast) -> Transaction {
         Transaction {
             register: self.clone(),
-            rules: &SHORT,
+            kind: StepKind::Short,
             is_contended: matches!(forecast.source, SnapshotSource::Reservation),
             forecast,
             start: Instant::now(),
@@ -183,7 +181,7 @@ impl Transaction {
     /// ends, the caller [serves](Self::serve) its requests, and calls [`keep_alive`](Self::keep_alive) a few times a
     /// second.
     pub fn make_long(&mut self, may_write: bool) {
-        self.rules = &LONG;
+        self.kind = StepKind::Long;
         self.forecast.source = if may_write { SnapshotSource::Reservation } else { SnapshotSource::Read };
     }
 

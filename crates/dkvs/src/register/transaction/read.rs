@@ -2,14 +2,16 @@
 //! direct read, from a *reservation*, which also makes other writers wait, or from a *guess* that the register still
 //! has what this client wrote last.
 
+use dkvs_commands::transaction::StepKind;
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
-use dkvs_proto::message::register::Outcome;
+use dkvs_proto::message::register::{Action, Outcome};
 use futures::future::BoxFuture;
 
 use super::forecast::SnapshotSource;
+use super::long_step::{LongRunState, long_reservation};
 use super::snapshot::{RegisterSnapshot, with_clock};
 use super::{Reservation, Transaction, TransactionRun};
 use crate::error::Error;
@@ -48,7 +50,9 @@ impl Transaction {
             let reader = run.reader.insert(self.previous_reader.take().unwrap_or_else(new));
             reader.move_to(slot.value.as_ref());
             reader.catch_up(slot.value.as_ref()).await;
-            run.long_step = (self.rules.start_renewals)(&self.register, &run);
+            if self.kind == StepKind::Long {
+                run.long_step = Some(Box::new(LongRunState::start(&self.register, &run)));
+            }
             let is_guess = run.timekeeper.is_none();
             let snapshot = RegisterSnapshot { slot, clock, version: run.version, is_guess, is_bundle };
             self.run = Some(run);
@@ -73,7 +77,10 @@ impl Transaction {
     async fn reserve(&mut self) -> Result<Taken, Error> {
         self.enter_window().await?;
         let (stamp, waiting) = self.register.client.commit_stamp(&self.register.name);
-        let action = (self.rules.reservation)(stamp.op, self.hold_ms);
+        let action = match self.kind {
+            StepKind::Short => Action::ReserveStored { op: stamp.op, hold_ms: self.hold_ms },
+            StepKind::Long => long_reservation(stamp.op),
+        };
         let reserved = self.submit(action, false, None).await?;
         let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
         let reply = Reply::decode(reply).ok_or_else(nonsense)?;
