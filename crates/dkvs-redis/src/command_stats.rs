@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs_metrics::to_f64;
-use dkvs_proto::message::refused::RefusalReason;
+use dkvs_transaction::jobs::calls::{KeyLookups, ScriptCalls};
 use rustc_hash::FxHashMap;
 
 use crate::lock;
@@ -29,32 +29,6 @@ pub(crate) type SharedCounts = [u64; 5];
 struct Calls {
     count: AtomicU64,
     total_ns: AtomicU64,
-}
-
-/// Keyspace hits and misses. As in Redis, a key is counted each time that a command names it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct KeyLookups {
-    pub(crate) hits: u64,
-    pub(crate) misses: u64,
-}
-
-/// The commands of one attempt at a script. A script may run several times, and all attempts but the last are
-/// discarded. So each attempt keeps its own numbers, which are added to the totals with its reply.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct ScriptCalls {
-    /// The calls of each command, by its name in the command table.
-    counts: BTreeMap<&'static str, u64>,
-    lookups: KeyLookups,
-    /// Set if DKVS refused a command that Redis would have run, and the script caught the error. The script's reply
-    /// then does not show the refusal.
-    pub(crate) caught_refusal: Option<RefusalReason>,
-}
-
-impl ScriptCalls {
-    pub(crate) fn add(&mut self, name: &'static str, lookups: KeyLookups) {
-        *self.counts.entry(name).or_default() += 1;
-        self.lookups.add(lookups);
-    }
 }
 
 impl CommandStats {

@@ -16,19 +16,19 @@ use dkvs_metrics::busy_keys::BusyKeys;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::activity::FrontEndActivity;
 use dkvs_proto::message::refused::RefusalReason;
+use dkvs_transaction::backpressure::Backpressure;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::machine::workers::Workers;
+use dkvs_transaction::{BundleSizes, Transactions, machine};
 use tokio::time::Instant;
 
 use crate::clients::Clients;
 use crate::command_stats::CommandStats;
 use crate::config::Config;
-use crate::failure::Failure;
-use crate::keyspace::atomic::{Audience, BundleSizes, Registers};
-use crate::keyspace::backpressure::Backpressure;
+use crate::keyspace::atomic::{Audience, Registers};
 use crate::keyspace::blocked::Blocked;
 use crate::keyspace::databases::Databases;
 use crate::keyspace::quorum::{Edits, QuorumClient, Reads, Writes};
-use crate::machine;
-use crate::machine::workers::Workers;
 use crate::peers::Peers;
 use crate::peers::drain::Drain;
 use crate::pubsub::Subscriptions;
@@ -91,14 +91,22 @@ impl FrontEnd {
         let subscriptions = Arc::new(Subscriptions::new(budget.clone(), config.master_name.clone()));
         let peers = Peers::new(cluster.clone(), subscriptions.clone(), config.inbox.clone());
         let tracking = Tracking::new();
-        let registers = Arc::new(Registers::new(
+        let audience = Audience {
+            tracking: tracking.clone(),
+            peers: peers.clone(),
+            evicted_keys: config.evicted_keys.clone(),
+            inbox: config.inbox.clone(),
+        };
+        let transactions = Arc::new(Transactions::new(
             cluster.clone(),
             backpressure.clone(),
             workers.clone(),
             cluster.page_memory().unwrap_or_else(machine::page_memory),
-            BundleSizes::new(&config),
-            Audience { tracking: tracking.clone(), peers: peers.clone() },
+            BundleSizes::new(config.eviction.clone(), config.db0),
+            Arc::new(audience),
         ));
+        let registers =
+            Arc::new(Registers::new(cluster.clone(), backpressure.clone(), transactions, tracking.clone()));
         let reads = Reads::new(quorum_client.clone(), budget.clone());
         Self {
             writes: Writes::new(quorum_client.clone(), reads.clone(), cluster.value_len_max()),
@@ -230,7 +238,7 @@ impl FrontEnd {
     pub(crate) fn tick(&self) {
         self.clients.check(self.config.idle_max, &self.config.credentials);
         self.peers.held_up.tick();
-        self.config.metrics.set_long_steps(self.registers.long_steps.reports());
+        self.config.metrics.set_long_steps(self.registers.transactions.long_steps.reports());
         let commands = self.command_stats.total();
         let before = self.commands_at_tick.swap(commands, Ordering::Relaxed);
         self.commands_per_s.store(commands.saturating_sub(before), Ordering::Relaxed);

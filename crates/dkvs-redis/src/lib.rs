@@ -4,7 +4,7 @@
 //!   listener ──> connection ──> commands ─┬─> keyspace::quorum ───> quorum keys   database 0
 //!                    │                    ├─> keyspace::atomic ─┬─> registers     databases 1 to 15
 //!                 session                 │       │             └─> bundles       databases 16 to 31
-//!                                         │       └─ scripts, on workers
+//!                                         │       └─ dkvs-transaction: scripts, MULTI
 //!                                         └─> pubsub ──> peers ───> other front ends
 //! ```
 //! Commands behave as in Redis 7.2, as far as a leaderless store allows. Concurrent writes of a quorum key leave
@@ -22,17 +22,13 @@ mod command_stats;
 mod commands;
 mod config;
 mod connection;
-mod failure;
 mod front_end;
 mod invalidations;
 mod keyspace;
 mod listener;
-mod machine;
 mod metrics;
 mod peers;
-mod procedure_limits;
 mod pubsub;
-mod reply_budget;
 mod request_budget;
 mod requests;
 mod scripts;

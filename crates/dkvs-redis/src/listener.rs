@@ -136,8 +136,8 @@ async fn run(
     background.spawn(async move {
         following.databases.follow(&following.config.inbox, || drop(following.peers.follow_ring())).await;
     });
-    background.spawn(front_end.registers.clone().purge_in_background());
-    background.spawn(front_end.registers.clone().evict_in_background());
+    background.spawn(front_end.registers.transactions.clone().purge_in_background());
+    background.spawn(front_end.registers.transactions.clone().evict_in_background());
     background.spawn(front_end.registers.clone().follow_tracked_keys());
     background.spawn(front_end.tracking.clone().run());
     background.spawn(front_end.peers.clone().announce_held_up());
@@ -149,7 +149,7 @@ async fn run(
         let address = front_end.config.announce.clone().unwrap_or_else(|| Address::of(bound));
         let reporting = front_end.clone();
         let activity = move || reporting.activity();
-        let long_steps = front_end.registers.long_steps.clone();
+        let long_steps = front_end.registers.transactions.long_steps.clone();
         let inbox = front_end.config.inbox.clone();
         background.spawn(inbox.serve(front_end.peers.clone(), long_steps, address, activity));
     }
@@ -192,7 +192,7 @@ async fn run(
     let mut ended = pin!(async { while connections.join_next().await.is_some() {} });
     // After half of the grace period, long scripts and transactions are ended, so that their clients get an error.
     if timeout(STOP_GRACE / 2, &mut ended).await.is_err() {
-        front_end.registers.long_steps.stop();
+        front_end.registers.transactions.long_steps.stop();
         // Connections that are left are closed when the set is dropped.
         let _ = timeout(STOP_GRACE / 2, ended).await;
     }

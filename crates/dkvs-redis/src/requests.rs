@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Client, Context, Error, Get, Hlc, KeyPage, MergingKey, Put, Quorum, Scope, TTL_MAX, WallMs};
+use dkvs_transaction::machine::time;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-
-use crate::machine::time;
 
 /// A connection's N, R, W and scope. `None` means the cluster's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]

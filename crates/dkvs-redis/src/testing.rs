@@ -11,6 +11,9 @@ use dkvs_commands::transaction::WorkingCopy;
 use dkvs_lua::Script;
 use dkvs_metrics::Budget;
 use dkvs_resp::{Reply, Version};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::Procedure;
+use dkvs_transaction::{machine, procedure_limits};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio_util::sync::CancellationToken;
@@ -20,15 +23,11 @@ use crate::commands::table;
 use crate::config::Config;
 pub use crate::connection::transport::ByteStream;
 use crate::connection::transport::Transport;
-use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::atomic::Procedure;
 use crate::listener::{Accepted, serve_all};
-use crate::machine;
-pub use crate::machine::Machine;
-use crate::procedure_limits;
 use crate::pubsub::Subscriptions;
 use crate::scripts::Invocation;
+pub use dkvs_transaction::machine::Machine;
 
 /// The stack that [`run_script`] needs.
 pub const STACK_LEN: usize = dkvs_lua::STACK_LEN;

@@ -11,7 +11,7 @@
 //! A transaction that reaches a [limit](Failure::is_limit) is rolled back as a whole. Some limits apply to the batch's
 //! whole commit, so earlier transactions may be the cause. Therefore only the first transaction of a batch fails at a
 //! limit. Any other runs again, as the first of the next batch. The same holds if a bundle is full, but has expired
-//! keys or may evict some. Those keys are deleted ([purged](super::purge)) first.
+//! keys or may evict some. Those keys are deleted ([purged](crate::purge)) first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +23,12 @@ use dkvs_commands::{CommandError, Slot};
 use dkvs_proto::message::register::Effect;
 use tokio::time::Instant;
 
-use super::jobs::{Job, Outcome, Transaction};
 use crate::failure::{Failure, FailureKind};
+use crate::jobs::{Job, Outcome, Transaction};
 
 /// No further transaction joins a batch once this many jobs (commands or scripts) have run, their replies have this
 /// many bytes, or this much time has passed.
-pub(super) const JOBS_MAX: usize = 4_096;
+pub(crate) const JOBS_MAX: usize = 4_096;
 const REPLIES_LEN_MAX: usize = 16 << 20;
 const TIME_MAX: Duration = Duration::from_millis(10);
 
@@ -43,50 +43,50 @@ const TOO_MANY_EVENTS: Failure =
     Failure::of(FailureKind::Oversized, "ERR the step has too many keyspace events");
 
 /// Transactions that may share a commit.
-pub(super) struct Batch {
+pub(crate) struct Batch {
     /// The register's key.
-    pub(super) key: Bytes,
-    pub(super) snapshot: RegisterSnapshot,
-    pub(super) transactions: Vec<Arc<Transaction>>,
+    pub(crate) key: Bytes,
+    pub(crate) snapshot: RegisterSnapshot,
+    pub(crate) transactions: Vec<Arc<Transaction>>,
     /// How many of the transactions arrived before the snapshot was read. The others are latecomers.
-    pub(super) older_len: usize,
+    pub(crate) older_len: usize,
     /// Whether the batch also deletes one *chunk*, a bounded number, of a bundle's expired keys.
-    pub(super) purges: bool,
-    /// Whether the register is a bundle that [evicts](super::eviction).
-    pub(super) is_cache: bool,
+    pub(crate) purges: bool,
+    /// Whether the register is a bundle that [evicts](crate::purge::eviction).
+    pub(crate) is_cache: bool,
     /// Whether clients of this front end cache some of the register's keys.
-    pub(super) has_tracked_keys: bool,
+    pub(crate) has_tracked_keys: bool,
     /// Whether its first transaction, if it exceeds the limits of a batch, runs again as a [long
-    /// step](super::long_steps).
-    pub(super) may_become_long: bool,
-    pub(super) procedure_limits: ProcedureLimits,
+    /// step](crate::long_step).
+    pub(crate) may_become_long: bool,
+    pub(crate) procedure_limits: ProcedureLimits,
 }
 
 /// The result of a [`Batch`].
-pub(super) struct Ran {
-    pub(super) slot: Slot,
-    pub(super) changes: Changes,
+pub(crate) struct Ran {
+    pub(crate) slot: Slot,
+    pub(crate) changes: Changes,
     /// The outcomes of a prefix of the transactions. Empty only if all are latecomers.
-    pub(super) outcomes: Vec<Outcome>,
-    pub(super) has_used_time: bool,
+    pub(crate) outcomes: Vec<Outcome>,
+    pub(crate) has_used_time: bool,
     /// Whether its only changes are deletions of a bundle's expired keys, so that the replies hold without a commit.
-    pub(super) has_only_read: bool,
+    pub(crate) has_only_read: bool,
     /// Whether the batch has found a key that expired so recently that another server may still consider it live.
-    pub(super) has_fresh_expiry: bool,
+    pub(crate) has_fresh_expiry: bool,
     /// How many more chunks of expired keys to purge, to keep pace with the keys with an expiry that the batch has
     /// written.
-    pub(super) chunks_owed: usize,
+    pub(crate) chunks_owed: usize,
     /// How many keys the batch has deleted because they had expired.
-    pub(super) expired_count: u64,
+    pub(crate) expired_count: u64,
     /// The keyspace events, and the reads and writes of keys that clients cache, to [announce](super::notifications)
     /// once the batch is committed.
-    pub(super) notes: Vec<Note>,
+    pub(crate) notes: Vec<Note>,
 }
 
 impl Batch {
     /// Runs the batch. `pages` is `None` in a cluster without pages. The inner error is a limit that the changes exceed
     /// together.
-    pub(super) fn run(&self, pages: Option<&RunPages>) -> Result<Result<Ran, CommandError>, Miss> {
+    pub(crate) fn run(&self, pages: Option<&RunPages>) -> Result<Result<Ran, CommandError>, Miss> {
         let mut copy = self.snapshot.working_copy(pages);
         copy.procedure_limits = self.procedure_limits;
         if self.has_tracked_keys {
@@ -106,7 +106,9 @@ impl Batch {
                 break;
             }
             copy.savepoint();
-            copy.track_reads(transaction.tracked.as_ref().filter(|tracked| tracked.is_cached).map(|_| index));
+            copy.track_reads(
+                transaction.tracked.as_ref().filter(|tracked| tracked.is_cached()).map(|_| index),
+            );
             copy.track_own_writes(transaction.no_loop().map(|_| index));
             let mut outcome = transaction.run(&self.key, &mut copy, self.snapshot.version);
             if self.may_become_long && copy.has_lost_events() {
@@ -177,7 +179,7 @@ impl Batch {
     }
 
     /// The result if the batch could not run at all. Its first transaction fails.
-    pub(super) fn failed(&self, failure: Failure) -> Ran {
+    pub(crate) fn failed(&self, failure: Failure) -> Ran {
         Ran {
             slot: self.snapshot.slot.clone(),
             changes: Changes::default(),
@@ -193,7 +195,7 @@ impl Batch {
 
     /// How many bytes of pages the batch may touch on the front end's own thread. `None` if it needs a worker in any
     /// case.
-    pub(super) fn inline_work_left(&self) -> Option<usize> {
+    pub(crate) fn inline_work_left(&self) -> Option<usize> {
         let mut jobs = self.transactions.iter().flat_map(|transaction| &transaction.jobs);
         jobs.try_fold(INLINE_LEN_MAX, |left, job| {
             if matches!(job, Job::Procedure(procedure) if !procedure.is_quick()) {
@@ -203,7 +205,7 @@ impl Batch {
         })
     }
 
-    pub(super) fn value_len(&self) -> usize {
+    pub(crate) fn value_len(&self) -> usize {
         self.snapshot.slot.value.as_ref().map_or(0, |value| value.bytes.len())
     }
 
@@ -226,7 +228,7 @@ mod tests {
     use dkvs_core::register::state::Reading;
 
     use super::*;
-    use crate::keyspace::atomic::{Done, Watched};
+    use crate::jobs::{Done, Watched};
     use crate::procedure_limits;
     use crate::reply_budget::values_len_max;
 

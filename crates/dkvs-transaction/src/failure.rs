@@ -21,7 +21,7 @@ const OVERSIZED: [CommandError; 3] =
 
 /// An error reply.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Failure {
+pub struct Failure {
     kind: FailureKind,
     /// The error text, whose first word is the error code.
     text: Cow<'static, str>,
@@ -29,7 +29,7 @@ pub(crate) struct Failure {
 
 /// Why a command has failed. Only a command that fails with `Unknown` may have written anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FailureKind {
+pub enum FailureKind {
     /// The command is wrong, or does not fit the value. As in Redis, its script or transaction may go on.
     Invalid,
     /// A *refusal*: DKVS rejects a command that Redis would have run. Many libraries swallow errors, so refusals are
@@ -56,55 +56,63 @@ pub(crate) enum FailureKind {
 }
 
 impl Failure {
-    pub(crate) const SYNTAX: Self = Self::fixed("ERR syntax error");
-    pub(crate) const NO_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
-    pub(crate) const STOPPING: Self = Self::fixed("ERR the server is stopping");
-    pub(crate) const PAGE_MISS: Self = Self::of(FailureKind::PageMiss, "ERR the run lacked some pages");
-    pub(crate) const ACROSS_DATABASES: Self = Self::of(
+    /// Redis's error for arguments that it cannot parse.
+    pub const SYNTAX: Self = Self::fixed("ERR syntax error");
+    /// Redis's error for an argument that should be an integer.
+    pub const NO_INTEGER: Self = Self::fixed("ERR value is not an integer or out of range");
+    /// The server stops before the command has its reply.
+    pub const STOPPING: Self = Self::fixed("ERR the server is stopping");
+    /// Aborts a procedure that lacks pages.
+    pub const PAGE_MISS: Self = Self::of(FailureKind::PageMiss, "ERR the run lacked some pages");
+    /// The refusal of a step with keys in several databases.
+    pub const ACROSS_DATABASES: Self = Self::of(
         FailureKind::Refused(RefusalReason::Unsupported),
         "ERR a step across databases is not supported: DKVS needs all its keys in the same one",
     );
-    pub(crate) const NO_WAITER_MEMORY: Self = Self::of(
+    /// No further client can subscribe or block.
+    pub const NO_WAITER_MEMORY: Self = Self::of(
         FailureKind::NoSpace,
         "OOM subscriptions and blocked commands take all of their share of the memory, or of redis_request_bytes_max",
     );
 
-    pub(crate) const NO_CREDENTIAL: Self = Self::fixed("NOAUTH Authentication required.");
-    pub(crate) const WRONG_CREDENTIAL: Self =
+    /// The client has not authenticated.
+    pub const NO_CREDENTIAL: Self = Self::fixed("NOAUTH Authentication required.");
+    /// The cluster does not accept the credential.
+    pub const WRONG_CREDENTIAL: Self =
         Self::fixed("WRONGPASS invalid username-password pair or user is disabled.");
 
     /// `text` begins with the error code.
-    pub(crate) const fn of(kind: FailureKind, text: &'static str) -> Self {
+    pub const fn of(kind: FailureKind, text: &'static str) -> Self {
         Self { kind, text: Cow::Borrowed(text) }
     }
 
     /// Like [`of`](Self::of), for a text that is built at run time.
-    pub(crate) fn new(kind: FailureKind, text: String) -> Self {
+    pub fn new(kind: FailureKind, text: String) -> Self {
         Self { kind, text: text.into() }
     }
 
     /// An [invalid](FailureKind::Invalid) command. `text` begins with the error code.
-    pub(crate) const fn fixed(text: &'static str) -> Self {
+    pub const fn fixed(text: &'static str) -> Self {
         Self::of(FailureKind::Invalid, text)
     }
 
     /// An [invalid](FailureKind::Invalid) command, with the code `ERR`.
-    pub(crate) fn other(text: impl Display) -> Self {
+    pub fn other(text: impl Display) -> Self {
         Self::new(FailureKind::Invalid, format!("ERR {text}"))
     }
 
     /// The refusal of a command that Redis would have run, with the code `ERR`.
-    pub(crate) fn refused(reason: RefusalReason, text: impl Display) -> Self {
+    pub fn refused(reason: RefusalReason, text: impl Display) -> Self {
         Self::new(FailureKind::Refused(reason), format!("ERR {text}"))
     }
 
     /// The refusal of a size or an amount of work that exceeds a limit of DKVS.
-    pub(crate) fn limit(text: impl Display) -> Self {
+    pub fn limit(text: impl Display) -> Self {
         Self::refused(RefusalReason::Limit, text)
     }
 
     /// The refusal of values or replies whose total length exceeds `len_max`.
-    pub(crate) fn too_many_bytes(what: &str, len_max: usize) -> Self {
+    pub fn too_many_bytes(what: &str, len_max: usize) -> Self {
         Self::limit(format_args!(
             "the {what} have more than {len_max} bytes, a limit that follows the server's memory: ask for less \
              at a time"
@@ -112,58 +120,59 @@ impl Failure {
     }
 
     /// A command or an option that DKVS lacks.
-    pub(crate) fn unsupported(text: impl Display) -> Self {
+    pub fn unsupported(text: impl Display) -> Self {
         Self::refused(RefusalReason::Unsupported, text)
     }
 
     /// The refusal of a step with several keys outside a bundle. Advice on the fix is appended to `text`.
-    pub(crate) fn several_keys(text: impl Display) -> Self {
+    pub fn several_keys(text: impl Display) -> Self {
         Self::refused(RefusalReason::SeveralKeys, format_args!("{text}: {SEVERAL_KEYS_CURE}"))
     }
 
-    pub(crate) fn arity(command: &str) -> Self {
+    /// The command has too few or too many arguments.
+    pub fn arity(command: &str) -> Self {
         Self::other(format_args!("wrong number of arguments for '{command}' command"))
     }
 
     /// The refusal of a command that the client's role does not allow.
-    pub(crate) fn forbidden(command: &str) -> Self {
+    pub fn forbidden(command: &str) -> Self {
         let text = format!("NOPERM this user has no permissions to run the '{command}' command");
         Self::new(FailureKind::Invalid, text)
     }
 
     /// Wraps this failure in the `EXECABORT` error of an `EXEC` that had no effect.
-    pub(crate) fn aborting(&self) -> Self {
+    pub fn aborting(&self) -> Self {
         let reason = self.text.trim_start_matches("ERR ");
         Self::new(self.kind, format!("EXECABORT Transaction discarded because of: {reason}"))
     }
 
     /// The refusal, by quorum keys, of a command that needs an atomic read-modify-write.
-    pub(crate) fn needs_register(command: &str) -> Self {
+    pub fn needs_register(command: &str) -> Self {
         let text =
             format_args!("{command} needs a consistent key: end your Redis URL with /16 to use database 16");
         Self::refused(RefusalReason::QuorumKeys, text)
     }
 
     /// Extends a [`needs_register`](Self::needs_register) refusal with a second fix: letting the key merge.
-    pub(crate) fn or_merge(self) -> Self {
+    pub fn or_merge(self) -> Self {
         let text = format!("{}. Or name the key in --redis-merge-keys, if its changes may merge", self.text);
         Self::new(self.kind, text)
     }
 
     /// The refusal of a value that is too long. It has a text of its own, because Redis's error names
     /// `proto-max-bulk-len`, which is far above this limit.
-    pub(crate) fn value_too_long() -> Self {
+    pub fn value_too_long() -> Self {
         let text = "ERR string exceeds maximum allowed size (64 MiB)";
         Self::of(FailureKind::Refused(RefusalReason::Limit), text)
     }
 
     /// The refusal of a command that reads one key and changes another.
-    pub(crate) fn needs_bundle(command: &str) -> Self {
+    pub fn needs_bundle(command: &str) -> Self {
         Self::several_keys(format_args!("{} does not work in this database", command.to_uppercase()))
     }
 
     /// Marks the failure of a multi-key command that has already changed other keys, or may have.
-    pub(crate) fn after_others(self) -> Self {
+    pub fn after_others(self) -> Self {
         if self.kind == FailureKind::Unknown {
             self
         } else {
@@ -172,16 +181,17 @@ impl Failure {
     }
 
     /// Adds the key to the text.
-    pub(crate) fn of_key(self, key: &[u8]) -> Self {
+    pub fn of_key(self, key: &[u8]) -> Self {
         Self::new(self.kind, format!("{} (key {})", self.text, String::from_utf8_lossy(key)))
     }
 
-    pub(crate) fn kind(&self) -> FailureKind {
+    /// Why the command has failed.
+    pub fn kind(&self) -> FailureKind {
         self.kind
     }
 
     /// The outcome under which the operation metrics record this failure.
-    pub(crate) fn outcome(&self) -> Outcome {
+    pub fn outcome(&self) -> Outcome {
         use FailureKind::{
             BundleFull, Conflict, Held, Invalid, NoSpace, Oversized, PageMiss, Refused, Unavailable, Unknown,
         };
@@ -193,7 +203,7 @@ impl Failure {
     }
 
     /// The reason for the refusal, if Redis would have run the command.
-    pub(crate) fn refusal(&self) -> Option<RefusalReason> {
+    pub fn refusal(&self) -> Option<RefusalReason> {
         use FailureKind::{
             BundleFull, Conflict, Held, Invalid, NoSpace, Oversized, PageMiss, Refused, Unavailable, Unknown,
         };
@@ -205,7 +215,7 @@ impl Failure {
     }
 
     /// Whether the command may succeed if it is simply repeated. A full disk needs an operator.
-    pub(crate) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(
             self.kind,
             FailureKind::Conflict | FailureKind::Held | FailureKind::Unavailable | FailureKind::Unknown
@@ -215,7 +225,7 @@ impl Failure {
     /// Whether the command hit a limit of DKVS: a size, an amount of work, or one key per step outside a bundle.
     /// Programs that were written for Redis do not expect such an error, so it rolls back their whole script or
     /// transaction.
-    pub(crate) fn is_limit(&self) -> bool {
+    pub fn is_limit(&self) -> bool {
         matches!(
             self.kind,
             FailureKind::Oversized | FailureKind::Refused(RefusalReason::Limit | RefusalReason::SeveralKeys)
@@ -223,7 +233,7 @@ impl Failure {
     }
 
     /// Converts a reply that reports a [limit](Self::is_limit) into a failure, and returns any other reply unchanged.
-    pub(crate) fn unless_limit(reply: OperationReply) -> Result<OperationReply, Self> {
+    pub fn unless_limit(reply: OperationReply) -> Result<OperationReply, Self> {
         if let OperationReply::Error(error) = reply
             && Self::from(error).is_limit()
         {
@@ -232,7 +242,8 @@ impl Failure {
         Ok(reply)
     }
 
-    pub(crate) fn text(&self) -> &str {
+    /// The error text, whose first word is the error code.
+    pub fn text(&self) -> &str {
         &self.text
     }
 }

@@ -9,14 +9,6 @@
 //! | What does an outage do? | fails the command | fails the command | closes the connection |
 //! | Does a front end learn of the others' writes? | no | no | yes, by following it |
 
-pub(crate) mod atomic;
-pub(crate) mod backpressure;
-pub(crate) mod blocked;
-pub(crate) mod databases;
-pub(crate) mod pops;
-pub(crate) mod quorum;
-pub(crate) mod stream_reads;
-
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,7 +17,8 @@ use dkvs::register::{BUNDLES, Register};
 
 /// The keys of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Keyspace {
+pub enum Keyspace {
+    /// Each key is a quorum key.
     Quorum,
     /// Each key is a register, in the namespace with this number.
     Registers(u8),
@@ -35,7 +28,7 @@ pub(crate) enum Keyspace {
 
 /// What a client experiences while the owners of its keys are unreachable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outage {
+pub enum Outage {
     /// The command gets an error. The connection stays useful, because other keys have other owners.
     FailsCommand,
     /// All keys are unavailable, so the database behaves like a Redis that is down.
@@ -44,20 +37,22 @@ pub(crate) enum Outage {
 
 /// The database and key of a register, or of a key in a bundle.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct RegisterName {
-    pub(crate) db: u8,
-    pub(crate) key: Bytes,
+pub struct RegisterName {
+    /// The number under which the cluster stores the database.
+    pub db: u8,
+    /// The key, which is empty for a bundle's own register.
+    pub key: Bytes,
 }
 
 impl Keyspace {
     /// The keys of any database but 0.
-    pub(crate) fn numbered(db: u8) -> Self {
+    pub fn numbered(db: u8) -> Self {
         if BUNDLES.contains(&db) { Self::Bundle(db) } else { Self::Registers(db) }
     }
 
     /// The number under which the cluster stores the keys. It may differ from the selected number, because database 0
     /// can be an alias of a bundle.
-    pub(crate) fn db(self) -> u8 {
+    pub fn db(self) -> u8 {
         match self {
             Self::Quorum => 0,
             Self::Registers(db) | Self::Bundle(db) => db,
@@ -65,7 +60,7 @@ impl Keyspace {
     }
 
     /// The register that all keys share. `None` if each key is stored by itself.
-    pub(crate) fn shared_register(self) -> Option<RegisterName> {
+    pub fn shared_register(self) -> Option<RegisterName> {
         match self {
             Self::Bundle(db) => Some(RegisterName::of_bundle(db)),
             Self::Registers(_) | Self::Quorum => None,
@@ -73,7 +68,7 @@ impl Keyspace {
     }
 
     /// The one register that holds all these keys, if there is one.
-    pub(crate) fn register_of<'k>(self, keys: impl IntoIterator<Item = &'k Bytes>) -> Option<RegisterName> {
+    pub fn register_of<'k>(self, keys: impl IntoIterator<Item = &'k Bytes>) -> Option<RegisterName> {
         let Self::Registers(db) = self else { return self.shared_register() };
         let mut keys = keys.into_iter();
         let first = keys.next()?;
@@ -81,7 +76,7 @@ impl Keyspace {
     }
 
     /// Whether the owners of a key can run a command on it. The owners of a bundle see only commits.
-    pub(crate) fn owners_run_commands(self) -> bool {
+    pub fn owners_run_commands(self) -> bool {
         match self {
             Self::Quorum | Self::Registers(_) => true,
             Self::Bundle(_) => false,
@@ -90,11 +85,12 @@ impl Keyspace {
 
     /// Whether a front end sees all changes of the keys that its clients cache, also those made through other front
     /// ends. Otherwise clients may cache the keys only for a moment.
-    pub(crate) fn is_followed(self) -> bool {
+    pub fn is_followed(self) -> bool {
         self.shared_register().is_some()
     }
 
-    pub(crate) fn outage(self) -> Outage {
+    /// What an outage does to its clients.
+    pub fn outage(self) -> Outage {
         match self {
             Self::Quorum | Self::Registers(_) => Outage::FailsCommand,
             Self::Bundle(_) => Outage::ClosesConnection,
@@ -105,7 +101,7 @@ impl Keyspace {
 impl Outage {
     /// How long a write with an unknown outcome waits to learn that outcome. Many libraries resend a write after a
     /// closed connection, so the wait keeps it from being applied twice in a short outage.
-    pub(crate) fn write_wait_max(self) -> Duration {
+    pub fn write_wait_max(self) -> Duration {
         match self {
             Self::FailsCommand => Duration::ZERO,
             Self::ClosesConnection => Duration::from_secs(5),
@@ -115,21 +111,22 @@ impl Outage {
 
 impl RegisterName {
     /// The name of a bundle's register, which holds all its keys.
-    pub(crate) fn of_bundle(db: u8) -> Self {
+    pub fn of_bundle(db: u8) -> Self {
         Self { db, key: Bytes::new() }
     }
 
-    pub(crate) fn keyspace(&self) -> Keyspace {
+    /// The keys of its database.
+    pub fn keyspace(&self) -> Keyspace {
         Keyspace::numbered(self.db)
     }
 
     /// The name of the register that holds this key: the bundle's, or else the key's own.
-    pub(crate) fn home(self) -> Self {
+    pub fn home(self) -> Self {
         self.keyspace().shared_register().unwrap_or(self)
     }
 
     /// The register that holds the key. A `timeout` of `None` is the client's usual one.
-    pub(crate) fn register(&self, cluster: &Client, timeout: Option<Duration>) -> Register {
+    pub fn register(&self, cluster: &Client, timeout: Option<Duration>) -> Register {
         let register = match self.keyspace() {
             Keyspace::Bundle(db) => cluster.bundle(db),
             Keyspace::Registers(_) | Keyspace::Quorum => cluster.register(self.db, self.key.clone()),

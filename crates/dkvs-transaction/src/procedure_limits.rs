@@ -6,15 +6,18 @@ use dkvs_commands::transaction::ProcedureLimits;
 use dkvs_metrics::memory::{self, Share};
 
 use crate::machine::workers::script_bytes_max;
-use crate::pubsub::MESSAGE_LEN_MAX;
+
+/// The longest published message, with its channel.
+pub const MESSAGE_LEN_MAX: usize = 8 << 20;
 
 /// The most keys in the reply to `KEYS`.
-pub(crate) const KEYS_MAX: usize = 2_000_000;
+pub const KEYS_MAX: usize = 2_000_000;
 
 /// The most keys that `KEYS` or `SCAN` returns in a short step.
-pub(crate) const SHORT_STEP_KEYS_MAX: usize = 100_000;
+pub const SHORT_STEP_KEYS_MAX: usize = 100_000;
 
-pub(crate) fn short() -> ProcedureLimits {
+/// The limits in a short step.
+pub fn short() -> ProcedureLimits {
     ProcedureLimits {
         listed_keys_max: SHORT_STEP_KEYS_MAX,
         bitop_len_max: 64 << 20,
@@ -25,7 +28,8 @@ pub(crate) fn short() -> ProcedureLimits {
     }
 }
 
-pub(crate) fn long() -> ProcedureLimits {
+/// The limits in a long step.
+pub fn long() -> ProcedureLimits {
     ProcedureLimits {
         listed_keys_max: KEYS_MAX,
         bitop_len_max: usize::MAX,

@@ -13,10 +13,10 @@ use tokio::time::timeout_at;
 use crate::failure::{Failure, FailureKind};
 
 /// Longer values are referenced instead of copied, so clients that read the same value share its memory.
-pub(crate) const COPY_LEN_MAX: usize = 32 * 1024;
+pub const COPY_LEN_MAX: usize = 32 * 1024;
 
 /// Shorter results are not charged. A connection has only a few hundred of them.
-pub(crate) const FREE_LEN_MAX: usize = 2 * 1024;
+pub const FREE_LEN_MAX: usize = 2 * 1024;
 
 /// [`ReplyValues`] charges its values in increments of this many bytes.
 const CHARGE_LEN: usize = 64 * 1024;
@@ -26,14 +26,17 @@ const CHARGE_LEN: usize = 64 * 1024;
 const SHORT_VALUES_LEN: usize = 1024 * 1024;
 
 /// A client that makes no progress for this long is evicted while the budget is overdrawn.
-pub(crate) const STALL_MAX: Duration = Duration::from_secs(2);
+pub const STALL_MAX: Duration = Duration::from_secs(2);
 
 /// Long reads fail once the budget has been overdrawn for this long. This breaks the deadlock in which unfinished
 /// `MGET`s hold all of it.
 const EXHAUSTED_MAX: Duration = Duration::from_secs(5);
 
+/// A result that is charged to the reply budget until it is dropped.
+pub type Charged<A> = (A, Option<Permit>);
+
 /// The values of one reply, while a command reads them. They count against the budget until this is dropped.
-pub(crate) struct ReplyValues {
+pub struct ReplyValues {
     budget: Budget,
     charges: Vec<Permit>,
     len: usize,
@@ -43,7 +46,8 @@ pub(crate) struct ReplyValues {
 }
 
 impl ReplyValues {
-    pub(crate) fn new(budget: &Budget) -> Self {
+    /// Begins a reply without values.
+    pub fn new(budget: &Budget) -> Self {
         Self {
             budget: budget.clone(),
             charges: Vec::new(),
@@ -55,7 +59,7 @@ impl ReplyValues {
     }
 
     /// Accounts for a value that appears `count` times in the reply.
-    pub(crate) async fn add(&mut self, value_len: usize, count: usize) -> Result<(), Failure> {
+    pub async fn add(&mut self, value_len: usize, count: usize) -> Result<(), Failure> {
         self.len += value_len * count;
         self.short_len += if value_len <= COPY_LEN_MAX { value_len * count } else { 0 };
         if self.len > self.len_max {
@@ -73,17 +77,17 @@ impl ReplyValues {
 }
 
 /// Limit on the bytes of values in the reply to an `MGET` or a transaction, which is held in memory as a whole.
-pub(crate) fn values_len_max() -> usize {
+pub fn values_len_max() -> usize {
     memory::share(Share::StepValue)
 }
 
 /// Charges a result of `len` bytes, unless it is short.
-pub(crate) fn charge(budget: &Budget, len: usize) -> Option<Permit> {
+pub fn charge(budget: &Budget, len: usize) -> Option<Permit> {
     if len > FREE_LEN_MAX { Some(budget.charge(len)) } else { None }
 }
 
 /// Waits until the budget is no longer overdrawn, or fails after [`EXHAUSTED_MAX`].
-pub(crate) async fn admit(budget: &Budget) -> Result<(), Failure> {
+pub async fn admit(budget: &Budget) -> Result<(), Failure> {
     while let Some(since) = budget.overdrawn_since() {
         if since.elapsed() >= EXHAUSTED_MAX {
             let text = format!(

@@ -7,14 +7,14 @@
 use bytes::Bytes;
 use dkvs_commands::ParseError;
 use dkvs_commands::transaction::WorkingCopy;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::{Procedure, Returned};
+use dkvs_transaction::machine;
+use dkvs_transaction::reply_budget::values_len_max;
 use smallvec::SmallVec;
 
 use super::plan::{KeyOperation, Plan};
 use super::spec::{Answer, CallContext, Spec};
-use crate::failure::Failure;
-use crate::keyspace::atomic::{Procedure, Returned};
-use crate::machine;
-use crate::reply_budget::values_len_max;
 use crate::session::Session;
 
 /// A [quick](Spec::is_quick) command with at most this many words runs on the front end's own thread, and not on a

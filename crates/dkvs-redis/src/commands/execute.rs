@@ -6,6 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs::Client;
 use dkvs_commands::{Class, Command, Reply as OperationReply, Slot};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
+use dkvs_transaction::reply_budget::{Charged, ReplyValues};
 use futures::future::Either;
 use futures::{FutureExt, StreamExt, stream};
 
@@ -14,12 +17,8 @@ use super::merging;
 use super::tasks::{CONCURRENT_KEYS_MAX, all_written, check_keys, each, start};
 use crate::commands::plan::{Finish, KeyOperation, Plan, finished};
 use crate::commands::spec::{Handler, Running, Spec};
-use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::atomic::Charged;
 use crate::keyspace::quorum::Fetched;
-use crate::keyspace::{Keyspace, RegisterName};
-use crate::reply_budget::ReplyValues;
 use crate::session::{Caller, Session};
 
 /// Starts a command, whether or not the result is polled. If `should_transact` is set, a command on one register joins

@@ -6,34 +6,27 @@
 use bytes::Bytes;
 use dkvs_commands::is;
 use dkvs_resp::Reply;
+use dkvs_transaction::jobs::calls::KeyLookups;
 
 use super::spec::{Answer, Spec};
-use crate::command_stats::KeyLookups;
 
 /// The reply of `TTL` and its variants for an absent key.
 const NO_KEY: i64 = -2;
 
-impl KeyLookups {
-    /// The lookups of one command. Writes have none, unless they reply with the old value.
-    pub(crate) fn of(spec: &Spec, arguments: &[Bytes], answer: &Answer) -> Self {
-        let Ok(reply) = answer else { return Self::default() };
-        if !reads_keys(spec, arguments) {
-            return Self::default();
-        }
-        let keys = spec.keys.of(arguments).count() + spec.movable_keys(arguments).map_or(0, <[_]>::len);
-        let hits = match (spec.name, reply) {
-            ("mget", Reply::Array(values)) => values.iter().filter(|value| **value != Reply::Null).count(),
-            ("exists" | "touch", Reply::Integer(count)) => usize::try_from(*count).unwrap_or(0),
-            _ if has_found(spec.name, reply) => keys,
-            _ => 0,
-        };
-        Self { hits: hits as u64, misses: keys.saturating_sub(hits) as u64 }
+/// The lookups of one command. Writes have none, unless they reply with the old value.
+pub(crate) fn key_lookups(spec: &Spec, arguments: &[Bytes], answer: &Answer) -> KeyLookups {
+    let Ok(reply) = answer else { return KeyLookups::default() };
+    if !reads_keys(spec, arguments) {
+        return KeyLookups::default();
     }
-
-    pub(crate) fn add(&mut self, other: Self) {
-        self.hits += other.hits;
-        self.misses += other.misses;
-    }
+    let keys = spec.keys.of(arguments).count() + spec.movable_keys(arguments).map_or(0, <[_]>::len);
+    let hits = match (spec.name, reply) {
+        ("mget", Reply::Array(values)) => values.iter().filter(|value| **value != Reply::Null).count(),
+        ("exists" | "touch", Reply::Integer(count)) => usize::try_from(*count).unwrap_or(0),
+        _ if has_found(spec.name, reply) => keys,
+        _ => 0,
+    };
+    KeyLookups { hits: hits as u64, misses: keys.saturating_sub(hits) as u64 }
 }
 
 fn reads_keys(spec: &Spec, arguments: &[Bytes]) -> bool {

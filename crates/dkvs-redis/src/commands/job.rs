@@ -1,4 +1,4 @@
-//! Makes a command into a *job*, the unit of work in the [transactions](crate::keyspace::atomic) of one register. A job
+//! Makes a command into a *job*, the unit of work in the [transactions](dkvs_transaction) of one register. A job
 //! is either one operation on one key, or a *procedure*, which may run several and builds its own reply.
 //!
 //! Both pipelines and `EXEC` use this module. A bundle is one register, so every command in a bundle has a job.
@@ -7,15 +7,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::Command;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::{Done, Job, Returned};
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 
 use super::call::Call;
 use super::plan::{Finish, KeyOperation, Plan, finished};
 use super::spec::{Answer, Running, Spec};
-use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::atomic::{Done, Job, Returned};
-use crate::keyspace::{Keyspace, RegisterName};
 use crate::session::{Caller, Session};
+use crate::tracking::TrackedCommand;
 
 /// A job, with the register that it runs on.
 pub(crate) struct RegisterJob {
@@ -67,8 +68,9 @@ impl RegisterJob {
         let Self { register, job, finish } = self;
         caller.note_register_change();
         let front_end = caller.front_end.clone();
+        let tracked = caller.tracked.clone().map(TrackedCommand::boxed);
         let transaction =
-            front_end.registers.run_pipelined(register, job, Some(caller.client_id), caller.tracked.clone());
+            front_end.registers.transactions.run_pipelined(register, job, Some(caller.client_id), tracked);
         Box::pin(async move {
             let (done, _charge) = transaction.await?;
             reply_of(&front_end, done, finish).await

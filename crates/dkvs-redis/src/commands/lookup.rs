@@ -1,10 +1,10 @@
 //! Looks up a request's command and checks its arity.
 
 use bytes::Bytes;
+use dkvs_transaction::failure::Failure;
 
 use super::table::find;
 use crate::commands::spec::Spec;
-use crate::failure::Failure;
 
 /// Finds a command, and checks the number of its arguments.
 pub(crate) fn checked(arguments: &[Bytes]) -> Result<&'static Spec, (Option<&'static Spec>, Failure)> {

@@ -11,10 +11,10 @@
 //! 4. The owner reads a quorum, runs them with [`dkvs_commands::MergingRun`], and replicates the record like a put.
 
 use bytes::Bytes;
+use dkvs_transaction::failure::Failure;
 
 use crate::commands::plan::Plan;
 use crate::commands::spec::{Execution, Handler, Spec};
-use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 
 /// Whether the command is a write of a single key, and that key merges.

@@ -10,9 +10,9 @@ use std::iter;
 use bytes::Bytes;
 use dkvs_commands::{Class, Command, Items, Reply as OperationReply, Shape, double_text};
 use dkvs_resp::{Grouping, Packed, Reply};
+use dkvs_transaction::failure::Failure;
 use smallvec::{SmallVec, smallvec};
 
-use crate::failure::Failure;
 use crate::front_end::FrontEnd;
 
 /// A reply with more items stays *packed*, in one buffer, until it is sent.

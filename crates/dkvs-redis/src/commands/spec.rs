@@ -7,11 +7,11 @@ use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{Support, integer, is};
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::Keyspace;
 use futures::future::BoxFuture;
 
 use crate::commands::plan::Plan;
-use crate::failure::Failure;
-use crate::keyspace::Keyspace;
 use crate::peers::drain::WhileDraining;
 use crate::session::{Caller, Session};
 

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
 use futures::{FutureExt, StreamExt, stream};
 
 use crate::commands::spec::{Answer, Running};
-use crate::failure::Failure;
 
 /// Limit on the keys of one command that are in flight at once.
 pub(crate) const CONCURRENT_KEYS_MAX: usize = 64;

@@ -13,14 +13,14 @@ use dkvs_metrics::Outcome;
 use dkvs_metrics::busy_keys::KeyUse;
 use dkvs_proto::message::activity::{KeySpace, SlowCommand};
 use dkvs_resp::Reply;
+use dkvs_transaction::jobs::Procedure;
+use dkvs_transaction::keyspace::Keyspace;
+use dkvs_transaction::machine::time;
 use tokio::time::Instant;
 
 use super::Connection;
-use crate::command_stats::KeyLookups;
+use crate::commands::hits::key_lookups;
 use crate::commands::spec::{Answer, Execution, Spec};
-use crate::keyspace::Keyspace;
-use crate::keyspace::atomic::Procedure;
-use crate::machine::time;
 use crate::slow_log::ranking::{Blame, Candidate};
 use crate::slow_log::words;
 
@@ -77,7 +77,7 @@ impl Connection {
         };
         let front_end = self.session.front_end();
         front_end.config.metrics.answered(operation, outcome, time);
-        front_end.command_stats.count_lookups(KeyLookups::of(spec, arguments, answer));
+        front_end.command_stats.count_lookups(key_lookups(spec, arguments, answer));
         // Servers see only the commits of a bundle, so its commands are added to the metrics of this front end's own
         // server.
         if self.selected_keyspace().is_some_and(|keyspace| !keyspace.owners_run_commands())

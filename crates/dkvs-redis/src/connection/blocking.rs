@@ -15,6 +15,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dkvs_commands::{BlockingPop, Reply as OperationReply, StreamRead};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use futures::poll;
 use tokio::time::{Instant, sleep};
 
@@ -24,11 +26,9 @@ use crate::commands::handlers::streams::reply_to;
 use crate::commands::handlers::values::with_key;
 use crate::commands::plan::{answer, finished};
 use crate::commands::spec::{Answer, Spec};
-use crate::failure::Failure;
 use crate::keyspace::blocked::{KEYS_MAX, Wanted};
 use crate::keyspace::pops::Popped;
 use crate::keyspace::stream_reads;
-use crate::keyspace::{Keyspace, RegisterName};
 
 /// A command that may wait, in its database.
 struct Blocking {

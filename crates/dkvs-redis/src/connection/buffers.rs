@@ -8,9 +8,8 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes, BytesMut};
 use dkvs_metrics::{Budget, Permit};
 use dkvs_resp::{Reply, Version};
+use dkvs_transaction::reply_budget::COPY_LEN_MAX;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-
-use crate::reply_budget::COPY_LEN_MAX;
 
 /// Limit on the slices in one vectored write.
 const PIECES_MAX: usize = 32;

@@ -14,15 +14,14 @@ use std::future::poll_fn;
 use bytes::Bytes;
 use dkvs::{Client, Hit};
 use dkvs_commands::{Class, Command, Reply as OperationReply, Slot};
+use dkvs_transaction::keyspace::Keyspace;
+use dkvs_transaction::reply_budget::{Charged, charge};
 
 use super::Connection;
 use super::footprint::Footprint;
 use super::under_way::{CachedRead, Held, Stage, UnderWay};
 use crate::commands::plan::Plan;
 use crate::commands::spec::{Answer, Spec};
-use crate::keyspace::Keyspace;
-use crate::keyspace::atomic::Charged;
-use crate::reply_budget::charge;
 use crate::requests::QuorumChoice;
 
 impl Connection {

@@ -6,6 +6,8 @@ use bytes::Bytes;
 use dkvs_commands::Support;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use tokio::time::Instant;
 
 use super::io::WRITE_LEN;
@@ -20,8 +22,6 @@ use crate::commands::table::COMMANDS;
 use crate::commands::{merging, missing};
 use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
-use crate::failure::Failure;
-use crate::keyspace::{Keyspace, RegisterName};
 use crate::peers::drain::WhileDraining;
 use crate::scripts::eval::{parse_eval, start_keyless};
 use crate::session::Replies;

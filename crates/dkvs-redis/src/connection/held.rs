@@ -7,12 +7,12 @@
 //! The next wave starts when the oldest command of the pipeline is a held one. The commands of a wave share their
 //! requests to the cluster.
 
+use dkvs_transaction::reply_budget::COPY_LEN_MAX;
 use tokio::time::Instant;
 
 use super::Connection;
 use super::pipeline::VALUES_LEN;
 use super::under_way::Stage;
-use crate::reply_budget::COPY_LEN_MAX;
 
 impl Connection {
     /// Whether commands may be held. They may not if replies are long or memory is short, because later replies could

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use dkvs_resp::Decoder;
+use dkvs_transaction::reply_budget::STALL_MAX;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -19,7 +20,6 @@ use super::buffers::Output;
 use super::transport::{GONE_CHECK_INTERVAL, is_read_closed};
 use super::{Connection, End};
 use crate::clients::Activity;
-use crate::reply_budget::STALL_MAX;
 use crate::session::Session;
 
 /// Bytes to read at once.

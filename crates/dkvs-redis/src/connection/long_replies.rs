@@ -5,12 +5,12 @@
 use std::io;
 
 use dkvs_resp::{Reply, Version};
+use dkvs_transaction::reply_budget::COPY_LEN_MAX;
 
 use super::Connection;
 use super::activity::Stopwatch;
 use super::io::WRITE_LEN;
 use super::pacing::pace_elements;
-use crate::reply_budget::COPY_LEN_MAX;
 
 /// The estimated memory of an element, beside its bytes.
 const ELEMENT_LEN: usize = size_of::<Reply>();

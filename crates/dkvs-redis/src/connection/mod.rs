@@ -61,6 +61,8 @@ use dkvs_metrics::busy_keys::Sampler;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::{Decoder, ProtocolError};
 use dkvs_tls::Stream;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::Keyspace;
 use tokio::io::AsyncWriteExt;
 use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
@@ -74,9 +76,7 @@ use crate::clients::Activity;
 use crate::connection::buffers::{Backlog, Output};
 use crate::connection::multi::Queue;
 use crate::connection::transport::Transport;
-use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::Keyspace;
 use crate::request_budget::RequestPermit;
 use crate::session::{Session, Watch};
 

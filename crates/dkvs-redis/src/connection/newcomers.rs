@@ -15,6 +15,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use dkvs_transaction::failure::{Failure, FailureKind};
 use futures::poll;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
@@ -22,7 +23,6 @@ use super::Connection;
 use super::presence::WATCHED_AFTER;
 use crate::commands::handlers::script_kill::has_long_step;
 use crate::commands::spec::{Execution, Spec};
-use crate::failure::{Failure, FailureKind};
 use crate::session::Replies;
 
 /// How long a database that is held up delays handshakes. A busy Redis begins to reply after the same time.

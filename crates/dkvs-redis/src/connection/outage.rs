@@ -4,11 +4,12 @@
 //! error, which a single Redis never sends. In the other databases an outage hits only some keys, so a connection stays
 //! useful, and gets the error.
 
+use dkvs_transaction::failure::FailureKind;
+use dkvs_transaction::keyspace::{Keyspace, Outage};
+
 use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::spec::Answer;
-use crate::failure::FailureKind;
-use crate::keyspace::{Keyspace, Outage};
 
 impl Connection {
     /// Records an outage, and closes the connection if that should replace the error reply.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_resp::Reply;
+use dkvs_transaction::reply_budget::charge;
 use tokio::time::{Instant, timeout};
 
 use super::activity::{LONG_REPLY_LEN, Stopwatch};
@@ -17,7 +18,6 @@ use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};
 use crate::commands::spec::{Answer, Running, Spec};
 use crate::connection::footprint::Footprint;
-use crate::reply_budget::charge;
 use crate::slow_log::ranking::Blame;
 
 /// Limit on a connection's commands in flight.

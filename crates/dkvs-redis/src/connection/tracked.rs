@@ -5,12 +5,12 @@
 
 use bytes::Bytes;
 use dkvs::Operation;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::Keyspace;
 
 use super::Connection;
 use super::io::WRITE_LEN;
 use crate::commands::spec::{Execution, Spec};
-use crate::failure::Failure;
-use crate::keyspace::Keyspace;
 use crate::session::TrackingMode;
 use crate::tracking::TrackedCommand;
 

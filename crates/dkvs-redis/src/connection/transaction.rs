@@ -18,6 +18,9 @@ use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Class, Command};
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::jobs::{Done, Job, Procedure, Watched};
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use tokio::time::Instant;
 
 use super::activity::LONG_REPLY_LEN;
@@ -30,9 +33,6 @@ use crate::commands::job::{RegisterJob, reply_of};
 use crate::commands::plan::{Finish, KeyOperation, Plan};
 use crate::commands::spec::{Execution, Spec};
 use crate::connection::multi::Queued;
-use crate::failure::{Failure, FailureKind};
-use crate::keyspace::atomic::{Done, Job, Procedure, Watched};
-use crate::keyspace::{Keyspace, RegisterName};
 use crate::scripts::eval::parse_eval;
 use crate::session::Watch;
 use crate::slow_log::ranking::Blame;
@@ -380,9 +380,9 @@ impl Connection {
         let scripts = scripts_in(&parts);
         let (jobs, parts) = take_jobs(parts).await;
         self.session.caller.note_register_change();
-        let transacted = self
-            .attend(front_end.registers.transact(name, jobs, watched, self.session.caller.tracked.clone()))
-            .await;
+        let tracked = self.session.caller.tracked.clone().map(TrackedCommand::boxed);
+        let transacted =
+            self.attend(front_end.registers.transactions.transact(name, jobs, watched, tracked)).await;
         self.track_step(parts.iter().map(|(_, queued)| queued), self.session.caller.tracked.as_ref());
         self.deliver_before_step().await?;
         // The commands run as one step, so each is charged the time of the whole step.

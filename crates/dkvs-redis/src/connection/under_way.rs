@@ -8,14 +8,14 @@ use bytes::Bytes;
 use dkvs::Hit;
 use dkvs_metrics::Permit;
 use dkvs_resp::Version;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::Procedure;
+use dkvs_transaction::keyspace::Keyspace;
 use tokio::time::Instant;
 
 use super::footprint::Footprint;
 use crate::commands::execute::begin;
 use crate::commands::spec::{Answer, Handler, Running, Spec};
-use crate::failure::Failure;
-use crate::keyspace::Keyspace;
-use crate::keyspace::atomic::Procedure;
 use crate::scripts::Invocation;
 use crate::session::Session;
 use crate::tracking::TrackedCommand;

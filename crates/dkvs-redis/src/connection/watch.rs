@@ -3,12 +3,13 @@
 
 use bytes::Bytes;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::{Done, Job, Revisions, Watched};
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 
 use super::Connection;
 use crate::commands::spec::Answer;
-use crate::failure::Failure;
-use crate::keyspace::atomic::{Done, FETCH_VERSION, Job, Revisions, Watched};
-use crate::keyspace::{Keyspace, RegisterName};
+use crate::keyspace::atomic::FETCH_VERSION;
 use crate::session::Watch;
 
 /// The limit on the memory of a connection's watched keys. `REVISION_LEN` estimates one key's memory beside its name.
@@ -81,7 +82,7 @@ impl Connection {
             keys: new.map(|key| Bytes::copy_from_slice(key)).collect(),
             may_write: self.session.caller.may_write(),
         };
-        let watching = self.session.front_end().registers.run_job(bundle.clone(), job);
+        let watching = self.session.front_end().registers.transactions.run_job(bundle.clone(), job);
         if let (Done::Revisions(added), _) = self.attend(watching).await? {
             revisions.extend(added);
         }

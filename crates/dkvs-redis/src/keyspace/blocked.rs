@@ -13,13 +13,13 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Command, Reply, StreamRead};
 use dkvs_metrics::{Budget, Permit};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::RegisterName;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
-use crate::failure::Failure;
-use crate::keyspace::RegisterName;
 use crate::keyspace::atomic::Registers;
 use crate::lock;
 

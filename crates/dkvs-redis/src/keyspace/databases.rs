@@ -10,11 +10,11 @@ use std::time::Duration;
 use dkvs::Client;
 use dkvs::register::{BUNDLES, Db0};
 use dkvs_commands::integer;
+use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::keyspace::Keyspace;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::Keyspace;
-use crate::failure::{Failure, FailureKind};
 use crate::peers::inbox::Inbox;
 use crate::requests::refresh;
 

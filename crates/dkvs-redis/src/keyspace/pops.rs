@@ -8,11 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Items, Reply};
 use dkvs_metrics::Permit;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::{Done, Job};
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
+use dkvs_transaction::reply_budget::Charged;
 use tokio::runtime::Handle;
 
-use crate::failure::Failure;
-use crate::keyspace::atomic::{Charged, Done, Job, Registers};
-use crate::keyspace::{Keyspace, RegisterName};
+use crate::keyspace::atomic::Registers;
 use crate::tracking::TrackedCommand;
 
 /// The result of a pop. Dropping it puts its elements back.
@@ -37,8 +39,12 @@ impl Popped {
     ) -> Result<Option<Self>, Failure> {
         let db = keyspace.db();
         if let Some(register) = keyspace.shared_register() {
-            let running =
-                registers.run_pipelined(register, Job::Pop(Box::new(pop.clone()), claims), None, tracked);
+            let running = registers.transactions.run_pipelined(
+                register,
+                Job::Pop(Box::new(pop.clone()), claims),
+                None,
+                tracked.map(TrackedCommand::boxed),
+            );
             let popping = async {
                 let (Done::Popped(key, reply), charge) = running.await? else {
                     unreachable!("the job is a pop")
@@ -116,7 +122,7 @@ impl Drop for Popped {
         let parts = self.pop.undo_in_parts(elements);
         runtime.spawn(async move {
             for part in parts {
-                let put_back = async { registers.run_exactly_once(name.clone(), part?).await };
+                let put_back = async { registers.transactions.run_exactly_once(name.clone(), part?).await };
                 if let Err(failure) = put_back.await {
                     tracing::warn!(
                         error = failure.text(),

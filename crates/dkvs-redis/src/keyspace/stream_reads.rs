@@ -6,14 +6,16 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use dkvs_commands::transaction::WorkingCopy;
-use dkvs_commands::{Command, ParseError, Reply, StreamRead};
+use dkvs_commands::{Reply, StreamRead};
 use dkvs_net::join::join_all;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::streams::{
+    CommandBuilder, STEP_CHANGED_LEN_MAX, enough_len, has_error, needs_check,
+};
+use dkvs_transaction::jobs::{Done, Job};
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 
-use crate::failure::Failure;
-use crate::keyspace::atomic::{Done, Job, Registers};
-use crate::keyspace::{Keyspace, RegisterName};
-use crate::reply_budget::values_len_max;
+use crate::keyspace::atomic::Registers;
 use crate::tracking::TrackedCommand;
 
 /// The number of streams that are read concurrently. It is small, because each reply may be long.
@@ -22,17 +24,6 @@ const REGISTERS_AT_ONCE: usize = 16;
 /// A step that exceeds a size limit is repeated with each of these values for `COUNT` in turn. Even the longest entry
 /// fits a reply alone.
 const SMALLER_COUNTS: [usize; 4] = [10_000, 500, 16, 1];
-
-/// A delivery that has changed this many bytes leaves its remaining streams to another step. One stream alone can
-/// change about as much, so a backlog in many streams blocks the bundle no longer than a backlog in one.
-const STEP_CHANGED_LEN_MAX: usize = 1 << 20;
-
-/// An attempt that lacks a B-tree page delivers nothing, and only finds out which pages to fetch. Each further stream
-/// is then assumed to change this many bytes. Otherwise each step would fetch the backlogs of all streams.
-const MISSED_STREAM_LEN: usize = STEP_CHANGED_LEN_MAX / 16;
-
-/// Builds the command for the stream at the given index.
-type CommandBuilder = fn(&StreamRead, usize) -> Result<Command, ParseError>;
 
 /// The replies of the first streams of a read.
 type Replies = Result<Vec<Reply>, Failure>;
@@ -56,40 +47,6 @@ pub(crate) async fn try_read(
     Ok(None)
 }
 
-/// Reads the streams in one transaction, from the index `first` on, until it has changed `changed_len_max` bytes.
-pub(crate) fn read_copy(
-    copy: &mut WorkingCopy<'_>,
-    read: &StreamRead,
-    first: usize,
-    changed_len_max: usize,
-) -> Replies {
-    let changed_len_max = changed_len_max.saturating_add(copy.changed_len());
-    let mut run = |command: CommandBuilder| -> Replies {
-        let mut replies = Vec::new();
-        let mut len = 0;
-        let mut missed_len = 0;
-        for (index, key) in read.keys.iter().enumerate().skip(first) {
-            let reply = Failure::unless_limit(copy.run(key, &command(read, index)?))?;
-            len += reply.carried_len();
-            replies.push(reply);
-            if copy.has_missed() && read.group.is_some() {
-                missed_len += MISSED_STREAM_LEN;
-            }
-            if len > enough_len() || copy.changed_len() + missed_len > changed_len_max {
-                break;
-            }
-        }
-        Ok(replies)
-    };
-    if first == 0 && needs_check(read) {
-        let checked = run(StreamRead::backlog)?;
-        if has_error(&checked) {
-            return Ok(checked);
-        }
-    }
-    run(StreamRead::step)
-}
-
 async fn read_bundle(
     registers: &Arc<Registers>,
     bundle: &RegisterName,
@@ -103,7 +60,12 @@ async fn read_bundle(
                 first,
                 changed_len_max: STEP_CHANGED_LEN_MAX,
             };
-            registers.run_pipelined(bundle.clone(), job, None, tracked.cloned())
+            registers.transactions.run_pipelined(
+                bundle.clone(),
+                job,
+                None,
+                tracked.cloned().map(TrackedCommand::boxed),
+            )
         };
         match within_limits(read, step).await {
             Ok((Done::Streams(replies), _)) => replies.into_iter().map(Ok).collect(),
@@ -176,18 +138,4 @@ async fn within_limits<'r, A, F: Future<Output = Result<A, Failure>>>(
         }
     }
     result
-}
-
-/// Whether all streams must first be checked for the group, because none may deliver entries if another lacks it.
-fn needs_check(read: &StreamRead) -> bool {
-    read.group.is_some() && read.keys.len() > 1
-}
-
-fn has_error(replies: &[Reply]) -> bool {
-    replies.iter().any(|reply| matches!(reply, Reply::Error(_)))
-}
-
-/// A read that has this many bytes of entries leaves its remaining streams to the next read.
-fn enough_len() -> usize {
-    values_len_max() / 2
 }

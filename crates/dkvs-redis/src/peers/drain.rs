@@ -17,10 +17,10 @@ use std::time::Duration;
 
 use dkvs::{HealthState, Partition, Ring, ServerName};
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_transaction::failure::{Failure, FailureKind};
 use tokio::time::Instant;
 
 use super::outbox::{Peer, Reach};
-use crate::failure::{Failure, FailureKind};
 use crate::lock;
 
 /// How often the front end checks for a reason to drain.

@@ -6,11 +6,11 @@ use dkvs::HealthState;
 use dkvs_metrics::{KeyFigures, Requests, Source};
 use dkvs_proto::message::activity::FrontEndActivity;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
+use dkvs_transaction::LongSteps;
 use futures::future::{BoxFuture, Either};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::Address;
-use crate::keyspace::atomic::LongSteps;
 use crate::peers::drain::is_unfit;
 use crate::peers::{Peers, carrier, number};
 use crate::pubsub;

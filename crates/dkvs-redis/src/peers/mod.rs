@@ -27,6 +27,8 @@ use dkvs_core::membership::features::HELD_UP_PROTOCOL;
 use dkvs_core::membership::neighbors::are_neighbors;
 use dkvs_net::pacer::Pacer;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic};
+use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::machine;
 use futures::future::join_all;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
@@ -37,10 +39,9 @@ use self::inbox::Inbox;
 pub(crate) use self::outbox::Peer;
 use self::outbox::{Outbox, Way};
 use crate::address::Address;
-use crate::failure::{Failure, FailureKind};
+use crate::lock;
 use crate::peers::drain::{Reason, is_unfit};
 use crate::pubsub::Subscriptions;
-use crate::{lock, machine};
 
 /// A subscription is confirmed after this time, even if a server that seems up has not acknowledged it.
 const ANNOUNCE_MAX: Duration = Duration::from_secs(2);

@@ -21,15 +21,13 @@ use dkvs_commands::glob;
 use dkvs_metrics::Budget;
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
+use dkvs_transaction::procedure_limits::MESSAGE_LEN_MAX;
 
 pub(crate) use self::gap::{Gap, Losses};
 pub(crate) use self::subscriber::Subscriber;
 use self::subscriber::{Delivery, Mailbox};
 use crate::address::Address;
 use crate::lock;
-
-/// Longest message, with its channel.
-pub(crate) const MESSAGE_LEN_MAX: usize = 8 << 20;
 
 /// A subscriber that is this many bytes behind is disconnected. Redis has the same limit.
 const WAITING_LEN_MAX: usize = 32 << 20;

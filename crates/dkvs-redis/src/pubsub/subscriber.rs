@@ -7,12 +7,12 @@ use bytes::Bytes;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{ENTRY_LEN, Subscriptions, message_len};
 use crate::clients::Client;
-use crate::failure::Failure;
 use crate::lock;
 use crate::metrics::Metrics;
 

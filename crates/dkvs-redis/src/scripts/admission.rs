@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_commands::StreamRead;
+use dkvs_transaction::failure::Failure;
 
 use super::Invocation;
 use crate::commands::lookup::checked;
 use crate::commands::spec::Spec;
-use crate::failure::Failure;
 
 /// Commands that Redis runs in scripts but DKVS does not, because they need more than a working copy. The same holds
 /// for the `HELP` of any command.

@@ -4,16 +4,16 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs_lua::SHA_LEN;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::Job;
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
+use dkvs_transaction::machine;
 
 use super::{Invocation, Keyless};
 use crate::commands::handlers::scripting::{load_script, split_eval};
 use crate::commands::job::{RegisterJob, finish_script};
 use crate::commands::spec::{Running, Spec};
 use crate::commands::tasks::start;
-use crate::failure::Failure;
-use crate::keyspace::atomic::Job;
-use crate::keyspace::{Keyspace, RegisterName};
-use crate::machine;
 use crate::session::{Caller, Session};
 
 /// Reads `EVAL`, `EVALSHA` or one of their `_RO` forms, for database `db`.

@@ -19,16 +19,17 @@ use dkvs_lua::DATA_LEN_PER_ALLOWANCE;
 use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::jobs::Returned;
+use dkvs_transaction::jobs::calls::ScriptCalls;
 
 use super::Invocation;
 use super::admission::not_in_scripts;
 use super::reach::{Abort, Reach};
-use crate::command_stats::{KeyLookups, ScriptCalls};
 use crate::commands::call::{call, run_plan};
 use crate::commands::handlers::{pubsub, server};
+use crate::commands::hits::key_lookups;
 use crate::commands::spec::{Answer, CallContext, Execution, Spec};
-use crate::failure::{Failure, FailureKind};
-use crate::keyspace::atomic::Returned;
 use crate::keyspace::databases;
 use crate::pubsub::message_len;
 
@@ -116,7 +117,7 @@ impl<'a, 'p> Host<'a, 'p> {
         let answer = match self.invocation.admit(words) {
             Ok(spec) => {
                 let answer = self.dispatch(spec, words)?;
-                self.counted.add(spec.name, KeyLookups::of(spec, words, &answer));
+                self.counted.add(spec.name, key_lookups(spec, words, &answer));
                 answer
             }
             Err(failure) => Err(failure),

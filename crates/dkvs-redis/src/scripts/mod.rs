@@ -1,6 +1,6 @@
 //! Scripts: what lies between `EVAL` and the [sandbox](dkvs_lua).
 //!
-//! A script runs on a [worker](crate::machine::workers) as the body of a [transaction](crate::keyspace::atomic), so on
+//! A script runs on a [worker](dkvs_transaction::machine::workers) as the body of a [transaction](dkvs_transaction), so on
 //! a copy of its key's value. Its writes and messages take effect together afterwards, or not at all. Servers never see
 //! Lua.
 //!
@@ -25,15 +25,15 @@ use dkvs_commands::Slot;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_lua::{Sandbox, Script};
 use dkvs_resp::Version;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::{Procedure, Returned};
+use dkvs_transaction::machine::time;
+use dkvs_transaction::procedure_limits;
 use tokio::time::Instant;
 
 use self::host::Host;
 use self::reach::{Abort, Reach};
-use crate::failure::Failure;
-use crate::keyspace::atomic::{Procedure, Returned};
 use crate::lock;
-use crate::machine::time;
-use crate::procedure_limits;
 use crate::pubsub::Subscriptions;
 
 /// One `EVAL`, with what it needs of its caller.

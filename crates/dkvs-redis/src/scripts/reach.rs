@@ -3,9 +3,9 @@
 use std::fmt::Display;
 
 use bytes::Bytes;
+use dkvs_transaction::failure::Failure;
 
 use crate::commands::spec::Spec;
-use crate::failure::Failure;
 
 /// An error shows at most this many bytes of a key.
 const SHOWN_KEY_LEN_MAX: usize = 128;

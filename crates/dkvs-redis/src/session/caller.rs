@@ -6,15 +6,15 @@ use bytes::Bytes;
 use dkvs::{Context, Edited};
 use dkvs_auth::Role;
 use dkvs_commands::{Command, Reply};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::RegisterName;
+use dkvs_transaction::machine::time;
 use futures::future::BoxFuture;
 
 use super::recent_writes::RecentWrites;
-use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::RegisterName;
 use crate::keyspace::quorum::{Fetched, Returns, UpdateAction, Updated};
 use crate::lock;
-use crate::machine::time;
 use crate::requests::{Change, QuorumChoice};
 use crate::tracking::TrackedCommand;
 
@@ -123,9 +123,9 @@ impl Caller {
         let registers = &self.front_end.registers;
         match (self.is_in_cache(), self.shared_register()) {
             (true, None) => (self.front_end.config.eviction.bytes_max, "volatile-ttl"),
-            (true, Some(_)) => (registers.cache_len_max(), "volatile-ttl"),
+            (true, Some(_)) => (registers.transactions.cache_len_max(), "volatile-ttl"),
             (false, None) => (0, "noeviction"),
-            (false, Some(_)) => (registers.bundle_len_max(), "noeviction"),
+            (false, Some(_)) => (registers.transactions.bundle_len_max(), "noeviction"),
         }
     }
 

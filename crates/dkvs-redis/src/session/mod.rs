@@ -7,14 +7,14 @@ mod tracker;
 use std::sync::Arc;
 
 use dkvs_resp::Version;
+use dkvs_transaction::jobs::Watched;
+use dkvs_transaction::keyspace::RegisterName;
 
 pub(crate) use self::caller::Caller;
 pub(crate) use self::recent_writes::RecentWrites;
 pub(crate) use self::tracker::{Tracker, TrackingMode};
 use crate::clients::Client;
 use crate::front_end::FrontEnd;
-use crate::keyspace::RegisterName;
-use crate::keyspace::atomic::Watched;
 use crate::pubsub::Subscriber;
 
 pub(crate) struct Session {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use bytes::Bytes;
 use dkvs_metrics::Budget;
+use dkvs_transaction::tracked::Tracked;
 
 use crate::clients::Client;
 use crate::invalidations::Notice;
@@ -66,7 +67,22 @@ impl Reader {
     }
 }
 
+impl Tracked for TrackedCommand {
+    fn is_cached(&self) -> bool {
+        self.is_cached
+    }
+
+    fn has_no_loop(&self) -> bool {
+        self.has_no_loop
+    }
+}
+
 impl TrackedCommand {
+    /// The form in which a transaction carries the command.
+    pub(crate) fn boxed(self) -> Box<dyn Tracked> {
+        Box::new(self)
+    }
+
     /// Tells the client that its reply is stale for this key.
     pub(super) fn invalidate(&self, key: Bytes, budget: &Budget) {
         let Self { reader, number, .. } = self;

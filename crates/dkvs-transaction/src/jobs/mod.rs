@@ -1,5 +1,8 @@
 //! A transaction and its *jobs*, such as commands and scripts: what they do to the working copy of their register.
 
+pub mod calls;
+pub mod streams;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,89 +15,102 @@ use dkvs_proto::message::front_end::Published;
 use dkvs_proto::message::register::Effect;
 use tokio::sync::oneshot;
 
-use super::Charged;
-use crate::command_stats::ScriptCalls;
+use self::calls::ScriptCalls;
+use self::streams::read_copy;
 use crate::failure::Failure;
-use crate::keyspace::stream_reads::read_copy;
-use crate::reply_budget::values_len_max;
-use crate::tracking::TrackedCommand;
+use crate::reply_budget::{Charged, values_len_max};
+use crate::tracked::Tracked;
 
 /// The most *chunks*, bounded groups of keys, that one [`Job::Purge`] deletes. More would save syncs, but keep clients
 /// waiting longer.
-pub(super) const PURGE_CHUNKS_MAX: usize = 4;
+pub(crate) const PURGE_CHUNKS_MAX: usize = 4;
 
 /// Jobs that run in one step.
-pub(super) struct Transaction {
-    pub(super) jobs: Vec<Job>,
-    pub(super) watched: Option<Watched>,
+pub(crate) struct Transaction {
+    pub(crate) jobs: Vec<Job>,
+    pub(crate) watched: Option<Watched>,
     /// Whether the commit's outcome must be learned although the replies carry no data. Set when popped elements are
     /// put back.
-    pub(super) must_be_known: bool,
+    pub(crate) must_be_known: bool,
     /// Set if the client caches what the transaction reads, or wants no invalidations for what it writes.
-    pub(super) tracked: Option<TrackedCommand>,
+    pub(crate) tracked: Option<Box<dyn Tracked>>,
 }
 
 /// A transaction that waits in the queue of its register.
-pub(super) struct QueuedTransaction {
-    pub(super) transaction: Arc<Transaction>,
-    pub(super) caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
+pub(crate) struct QueuedTransaction {
+    pub(crate) transaction: Arc<Transaction>,
+    pub(crate) caller: oneshot::Sender<Result<Charged<Results>, Failure>>,
     /// The id of the client's connection, if that may have other transactions in the queue.
-    pub(super) pipeline: Option<u64>,
-    pub(super) size: StepSize,
+    pub(crate) pipeline: Option<u64>,
+    pub(crate) size: StepSize,
 }
 
-/// How a transaction runs. It begins as `Shared`, and the [decision table](super::next) may move it to a later variant.
+/// How a transaction runs. It begins as `Shared`, and the [decision table](crate::step::repeat) may move it to a later variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StepSize {
+pub(crate) enum StepSize {
     /// In a batch with others.
     Shared,
     /// In a batch of its own, so that it gets only its own error.
     Alone,
-    /// As a [long step](super::long_steps).
+    /// As a [long step](crate::long_step).
     Long,
 }
 
 /// What `WATCH` has seen.
-pub(crate) enum Watched {
+pub enum Watched {
+    /// The version of a register.
     Version(u64),
+    /// Keys of a bundle.
     Revisions(Revisions),
 }
 
 /// Watched keys of a bundle, each with its revision, which the key's next write changes.
-pub(crate) type Revisions = BTreeMap<Bytes, u64>;
+pub type Revisions = BTreeMap<Bytes, u64>;
 
-pub(crate) enum Job {
+/// One piece of work in a transaction.
+pub enum Job {
+    /// Runs a command.
     Command {
+        /// The key of the register, or one in the bundle.
         key: Bytes,
+        /// What to do with its value.
         command: Command,
         /// How often the client's reply will have its result, as in `MGET a a`.
         count: usize,
     },
+    /// Runs code with several commands.
     Procedure(Arc<dyn Procedure>),
     /// Finds the revisions of these keys of a bundle.
     Watch {
+        /// The keys to watch.
         keys: Vec<Bytes>,
+        /// Whether the client may write, so that absent keys get an entry.
         may_write: bool,
     },
     /// Pops from the first of these keys of a bundle that has more elements than the number beside it.
     Pop(Box<BlockingPop>, Vec<(Bytes, usize)>),
-    /// Reads streams of a bundle, with [`read_copy`].
+    /// Reads streams of a bundle.
     ReadStreams {
+        /// The streams, and what to read of them.
         read: Box<StreamRead>,
+        /// The index of the first stream to read.
         first: usize,
+        /// The job begins no further stream once it has changed this many bytes.
         changed_len_max: usize,
     },
     /// Deletes all keys of a bundle.
     Flush,
-    /// Deletes this many chunks of a bundle's expired keys, and of the keys that the goals evict.
+    /// Deletes a bundle's expired keys, and evicts others.
     Purge {
+        /// The most chunks to delete of each sort.
         chunks: usize,
+        /// What to evict.
         goals: Vec<EvictionGoal>,
     },
 }
 
 /// Code that runs several commands on the working copy: a script with its arguments, or a command such as `LMOVE`.
-pub(crate) trait Procedure: Send + Sync {
+pub trait Procedure: Send + Sync {
     /// The length of the longest argument, which the procedure may store.
     fn carried_len(&self) -> usize;
 
@@ -122,20 +138,20 @@ pub(crate) trait Procedure: Send + Sync {
 
 /// A procedure's result.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Returned {
+pub struct Returned {
     /// The reply. An error here rolls nothing back.
-    pub(crate) answer: Result<dkvs_resp::Reply, Failure>,
+    pub answer: Result<dkvs_resp::Reply, Failure>,
     /// The messages to publish once the procedure's writes are committed.
-    pub(crate) messages: Vec<Published>,
+    pub messages: Vec<Published>,
     /// Whether the procedure has run a command that may write.
-    pub(crate) may_have_written: bool,
+    pub may_have_written: bool,
     /// The commands of a script. Any other procedure has none.
-    pub(crate) calls: Option<Box<ScriptCalls>>,
+    pub calls: Option<Box<ScriptCalls>>,
 }
 
 /// What a transaction's client loses if it never learns the outcome of the commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Risk {
+pub(crate) enum Risk {
     /// The transaction has written nothing, so it can simply be repeated.
     Nothing,
     /// The client does not learn whether its write has happened.
@@ -145,33 +161,40 @@ pub(super) enum Risk {
     Data,
 }
 
-pub(super) type Outcome = Result<Applied, Failure>;
+pub(crate) type Outcome = Result<Applied, Failure>;
 
 /// What a transaction has done to the working copy.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Applied {
-    pub(super) results: Results,
+pub(crate) struct Applied {
+    pub(crate) results: Results,
     /// The bytes that the client will get.
-    pub(super) replies_len: usize,
+    pub(crate) replies_len: usize,
     /// How the transaction changes the use of disk space, by which a nearly full disk admits it. `None` if it has
     /// changed nothing, like a pop of an empty list.
-    pub(super) effect: Option<Effect>,
+    pub(crate) effect: Option<Effect>,
 }
 
 /// The results of a transaction's jobs. `None` if the watched key has changed, so that none ran.
-pub(super) type Results = Option<Vec<Done>>;
+pub type Results = Option<Vec<Done>>;
 
 /// The result of a [`Job`].
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Done {
+pub enum Done {
+    /// The reply of a command or a flush.
     Command(Reply),
+    /// The result of a procedure.
     Procedure(Returned),
+    /// The revisions of the watched keys.
     Revisions(Revisions),
     /// The key that had the elements, and the pop's reply.
     Popped(Bytes, Reply),
+    /// A reply for each stream that was read.
     Streams(Vec<Reply>),
+    /// The result of a purge.
     Purged {
+        /// Whether another purge would delete more.
         has_more: bool,
+        /// The keys that were deleted before their expiry.
         evicted_count: u64,
     },
 }
@@ -179,7 +202,7 @@ pub(crate) enum Done {
 impl QueuedTransaction {
     /// Whether nobody waits for the transaction any more. Its commit must not begin then, because its client may have
     /// resent it.
-    pub(super) fn is_withdrawn(&self) -> bool {
+    pub(crate) fn is_withdrawn(&self) -> bool {
         self.caller.is_closed()
     }
 }
@@ -192,7 +215,7 @@ impl Returned {
 
 impl Done {
     /// The bytes of values in its reply.
-    pub(crate) fn reply_len(&self) -> usize {
+    pub fn reply_len(&self) -> usize {
         match self {
             Self::Command(reply) | Self::Popped(_, reply) => reply.carried_len(),
             Self::Procedure(returned) => returned.reply_len(),
@@ -228,13 +251,13 @@ fn has_string(reply: &dkvs_resp::Reply) -> bool {
 }
 
 impl Transaction {
-    pub(super) fn of(jobs: Vec<Job>) -> Self {
+    pub(crate) fn of(jobs: Vec<Job>) -> Self {
         Self { jobs, watched: None, must_be_known: false, tracked: None }
     }
 
     /// Runs the jobs. `version` is the register's version before any transaction of the batch changed it. After an
     /// error, the caller must roll back the changes.
-    pub(super) fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>, version: u64) -> Outcome {
+    pub(crate) fn run(&self, key: &Bytes, copy: &mut WorkingCopy<'_>, version: u64) -> Outcome {
         // After a page miss the watch's result is unreliable, so the jobs run anyway to report the pages that they
         // need.
         if !self.is_unchanged(copy, version)? && !copy.has_missed() {
@@ -257,7 +280,7 @@ impl Transaction {
         Ok(Applied { results: Some(results), replies_len, effect: copy.effect() })
     }
 
-    pub(super) fn may_write(&self) -> bool {
+    pub(crate) fn may_write(&self) -> bool {
         self.jobs.iter().any(|job| match job {
             Job::Command { command, .. } => command.class() != Class::Read,
             Job::Procedure(procedure) => !procedure.is_read_only(),
@@ -268,23 +291,23 @@ impl Transaction {
     }
 
     /// The SHA-1 of its first script.
-    pub(super) fn script_sha(&self) -> Option<&str> {
+    pub(crate) fn script_sha(&self) -> Option<&str> {
         self.jobs
             .iter()
             .find_map(|job| if let Job::Procedure(procedure) = job { procedure.script_sha() } else { None })
     }
 
     /// Its command, if the client wants no invalidations for its own writes.
-    pub(super) fn no_loop(&self) -> Option<&TrackedCommand> {
-        self.tracked.as_ref().filter(|tracked| tracked.has_no_loop)
+    pub(crate) fn no_loop(&self) -> Option<&dyn Tracked> {
+        self.tracked.as_deref().filter(|tracked| tracked.has_no_loop())
     }
 
-    pub(super) fn is_purge(&self) -> bool {
+    pub(crate) fn is_purge(&self) -> bool {
         matches!(self.jobs[..], [Job::Purge { .. }])
     }
 
     /// What the client loses if a run with this outcome is committed and the commit's result stays unknown.
-    pub(super) fn risk(&self, outcome: &Outcome) -> Risk {
+    pub(crate) fn risk(&self, outcome: &Outcome) -> Risk {
         let Ok(Applied { results: Some(results), effect: Some(_), .. }) = outcome else {
             return Risk::Nothing;
         };
@@ -315,7 +338,7 @@ impl Transaction {
 
 impl Job {
     /// The length of the value that it may store.
-    pub(super) fn carried_len(&self) -> usize {
+    pub(crate) fn carried_len(&self) -> usize {
         match self {
             Self::Command { command, .. } => command.carried_len(),
             Self::Procedure(procedure) => procedure.carried_len(),

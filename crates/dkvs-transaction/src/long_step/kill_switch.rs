@@ -6,17 +6,17 @@ use std::sync::Mutex;
 use dkvs_proto::message::front_end::LongStepReport;
 use tokio::time::Instant;
 
-use super::jobs::Transaction;
 use crate::failure::Failure;
+use crate::jobs::Transaction;
 use crate::lock;
 
-pub(super) const KILLED: Failure =
+pub(crate) const KILLED: Failure =
     Failure::fixed("ERR Script killed by user with SCRIPT KILL. It had no effect");
 
 /// A handle through which `SCRIPT KILL` and reports can see a long step, and end it.
-pub(super) struct KillSwitch {
-    pub(super) id: u64,
-    pub(super) db: u8,
+pub(crate) struct KillSwitch {
+    pub(crate) id: u64,
+    pub(crate) db: u8,
     /// `None` for a command, or a `MULTI` without a script. Those end by themselves, and cannot be killed.
     script_sha: Option<String>,
     may_write: bool,
@@ -34,7 +34,7 @@ enum StepState {
 }
 
 impl KillSwitch {
-    pub(super) fn new(id: u64, db: u8, transaction: &Transaction) -> Self {
+    pub(crate) fn new(id: u64, db: u8, transaction: &Transaction) -> Self {
         Self {
             id,
             db,
@@ -45,7 +45,7 @@ impl KillSwitch {
         }
     }
 
-    pub(super) fn report(&self) -> LongStepReport {
+    pub(crate) fn report(&self) -> LongStepReport {
         LongStepReport {
             id: self.id,
             db: self.db,
@@ -56,7 +56,7 @@ impl KillSwitch {
     }
 
     /// Returns whether the step is now sure to have no effect.
-    pub(super) fn kill(&self) -> bool {
+    pub(crate) fn kill(&self) -> bool {
         let mut state = lock(&self.state);
         if self.script_sha.is_some() && *state == StepState::Running {
             tracing::warn!(
@@ -70,12 +70,12 @@ impl KillSwitch {
     }
 
     /// Records that no commit is under way, so that a kill may succeed. Fails if the step was already killed.
-    pub(super) fn note_running(&self) -> Result<(), Failure> {
+    pub(crate) fn note_running(&self) -> Result<(), Failure> {
         self.enter(StepState::Running)
     }
 
     /// Refuses all kills from now on. Fails if the step was already killed.
-    pub(super) fn refuse_kills(&self) -> Result<(), Failure> {
+    pub(crate) fn refuse_kills(&self) -> Result<(), Failure> {
         self.enter(StepState::Committing)
     }
 

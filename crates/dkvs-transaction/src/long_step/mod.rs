@@ -11,8 +11,10 @@
 //!   the proposer    reserved ── renewed ── renewed ── renewed ── renewed ──────────── decided
 //! ```
 //! Like a script in Redis, a long step blocks the other commands on its register or bundle, and no others. Unlike in
-//! Redis, it has no effect before its commit. So a script can be [killed](super::kill_switch) until then, and a crash
+//! Redis, it has no effect before its commit. So a script can be [killed](crate::long_step::kill_switch) until then, and a crash
 //! leaves nothing of it.
+
+pub(crate) mod kill_switch;
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,17 +29,17 @@ use dkvs_proto::message::refused::RefusalReason;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
-use super::batch::{Batch, Ran};
-use super::jobs;
-use super::kill_switch::KillSwitch;
+use self::kill_switch::KillSwitch;
+use crate::batch::{Batch, Ran};
 use crate::failure::{Failure, FailureKind};
+use crate::jobs;
 use crate::lock;
 use crate::machine::long_worker::{Event, LongWorker};
 
 const TIME_MAX: Duration = Duration::from_secs(600);
 
 /// How often the task checks on a run that requests no pages.
-pub(super) const TICK: Duration = Duration::from_millis(100);
+pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 const TOO_LONG: Failure = Failure::of(
     FailureKind::Refused(RefusalReason::Limit),
@@ -48,8 +50,8 @@ const STOPPED: Failure =
     Failure::of(FailureKind::Unavailable, "TRYAGAIN the server is stopping, so the long step had no effect");
 
 /// The long steps of all threads of a front end.
-pub(crate) struct LongSteps {
-    pub(super) limits: StepLimits,
+pub struct LongSteps {
+    pub(crate) limits: StepLimits,
     permits: Arc<Semaphore>,
     /// The kill switches of all long steps, including those that wait because too many are running.
     switches: Mutex<Vec<Weak<KillSwitch>>>,
@@ -58,7 +60,7 @@ pub(crate) struct LongSteps {
 }
 
 /// One transaction that has become long, through all its runs.
-pub(super) struct LongStep<'a> {
+pub(crate) struct LongStep<'a> {
     steps: &'a LongSteps,
     switch: &'a KillSwitch,
     began: Instant,
@@ -69,32 +71,33 @@ pub(super) struct LongStep<'a> {
 struct CancelOnDrop(Arc<AtomicBool>);
 
 impl LongSteps {
-    pub(super) fn new(limits: StepLimits) -> Self {
+    pub(crate) fn new(limits: StepLimits) -> Self {
         let permits = Arc::new(Semaphore::new(memory::of_process().long_steps()));
         Self { limits, permits, switches: Mutex::default(), next_id: 0.into(), is_stopping: false.into() }
     }
 
-    pub(crate) fn reports(&self) -> Vec<LongStepReport> {
+    /// Describes the steps that run or wait.
+    pub fn reports(&self) -> Vec<LongStepReport> {
         self.switches().iter().map(|switch| switch.report()).collect()
     }
 
     /// Ends the script with this id. Returns whether it is now sure to have no effect.
-    pub(crate) fn kill(&self, id: u64) -> bool {
+    pub fn kill(&self, id: u64) -> bool {
         self.switches().iter().any(|switch| switch.id == id && switch.kill())
     }
 
     /// Ends the long steps, and the waits for other front ends' long steps, so that their clients learn that nothing
     /// was done.
-    pub(crate) fn stop(&self) {
+    pub fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    pub(super) fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Lists a transaction among the long steps, until the result is dropped.
-    pub(super) fn list(&self, db: u8, transaction: &jobs::Transaction) -> Arc<KillSwitch> {
+    pub(crate) fn list(&self, db: u8, transaction: &jobs::Transaction) -> Arc<KillSwitch> {
         let switch = Arc::new(KillSwitch::new(self.next_id.fetch_add(1, Ordering::Relaxed), db, transaction));
         let mut switches = lock(&self.switches);
         switches.retain(|other| other.strong_count() > 0);
@@ -103,7 +106,7 @@ impl LongSteps {
     }
 
     /// Waits until another long step may run. Fails if the step is killed meanwhile.
-    pub(super) async fn begin<'a>(&'a self, switch: &'a KillSwitch) -> Result<LongStep<'a>, Failure> {
+    pub(crate) async fn begin<'a>(&'a self, switch: &'a KillSwitch) -> Result<LongStep<'a>, Failure> {
         let mut waiting = pin!(self.permits.clone().acquire_owned());
         loop {
             self.check(switch)?;
@@ -127,7 +130,7 @@ impl LongSteps {
 impl LongStep<'_> {
     /// Runs a batch of one transaction on the current snapshot. `None` if the snapshot is out of date. The result may
     /// be committed, so kills are refused from then until the next run.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
         transaction: &mut RegisterTransaction,
         batch: Arc<Batch>,
@@ -183,8 +186,8 @@ mod tests {
     use futures::poll;
 
     use super::*;
-    use crate::keyspace::atomic::kill_switch::KILLED;
-    use crate::keyspace::atomic::{Job, Procedure, Returned};
+    use crate::jobs::{Job, Procedure, Returned};
+    use crate::long_step::kill_switch::KILLED;
 
     struct AnyScript;
 

@@ -4,8 +4,9 @@
 //! so the current runtime identifies the machine.
 
 pub(crate) mod long_worker;
-pub(crate) mod time;
-pub(crate) mod workers;
+pub mod time;
+pub mod work_queue;
+pub mod workers;
 
 use std::cell::RefCell;
 use std::future::pending;
@@ -48,7 +49,7 @@ thread_local! {
 }
 
 /// Puts the current runtime on `machine`, until that runtime ends.
-pub(crate) fn simulate(machine: Arc<dyn Machine>) {
+pub fn simulate(machine: Arc<dyn Machine>) {
     let runtime = Handle::current().id();
     SIMULATED.with_borrow_mut(|all| {
         all.retain(|(other, machine)| *other != runtime && machine.strong_count() > 0);
@@ -61,16 +62,18 @@ pub(crate) fn simulate(machine: Arc<dyn Machine>) {
 }
 
 /// The machine of the current runtime, or `None` on a real one.
-pub(crate) fn simulated() -> Option<Arc<dyn Machine>> {
+pub fn simulated() -> Option<Arc<dyn Machine>> {
     let is_current = |runtime: &Id| Handle::try_current().is_ok_and(|current| current.id() == *runtime);
     SIMULATED.with_borrow(|all| all.iter().find(|(runtime, _)| is_current(runtime))?.1.upgrade())
 }
 
-pub(crate) fn random() -> u64 {
+/// A random number, which a simulation derives from its seed.
+pub fn random() -> u64 {
     simulated().map_or_else(rand::random, |machine| machine.random())
 }
 
-pub(crate) fn page_memory() -> PageMemory {
+/// A new page cache, with the sizes of pages.
+pub fn page_memory() -> PageMemory {
     let simulated = simulated().and_then(|machine| machine.page_memory());
     simulated.unwrap_or_else(|| PageMemory::with_cache_of(PAGE_CACHE_LEN))
 }

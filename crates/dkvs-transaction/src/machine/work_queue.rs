@@ -21,7 +21,7 @@ use crate::machine::workers::{THREADS_MAX, Workers};
 const DELAY_MAX: Duration = Duration::from_millis(1);
 
 /// The work that waits for a worker: at most one entry for each register with a transaction.
-pub(super) struct WorkQueue {
+pub struct WorkQueue {
     workers: Arc<Workers>,
     state: Mutex<Backlog>,
 }
@@ -40,11 +40,12 @@ type Work = Box<dyn FnOnce() -> Tell + Send>;
 type Tell = Box<dyn FnOnce() + Send>;
 
 impl WorkQueue {
-    pub(super) fn new(workers: Arc<Workers>) -> Arc<Self> {
+    pub(crate) fn new(workers: Arc<Workers>) -> Arc<Self> {
         Arc::new(Self { workers, state: Mutex::default() })
     }
 
-    pub(super) async fn run<A: Send + 'static>(
+    /// Runs `work` on a worker.
+    pub async fn run<A: Send + 'static>(
         self: &Arc<Self>,
         work: impl FnOnce() -> A + Send + 'static,
     ) -> Result<A, Failure> {

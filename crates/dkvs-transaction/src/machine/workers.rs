@@ -14,13 +14,13 @@ use crate::failure::Failure;
 use crate::machine;
 
 /// Limit on worker threads. Each may use the memory of one script, so a small server has fewer.
-pub(crate) const THREADS_MAX: usize = 16;
+pub const THREADS_MAX: usize = 16;
 
 /// The fewest worker threads. With only one, each slow script would delay all others.
 const THREADS_MIN: usize = 2;
 
 /// The memory limit of a script on a worker. A long step, which has a thread of its own, has another limit.
-pub(crate) fn script_bytes_max() -> usize {
+pub fn script_bytes_max() -> usize {
     memory::share(Share::Scripts) / thread_count()
 }
 
@@ -30,11 +30,11 @@ fn thread_count() -> usize {
 
 /// The runtime serves only as a pool of blocking threads, whose number and stacks are ours to choose.
 #[derive(Default)]
-pub(crate) struct Workers(OnceLock<std::io::Result<Runtime>>);
+pub struct Workers(OnceLock<std::io::Result<Runtime>>);
 
 impl Workers {
     /// Runs `work` on a worker, even if the caller stops waiting.
-    pub(crate) async fn run<A: Send + 'static>(
+    pub async fn run<A: Send + 'static>(
         &self,
         work: impl FnOnce() -> A + Send + 'static,
     ) -> Result<A, Failure> {

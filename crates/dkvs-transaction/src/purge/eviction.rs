@@ -1,4 +1,4 @@
-//! Keeps the bundles that are caches within their size. The [purges](super::purge), which are transactions of the front
+//! Keeps the bundles that are caches within their size. The [purges](crate::purge), which are transactions of the front
 //! end's own, delete the keys. This file gives them their [goals](EvictionGoal), and renews these in periodic *rounds*:
 //!
 //! | goal | comes from | evicts |
@@ -9,7 +9,6 @@
 //! A front end that has made a bundle grow pursues the goals itself, so eviction alternates with the writes wherever
 //! they arrive. From a bundle that nobody writes, the front end on duty evicts, and so do those of the owners.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -20,11 +19,8 @@ use dkvs_proto::page::Descriptor;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Registers;
-use crate::config::Config;
 use crate::keyspace::RegisterName;
-use crate::lock;
-use crate::peers::inbox::Inbox;
+use crate::{Transactions, lock};
 
 /// The pause between two rounds. It matches the pause between an owner's eviction passes.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -46,19 +42,19 @@ const DEBT_FACTOR: usize = 2;
 const MEASURING_MAX: Duration = Duration::from_millis(250);
 
 /// What all threads of a front end know of the sizes of the bundles.
-pub(crate) struct BundleSizes {
+pub struct BundleSizes {
     eviction: Eviction,
     db0_setting: Option<Db0>,
-    evicted_keys: Arc<AtomicU64>,
-    inbox: Inbox,
     states: [Mutex<BundleState>; BUNDLES.end as usize],
 }
 
 /// The bytes of a bundle, as `INFO` has found them.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct BundleLen {
-    pub(crate) last: u64,
-    pub(crate) peak: u64,
+pub struct BundleLen {
+    /// The last known size.
+    pub last: u64,
+    /// The largest known size.
+    pub peak: u64,
 }
 
 #[derive(Default)]
@@ -71,19 +67,9 @@ struct BundleState {
 }
 
 impl BundleSizes {
-    pub(crate) fn new(config: &Config) -> Arc<Self> {
-        Arc::new(Self {
-            eviction: config.eviction.clone(),
-            db0_setting: config.db0,
-            evicted_keys: config.evicted_keys.clone(),
-            inbox: config.inbox.clone(),
-            states: Default::default(),
-        })
-    }
-
-    pub(super) fn count_evicted(&self, keys: u64) {
-        self.evicted_keys.fetch_add(keys, Ordering::Relaxed);
-        self.inbox.count_evicted(keys);
+    /// Begins with the server's settings for eviction and for database 0.
+    pub fn new(eviction: Eviction, db0_setting: Option<Db0>) -> Arc<Self> {
+        Arc::new(Self { eviction, db0_setting, states: Default::default() })
     }
 
     fn state(&self, db: u8) -> MutexGuard<'_, BundleState> {
@@ -91,21 +77,21 @@ impl BundleSizes {
     }
 }
 
-impl Registers {
+impl Transactions {
     /// The size beyond which a bundle refuses to grow.
-    pub(crate) fn bundle_len_max(&self) -> u64 {
+    pub fn bundle_len_max(&self) -> u64 {
         self.page_memory.limits().bundle_len_max() as u64
     }
 
     /// The size beyond which a bundle that is a cache evicts, whatever the other caches hold. It is at most two thirds
     /// of the bundle's limit. So eviction begins before the owners report the bundle as nearly full, at three quarters,
     /// and before the bundle refuses new jobs to keep space for workers.
-    pub(crate) fn cache_len_max(&self) -> u64 {
+    pub fn cache_len_max(&self) -> u64 {
         self.bundle_sizes.eviction.bytes_max.min(self.bundle_len_max() / 3 * 2)
     }
 
     /// Reads the size of a bundle. In an outage it returns the last known size.
-    pub(crate) async fn measure(&self, bundle: &RegisterName) -> BundleLen {
+    pub async fn measure(&self, bundle: &RegisterName) -> BundleLen {
         let opened = timeout(MEASURING_MAX, bundle.register(&self.cluster, None).open()).await;
         let measured = &mut self.bundle_sizes.state(bundle.db).measured;
         if let Ok(Ok(opened)) = opened {
@@ -116,14 +102,14 @@ impl Registers {
     }
 
     /// Evicts from the bundles that are caches. Returns only if the settings name no such bundle.
-    pub(crate) async fn evict_in_background(self: Arc<Self>) {
+    pub async fn evict_in_background(self: Arc<Self>) {
         // Database 0 may become a bundle later.
         let bundles = BUNDLES.filter(|db| self.bundle_sizes.eviction.covers(*db, Db0::Bundle));
         join_all(bundles.map(|db| self.keep_evicting(db))).await;
     }
 
     /// Whether a register is a bundle that is a cache.
-    pub(super) fn evicts_from(&self, name: &RegisterName) -> bool {
+    pub(crate) fn evicts_from(&self, name: &RegisterName) -> bool {
         let BundleSizes { eviction, db0_setting, .. } = &*self.bundle_sizes;
         !eviction.caches.is_empty()
             && name.keyspace().shared_register().is_some()
@@ -131,7 +117,7 @@ impl Registers {
     }
 
     /// The goals of a register's next purge. It has none unless it is a cache.
-    pub(super) fn eviction_goals(&self, name: &RegisterName) -> Vec<EvictionGoal> {
+    pub(crate) fn eviction_goals(&self, name: &RegisterName) -> Vec<EvictionGoal> {
         if !self.evicts_from(name) {
             return Vec::new();
         }
@@ -142,7 +128,7 @@ impl Registers {
 
     /// Records a commit to a cache. Returns how many *chunks*, bounded groups of keys, to purge after it, to keep pace
     /// with what it has added.
-    pub(super) fn note_growth(
+    pub(crate) fn note_growth(
         &self,
         name: &RegisterName,
         before: Option<Descriptor>,

@@ -7,14 +7,16 @@
 //! |---|---|---|
 //! | after a batch that wrote many keys with an expiry | twice what that wrote | wait, so writers cannot outrun it |
 //! | before a refusal for a full bundle | until the transaction fits, or no key is due | wait |
-//! | in the [background](Registers::purge_in_background) | all that is due | alternate with it |
+//! | in the [background](Transactions::purge_in_background) | all that is due | alternate with it |
 //!
-//! In a bundle that is a cache, each purge also [evicts](super::eviction) the keys that expire next. A batch of
+//! In a bundle that is a cache, each purge also [evicts](crate::purge::eviction) the keys that expire next. A batch of
 //! clients' transactions never evicts. Otherwise a reply could show a key as gone, although a full disk then refuses
 //! the commit.
 //!
 //! A purge has its batch to itself. So its failure, as on a full disk, is no client's failure, and only ends the
 //! purging.
+
+pub(crate) mod eviction;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,20 +27,21 @@ use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::sleep;
 
-use super::jobs::{Done, Job, PURGE_CHUNKS_MAX, QueuedTransaction, Results, StepSize, Transaction};
-use super::queue::Queue;
-use super::{Charged, Registers};
+use crate::Transactions;
 use crate::failure::Failure;
+use crate::jobs::{Done, Job, PURGE_CHUNKS_MAX, QueuedTransaction, Results, StepSize, Transaction};
 use crate::keyspace::RegisterName;
+use crate::queue::Queue;
+use crate::reply_budget::Charged;
 
 /// The pause between two rounds of the background purge.
 const BACKGROUND_PAUSE: Duration = Duration::from_secs(5);
 
 type Purged = Result<Charged<Results>, Failure>;
 
-impl Registers {
+impl Transactions {
     /// Purges up to `chunks` chunks after a commit, to keep pace with what that commit has written.
-    pub(super) async fn pay_debt(&self, queue: &mut Queue<'_>, chunks: usize) {
+    pub(crate) async fn pay_debt(&self, queue: &mut Queue<'_>, chunks: usize) {
         if chunks > 0 {
             let goals = self.eviction_goals(&queue.name);
             self.purge_ahead(queue, chunks, &goals).await;
@@ -46,7 +49,7 @@ impl Registers {
     }
 
     /// Purges up to this many chunks for a transaction that does not fit. Returns whether more can be purged.
-    pub(super) async fn make_room(&self, queue: &mut Queue<'_>, chunks: usize) -> bool {
+    pub(crate) async fn make_room(&self, queue: &mut Queue<'_>, chunks: usize) -> bool {
         // The space that the transaction needs is unknown, so a cache evicts whole chunks.
         let goal = self.evicts_from(&queue.name).then_some(EvictionGoal::of_len(0));
         self.purge_ahead(queue, chunks, goal.as_slice()).await
@@ -76,7 +79,7 @@ impl Registers {
     }
 
     /// Purges the bundles that no client touches. It never returns.
-    pub(crate) async fn purge_in_background(self: Arc<Self>) {
+    pub async fn purge_in_background(self: Arc<Self>) {
         join_all(BUNDLES.map(|db| self.keep_purging(db))).await;
     }
 
@@ -91,7 +94,7 @@ impl Registers {
     }
 
     /// Runs one purge behind the transactions that wait. Returns whether more can be purged.
-    pub(super) async fn purge_behind(self: &Arc<Self>, bundle: &RegisterName) -> bool {
+    pub(crate) async fn purge_behind(self: &Arc<Self>, bundle: &RegisterName) -> bool {
         let (purge, answer) = new_purge(PURGE_CHUNKS_MAX, self.eviction_goals(bundle));
         self.push(bundle.clone(), purge);
         answer.await.is_ok_and(|purged| self.finish_purge(purged))
@@ -103,20 +106,20 @@ impl Registers {
             purged.inspect_err(|failure| tracing::debug!(error = failure.text(), "cannot purge a bundle"));
         let Ok((Some(results), _)) = purged else { return false };
         let [Done::Purged { has_more, evicted_count }] = results[..] else { return false };
-        self.bundle_sizes.count_evicted(evicted_count);
+        self.hooks.count_evicted(evicted_count);
         has_more
     }
 
     /// Whether this front end looks after the bundle. Only one does, so that the cost is the same for any number of
     /// them: the first that is up, among those of the owners and then of all servers.
-    pub(super) fn is_on_duty(&self, db: u8) -> bool {
+    pub(crate) fn is_on_duty(&self, db: u8) -> bool {
         let ring = self.cluster.ring();
         if !ring.features().has_met() {
             return false;
         }
         let servers = ring.servers();
         let order = self.cluster.bundle_owners(db).into_iter().chain(servers.indices());
-        self.audience.peers.is_first_among(order.filter_map(|index| Some(&servers.get(index)?.name)))
+        self.hooks.is_first_among(&mut order.filter_map(|index| Some(&servers.get(index)?.name)))
     }
 
     /// Whether the bundle has keys. It asks a single owner, so that an unused bundle costs no quorum read.

@@ -7,74 +7,76 @@
 //! because a connection outlives its client while its writes must continue. It ends earlier only if it was killed, had
 //! only reads left, or found no memory for its writes. A commit that has begun is never cancelled.
 
+mod serve;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;
 
 use dkvs_core::key_queue::KeyQueue;
 use tokio::time::sleep;
 
-use super::jobs::{PURGE_CHUNKS_MAX, QueuedTransaction, StepSize};
-use super::long_steps::TICK;
+use crate::jobs::{PURGE_CHUNKS_MAX, QueuedTransaction, StepSize};
 use crate::keyspace::RegisterName;
 use crate::lock;
+use crate::long_step::TICK;
 
 /// The registers that have a task, each with the transactions that the task has not seen yet.
 #[derive(Default)]
-pub(super) struct Arrivals(Mutex<KeyQueue<RegisterName, QueuedTransaction>>);
+pub(crate) struct Arrivals(Mutex<KeyQueue<RegisterName, QueuedTransaction>>);
 
 /// The transactions that a register's task has seen and not answered, in their order.
-pub(super) struct Queue<'a> {
-    pub(super) name: RegisterName,
-    pub(super) waiting: VecDeque<QueuedTransaction>,
-    pub(super) purge_budget: PurgeBudget,
+pub(crate) struct Queue<'a> {
+    pub(crate) name: RegisterName,
+    pub(crate) waiting: VecDeque<QueuedTransaction>,
+    pub(crate) purge_budget: PurgeBudget,
     arrivals: &'a Arrivals,
 }
 
-/// How many chunks (bounded groups) of expired or evictable keys to [purge](super::purge) before a full bundle refuses
+/// How many chunks (bounded groups) of expired or evictable keys to [purge](crate::purge) before a full bundle refuses
 /// the first transaction. `None` once nothing is left to purge, which makes the refusal final.
-pub(super) struct PurgeBudget(Option<usize>);
+pub(crate) struct PurgeBudget(Option<usize>);
 
 impl Arrivals {
     /// Returns whether the register has no task yet. The caller must then start one.
-    pub(super) fn push(&self, name: RegisterName, queued: QueuedTransaction) -> bool {
+    pub(crate) fn push(&self, name: RegisterName, queued: QueuedTransaction) -> bool {
         lock(&self.0).push(name, queued)
     }
 }
 
 impl<'a> Queue<'a> {
-    pub(super) fn new(name: RegisterName, arrivals: &'a Arrivals) -> Self {
+    pub(crate) fn new(name: RegisterName, arrivals: &'a Arrivals) -> Self {
         Self { name, waiting: VecDeque::new(), purge_budget: PurgeBudget::FRESH, arrivals }
     }
 
-    pub(super) fn take_arrivals(&mut self) {
+    pub(crate) fn take_arrivals(&mut self) {
         self.waiting.extend(lock(&self.arrivals.0).take(&self.name, |_| true));
     }
 
     /// Gives up the register if nothing waits for it, so that the next arrival starts a new task.
-    pub(super) fn try_release(&self) -> bool {
+    pub(crate) fn try_release(&self) -> bool {
         self.waiting.is_empty() && lock(&self.arrivals.0).try_release(&self.name)
     }
 
     /// Sets how the first `count` transactions run from now on.
-    pub(super) fn set_size(&mut self, count: usize, size: StepSize) {
+    pub(crate) fn set_size(&mut self, count: usize, size: StepSize) {
         for queued in self.waiting.iter_mut().take(count) {
             queued.size = size;
         }
     }
 
     /// The purge budget of the first transaction. A purge has none, so that it starts no further purge.
-    pub(super) fn purge_chunks(&self) -> Option<usize> {
+    pub(crate) fn purge_chunks(&self) -> Option<usize> {
         let is_purge = self.waiting.front().is_some_and(|first| first.transaction.is_purge());
         self.purge_budget.0.filter(|_| !is_purge)
     }
 
-    pub(super) fn drop_withdrawn(&mut self) {
+    pub(crate) fn drop_withdrawn(&mut self) {
         drop_withdrawn(&mut self.waiting);
     }
 
     /// Returns once the first transaction is withdrawn. Meanwhile it drops the withdrawn transactions behind it, so
     /// that they do not pile up.
-    pub(super) async fn until_first_withdrawn(&mut self) {
+    pub(crate) async fn until_first_withdrawn(&mut self) {
         while !self.waiting[0].is_withdrawn() {
             sleep(TICK).await;
             self.take_arrivals();
@@ -86,10 +88,10 @@ impl<'a> Queue<'a> {
 }
 
 impl PurgeBudget {
-    pub(super) const FRESH: Self = Self(Some(PURGE_CHUNKS_MAX));
+    pub(crate) const FRESH: Self = Self(Some(PURGE_CHUNKS_MAX));
 
     /// The budget doubles with each purge, so that the transaction runs only a few times.
-    pub(super) fn after(chunks: usize, has_more: bool) -> Self {
+    pub(crate) fn after(chunks: usize, has_more: bool) -> Self {
         Self(has_more.then(|| chunks.saturating_mul(2)))
     }
 }

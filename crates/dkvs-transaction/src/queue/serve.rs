@@ -1,16 +1,4 @@
-//! Transactions: scripts, `MULTI`, changes whose reply may be long, and all commands in a bundle.
-//!
-//! A register has one [queue](super::queue) here, and one [transaction of the client
-//! library](dkvs::register::Transaction) under way. The queued transactions run in order on its working copy, as a
-//! [batch](super::batch), and share its commit. So many connections on a hot key neither conflict nor each wait for a
-//! sync.
-//!
-//! ```text
-//!   queue ──> step ──> attempt: read, run, commit ──> next ──┬──> reply
-//!     ^         ^───────────────── read again ───────────────┤
-//!     └──────── separate, become long, purge or wait ────────┘
-//! ```
-//! [`dkvs_commands::transaction`] follows one script through a page miss, a conflict and its commit.
+//! Puts transactions into their register's queue, and answers them in a task for that register.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,33 +8,33 @@ use dkvs_commands::{Command, Reply};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use super::jobs::{Done, Job, Outcome, QueuedTransaction, Results, StepSize, Transaction, Watched};
-use super::next::{Next, WaitFor};
-use super::queue::{PurgeBudget, Queue};
-use super::{Charged, RETRY_PAUSE, Registers};
+use super::{PurgeBudget, Queue};
 use crate::failure::Failure;
+use crate::jobs::{Done, Job, Outcome, QueuedTransaction, Results, StepSize, Transaction, Watched};
 use crate::keyspace::RegisterName;
-use crate::tracking::TrackedCommand;
-use crate::{lock, reply_budget};
+use crate::reply_budget::Charged;
+use crate::step::repeat::{Next, WaitFor};
+use crate::tracked::Tracked;
+use crate::{RETRY_PAUSE, Transactions, lock, reply_budget};
 
 /// The pause between the reads of a key that has just expired, while a full disk refuses its deletion.
 const EXPIRY_PAUSE: Duration = Duration::from_millis(100);
 
-impl Registers {
+impl Transactions {
     /// Runs `jobs` in one step, if nothing `watched` has changed. They are queued at once, so the
     /// transactions of a key run in the order of these calls.
-    pub(crate) fn transact(
+    pub fn transact(
         self: &Arc<Self>,
         name: RegisterName,
         jobs: Vec<Job>,
         watched: Option<Watched>,
-        tracked: Option<TrackedCommand>,
+        tracked: Option<Box<dyn Tracked>>,
     ) -> impl Future<Output = Result<Charged<Results>, Failure>> + use<> {
         self.enqueue(name, Transaction { watched, tracked, ..Transaction::of(jobs) }, None)
     }
 
     /// Like [`transact`](Self::transact), for one job.
-    pub(crate) fn run_job(
+    pub fn run_job(
         self: &Arc<Self>,
         name: RegisterName,
         job: Job,
@@ -55,12 +43,12 @@ impl Registers {
     }
 
     /// Like [`run_job`](Self::run_job), for a connection that may have other jobs under way, or has tracking on.
-    pub(crate) fn run_pipelined(
+    pub fn run_pipelined(
         self: &Arc<Self>,
         name: RegisterName,
         job: Job,
         pipeline: Option<u64>,
-        tracked: Option<TrackedCommand>,
+        tracked: Option<Box<dyn Tracked>>,
     ) -> impl Future<Output = Result<Charged<Done>, Failure>> + use<> {
         let transaction = Transaction { tracked, ..Transaction::of(vec![job]) };
         let transaction = self.enqueue(name, transaction, pipeline);
@@ -72,7 +60,7 @@ impl Registers {
     }
 
     /// Runs a change that must be applied exactly once, and retries it while the cluster is unavailable.
-    pub(crate) async fn run_exactly_once(
+    pub async fn run_exactly_once(
         self: &Arc<Self>,
         name: RegisterName,
         command: Command,
@@ -112,7 +100,7 @@ impl Registers {
         async { outcome.await.map_err(|_| Failure::STOPPING)? }
     }
 
-    pub(super) fn push(self: &Arc<Self>, name: RegisterName, queued: QueuedTransaction) {
+    pub(crate) fn push(self: &Arc<Self>, name: RegisterName, queued: QueuedTransaction) {
         let was_idle = self.arrivals.push(name.clone(), queued);
         if was_idle {
             tokio::spawn(self.clone().serve(name));
@@ -131,8 +119,8 @@ impl Registers {
         }
     }
 
-    /// Runs one [step](super::step), and does what the [table](super::next) has decided after it.
-    pub(super) async fn advance(&self, queue: &mut Queue<'_>) {
+    /// Runs one [step](crate::step), and does what the [table](crate::step::repeat) has decided after it.
+    pub(crate) async fn advance(&self, queue: &mut Queue<'_>) {
         queue.drop_withdrawn();
         if queue.waiting.is_empty() {
             return;

@@ -16,20 +16,20 @@ const GENERATION_BYTES_MAX: usize = 8 << 20;
 const ENTRY_LEN: usize = 256;
 
 #[derive(Default)]
-pub(super) struct Forecasts {
+pub(crate) struct Forecasts {
     young: HashMap<RegisterName, Forecast>,
     young_bytes: usize,
     old: HashMap<RegisterName, Forecast>,
 }
 
 impl Forecasts {
-    pub(super) fn take(&mut self, name: &RegisterName) -> Forecast {
+    pub(crate) fn take(&mut self, name: &RegisterName) -> Forecast {
         let young = self.young.remove(name).inspect(|forecast| self.young_bytes -= len(name, forecast));
         young.or_else(|| self.old.remove(name)).unwrap_or_default()
     }
 
     /// The key's last forecast must have been taken.
-    pub(super) fn put(&mut self, name: &RegisterName, forecast: Forecast) {
+    pub(crate) fn put(&mut self, name: &RegisterName, forecast: Forecast) {
         if forecast.is_empty() {
             return;
         }

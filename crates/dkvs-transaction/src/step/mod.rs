@@ -2,7 +2,7 @@
 //!
 //! A *step* is a series of attempts that share one [transaction of the client library](RegisterTransaction), with its
 //! timeout, its fetched pages, and its *reservation*, during which the proposer holds back other changes. It ends when
-//! the [table](super::next) decides anything but another read. Its [`StepRunner`] makes it either a short step, which
+//! the [table](crate::step::repeat) decides anything but another read. Its [`StepRunner`] makes it either a short step, which
 //! runs in a batch, or a long one, which runs alone with higher limits.
 //!
 //! Two things repeat within an attempt, and never reach the table:
@@ -10,33 +10,33 @@
 //! | after | it repeats | in | until |
 //! |---|---|---|---|
 //! | a page miss | the run, on the same snapshot | [`dkvs::register::PageReader::run`] | it has all its pages |
-//! | an unknown outcome | the same commit, which is applied once | [`await_outcome`] | nobody waits for it |
+//! | an unknown outcome | the same commit, which is applied once | [`undecided`] | nobody waits for it |
+
+mod commit;
+pub(crate) mod forecasts;
+pub(crate) mod repeat;
+mod run;
+mod undecided;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use dkvs::register::{RegisterSnapshot, Transaction as RegisterTransaction};
-use dkvs::{Error, ErrorKind};
 use dkvs_commands::Reply;
-use dkvs_commands::transaction::{Changes, Note};
-use dkvs_proto::page::Descriptor;
+use dkvs_commands::transaction::Changes;
 use tokio::time::Instant;
 
-use super::batch::{Batch, JOBS_MAX, Ran};
-use super::jobs::{Job, StepSize};
-use super::kill_switch::KillSwitch;
-use super::next::{Attempt, Ended, Next, is_oversized, next};
-use super::notifications::CommitStatus;
-use super::queue::Queue;
-use super::runner::StepRunner;
-use super::undecided::{Sent, await_outcome};
-use super::{FETCH_SHORT, Registers};
+use self::repeat::{Attempt, Ended, Next, is_oversized, next};
+use self::run::StepRunner;
+use crate::backpressure::{FETCH_SHORT, LongPermit};
+use crate::batch::{Batch, JOBS_MAX, Ran};
 use crate::failure::Failure;
-use crate::keyspace::backpressure::LongPermit;
-use crate::{lock, reply_budget};
+use crate::jobs::{Job, StepSize};
+use crate::long_step::kill_switch::KillSwitch;
+use crate::queue::Queue;
+use crate::{Transactions, lock, reply_budget};
 
 struct Step<'a> {
-    registers: &'a Registers,
+    transactions: &'a Transactions,
     transaction: RegisterTransaction,
     runner: StepRunner<'a>,
     /// How many of the step's attempts were slow.
@@ -45,9 +45,9 @@ struct Step<'a> {
     may_purge: bool,
 }
 
-impl Registers {
+impl Transactions {
     /// Runs one step for the first transactions of `queue`, which must not be empty. It commits at most once.
-    pub(super) async fn run_step(&self, queue: &mut Queue<'_>) -> Next {
+    pub(crate) async fn run_step(&self, queue: &mut Queue<'_>) -> Next {
         let first = &queue.waiting[0];
         let is_long = first.size == StepSize::Long;
         let switch = is_long.then(|| self.long_steps.list(queue.name.db, &first.transaction));
@@ -80,27 +80,28 @@ impl Registers {
 impl<'a> Step<'a> {
     /// Waits for the step's memory. With a `switch` it is a long step. The error is the reply if it cannot begin.
     async fn begin(
-        registers: &'a Registers,
+        transactions: &'a Transactions,
         queue: &Queue<'_>,
         switch: Option<&'a KillSwitch>,
     ) -> Result<Self, Next> {
-        let permit = registers.wait_for_memory(queue).await;
+        let permit = transactions.wait_for_memory(queue).await;
         let permit = permit.map_err(|failure| Next::failure(queue.waiting.len(), failure))?;
-        let register = queue.name.register(&registers.cluster, permit.as_ref().map(|permit| permit.timeout));
-        let forecast = lock(&registers.forecasts).take(&queue.name);
+        let register =
+            queue.name.register(&transactions.cluster, permit.as_ref().map(|permit| permit.timeout));
+        let forecast = lock(&transactions.forecasts).take(&queue.name);
         let (transaction, runner) = match switch {
             None => (register.unless_held().transaction(forecast), StepRunner::Short { _permit: permit }),
             Some(switch) => {
                 // A long step has memory of its own, and the long values of other keys must not wait for it.
                 drop(permit);
-                let long_step = registers.long_steps.begin(switch).await;
+                let long_step = transactions.long_steps.begin(switch).await;
                 let long_step = long_step.map_err(|failure| Next::failure(1, failure))?;
                 let mut transaction = register.transaction(forecast);
                 transaction.make_long(queue.waiting[0].transaction.may_write());
                 (transaction, StepRunner::Long(long_step))
             }
         };
-        Ok(Self { registers, transaction, runner, slow_attempts: 0, may_purge: false })
+        Ok(Self { transactions, transaction, runner, slow_attempts: 0, may_purge: false })
     }
 
     async fn make_attempts(mut self, queue: &mut Queue<'_>) -> Next {
@@ -127,7 +128,7 @@ impl<'a> Step<'a> {
             may_purge: self.may_purge,
             is_outpaced: self.slow_attempts >= kind.slow_attempts_max(),
             purge_chunks: queue.purge_chunks(),
-            is_stopping: self.registers.long_steps.is_stopping(),
+            is_stopping: self.transactions.long_steps.is_stopping(),
         }
     }
 
@@ -142,7 +143,7 @@ impl<'a> Step<'a> {
         // The *latecomers*, which arrived during the read, may still share the commit, which saves them a sync.
         queue.take_arrivals();
         let batch = self.next_batch(queue, snapshot, before_read);
-        self.registers.transacted_len.saw(batch.value_len());
+        self.transactions.transacted_len.saw(batch.value_len());
         self.may_purge = batch.purges;
         Ok(batch)
     }
@@ -160,8 +161,8 @@ impl<'a> Step<'a> {
             snapshot,
             // Only a bundle needs its expired keys deleted here. Servers themselves remove expired registers.
             purges: is_shared && queue.name.keyspace().shared_register().is_some(),
-            is_cache: self.registers.evicts_from(&queue.name),
-            has_tracked_keys: self.registers.audience.tracking.has_keys_in(queue.name.db),
+            is_cache: self.transactions.evicts_from(&queue.name),
+            has_tracked_keys: self.transactions.hooks.has_tracked_keys(queue.name.db),
             may_become_long: self.runner.kind().can_become_long(),
             procedure_limits: self.runner.procedure_limits(),
         }
@@ -170,7 +171,7 @@ impl<'a> Step<'a> {
     /// Runs the batch on a working copy of its snapshot.
     async fn run(&mut self, queue: &mut Queue<'_>, batch: &Arc<Batch>) -> Result<Ran, Ended> {
         let began = Instant::now();
-        let ran = self.runner.run(self.registers, &mut self.transaction, batch, queue).await;
+        let ran = self.runner.run(self.transactions, &mut self.transaction, batch, queue).await;
         if queue.waiting[0].is_withdrawn() {
             // Ending the transaction without changes releases the register.
             drop(self.transaction.end(batch.snapshot.slot.clone(), Changes::default()).await);
@@ -191,69 +192,4 @@ impl<'a> Step<'a> {
             _ => Ok(ran),
         }
     }
-
-    /// Stores the result of a run, if the snapshot is still current.
-    async fn commit(&mut self, queue: &mut Queue<'_>, batch: &Batch, ran: Ran) -> Ended {
-        let mut outcomes = ran.outcomes;
-        let cache = ran.slot.value.as_ref().filter(|_| batch.is_cache).and_then(Descriptor::of);
-        self.registers.shield_own_writes(queue.name.db, batch, &ran.notes);
-        let sent = self.transaction.end(ran.slot, ran.changes).await;
-        if !matches!(sent, Ok(Some(_))) {
-            self.registers.unshield_own_writes(queue.name.db, batch, &ran.notes);
-        }
-        if ran.has_only_read && is_for_full_disk(&sent) {
-            // Only a commit would prove that the snapshot was still current for the latecomers, so they must run again.
-            outcomes.truncate(batch.older_len);
-            self.announce(queue, batch, &ran.notes, CommitStatus::OnlyReads).await;
-            return Ended::ExpiredKeysStay { outcomes, is_expiry_fresh: ran.has_fresh_expiry };
-        }
-        if matches!(sent, Err(Error::Unknown(_))) {
-            self.announce(queue, batch, &ran.notes, CommitStatus::Unknown).await;
-        }
-        let decided = await_outcome(&mut self.transaction, sent, queue, &mut outcomes).await;
-        let count = outcomes.len();
-        match decided {
-            None => Ended::Abandoned,
-            Some(Ok(None)) => Ended::Outdated { count },
-            // The commit was too large, or a full disk accepts only some kinds of writes.
-            Some(Err(error)) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::DiskFull) => {
-                Ended::Refused { count, failure: error.into() }
-            }
-            Some(Err(error)) => Ended::Unavailable { count, failure: error.into() },
-            Some(Ok(Some(_version))) => {
-                self.announce(queue, batch, &ran.notes, CommitStatus::Decided).await;
-                self.registers.expired_keys.fetch_add(ran.expired_count, Ordering::Relaxed);
-                // The forecast lets the next step guess its snapshot instead of reading it. But a guess has no server
-                // time, and the next batch probably needs the time if this one did.
-                let forecast = self.transaction.take_forecast();
-                let forecast = if ran.has_used_time { forecast.without_guess() } else { forecast };
-                lock(&self.registers.forecasts).put(&queue.name, forecast);
-                let evictions_owed = cache.map_or(0, |after| {
-                    let before = batch.snapshot.slot.value.as_ref().and_then(Descriptor::of);
-                    self.registers.note_growth(&queue.name, before, after)
-                });
-                Ended::Decided { outcomes, chunks_owed: ran.chunks_owed.max(evictions_owed) }
-            }
-        }
-    }
-
-    fn announce<'n>(
-        &self,
-        queue: &Queue<'_>,
-        batch: &'n Batch,
-        notes: &'n [Note],
-        status: CommitStatus,
-    ) -> impl Future<Output = ()> + use<'a, 'n> {
-        let registers = self.registers;
-        let db = queue.name.db;
-        async move {
-            if !notes.is_empty() {
-                Box::pin(registers.announce(db, batch, notes, status)).await;
-            }
-        }
-    }
-}
-
-fn is_for_full_disk(sent: &Sent) -> bool {
-    matches!(sent, Err(Error::Unavailable(report) | Error::Unknown(report)) if report.has_full_disk())
 }

@@ -1,5 +1,5 @@
-//! Decides what follows an attempt. This is pure code: [`step`](super::step) makes the attempts, and
-//! [`transactions`](super::transactions) acts on the decision.
+//! Decides what follows an attempt. This is pure code: [`step`](crate::step) makes the attempts, and
+//! the [queue's task](crate::queue) acts on the decision.
 //!
 //! An *attempt* reads a snapshot of the register, runs a batch of transactions on it, and commits the result. Repeating
 //! an attempt cannot give a transaction its effect twice, because a run changes only a working copy, and no reply
@@ -30,8 +30,8 @@
 
 use dkvs_commands::transaction::StepKind;
 
-use super::jobs::Outcome;
 use crate::failure::{Failure, FailureKind};
+use crate::jobs::Outcome;
 
 const OUTPACED: Failure = Failure::of(
     FailureKind::Conflict,
@@ -40,22 +40,22 @@ const OUTPACED: Failure = Failure::of(
 
 /// The circumstances of an attempt.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Attempt {
-    pub(super) kind: StepKind,
+pub(crate) struct Attempt {
+    pub(crate) kind: StepKind,
     /// Whether the attempt's batch may also delete expired keys, so that those deletions may be the cause of a refusal.
-    pub(super) may_purge: bool,
+    pub(crate) may_purge: bool,
     /// Whether the step has reached its limit of slow attempts. Another attempt would probably lose to other writers
     /// again.
-    pub(super) is_outpaced: bool,
+    pub(crate) is_outpaced: bool,
     /// How many chunks to purge before a full bundle refuses the transaction. `None` if purging would not help.
-    pub(super) purge_chunks: Option<usize>,
+    pub(crate) purge_chunks: Option<usize>,
     /// Whether the server is stopping, so that nobody should wait.
-    pub(super) is_stopping: bool,
+    pub(crate) is_stopping: bool,
 }
 
 /// How an attempt has ended. `count` and `outcomes` refer to the first transactions of the queue.
 #[derive(Clone, Debug)]
-pub(super) enum Ended {
+pub(crate) enum Ended {
     /// The outcomes are final: the batch has committed, or has changed nothing. A transaction that was rolled back has
     /// its error.
     Decided {
@@ -82,7 +82,7 @@ pub(super) enum Ended {
 
 /// What the register's task does next.
 #[derive(Debug, PartialEq)]
-pub(super) enum Next {
+pub(crate) enum Next {
     /// Give the first transactions these outcomes, and then purge `chunks_owed` chunks.
     Reply { outcomes: Vec<Outcome>, chunks_owed: usize },
     /// Make another attempt in the same step. It *reserves* the register, so that the proposer holds back other changes
@@ -90,7 +90,7 @@ pub(super) enum Next {
     Reread,
     /// Run each of the first transactions in a batch of its own, so that it gets only its own error.
     Separate { count: usize },
-    /// Run the first transaction as a [long step](super::long_steps).
+    /// Run the first transaction as a [long step](crate::long_step).
     BecomeLong,
     /// Purge this many chunks, and then run the first transaction again.
     Purge { chunks: usize },
@@ -101,14 +101,14 @@ pub(super) enum Next {
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum WaitFor {
+pub(crate) enum WaitFor {
     /// The end of another front end's long step.
     LongStep,
     /// The time when all servers consider the keys expired.
     Expiry,
 }
 
-pub(super) fn next(attempt: &Attempt, ended: Ended) -> Next {
+pub(crate) fn next(attempt: &Attempt, ended: Ended) -> Next {
     match ended {
         Ended::Decided { outcomes, chunks_owed } => attempt.reply(outcomes, chunks_owed),
 
@@ -134,13 +134,13 @@ pub(super) fn next(attempt: &Attempt, ended: Ended) -> Next {
 }
 
 /// Whether a long step may succeed where a short one has met this failure.
-pub(super) fn is_oversized(failure: &Failure) -> bool {
+pub(crate) fn is_oversized(failure: &Failure) -> bool {
     failure.kind() == FailureKind::Oversized
 }
 
 impl Next {
     /// Fails the first `count` transactions.
-    pub(super) fn failure(count: usize, failure: Failure) -> Self {
+    pub(crate) fn failure(count: usize, failure: Failure) -> Self {
         Self::Reply { outcomes: vec![Err(failure); count], chunks_owed: 0 }
     }
 }
@@ -171,7 +171,7 @@ impl Attempt {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keyspace::atomic::jobs::Applied;
+    use crate::jobs::Applied;
 
     /// The first attempt of a batch on a register.
     const SHORT: Attempt = Attempt {

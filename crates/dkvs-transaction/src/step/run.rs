@@ -1,5 +1,5 @@
 //! Runs a batch on a snapshot, in the way that the [`StepKind`] asks for. A short step runs on the front end's own
-//! thread if it is quick, and else on a worker. A [long](super::long_steps) one has a thread of its own.
+//! thread if it is quick, and else on a worker. A [long](crate::long_step) one has a thread of its own.
 
 use std::sync::Arc;
 
@@ -7,19 +7,18 @@ use dkvs::register::Transaction as RegisterTransaction;
 use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{Miss, ProcedureLimits, RunPages, StepKind};
 
-use super::Registers;
-use super::batch::{Batch, Ran};
-use super::long_steps::LongStep;
-use super::queue::Queue;
+use crate::backpressure::LongPermit;
+use crate::batch::{Batch, Ran};
 use crate::failure::Failure;
-use crate::keyspace::backpressure::LongPermit;
-use crate::procedure_limits;
+use crate::long_step::LongStep;
+use crate::queue::Queue;
+use crate::{Transactions, procedure_limits};
 
 /// A transaction that needs more bytes of pages becomes a long step, which need not keep them all.
 const SHORT_FETCHED_LEN_MAX: usize = 64 << 20;
 
 /// Runs a batch on a snapshot.
-pub(super) enum StepRunner<'a> {
+pub(crate) enum StepRunner<'a> {
     /// A short step repeats the run after each page miss. The permit covers the memory of long values.
     Short { _permit: Option<LongPermit> },
     /// A long step runs once, on a thread of its own that waits for its pages.
@@ -27,14 +26,14 @@ pub(super) enum StepRunner<'a> {
 }
 
 impl StepRunner<'_> {
-    pub(super) fn kind(&self) -> StepKind {
+    pub(crate) fn kind(&self) -> StepKind {
         match self {
             Self::Short { .. } => StepKind::Short,
             Self::Long(_) => StepKind::Long,
         }
     }
 
-    pub(super) fn procedure_limits(&self) -> ProcedureLimits {
+    pub(crate) fn procedure_limits(&self) -> ProcedureLimits {
         match self {
             Self::Short { .. } => procedure_limits::short(),
             Self::Long(_) => procedure_limits::long(),
@@ -42,15 +41,15 @@ impl StepRunner<'_> {
     }
 
     /// Runs a batch on the current snapshot of `transaction`. `None` if it needs a newer snapshot, or is withdrawn.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
-        registers: &Registers,
+        transactions: &Transactions,
         transaction: &mut RegisterTransaction,
         batch: &Arc<Batch>,
         queue: &mut Queue<'_>,
     ) -> Result<Option<Ran>, Failure> {
         match self {
-            Self::Short { .. } => registers.run_short(transaction, batch).await,
+            Self::Short { .. } => transactions.run_short(transaction, batch).await,
             Self::Long(long_step) => tokio::select! {
                 biased;
                 // Boxed, so that this rare path does not enlarge every register's task.
@@ -61,7 +60,7 @@ impl StepRunner<'_> {
     }
 }
 
-impl Registers {
+impl Transactions {
     async fn run_short(
         &self,
         transaction: &mut RegisterTransaction,

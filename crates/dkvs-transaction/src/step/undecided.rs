@@ -12,10 +12,10 @@ use dkvs::register::Transaction as RegisterTransaction;
 use dkvs::{Error, QuorumReport};
 use tokio::time::{Instant, sleep};
 
-use super::RETRY_PAUSE;
-use super::jobs::{Outcome, QueuedTransaction, Risk};
-use super::queue::Queue;
+use crate::RETRY_PAUSE;
 use crate::failure::{Failure, FailureKind};
+use crate::jobs::{Outcome, QueuedTransaction, Risk};
+use crate::queue::Queue;
 
 const BEHIND_UNDECIDED: Failure = Failure::of(
     FailureKind::Unavailable,
@@ -23,7 +23,7 @@ const BEHIND_UNDECIDED: Failure = Failure::of(
 );
 
 /// The answer to a commit: the new version, or `None` after a conflict.
-pub(super) type Sent = Result<Option<u64>, Error>;
+pub(crate) type Sent = Result<Option<u64>, Error>;
 
 /// A commit that may take effect now, later or never.
 struct Undecided<'a> {
@@ -37,7 +37,7 @@ struct Undecided<'a> {
 
 /// Resends a commit while its outcome is unknown. Returns `None` once nobody waits for it. `outcomes` belong to the
 /// commit's transactions, which are at the front of `queue`.
-pub(super) async fn await_outcome(
+pub(crate) async fn await_outcome(
     transaction: &mut RegisterTransaction,
     mut sent: Sent,
     queue: &mut Queue<'_>,

@@ -6,6 +6,8 @@ use dkvs::register::Value;
 use dkvs_commands::transaction::{SortAcross, WorkingCopy};
 use dkvs_commands::{BlockingPop, Command, CommandError, Event, StringCommand, glob, is};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::procedure_limits::SHORT_STEP_KEYS_MAX;
 
 use super::copy::CopyRequest;
 use super::flush::check_flush;
@@ -13,8 +15,6 @@ use super::listing::{ScanRequest, too_many_keys};
 use super::values::{pairs, with_key};
 use crate::commands::plan::answer;
 use crate::commands::spec::{Answer, CallContext};
-use crate::failure::{Failure, FailureKind};
-use crate::procedure_limits::SHORT_STEP_KEYS_MAX;
 
 /// `BLPOP` and the other blocking pops in a script or a transaction, where they do not block.
 pub(crate) fn pop_at_once(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use dkvs::register::BUNDLES;
 use dkvs_commands::{EventFlags, glob, integer, is};
 use dkvs_resp::{BULK_LEN_MAX, Reply};
+use dkvs_transaction::failure::Failure;
 
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
-use crate::failure::Failure;
 use crate::session::{Caller, Session};
 use crate::slow_log::SlowLog;
 

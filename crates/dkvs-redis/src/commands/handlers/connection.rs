@@ -6,10 +6,10 @@ use bytes::Bytes;
 use dkvs_auth::{Credential, Role};
 use dkvs_commands::{integer, is};
 use dkvs_resp::{Reply, Version};
+use dkvs_transaction::failure::Failure;
 
 use crate::clients::{Client, DEFAULT_USER};
 use crate::commands::spec::Answer;
-use crate::failure::Failure;
 use crate::keyspace::databases;
 use crate::requests::QuorumChoice;
 use crate::session::{Replies, Session};

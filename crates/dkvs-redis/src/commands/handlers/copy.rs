@@ -4,13 +4,13 @@ use bytes::Bytes;
 use dkvs_commands::{Command, Reply as OperationReply, is};
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 
 use crate::commands::plan::answer;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
-use crate::failure::{Failure, FailureKind};
 use crate::keyspace::databases;
-use crate::keyspace::{Keyspace, RegisterName};
 use crate::session::Caller;
 
 /// `COPY source destination [DB number] [REPLACE]`

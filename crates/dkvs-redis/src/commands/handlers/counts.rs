@@ -12,13 +12,13 @@ use dkvs::register::{BUNDLES, Db0};
 use dkvs::types::Placed;
 use dkvs::{Partition, Quorum};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::Keyspace;
 use futures::{FutureExt, TryStreamExt};
 
 use super::listing::pages;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
-use crate::failure::Failure;
-use crate::keyspace::Keyspace;
 use crate::requests::KeyPages;
 use crate::session::Caller;
 

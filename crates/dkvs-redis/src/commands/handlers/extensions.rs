@@ -6,12 +6,12 @@ use dkvs::{Context, KeyReport, Partition, Scope, ServerName};
 use dkvs_commands::{CommandError, ParseError, integer};
 use dkvs_net::join::join_all;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
 use futures::FutureExt;
 
 use super::quorum_values;
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
-use crate::failure::Failure;
 use crate::keyspace::quorum::plain;
 use crate::requests::Change;
 use crate::session::{Caller, Session};

@@ -14,15 +14,15 @@ use dkvs_commands::{Command, is};
 use dkvs_metrics::Outcome;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::Job;
+use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use futures::StreamExt;
 use tokio::time::{Instant, sleep};
 
 use crate::commands::execute::run_operation;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, each, start};
-use crate::failure::Failure;
-use crate::keyspace::atomic::Job;
-use crate::keyspace::{Keyspace, RegisterName};
 use crate::requests::{Change, refresh};
 use crate::session::Caller;
 
@@ -91,6 +91,7 @@ async fn flush(caller: &Caller, keyspace: Keyspace) -> Result<(), Failure> {
             return caller
                 .front_end
                 .registers
+                .transactions
                 .run_job(RegisterName::of_bundle(db), Job::Flush)
                 .await
                 .map(drop);

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{BitCommand, Command, HyperLogLog, Reply as OperationReply, StringCommand};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
 
 use crate::commands::plan::{Plan, answer};
 use crate::commands::spec::{Answer, CallContext};
-use crate::failure::Failure;
 
 const GET: Command = Command::String(StringCommand::Get);
 

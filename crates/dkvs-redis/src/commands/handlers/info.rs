@@ -8,15 +8,16 @@ use dkvs_commands::is;
 use dkvs_metrics::{KeyFigures, to_f64};
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
+use dkvs_transaction::BundleLen;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::jobs::calls::KeyLookups;
 
 use super::connection::REDIS_VERSION;
 use super::counts::estimate_all;
-use crate::command_stats::{KeyLookups, SharedCounts};
+use crate::command_stats::SharedCounts;
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
-use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::keyspace::atomic::BundleLen;
 use crate::session::{Caller, Session};
 
 /// `INFO [section …]`
@@ -31,7 +32,9 @@ pub(crate) fn info(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
         };
         let mut info = String::new();
         let bundle_len = match caller.shared_register() {
-            Some(bundle) if wants("Memory") => Some(caller.front_end.registers.measure(&bundle).await),
+            Some(bundle) if wants("Memory") => {
+                Some(caller.front_end.registers.transactions.measure(&bundle).await)
+            }
             Some(_) | None => None,
         };
         for (section, lines) in sections(&caller, bundle_len) {
@@ -62,7 +65,8 @@ fn shared_counts(front_end: &FrontEnd) -> SharedCounts {
     [
         front_end.clients.accepted(),
         front_end.clients.rejected(),
-        config.inbox.key_figures().expired_keys + front_end.registers.expired_keys.load(Ordering::Relaxed),
+        config.inbox.key_figures().expired_keys
+            + front_end.registers.transactions.expired_keys.load(Ordering::Relaxed),
         config.evicted_keys.load(Ordering::Relaxed),
         config.metrics.read_caches.hits(),
     ]

@@ -5,9 +5,9 @@ use std::iter;
 use bytes::Bytes;
 use dkvs_commands::{glob, is};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
 
 use crate::commands::spec::{Answer, Execution, KeyPositions, Spec, with_subcommands};
-use crate::failure::Failure;
 
 /// The release that introduced the commands.
 const SINCE: &str = "0.1.0";

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use dkvs::register::Kind;
 use dkvs_commands::{Command, Reply as OperationReply, integer, is};
 use dkvs_resp::{BULK_LEN_MAX, Reply};
+use dkvs_transaction::failure::Failure;
 
 use crate::commands::plan::Plan;
-use crate::failure::Failure;
 
 /// Limit on the table's cells. It matches the limit of Redis, whose cells have four bytes.
 const CELLS_MAX: usize = BULK_LEN_MAX / 4;

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use dkvs_proto::limits::LIST_LEN_MAX;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, Published, Topic, TopicKind};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::procedure_limits::MESSAGE_LEN_MAX;
 
 use super::server::too_many;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
-use crate::failure::Failure;
 use crate::front_end::FrontEnd;
-use crate::pubsub::{MESSAGE_LEN_MAX, may_be_truncated};
+use crate::pubsub::may_be_truncated;
 use crate::session::Caller;
 
 /// `PUBLISH channel message` and `SPUBLISH channel message`: starts at once, so that a pipeline keeps its order.

@@ -9,11 +9,11 @@ use bytes::Bytes;
 use dkvs::EXPIRES_MAX;
 use dkvs_commands::{Command, CommandError, KeyCommand, Lifetime, StringCommand, Time, Unit};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::machine::time;
 
 use crate::commands::spec::Running;
-use crate::failure::Failure;
 use crate::keyspace::quorum::{Returns, UpdateAction, plain, shown};
-use crate::machine::time;
 use crate::requests::Expiry;
 use crate::session::Caller;
 

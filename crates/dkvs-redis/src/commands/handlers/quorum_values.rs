@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dkvs_commands::{Command, Lifetime, ParseError, Presence, Reply as OperationReply, StringCommand};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::reply_budget::ReplyValues;
 use futures::{StreamExt, stream};
 
 use super::quorum_expiry::expiry;
@@ -12,9 +14,7 @@ use super::values::pairs;
 use crate::commands::plan::Distinct;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, check_keys, each, start, start_holding};
-use crate::failure::Failure;
 use crate::keyspace::quorum::{Returns, UpdateAction, plain, shown};
-use crate::reply_budget::ReplyValues;
 use crate::requests::Change;
 use crate::session::Caller;
 

@@ -6,12 +6,12 @@
 use bytes::Bytes;
 use dkvs::register::Renamed;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::keyspace::RegisterName;
+use dkvs_transaction::reply_budget;
 
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
-use crate::failure::{Failure, FailureKind};
-use crate::keyspace::RegisterName;
-use crate::reply_budget;
 use crate::session::Caller;
 
 const NO_KEY: Failure = Failure::fixed("ERR no such key");

@@ -6,13 +6,13 @@ use bytes::Bytes;
 use dkvs::ServerName;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, LongStepReport};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::keyspace::Keyspace;
 use futures::future::join_all;
 
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
-use crate::failure::{Failure, FailureKind};
 use crate::front_end::FrontEnd;
-use crate::keyspace::Keyspace;
 use crate::session::Caller;
 
 const TOO_LATE: Failure =
@@ -33,7 +33,7 @@ pub(crate) fn kill(caller: &Caller, _: &[Bytes]) -> Result<Running, Failure> {
 pub(crate) async fn has_long_step(caller: &Caller) -> bool {
     let db = stored_db(caller);
     // The own steps come first, because another front end may be slow to answer.
-    caller.front_end.registers.long_steps.reports().iter().any(|step| step.db == db)
+    caller.front_end.registers.transactions.long_steps.reports().iter().any(|step| step.db == db)
         || find(&caller.front_end).await.0.iter().any(|(_, step)| step.db == db)
 }
 
@@ -57,7 +57,7 @@ async fn find_and_kill(caller: &Caller) -> Answer {
 /// Collects the long steps of all front ends. If some front ends were not reached, it also returns a sentence that says
 /// so, for the error reply.
 async fn find(front_end: &FrontEnd) -> (Vec<Found>, Option<String>) {
-    let own = front_end.registers.long_steps.reports();
+    let own = front_end.registers.transactions.long_steps.reports();
     let mut steps: Vec<Found> = own.into_iter().map(|step| (None, step)).collect();
     if !front_end.cluster.ring().features().has_met() {
         return (steps, Some("Until all servers have met, send SCRIPT KILL to each.".into()));
@@ -86,7 +86,7 @@ fn keep_likeliest(scripts: &mut Vec<Found>, db: u8) {
 
 async fn kill_one(front_end: &FrontEnd, (server, step): &Found) -> Answer {
     let is_killed = match server {
-        None => front_end.registers.long_steps.kill(step.id),
+        None => front_end.registers.transactions.long_steps.kill(step.id),
         Some(server) => match front_end.cluster.ask_front_end(server, FrontEndAsk::KillScript(step.id)).await
         {
             Some(FrontEndAnswer::Killed(is_killed)) => is_killed,

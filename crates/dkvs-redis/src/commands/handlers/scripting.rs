@@ -7,10 +7,10 @@ use dkvs_commands::{integer, is};
 use dkvs_lua::{Sandbox, Script};
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::{Failure, FailureKind};
 
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
-use crate::failure::{Failure, FailureKind};
 use crate::front_end::FrontEnd;
 use crate::session::{Caller, Session};
 

@@ -7,11 +7,11 @@
 
 use bytes::Bytes;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
 use sha1::{Digest, Sha1};
 
 use crate::address::Address;
 use crate::commands::spec::Answer;
-use crate::failure::Failure;
 use crate::session::Session;
 
 /// `SENTINEL GET-MASTER-ADDR-BY-NAME name`

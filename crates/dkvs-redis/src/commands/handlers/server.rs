@@ -5,10 +5,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::is;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::machine::time;
 
 use crate::commands::spec::Answer;
-use crate::failure::Failure;
-use crate::machine::time;
 use crate::session::Session;
 
 /// `TIME`

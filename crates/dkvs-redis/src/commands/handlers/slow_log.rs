@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use dkvs_commands::integer;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
 
 use super::server::too_many;
 use crate::commands::spec::Answer;
-use crate::failure::Failure;
 use crate::session::Session;
 use crate::slow_log::SlowEntry;
 

@@ -5,11 +5,11 @@ use bytes::Bytes;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{Command, CommandError, Reply as OperationReply, StreamError, StreamRead};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::jobs::streams::read_copy;
 
 use crate::commands::plan::{KeyOperation, Plan, answer};
 use crate::commands::spec::{Answer, CallContext};
-use crate::failure::{Failure, FailureKind};
-use crate::keyspace::stream_reads::read_copy;
 
 const NO_GROUP: OperationReply = OperationReply::Error(CommandError::Stream(StreamError::NoGroup));
 

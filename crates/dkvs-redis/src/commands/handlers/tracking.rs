@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_commands::{integer, is};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
 
 use crate::clients::Client;
 use crate::commands::spec::Answer;
-use crate::failure::Failure;
 use crate::session::{Session, Tracker, TrackingMode};
 
 /// The options of `CLIENT TRACKING`.

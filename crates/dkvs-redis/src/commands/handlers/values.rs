@@ -10,10 +10,10 @@ use dkvs_commands::{
     integer, is,
 };
 use dkvs_resp::{Grouping, Reply};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::machine;
 
 use crate::commands::plan::{Distinct, KeyOperation, Plan, answer};
-use crate::failure::Failure;
-use crate::machine;
 
 const EXISTS: Command = Command::Key(KeyCommand::Exists);
 const YES: OperationReply = OperationReply::Integer(1);

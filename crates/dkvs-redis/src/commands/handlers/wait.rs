@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::integer;
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
 use tokio::time::{Instant, timeout_at};
 
 use crate::commands::spec::Running;
 use crate::commands::tasks::each;
-use crate::failure::Failure;
 use crate::requests::QuorumChoice;
 use crate::session::{Caller, RecentWrites};
 

@@ -3,11 +3,12 @@
 use dkvs::register::{Changed, Value};
 use dkvs_commands::transaction::RunPages;
 use dkvs_commands::{Command, Reply};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::RegisterName;
+use dkvs_transaction::reply_budget;
+use dkvs_transaction::reply_budget::Charged;
 
-use super::{Charged, Registers};
-use crate::failure::Failure;
-use crate::keyspace::RegisterName;
-use crate::reply_budget;
+use super::Registers;
 
 /// Limit on concurrent long reads.
 pub(super) const LONG_READS_MAX: usize = 2;
@@ -27,7 +28,7 @@ impl Registers {
             let snapshot = snapshot.clone();
             let key = name.key.clone();
             let command = command.clone();
-            let ran = self.work_queue.run(move || {
+            let ran = self.transactions.work_queue.run(move || {
                 let mut copy = snapshot.working_copy(Some(&pages));
                 let reply = copy.run(&key, &command);
                 copy.discard().map(|()| reply)

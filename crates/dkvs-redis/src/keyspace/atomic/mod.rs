@@ -1,155 +1,78 @@
 //! Runs commands on registers, within the front end's memory limits.
 //!
 //! Reads and short changes go straight to the cluster, where the proposer coalesces them. Other changes are
-//! [transactions], and so are pipelined changes of one key, which then share a sync. Long values wait for the same
+//! [transactions](dkvs_transaction), and so are pipelined changes of one key, which then share a sync. Long values wait for the same
 //! [`Backpressure`] as those of quorum keys. A read learns from its first request whether its value is long, so short
 //! values never queue behind long ones.
 //!
 //! A *bundle* is a database whose keys all share one register. There, each command that the read cache does not answer
 //! is a transaction.
 //!
-//! This file has the direct path. To follow a script or any other transaction, read [`transactions`], [`step`] and
-//! [`next`] in that order.
-
-mod transactions;
-
-mod queue;
-
-mod step;
-
-mod next;
-
-mod runner;
-
-mod batch;
-
-mod jobs;
-
-mod undecided;
-
-mod long_steps;
-
-mod kill_switch;
-
-mod purge;
-
-mod eviction;
-
-mod notifications;
+//! This file has the direct path.
 
 mod large;
-
-mod forecasts;
-
-mod work_queue;
-
+mod notifications;
 mod wake_up;
 
-use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
 use dkvs::Client;
-use dkvs::register::{Changed, PageMemory, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs::register::{Changed, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
-use dkvs_metrics::{Budget, LenEstimate, Permit};
+use dkvs_metrics::Budget;
+use dkvs_transaction::Transactions;
+use dkvs_transaction::backpressure::{Backpressure, FETCH_SHORT};
+use dkvs_transaction::failure::{Failure, FailureKind};
+use dkvs_transaction::jobs::{Done, Job};
+use dkvs_transaction::keyspace::RegisterName;
+use dkvs_transaction::machine::workers::Workers;
+use dkvs_transaction::reply_budget::{self, Charged};
 use tokio::sync::Semaphore;
 
-pub(crate) use self::eviction::{BundleLen, BundleSizes};
-use self::forecasts::Forecasts;
-pub(crate) use self::jobs::{Done, Job, Procedure, Returned, Revisions, Watched};
-pub(crate) use self::long_steps::LongSteps;
 pub(crate) use self::notifications::Audience;
-use self::queue::Arrivals;
 use self::wake_up::Followed;
-use self::work_queue::WorkQueue;
-use crate::failure::{Failure, FailureKind};
-use crate::keyspace::RegisterName;
-use crate::keyspace::backpressure::{Backpressure, SHORT_LEN};
-use crate::machine::workers::Workers;
-use crate::{machine, reply_budget};
-
-/// Reads a value if it is short, and otherwise its length.
-#[allow(clippy::cast_possible_truncation, reason = "the constant fits")]
-const FETCH_SHORT: Command = Command::FetchShort(SHORT_LEN as u32);
+use crate::tracking::Tracking;
 
 /// Reads no bytes of the value.
 pub(crate) const FETCH_VERSION: Command = Command::FetchShort(0);
-
-/// The pause before a commit is retried. Some failures return at once, and would cause a busy loop.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Registers {
     cluster: Client,
     backpressure: Backpressure,
     /// The budget of replies.
     budget: Budget,
-    work_queue: Arc<WorkQueue>,
     /// Limits the concurrent reads whose replies are too long for a server to build. Each may hold many pages in
     /// memory.
     long_reads: Semaphore,
-    pub(crate) long_steps: Arc<LongSteps>,
-    arrivals: Arc<Arrivals>,
-    forecasts: Arc<Mutex<Forecasts>>,
+    pub(crate) transactions: Arc<Transactions>,
     followed: Arc<Followed>,
-    page_memory: PageMemory,
-    bundle_sizes: Arc<BundleSizes>,
-    audience: Audience,
-    /// An estimate of the length of the next transaction's value, from the recent ones.
-    transacted_len: LenEstimate,
-    /// The expired keys of bundles that commits have deleted.
-    pub(crate) expired_keys: Arc<AtomicU64>,
+    tracking: Arc<Tracking>,
 }
-
-/// A result that is charged to the reply budget until it is dropped.
-pub(crate) type Charged<A> = (A, Option<Permit>);
 
 impl Registers {
     pub(crate) fn new(
         cluster: Client,
         backpressure: Backpressure,
-        workers: Arc<Workers>,
-        page_memory: PageMemory,
-        bundle_sizes: Arc<BundleSizes>,
-        audience: Audience,
+        transactions: Arc<Transactions>,
+        tracking: Arc<Tracking>,
     ) -> Self {
-        cluster.set_page_memory(page_memory.clone());
         Self {
             cluster,
             budget: backpressure.replies.clone(),
             backpressure,
-            work_queue: WorkQueue::new(workers),
             long_reads: Semaphore::new(large::LONG_READS_MAX),
-            long_steps: Arc::new(LongSteps::new(machine::step_limits())),
-            arrivals: Arc::default(),
-            forecasts: Arc::default(),
+            transactions,
             followed: Arc::default(),
-            page_memory,
-            bundle_sizes,
-            audience,
-            transacted_len: LenEstimate::new(0),
-            expired_keys: Arc::default(),
+            tracking,
         }
     }
 
     /// A handle for another thread, which shares the transaction queues and the page cache.
     pub(crate) fn with_thread(&self, cluster: Client, workers: Arc<Workers>) -> Arc<Self> {
-        let arrivals = self.arrivals.clone();
-        let forecasts = self.forecasts.clone();
+        let transactions = self.transactions.with_thread(cluster.clone(), workers);
         Arc::new(Self {
-            long_steps: self.long_steps.clone(),
-            arrivals,
-            forecasts,
             followed: self.followed.clone(),
-            expired_keys: self.expired_keys.clone(),
-            ..Self::new(
-                cluster,
-                self.backpressure.clone(),
-                workers,
-                self.page_memory.clone(),
-                self.bundle_sizes.clone(),
-                self.audience.clone(),
-            )
+            ..Self::new(cluster, self.backpressure.clone(), transactions, self.tracking.clone())
         })
     }
 
@@ -168,7 +91,7 @@ impl Registers {
             }
         }
         let job = Job::Command { key: name.key.clone(), command, count: 1 };
-        let (Done::Command(reply), charge) = self.run_job(name, job).await? else {
+        let (Done::Command(reply), charge) = self.transactions.run_job(name, job).await? else {
             unreachable!("a command has a reply");
         };
         Ok((reply, charge))

@@ -9,39 +9,34 @@
 //! [`Gap`], which disconnects their subscribers.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs::ServerName;
 use dkvs_commands::transaction::{Note, WorkingCopy};
 use dkvs_commands::{Event, EventFlags};
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_resp::Reply;
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::hooks::{CommitStatus, Hooks, Notes};
+use dkvs_transaction::jobs::{Job, Procedure, Returned};
+use dkvs_transaction::keyspace::RegisterName;
+use futures::future::BoxFuture;
 use tokio::task::coop::consume_budget;
 
 use super::Registers;
-use super::batch::Batch;
-use super::jobs::{Job, Procedure, Returned};
-use crate::failure::Failure;
-use crate::keyspace::RegisterName;
 use crate::peers::Peers;
+use crate::peers::inbox::Inbox;
 use crate::pubsub::Gap;
 use crate::tracking::{TrackedCommand, Tracking};
 
-/// The recipients of notifications about changes in bundles: tracking clients and subscribers.
-#[derive(Clone)]
+/// The recipients of notifications about changes in bundles: tracking clients, subscribers and counters.
 pub(crate) struct Audience {
     pub(crate) tracking: Arc<Tracking>,
     pub(crate) peers: Arc<Peers>,
-}
-
-/// How much of a batch's run has taken effect.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum CommitStatus {
-    Decided,
-    /// The batch's reads get their replies, but its deletions of expired keys were refused.
-    OnlyReads,
-    /// The batch's commit may take effect now, later or never.
-    Unknown,
+    pub(crate) evicted_keys: Arc<AtomicU64>,
+    pub(crate) inbox: Inbox,
 }
 
 /// The procedure that stores new flags.
@@ -55,37 +50,62 @@ impl Registers {
 
     /// `CONFIG SET notify-keyspace-events`
     pub(crate) async fn set_event_flags(
-        self: &Arc<Self>,
+        &self,
         bundle: RegisterName,
         flags: EventFlags,
     ) -> Result<(), Failure> {
         if self.event_flags(&bundle).await? == flags {
             return Ok(());
         }
-        self.run_job(bundle, Job::Procedure(Arc::new(SetFlags(flags)))).await.map(drop)
+        self.transactions.run_job(bundle, Job::Procedure(Arc::new(SetFlags(flags)))).await.map(drop)
+    }
+}
+
+impl Hooks for Audience {
+    fn has_tracked_keys(&self, db: u8) -> bool {
+        self.tracking.has_keys_in(db)
     }
 
-    /// Keeps the bundle's follower from taking the own writes of a run for changes by others, while they are committed.
-    pub(super) fn shield_own_writes(&self, db: u8, batch: &Batch, notes: &[Note]) {
-        for (key, writer) in own_writes(batch, notes) {
-            self.audience.tracking.shield(db, key, writer);
+    /// Keeps the bundle's follower from taking a client's own writes for changes by others, while they are committed.
+    fn before_commit(&self, db: u8, notes: Notes<'_>) {
+        for (key, writer) in own_writes(notes) {
+            self.tracking.shield(db, key, writer);
         }
     }
 
-    /// Ends that, for a commit that is not decided.
-    pub(super) fn unshield_own_writes(&self, db: u8, batch: &Batch, notes: &[Note]) {
-        for (key, writer) in own_writes(batch, notes) {
-            self.audience.tracking.unshield(db, key, writer);
+    fn after_failed_commit(&self, db: u8, notes: Notes<'_>) {
+        for (key, writer) in own_writes(notes) {
+            self.tracking.unshield(db, key, writer);
         }
     }
 
-    /// Acts on the notes of a run, before any of its clients gets a reply.
-    pub(super) async fn announce(&self, db: u8, batch: &Batch, notes: &[Note], status: CommitStatus) {
-        let tracking = &self.audience.tracking;
-        for note in notes {
+    fn announce<'a>(&'a self, db: u8, notes: Notes<'a>, status: CommitStatus) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            self.update_tracking(db, notes, status).await;
+            // Events may wait for other servers, so they follow all invalidations.
+            if status == CommitStatus::Decided {
+                self.publish_events(db, notes.all).await;
+            }
+        })
+    }
+
+    fn count_evicted(&self, keys: u64) {
+        self.evicted_keys.fetch_add(keys, Ordering::Relaxed);
+        self.inbox.count_evicted(keys);
+    }
+
+    fn is_first_among(&self, servers: &mut dyn Iterator<Item = &ServerName>) -> bool {
+        self.peers.is_first_among(servers)
+    }
+}
+
+impl Audience {
+    async fn update_tracking(&self, db: u8, notes: Notes<'_>, status: CommitStatus) {
+        let tracking = &self.tracking;
+        for note in notes.all {
             match note {
                 Note::Read(index, key, sighting) => {
-                    if let Some(tracked) = &batch.transactions[*index].tracked
+                    if let Some(tracked) = notes.tracked::<TrackedCommand>(*index)
                         && status != CommitStatus::Unknown
                     {
                         tracking.add_sighted(db, key, tracked, *sighting);
@@ -93,7 +113,7 @@ impl Registers {
                 }
                 Note::Written(key) => tracking.invalidate_written(db, key, None),
                 Note::OwnWrite(index, key, rewrite) => {
-                    let writer = batch.transactions[*index].no_loop();
+                    let writer = no_loop(notes, *index);
                     tracking.invalidate_written(db, key, writer);
                     if let Some(writer) = writer
                         && status == CommitStatus::Decided
@@ -106,14 +126,10 @@ impl Registers {
             }
             consume_budget().await;
         }
-        // Events may wait for other servers, so they follow all invalidations.
-        if status == CommitStatus::Decided {
-            self.publish_events(db, notes).await;
-        }
     }
 
     async fn publish_events(&self, db: u8, notes: &[Note]) {
-        let peers = &self.audience.peers;
+        let peers = &self.peers;
         for note in notes {
             match note {
                 Note::Event(event, key, flags) => {
@@ -140,14 +156,16 @@ impl Registers {
 }
 
 /// The keys that clients with `NOLOOP` have written, each with its command.
-fn own_writes<'a>(
-    batch: &'a Batch,
-    notes: &'a [Note],
-) -> impl Iterator<Item = (&'a Bytes, &'a TrackedCommand)> {
-    notes.iter().filter_map(|note| {
+fn own_writes(notes: Notes<'_>) -> impl Iterator<Item = (&Bytes, &TrackedCommand)> {
+    notes.all.iter().filter_map(move |note| {
         let Note::OwnWrite(index, key, _) = note else { return None };
-        Some((key, batch.transactions[*index].no_loop()?))
+        Some((key, no_loop(notes, *index)?))
     })
+}
+
+/// The command of the transaction at `index`, if its client wants no invalidations for its own writes.
+fn no_loop(notes: Notes<'_>, index: usize) -> Option<&TrackedCommand> {
+    notes.tracked::<TrackedCommand>(index).filter(|tracked| tracked.has_no_loop)
 }
 
 /// The messages that the flags ask for.

@@ -1,4 +1,4 @@
-//! Sends the gets, puts and edits of quorum keys to the cluster, under [backpressure](crate::keyspace::backpressure).
+//! Sends the gets, puts and edits of quorum keys to the cluster, under [backpressure](dkvs_transaction::backpressure).
 //!
 //! A value's length is unknown until it is read. A batch fetches values of up to 256 KiB that are in memory, and is
 //! charged by the length of recent values. Each key that it misses gets a request of its own. A few of those requests
@@ -12,13 +12,13 @@ use bytes::Bytes;
 use dkvs::{Client, Edited, Error, Got, Written};
 use dkvs_commands::Command;
 use dkvs_metrics::{Budget, LenEstimate};
+use dkvs_transaction::backpressure::{BYTES_MAX, Backpressure, SHORT_LEN};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::machine::time;
 use tokio::time::{Instant, sleep};
 
 use super::read_order::ReadOrder;
-use crate::failure::Failure;
-use crate::keyspace::backpressure::{BYTES_MAX, Backpressure, SHORT_LEN};
 use crate::lock;
-use crate::machine::time;
 use crate::requests::{Call, Change, QuorumChoice};
 
 /// Each batch is charged at least this many bytes.

@@ -12,11 +12,11 @@ use dkvs::Edited;
 use dkvs_commands::{Command, CommandError, Reply};
 use dkvs_core::key_queue::KeyQueue;
 use dkvs_proto::message::edit::COMMANDS_MAX;
+use dkvs_transaction::failure::Failure;
 use tokio::sync::oneshot;
 
 use super::client::QuorumClient;
 use super::waiting::QueueName;
-use crate::failure::Failure;
 use crate::lock;
 use crate::requests::QuorumChoice;
 

@@ -8,12 +8,12 @@ use dkvs::register::Kind;
 use dkvs::{Batch, Coalescer, Got, Version};
 use dkvs_commands::CommandError;
 use dkvs_metrics::{Budget, Permit};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::reply_budget::{FREE_LEN_MAX, charge};
 use tokio::sync::oneshot;
 
 use super::client::{QuorumClient, len};
 use super::waiting::{Outcome, answered, tell};
-use crate::failure::Failure;
-use crate::reply_budget::{FREE_LEN_MAX, charge};
 use crate::requests::QuorumChoice;
 
 /// The result of a read. It counts against the budget until the last command that shares it drops it.

@@ -16,13 +16,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs::{Context, Got};
+use dkvs_transaction::failure::Failure;
 use futures::future::join_all;
 use tokio::sync::oneshot;
 
 use super::client::QuorumClient;
 use super::reads::{Fetched, Reads, expires, shown};
 use super::waiting::{Outcome, QueueName, tell};
-use crate::failure::Failure;
 use crate::requests::{Change, Expiry};
 
 const NOT_MATCHING: Failure = Failure::fixed(

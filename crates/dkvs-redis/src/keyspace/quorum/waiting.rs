@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs::Error;
+use dkvs_transaction::failure::Failure;
 use tokio::sync::oneshot;
 
-use crate::failure::Failure;
 use crate::requests::QuorumChoice;
 
 /// Writes share a queue if they have the same key and the same choice of quorum.

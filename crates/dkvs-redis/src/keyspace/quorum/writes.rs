@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use dkvs::{Error, Written};
 use dkvs_core::key_queue::KeyQueue;
+use dkvs_transaction::failure::Failure;
 use futures::future::Either;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -20,7 +21,6 @@ use super::client::QuorumClient;
 use super::reads::Reads;
 use super::updates::{self, Returns, Update, UpdateAction, Updated};
 use super::waiting::{Outcome, QueueName, answered, tell};
-use crate::failure::Failure;
 use crate::lock;
 use crate::requests::{Change, QuorumChoice};
 

@@ -15,9 +15,8 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use dkvs_commands::transaction::key_order;
 use dkvs_commands::{Command, Reply};
+use dkvs_transaction::failure::Failure;
 use tokio::sync::watch;
-
-use crate::failure::Failure;
 
 /// A count's latest result. `None` until it is first computed.
 pub(super) type Counted = Option<Result<Reply, Failure>>;

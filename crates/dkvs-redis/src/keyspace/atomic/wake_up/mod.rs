@@ -29,6 +29,8 @@ use dkvs::Register;
 use dkvs::register::Value;
 use dkvs_commands::transaction::{BundleComparer, RunPages};
 use dkvs_commands::{Command, Reply};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::RegisterName;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::{Notify, watch};
@@ -39,8 +41,6 @@ use tokio::time::sleep;
 use self::awaited::{Awaited, CountId, Counted};
 use self::states::States;
 use super::Registers;
-use crate::failure::Failure;
-use crate::keyspace::RegisterName;
 use crate::lock;
 
 /// The pause before a read for blocked clients is retried.

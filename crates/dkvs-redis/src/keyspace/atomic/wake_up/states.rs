@@ -9,12 +9,12 @@ use std::time::Duration;
 use dkvs::register::Value;
 use dkvs::{Error, Register};
 use dkvs_commands::{Command, Reply};
+use dkvs_transaction::failure::Failure;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep};
 
 use super::READ_PAUSE;
-use crate::failure::Failure;
 
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 

@@ -22,13 +22,13 @@ use std::time::Duration;
 use dkvs::Register;
 use dkvs::register::{BUNDLES, Value};
 use dkvs_commands::transaction::{BundleComparer, RunPages};
+use dkvs_transaction::failure::Failure;
+use dkvs_transaction::keyspace::RegisterName;
 use futures::future::join_all;
 use tokio::time::sleep;
 
 use super::READ_PAUSE;
 use super::states::{States, outlast_outage};
-use crate::failure::Failure;
-use crate::keyspace::RegisterName;
 use crate::keyspace::atomic::Registers;
 use crate::tracking::{Serial, Tracking};
 
@@ -59,7 +59,7 @@ impl Registers {
     }
 
     async fn follow_bundle(&self, db: u8) {
-        let tracking = &*self.audience.tracking;
+        let tracking = &*self.tracking;
         loop {
             if !tracking.has_keys_in(db) {
                 tracking.until_added(db).await;

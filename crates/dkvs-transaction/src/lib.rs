@@ -1,0 +1,136 @@
+//! Transactions: scripts, `MULTI`, changes whose reply may be long, and all commands in a bundle.
+//!
+//! A register has one queue here, and one [transaction of the client
+//! library](dkvs::register::Transaction) under way. The queued transactions run in order on its working copy, as a
+//! batch, and share its commit. So many connections on a hot key neither conflict nor each wait for a
+//! sync.
+//!
+//! ```text
+//!   queue ──> step ──> attempt: read, run, commit ──> repeat? ──┬──> reply
+//!     ^         ^──────────────────── read again ───────────────┤
+//!     └─────────── separate, become long, purge or wait ────────┘
+//! ```
+//!
+//! | a script is | in |
+//! |---|---|
+//! | queued | `queue/`, as one of the [`jobs`] of a transaction |
+//! | run | `step/run.rs`, as part of a batch (`batch.rs`), or alone (`long_step/`) |
+//! | committed | `step/commit.rs`; `step/undecided.rs` if the outcome is unknown |
+//! | repeated | `step/mod.rs`, as the table in `step/repeat.rs` decides |
+//!
+//! The Redis front end calls [`Transactions`], and is called back through its [`hooks`].
+//! [`dkvs_commands::transaction`] follows one script through a page miss, a conflict and its commit.
+
+// The life of a transaction.
+mod batch;
+pub mod jobs;
+mod long_step;
+mod purge;
+mod queue;
+mod step;
+
+// What the front end supplies.
+pub mod hooks;
+pub mod tracked;
+
+// What transactions share with the front end's other commands.
+pub mod backpressure;
+pub mod failure;
+pub mod keyspace;
+pub mod machine;
+pub mod procedure_limits;
+pub mod reply_budget;
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dkvs::Client;
+use dkvs::register::PageMemory;
+use dkvs_metrics::{Budget, LenEstimate};
+
+use self::backpressure::Backpressure;
+use self::hooks::Hooks;
+pub use self::long_step::LongSteps;
+use self::machine::work_queue::WorkQueue;
+use self::machine::workers::Workers;
+pub use self::purge::eviction::{BundleLen, BundleSizes};
+use self::queue::Arrivals;
+use self::step::forecasts::Forecasts;
+
+/// The pause before a commit is retried. Some failures return at once, and would cause a busy loop.
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// One thread's handle to the transactions of a front end.
+pub struct Transactions {
+    cluster: Client,
+    backpressure: Backpressure,
+    /// The budget of replies.
+    budget: Budget,
+    /// The work that waits for a worker.
+    pub work_queue: Arc<WorkQueue>,
+    /// The long steps of all threads.
+    pub long_steps: Arc<LongSteps>,
+    arrivals: Arc<Arrivals>,
+    forecasts: Arc<Mutex<Forecasts>>,
+    page_memory: PageMemory,
+    bundle_sizes: Arc<BundleSizes>,
+    hooks: Arc<dyn Hooks>,
+    /// An estimate of the length of the next transaction's value, from the recent ones.
+    transacted_len: LenEstimate,
+    /// The expired keys of bundles that commits have deleted.
+    pub expired_keys: Arc<AtomicU64>,
+}
+
+impl Transactions {
+    /// The handle of a front end's first thread.
+    pub fn new(
+        cluster: Client,
+        backpressure: Backpressure,
+        workers: Arc<Workers>,
+        page_memory: PageMemory,
+        bundle_sizes: Arc<BundleSizes>,
+        hooks: Arc<dyn Hooks>,
+    ) -> Self {
+        cluster.set_page_memory(page_memory.clone());
+        Self {
+            cluster,
+            budget: backpressure.replies.clone(),
+            backpressure,
+            work_queue: WorkQueue::new(workers),
+            long_steps: Arc::new(LongSteps::new(machine::step_limits())),
+            arrivals: Arc::default(),
+            forecasts: Arc::default(),
+            page_memory,
+            bundle_sizes,
+            hooks,
+            transacted_len: LenEstimate::new(0),
+            expired_keys: Arc::default(),
+        }
+    }
+
+    /// A handle for another thread, which shares the transaction queues and the page cache.
+    pub fn with_thread(&self, cluster: Client, workers: Arc<Workers>) -> Arc<Self> {
+        let arrivals = self.arrivals.clone();
+        let forecasts = self.forecasts.clone();
+        Arc::new(Self {
+            long_steps: self.long_steps.clone(),
+            arrivals,
+            forecasts,
+            expired_keys: self.expired_keys.clone(),
+            ..Self::new(
+                cluster,
+                self.backpressure.clone(),
+                workers,
+                self.page_memory.clone(),
+                self.bundle_sizes.clone(),
+                self.hooks.clone(),
+            )
+        })
+    }
+}
+
+/// Ignores poisoning. The data must be valid at every point where a holder could panic.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
