@@ -50,7 +50,7 @@ impl RedisFrontEnd {
         let client = ClientConfig { timeout, silence_max: SILENCE_MAX, ..ClientConfig::default() };
         let (client, config) = (cluster.client_with(client).await, Config::default());
         let inbox = config.inbox.clone();
-        client.link_locally(vec![cluster.attach(server, Arc::new(move |ask| inbox.ask(ask)))]).await;
+        client.driver().link_locally(vec![cluster.attach(server, Arc::new(move |ask| inbox.ask(ask)))]).await;
         let front_end = Self::start(cluster, client, config).await;
         front_end.connect().await.ask("PING").await;
         front_end

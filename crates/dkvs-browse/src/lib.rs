@@ -43,8 +43,8 @@ pub use self::partial_list::SummaryPage;
 pub use self::search::{Names, Search};
 pub use self::summary::{KeyKind, Summary};
 use self::version::RegisterVersion;
-use crate::client::Client;
-use crate::error::Error;
+use dkvs::Client;
+use dkvs_driver::error::Error;
 
 /// The most keys or elements on a page.
 pub const LIMIT_MAX: usize = 200;
@@ -84,16 +84,13 @@ pub struct Paging<'a> {
     pub element: Option<&'a Bytes>,
 }
 
-impl Client {
-    /// Creates a browser. This sends no request.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn browse(&self, space: Space) -> Browser {
-        Browser { client: self.clone(), space }
-    }
-}
-
 impl Browser {
+    /// Creates a browser. This sends no request.
+    #[must_use]
+    pub fn new(client: &Client, space: Space) -> Self {
+        Self { client: client.clone(), space }
+    }
+
     /// Reads a key's summary. `None` if the key has no value.
     pub fn summary(&self, key: Bytes) -> BoxFuture<'_, Result<Option<Summary>, Error>> {
         let client = &self.client;

@@ -15,11 +15,11 @@ use super::search::{Names, Search};
 use super::summary::{KeyKind, Summary};
 use super::version::{DirectoryPart, RegisterVersion};
 use super::{Browser, Space, check_limit, parse_cursor, wrong_cursor};
-use crate::client::Client;
-use crate::error::Error;
-use crate::listing::pace::Pace;
-use crate::listing::walk::RETRY_PAUSE;
-use crate::listing::{KeyPage, Listing};
+use dkvs::Client;
+use dkvs_driver::error::Error;
+use dkvs_driver::listing::pace::Pace;
+use dkvs_driver::listing::walk::RETRY_PAUSE;
+use dkvs_driver::listing::{KeyPage, Listing};
 
 /// A page's first request scans this many records. Later requests scan more.
 const FIRST_RECORDS: usize = 256;
@@ -92,7 +92,7 @@ impl Browser {
     pub fn names(&self) -> BoxStream<'static, Result<Bytes, Error>> {
         match self.space {
             Space::Database(db) if BUNDLES.contains(&db) => self.bundle_names(db),
-            Space::Keys | Space::Items | Space::Database(_) => self.client.stream(self.listing()),
+            Space::Keys | Space::Items | Space::Database(_) => self.client.driver().stream(self.listing()),
         }
     }
 
@@ -119,7 +119,7 @@ impl Browser {
         let mut pace = Pace::new(FIRST_RECORDS, listing.records_max(), client.timeout());
         while list.may_scan() {
             let KeyPage { keys, next } =
-                client.key_page(cursor.partition, &mut cursor.after, &mut pace, listing).await?;
+                client.driver().key_page(cursor.partition, &mut cursor.after, &mut pace, listing).await?;
             let passed = self.read_matching(list, &keys).await?;
             list.page.scanned += passed;
             if passed < keys.len() {
@@ -219,7 +219,7 @@ async fn retry_scan(client: &Client, db: u8, cursor: u64) -> Result<DirectoryPar
             RegisterVersion::read(client, db, &Bytes::new()).await?.scan(cursor, BUNDLE_SCAN_COUNT).await
         };
         match scan.await {
-            Err(error) if client.may_retry(&error, false, cursor > 0, &mut first_failure) => {
+            Err(error) if client.driver().may_retry(&error, false, cursor > 0, &mut first_failure) => {
                 sleep(RETRY_PAUSE).await;
             }
             part => return part,

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::READ_LEN_MAX;
 use super::search::Search;
 use super::summary::{KeyKind, Summary};
-use crate::error::Error;
+use dkvs_driver::error::Error;
 
 /// A page scans no further after this many keys, or after this time. The time also bounds the scan of tombstones.
 const SCANNED_MAX: usize = 50_000;

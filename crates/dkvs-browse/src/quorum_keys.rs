@@ -6,10 +6,10 @@ use dkvs_commands::Collection;
 use super::contents::{Contents, ContentsPage, Sibling};
 use super::summary::{KeyKind, Summary, unreadable};
 use super::{Paging, no_lookup_in, wrong_cursor};
-use crate::client::Client;
-use crate::error::Error;
-use crate::key_rules::check_key;
-use crate::quorum_keys::got::{Got, Version};
+use dkvs::Client;
+use dkvs_driver::error::Error;
+use dkvs_driver::key_rules::check_key;
+use dkvs_driver::quorum_keys::got::{Got, Version};
 
 /// The most items that a summary reads in order to count them. Servers keep no count of a partition key's items.
 const COUNTED_ITEMS_MAX: usize = 100;
@@ -21,7 +21,7 @@ pub(super) async fn open(
     element: Option<&Bytes>,
 ) -> Result<Option<ContentsPage>, Error> {
     check_key(&key)?;
-    let got = client.with_collections().get(key.clone()).await?;
+    let got = Client::from(client.driver().with_collections()).get(key.clone()).await?;
     if got.live() == 0 {
         return Ok(None);
     }

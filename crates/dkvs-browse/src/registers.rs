@@ -12,7 +12,7 @@ use super::contents::{Contents, ContentsPage, Sibling};
 use super::summary::{KeyKind, Summary, unreadable};
 use super::version::{RegisterVersion, command};
 use super::{Paging, no_lookup_in, parse_cursor};
-use crate::error::Error;
+use dkvs_driver::error::Error;
 
 impl RegisterVersion {
     pub(super) async fn summary(&mut self, key: Bytes) -> Result<Option<Summary>, Error> {

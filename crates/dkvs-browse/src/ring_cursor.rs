@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::position::Partition;
 
-use crate::listing::Listing;
+use dkvs_driver::listing::Listing;
 
 pub(super) struct RingCursor {
     pub(super) partition: Partition,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Kind;
 
-use crate::error::Error;
+use dkvs_driver::error::Error;
 
 /// A key without its contents.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,9 +13,9 @@ use dkvs_core::register::bundle::BUNDLES;
 
 use super::summary::KeyKind;
 use super::{READ_LEN_MAX, wrong_cursor};
-use crate::client::Client;
-use crate::error::Error;
-use crate::register::Opened;
+use dkvs::Client;
+use dkvs_driver::error::Error;
+use dkvs_driver::register::Opened;
 
 /// A snapshot of a register or a bundle. Later changes do not show in it.
 pub(super) struct RegisterVersion {
@@ -37,7 +37,7 @@ impl RegisterVersion {
     /// Reads the register that holds `key`.
     pub(super) async fn read(client: &Client, db: u8, key: &Bytes) -> Result<Self, Error> {
         let register =
-            if BUNDLES.contains(&db) { client.bundle(db) } else { client.register(db, key.clone()) };
+            if BUNDLES.contains(&db) { client.driver().bundle(db) } else { client.driver().register(db, key.clone()) };
         let mut opened = register.open().await?;
         opened.reader.bypass_cache();
         Ok(Self { opened })

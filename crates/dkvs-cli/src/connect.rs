@@ -65,7 +65,7 @@ impl Cluster {
     fn of(client: Client, common: &Common) -> Result<Self, Failure> {
         client.quorum(common.n, common.r, common.w)?;
         let durability = common.durability.map(Durability::from).unwrap_or_default();
-        Ok(Self { client: client.with_item_names(), durability })
+        Ok(Self { client: client.driver().with_item_names().into(), durability })
     }
 
     /// Opens the cluster for the registers of a database, or for quorum keys if `db` is `None`.
@@ -107,7 +107,7 @@ impl Cluster {
 
     /// A get that also returns a collection.
     pub(crate) fn get_any(&self, key: &Bytes) -> Get {
-        self.client.with_collections().get(key.clone())
+        Client::from(self.client.driver().with_collections()).get(key.clone())
     }
 
     pub(crate) fn merging(&self, key: &Bytes) -> MergingKey {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use dkvs::browse::{KeyKind, Space, Summary};
+use dkvs_browse::{KeyKind, Space, Summary};
 use dkvs::register::BUNDLES;
 use dkvs_bulk::terminal::{counted, escaped, grouped, shell_word};
 

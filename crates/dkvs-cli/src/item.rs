@@ -8,7 +8,7 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use dkvs::browse::Space;
+use dkvs_browse::Space;
 use dkvs::items::{DeletedPage, Item, ItemPage, Range, RangeCursor};
 use dkvs::{Bytes, Client};
 use dkvs_bulk::terminal::{Progress, counted, escaped, grouped, note};

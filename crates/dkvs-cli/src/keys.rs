@@ -9,9 +9,10 @@ use std::io::Write;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use dkvs::browse::{Space, Summary};
+use dkvs_browse::{Space, Summary};
 use dkvs::register::BUNDLES;
-use dkvs::{Bytes, Listing, Partition};
+use dkvs_driver::listing::Listing;
+use dkvs::{Bytes, Partition};
 use dkvs_bulk::terminal::{Progress, escaped, grouped, note, one_line};
 use dkvs_bulk::{Cluster, PARTITIONS, name_json};
 use dkvs_commands::glob;
@@ -88,7 +89,7 @@ impl<W: Write> Lister<'_, W> {
     /// Lists partition keys or a bundle, whose names come as one stream.
     async fn list_names(&mut self) -> Result<(), Failure> {
         let mut progress = self.progress(None);
-        let mut pages = self.cluster.client.browse(self.space).names().ready_chunks(PAGE_KEYS);
+        let mut pages = dkvs_browse::Browser::new(&self.cluster.client, self.space).names().ready_chunks(PAGE_KEYS);
         while let Some(page) = pages.next().await {
             for name in page {
                 let name = name.map_err(|error| self.failure(error.into()))?;
@@ -102,7 +103,7 @@ impl<W: Write> Lister<'_, W> {
     async fn list_summaries(&mut self) -> Result<(), Failure> {
         self.cluster.try_learn_time().await;
         let mut progress = self.progress(None);
-        let browser = self.cluster.client.browse(self.space);
+        let browser = dkvs_browse::Browser::new(&self.cluster.client, self.space);
         let mut cursor: Option<String> = None;
         loop {
             let list = || match self.pattern() {

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use dkvs::browse::Space;
+use dkvs_browse::Space;
 use dkvs::register::{Collection, Kind};
 use dkvs::{Bytes, Got, MergingKey};
 use dkvs_bulk::terminal::key_text;

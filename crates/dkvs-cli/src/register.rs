@@ -11,7 +11,7 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use dkvs::browse::{KeyKind, Space};
+use dkvs_browse::{KeyKind, Space};
 use dkvs::register::{
     Change, Changed, Collection, CommandError, Kind, Register, RegisterError, STRING_LEN_MAX, Versioned,
     Voting,
@@ -173,7 +173,7 @@ async fn get_to_show(register: &Register, key: &Bytes) -> Result<Option<Versione
         Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
         got => return Ok(got?),
     }
-    let opened = register.open().await.map_err(RegisterError::from)?;
+    let opened = register.driver().open().await.map_err(RegisterError::from)?;
     if opened.slot.value.is_some_and(|value| value.kind == Kind::STREAM) {
         return Err(Failure::IsStream(key.clone()));
     }

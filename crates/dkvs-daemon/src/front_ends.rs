@@ -9,8 +9,10 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use dkvs::register::{Db0, PageMemory};
-use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ReadCacheConfig, ServerName};
+use dkvs_driver::register::PageMemory;
+use dkvs::register::{Db0};
+use dkvs_driver::read::cache::ReadCacheConfig;
+use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::Source;
 use dkvs_net::{Addresses, LocalServer};
@@ -115,7 +117,7 @@ impl Setup {
     ) {
         match protocol {
             Protocol::Redis => {
-                client.set_page_memory(PageMemory::with_cache_of(self.page_cache_bytes));
+                client.driver().set_page_memory(PageMemory::with_cache_of(self.page_cache_bytes));
                 dkvs_redis::serve_on(listener, client, others, self.redis, stop).await;
             }
             Protocol::Http => {
@@ -138,13 +140,13 @@ impl Setup {
     async fn client(self) -> anyhow::Result<Client> {
         let client = self.connect().await?;
         if let Some(addresses) = &self.addresses {
-            client.share_addresses(addresses, &self.servers);
+            client.driver().share_addresses(addresses, &self.servers);
         }
-        client.enable_read_cache(self.read_cache);
-        client.link_locally(self.local).await;
+        client.driver().enable_read_cache(self.read_cache);
+        client.driver().link_locally(self.local).await;
         if let Some(Clocks { earliest, latest }) = self.clocks {
-            client.set_wall_clock(latest);
-            client.set_earliest_clock(earliest);
+            client.driver().set_wall_clock(latest);
+            client.driver().set_earliest_clock(earliest);
         }
         Ok(client)
     }

@@ -160,7 +160,7 @@ impl Error {
     }
 
     /// The error without the name of the server.
-    pub(crate) fn reason(self) -> FailureReason {
+    pub fn reason(self) -> FailureReason {
         if let Self::Refused { reason, .. } = self { reason } else { self.to_string().into() }
     }
 }
@@ -298,7 +298,7 @@ impl QuorumReport {
     }
 
     /// Whether some server has failed for a reason that `is_meant` accepts.
-    pub(crate) fn has_reason(&self, is_meant: impl Fn(&FailureReason) -> bool) -> bool {
+    pub fn has_reason(&self, is_meant: impl Fn(&FailureReason) -> bool) -> bool {
         self.owners
             .iter()
             .any(|(_, report)| matches!(report, OwnerReport::Failed(reason) if is_meant(reason)))
@@ -361,12 +361,12 @@ impl fmt::Display for Seconds {
 
 /// The error for reaching a limit on waiters that belongs to no single server. `awaited` takes the place of the
 /// server's name.
-pub(crate) fn too_many_waiters(awaited: &str) -> Error {
+pub fn too_many_waiters(awaited: &str) -> Error {
     Error::Connect { server: awaited.into(), reason: FailureReason::TooManyWaiters }
 }
 
 /// The error for an answer of the wrong type.
-pub(crate) fn unexpected_answer(server: String) -> Error {
+pub fn unexpected_answer(server: String) -> Error {
     Error::UnexpectedAnswer { server, reason: FailureReason::UnexpectedAnswer }
 }
 
@@ -386,12 +386,12 @@ fn wrong_ring(server: &ServerName, theirs: &str, ours: &str) -> String {
 }
 
 /// The report if no server has answered since `start`.
-pub(crate) fn no_server(owners: Vec<(ServerName, OwnerReport)>, start: Instant) -> QuorumReport {
+pub fn no_server(owners: Vec<(ServerName, OwnerReport)>, start: Instant) -> QuorumReport {
     let waited = start.elapsed();
     QuorumReport { kind: QuorumKind::Coordinator, needed: 1, owners, stand_ins: Vec::new(), waited }
 }
 
-pub(crate) fn no_read_quorum(needed: usize, owners: Vec<(ServerName, OwnerReport)>, start: Instant) -> Error {
+pub fn no_read_quorum(needed: usize, owners: Vec<(ServerName, OwnerReport)>, start: Instant) -> Error {
     Error::Unavailable(QuorumReport { kind: QuorumKind::Read, needed, ..no_server(owners, start) })
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use dkvs::activity::{KeySpace, counted_key};
+use dkvs_driver::admin::activity::{KeySpace, counted_key};
 use dkvs_json::activity_json;
 use dkvs_metrics::busy_keys::{KeyUse, Sampler};
 use serde_json::Value;
@@ -23,7 +23,7 @@ thread_local! {
 }
 
 pub(crate) async fn activity(State(front_end): State<Arc<FrontEnd>>) -> Json<Value> {
-    Json(activity_json(&front_end.client.activity(ANSWER_TIME_MAX).await))
+    Json(activity_json(&front_end.client.driver().activity(ANSWER_TIME_MAX).await))
 }
 
 impl FrontEnd {

@@ -9,7 +9,7 @@ use axum::extract::rejection::QueryRejection;
 use axum::extract::{Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
-use dkvs::browse::{Browser, Contents, ContentsPage, Names, Paging, Search, SummaryPage};
+use dkvs_browse::{Browser, Contents, ContentsPage, Names, Paging, Search, SummaryPage};
 use dkvs::{Bytes, Operation};
 use dkvs_commands::ReadableBytes;
 use dkvs_json::{Cuts, SummaryJson, contents_json};
@@ -59,7 +59,7 @@ pub(crate) async fn databases(State(front_end): State<Arc<FrontEnd>>) -> Respons
     let client = &front_end.client;
     // An idle front end may not know the cluster's protocol yet.
     let _ = timeout(COUNTS_TIME_MAX, client.refresh()).await;
-    let databases = client.register_counts(COUNTS_TIME_MAX).await.map(|counts| {
+    let databases = client.driver().register_counts(COUNTS_TIME_MAX).await.map(|counts| {
         let used = counts.into_iter().enumerate().filter(|(_, keys)| *keys > 0);
         Value::from_iter(used.map(|(db, keys)| json!({ "db": db, "keys": keys })))
     });
@@ -184,7 +184,7 @@ fn raw_value(page: &ContentsPage, place: usize) -> Result<Bytes, Early> {
 fn browser_in(front_end: &FrontEnd, uri: &Uri) -> Result<Browser, Early> {
     let rest = rest_of(uri.path(), "/browse/").unwrap_or_default();
     let space = rest.strip_suffix("/value").unwrap_or(rest).parse().map_err(|wrong| error(&wrong))?;
-    Ok(front_end.client.browse(space))
+    Ok(dkvs_browse::Browser::new(&front_end.client, space))
 }
 
 async fn await_permit(front_end: &FrontEnd) -> Result<Permit, Early> {
@@ -196,6 +196,6 @@ async fn await_permit(front_end: &FrontEnd) -> Result<Permit, Early> {
 /// Adds the cluster's time, so that a TTL does not depend on the reader's clock.
 fn done(front_end: &FrontEnd, mut body: Value) -> Result<Early, Early> {
     body["ok"] = true.into();
-    body["now_ms"] = front_end.client.wall_ms().into();
+    body["now_ms"] = front_end.client.driver().wall_ms().into();
     with_body("application/json", body.to_string().into(), &front_end.memory)
 }

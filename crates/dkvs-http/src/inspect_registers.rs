@@ -4,7 +4,8 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{BUNDLES, RegisterReport, RegisterStatus, bundle_key};
+use dkvs_core::register::bundle::bundle_key;
+use dkvs::register::{BUNDLES, RegisterReport, RegisterStatus};
 use dkvs::{Client, Partition, Position, ServerIndex, ServerName};
 use dkvs_json::AcceptorJson;
 use dkvs_net::join::join_all;
@@ -27,11 +28,11 @@ pub(crate) async fn statuses(client: &Client, time_max: Duration) -> HashMap<Ser
 
 /// The bundles that have keys, with the same fields as in `dkvs-client status --json`, but without their bytes.
 pub(crate) async fn bundles(client: &Client, time_max: Duration) -> Value {
-    let counts = client.register_counts(time_max).await.unwrap_or_default();
+    let counts = client.driver().register_counts(time_max).await.unwrap_or_default();
     let ring = client.ring();
     let bundle = |db: u8| {
         let keys = counts.get(usize::from(db)).filter(|keys| **keys > 0)?;
-        let owners = client.bundle_owners(db).into_iter().filter_map(|owner| ring.servers().get(owner));
+        let owners = client.driver().bundle_owners(db).into_iter().filter_map(|owner| ring.servers().get(owner));
         let owners = Vec::from_iter(owners.map(|entry| entry.name.to_string()));
         Some(json!({ "db": db, "keys": keys, "owners": owners }))
     };

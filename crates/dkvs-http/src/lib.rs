@@ -99,7 +99,9 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 pub use connections::CONNECTIONS_MAX;
-use dkvs::{Client, Operation, ReadCacheConfig, ReadCacheMetrics, RingId, ServerName};
+use dkvs_driver::read::cache::ReadCacheConfig;
+use dkvs_driver::front_end::cache_metrics::ReadCacheMetrics;
+use dkvs::{Client, Operation, RingId, ServerName};
 use dkvs_auth::Keys;
 use dkvs_metrics::{Budget, Requests, Source};
 use dkvs_net::threads::Threads;
@@ -215,8 +217,8 @@ fn start(
         config;
     let read_caches = Arc::<ReadCacheMetrics>::default();
     for client in threads.iter().map(|(_, client)| client).chain([&client]) {
-        client.enable_read_cache(ReadCacheConfig::default());
-        read_caches.add(client);
+        client.driver().enable_read_cache(ReadCacheConfig::default());
+        read_caches.add(client.driver());
     }
     let front_end = Arc::new(FrontEnd {
         read_caches,
@@ -237,7 +239,7 @@ fn start(
         )),
         page_policy: page::policy(),
         ring: Arc::default(),
-        client: client.with_item_names(),
+        client: client.driver().with_item_names().into(),
     });
     let limits = Limits {
         connections: front_end.connections.clone(),
@@ -245,7 +247,7 @@ fn start(
         cutoff: front_end.cutoff.clone(),
     };
     let other = |(runtime, client): (Handle, Client)| {
-        (runtime, router(Arc::new(FrontEnd { client: client.with_item_names(), ..(*front_end).clone() })))
+        (runtime, router(Arc::new(FrontEnd { client: client.driver().with_item_names().into(), ..(*front_end).clone() })))
     };
     let routers = Threads::new(router(front_end.clone()), threads.into_iter().map(other));
     Box::pin(connections::serve(listener, tls, routers, limits, stop))

@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use dkvs::activity::{Activity, BusyKey, SlowCommand};
+use dkvs_driver::admin::activity::{Activity, BusyKey, SlowCommand};
 use dkvs_commands::ReadableBytes;
 use serde_json::{Value, json};
 

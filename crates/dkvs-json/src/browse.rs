@@ -1,7 +1,7 @@
 //! The JSON of the data browser: keys and their contents. Long values are truncated, except for downloads.
 
 use dkvs::Bytes;
-use dkvs::browse::{ConsumerGroup, Contents, ContentsPage, Sibling, StreamEntry, Summary};
+use dkvs_browse::{ConsumerGroup, Contents, ContentsPage, Sibling, StreamEntry, Summary};
 use dkvs_commands::{Contender, ReadableBytes};
 use serde::Serialize;
 use serde_json::{Value, json};

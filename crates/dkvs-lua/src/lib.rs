@@ -45,11 +45,7 @@ use self::meter::{CPU_TIME_MAX, Meter};
 pub use self::script::Script;
 use self::vm::Vm;
 
-/// The stack that a thread needs to run scripts. Lua nests up to 200 native calls, and the innermost may recurse
-/// through 1,000 levels of JSON.
-pub const STACK_LEN: usize = 16 << 20;
-
-/// Runs scripts, one at a time, on a thread with [`STACK_LEN`] bytes of stack.
+/// Runs scripts, one at a time, on a thread with [`STACK_LEN`](dkvs_commands::transaction::STACK_LEN) bytes of stack.
 pub struct Sandbox {
     vm: Option<Vm>,
     cpu_time_max: Duration,

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dkvs::register::BUNDLES;
-use dkvs::{Client, ReadCacheConfig};
+use dkvs_driver::read::cache::ReadCacheConfig;
+use dkvs::{Client};
 use dkvs_commands::glob;
 use dkvs_lua::ScriptCache;
 use dkvs_metrics::Budget;
@@ -98,15 +99,15 @@ impl FrontEnd {
             inbox: config.inbox.clone(),
         };
         let transactions = Arc::new(Transactions::new(
-            cluster.clone(),
+            cluster.driver().clone(),
             backpressure.clone(),
             workers.clone(),
-            cluster.page_memory().unwrap_or_else(machine::page_memory),
+            cluster.driver().page_memory().unwrap_or_else(machine::page_memory),
             BundleSizes::new(config.eviction.clone(), config.db0),
             Arc::new(audience),
         ));
         let registers =
-            Arc::new(Registers::new(cluster.clone(), backpressure.clone(), transactions, tracking.clone()));
+            Arc::new(Registers::new(cluster.driver().clone(), backpressure.clone(), transactions, tracking.clone()));
         let reads = Reads::new(quorum_client.clone(), budget.clone());
         Self {
             writes: Writes::new(quorum_client.clone(), reads.clone(), cluster.value_len_max()),
@@ -149,7 +150,7 @@ impl FrontEnd {
         Self {
             writes: self.writes.with_thread(quorum_client.clone(), reads.clone()),
             edits: self.edits.with_thread(quorum_client.clone()),
-            registers: self.registers.with_thread(cluster.clone(), self.workers.clone()),
+            registers: self.registers.with_thread(cluster.driver().clone(), self.workers.clone()),
             reads,
             quorum_client,
             cluster,
@@ -227,7 +228,7 @@ impl FrontEnd {
 
     pub(crate) fn activity(&self) -> FrontEndActivity {
         FrontEndActivity {
-            server: self.cluster.own_servers().first().map(ToString::to_string).unwrap_or_default(),
+            server: self.cluster.driver().own_servers().first().map(ToString::to_string).unwrap_or_default(),
             slowest: self.slow_log.slowest(),
             busiest: self.busy_keys.report(),
         }
@@ -267,8 +268,8 @@ impl FrontEnd {
 
 /// Configures a thread's cluster client for the front end.
 fn prepared(cluster: &Client, config: &Config) -> Client {
-    cluster.wait_for_progress(OPERATION_MAX);
-    cluster.enable_read_cache(ReadCacheConfig::default());
-    config.metrics.read_caches.add(cluster);
-    cluster.with_collections()
+    cluster.driver().wait_for_progress(OPERATION_MAX);
+    cluster.driver().enable_read_cache(ReadCacheConfig::default());
+    config.metrics.read_caches.add(cluster.driver());
+    cluster.driver().with_collections().into()
 }

@@ -57,7 +57,7 @@ impl QuorumChoice {
             None => put,
             Some(Expiry::After(ttl)) if ttl <= TTL_MAX => put.ttl(ttl),
             Some(long @ Expiry::After(_)) => {
-                put.expires_at(time::wall(long.time(time::of_cluster(&cluster))))
+                put.expires_at(time::wall(long.time(time::of_cluster(cluster.driver()))))
             }
             Some(Expiry::At(time)) => put.expires_at(time),
         };
@@ -123,7 +123,7 @@ impl Change {
 
 /// Fetches the membership view, if a server answers. If `is_local` is set, a server of this process is tried first.
 pub(crate) async fn refresh(cluster: &Client, is_local: bool) {
-    let refreshed = if is_local { cluster.refresh_locally().await } else { cluster.refresh().await };
+    let refreshed = if is_local { cluster.driver().refresh_locally().await } else { cluster.refresh().await };
     if let Err(error) = refreshed {
         tracing::debug!(%error, "the Redis front end cannot fetch the view");
     }

@@ -30,7 +30,7 @@ use crate::scripts::Invocation;
 pub use dkvs_transaction::machine::Machine;
 
 /// The stack that [`run_script`] needs.
-pub const STACK_LEN: usize = dkvs_lua::STACK_LEN;
+pub const STACK_LEN: usize = dkvs_commands::transaction::STACK_LEN;
 
 /// Like [`serve`](crate::serve), on a simulated machine. `connections` arrive at `local`, each with its client's
 /// address.

@@ -71,7 +71,7 @@ impl Recorded {
         let cache = shared.plan.read_cache;
         let recorded = Self::start(shared, host, number).await?;
         if cache.readers_per_host > 0 {
-            recorded.client.enable_read_cache(cache.config());
+            recorded.client.driver().enable_read_cache(cache.config());
         }
         Ok(recorded)
     }
@@ -107,9 +107,9 @@ impl Recorded {
         let ring = shared.known();
         let addresses = shared.addresses_on(&ring);
         let client = Client::with_socket(socket, ring.as_ref().clone(), addresses, None, config)?;
-        client.set_wall_clock(clock);
+        client.driver().set_wall_clock(clock);
         Ok(Arc::new(Self {
-            client: client.with_item_names().with_collections(),
+            client: client.driver().with_item_names().with_collections().into(),
             host,
             writes: AtomicU64::new(0),
             is_told: AtomicBool::new(false),
@@ -158,7 +158,7 @@ impl Recorded {
 impl Drop for Recorded {
     fn drop(&mut self) {
         self.shared.recorder.lived(format!("the client on host {}", self.host), self.client.levels());
-        self.shared.recorder.with(|history| history.cache_hits += self.client.read_cache_hits());
+        self.shared.recorder.with(|history| history.cache_hits += self.client.driver().read_cache_hits());
     }
 }
 

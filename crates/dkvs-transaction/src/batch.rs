@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::RegisterSnapshot;
+use dkvs_driver::register::RegisterSnapshot;
 use dkvs_commands::transaction::{Changes, Miss, Note, ProcedureLimits, RunPages, WorkingCopy};
 use dkvs_commands::{CommandError, Slot};
 use dkvs_proto::message::register::Effect;
@@ -223,7 +223,8 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
-    use dkvs::register::{VALUE_LEN_MAX, Value};
+    use dkvs_core::register::VALUE_LEN_MAX;
+    use dkvs_core::register::Value;
     use dkvs_commands::{Command, Reply, StringCommand};
     use dkvs_core::register::state::Reading;
 

@@ -9,7 +9,9 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
-use dkvs::{Error, ErrorKind, QuorumKind};
+use dkvs_driver::Error;
+use dkvs_driver::error::ErrorKind;
+use dkvs_driver::error::QuorumKind;
 use dkvs_commands::{CommandError, ParseError, Reply as OperationReply, SEVERAL_KEYS_CURE};
 use dkvs_metrics::Outcome;
 use dkvs_proto::message::refused::RefusalReason;
@@ -326,7 +328,7 @@ mod tests {
 
     #[test]
     fn the_limit_on_watched_keys_is_no_outage() {
-        let reason = dkvs::FailureReason::TooManyWaiters;
+        let reason = dkvs_driver::failure_reason::FailureReason::TooManyWaiters;
         let failure = Failure::from(Error::Refused { server: "a:1".parse().unwrap(), reason });
         assert_eq!(failure.kind(), FailureKind::NoSpace, "{failure:?}");
     }

@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use dkvs::ServerName;
+use dkvs_core::ring::servers::ServerName;
 use dkvs_commands::transaction::Note;
 use futures::future::BoxFuture;
 

@@ -12,8 +12,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::Client;
-use dkvs::register::{BUNDLES, Register};
+use dkvs_driver::Driver;
+use dkvs_core::register::bundle::BUNDLES;
+use dkvs_driver::RegisterDriver;
 
 /// The keys of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,11 +127,11 @@ impl RegisterName {
     }
 
     /// The register that holds the key. A `timeout` of `None` is the client's usual one.
-    pub fn register(&self, cluster: &Client, timeout: Option<Duration>) -> Register {
+    pub fn register(&self, cluster: &Driver, timeout: Option<Duration>) -> RegisterDriver {
         let register = match self.keyspace() {
             Keyspace::Bundle(db) => cluster.bundle(db),
             Keyspace::Registers(_) | Keyspace::Quorum => cluster.register(self.db, self.key.clone()),
         };
-        register.timeout(timeout.unwrap_or_else(|| cluster.timeout()))
+        register.with_timeout(timeout.unwrap_or_else(|| cluster.timeout()))
     }
 }

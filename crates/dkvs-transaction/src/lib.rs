@@ -1,7 +1,7 @@
 //! Transactions: scripts, `MULTI`, changes whose reply may be long, and all commands in a bundle.
 //!
 //! A register has one queue here, and one [transaction of the client
-//! library](dkvs::register::Transaction) under way. The queued transactions run in order on its working copy, as a
+//! library](dkvs_transaction::attempt::RegisterTransaction) under way. The queued transactions run in order on its working copy, as a
 //! batch, and share its commit. So many connections on a hot key neither conflict nor each wait for a
 //! sync.
 //!
@@ -22,6 +22,7 @@
 //! [`dkvs_commands::transaction`] follows one script through a page miss, a conflict and its commit.
 
 // The life of a transaction.
+pub mod attempt;
 mod batch;
 pub mod jobs;
 mod long_step;
@@ -45,8 +46,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dkvs::Client;
-use dkvs::register::PageMemory;
+use dkvs_driver::Driver;
+use dkvs_driver::register::PageMemory;
 use dkvs_metrics::{Budget, LenEstimate};
 
 use self::backpressure::Backpressure;
@@ -63,7 +64,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// One thread's handle to the transactions of a front end.
 pub struct Transactions {
-    cluster: Client,
+    cluster: Driver,
     backpressure: Backpressure,
     /// The budget of replies.
     budget: Budget,
@@ -85,7 +86,7 @@ pub struct Transactions {
 impl Transactions {
     /// The handle of a front end's first thread.
     pub fn new(
-        cluster: Client,
+        cluster: Driver,
         backpressure: Backpressure,
         workers: Arc<Workers>,
         page_memory: PageMemory,
@@ -110,7 +111,7 @@ impl Transactions {
     }
 
     /// A handle for another thread, which shares the transaction queues and the page cache.
-    pub fn with_thread(&self, cluster: Client, workers: Arc<Workers>) -> Arc<Self> {
+    pub fn with_thread(&self, cluster: Driver, workers: Arc<Workers>) -> Arc<Self> {
         let arrivals = self.arrivals.clone();
         let forecasts = self.forecasts.clone();
         Arc::new(Self {

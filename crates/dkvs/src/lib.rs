@@ -111,68 +111,41 @@
 
 // Read these first: they are the library as most programs use it.
 mod client;
-mod error;
-mod failure_reason;
 mod quorum_keys;
 pub mod register;
 
 // More ways to use keys.
 pub mod items;
 mod listing;
-mod watch;
-
-// The modules above build on these.
-mod into_bytes;
-mod key_rules;
-mod read;
-mod routing;
 pub mod types;
 
-// For operators, and for the front ends of a server.
+// For operators.
 mod admin;
-#[doc(hidden)]
-pub mod browse;
-mod front_end;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use admin::health::{Health, HealthState, MemoryReport, MemorySource, ServerHealth};
 pub use admin::inspect::{
-    Entry, HintReport, KeyReport, Lag, Liveness, Operation, Page, Peer, RequestsReport, ServerRef,
-    SiblingReport, SiblingState, Status,
+    Entry, HintReport, KeyReport, Lag, Liveness, Operation, Page, Peer, RequestsReport, SiblingReport, SiblingState, Status,
 };
 pub use admin::{cluster, datacenters, machines};
 pub use client::Client;
-pub use client::config::ClientConfig;
 #[doc(no_inline)]
 pub use cluster::{ClusterStatus, Member};
-pub use error::{Error, ErrorKind, OwnerReport, QuorumKind, QuorumReport, Siblings, StandIn};
-pub use failure_reason::FailureReason;
-pub use into_bytes::IntoBytes;
 pub use items::Items;
-pub use key_rules::check_key;
-pub use listing::KeyPage;
-pub use quorum_keys::context::{Context, ContextParseError};
 pub use quorum_keys::get::Get;
-pub use quorum_keys::got::{Got, Version};
-pub use quorum_keys::merging::MergingKey;
+pub use quorum_keys::merging::{Edited, MergingKey};
 pub use quorum_keys::put::{Put, TTL_MAX, Written};
 pub use register::{Register, RegisterError};
-pub use watch::{Cursor, CursorParseError, Watch};
-// For the front ends and the tools; not part of the public API.
-#[doc(hidden)]
-pub use {
-    admin::activity,
-    dkvs_proto::message::run::{NewValue, RunOutcome},
-    front_end::cache_metrics::ReadCacheMetrics,
-    front_end::write_run::RunChange,
-    listing::runs::{RunCursor, RunPage, RunReader, RunValue},
-    listing::{Listing, walk::KeyWalk},
-    quorum_keys::merging::Edited,
-    read::cache::{ReadCacheConfig, entry::Hit},
-    read::coalesce::{Batch, Coalescer},
-};
 
+pub use dkvs_driver::ClientConfig;
+pub use dkvs_driver::admin::request::ServerRef;
+pub use dkvs_driver::error::{Error, ErrorKind, OwnerReport, QuorumKind, QuorumReport, Siblings, StandIn};
+pub use dkvs_driver::failure_reason::FailureReason;
+pub use dkvs_driver::into_bytes::IntoBytes;
+pub use dkvs_driver::key_rules::check_key;
+pub use dkvs_driver::listing::KeyPage;
+pub use dkvs_driver::quorum_keys::context::{Context, ContextParseError};
+pub use dkvs_driver::quorum_keys::got::{Got, Version};
+pub use dkvs_driver::watch::{Cursor, CursorParseError, Watch};
 pub use bytes::Bytes;
 pub use dkvs_auth::{Credential, Keys, Role};
 pub use dkvs_core::causal::hlc::{Hlc, WallMs};
@@ -187,8 +160,3 @@ pub use dkvs_metrics::Level;
 pub use dkvs_net::{EndpointConfig, Socket};
 pub use dkvs_proto::message::Durability;
 
-/// Locks `mutex` and ignores poisoning. That is safe because no code under these locks leaves their contents half
-/// changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

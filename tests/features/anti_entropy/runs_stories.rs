@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{Client, Listing, Partition, RunCursor, RunValue};
+use dkvs_driver::listing::Listing;
+use dkvs_driver::listing::runs::RunCursor;
+use dkvs_driver::listing::runs::RunValue;
+use dkvs::{Client, Partition};
 use dkvs_core::causal::record::Record;
 use dkvs_core::register::name_of;
 use dkvs_proto::message::Refusal;
@@ -50,7 +53,7 @@ fn counts(stage: &Stage, server: char) -> [usize; 2] {
 
 /// The values that the pages have settled, and the keys that they have left to single reads.
 async fn read_all(client: &Client, listing: Listing, lane: usize) -> (BTreeMap<Bytes, Bytes>, Vec<Bytes>) {
-    let mut reader = client.run_reader(listing, lane);
+    let mut reader = client.driver().run_reader(listing, lane);
     let mut settled = BTreeMap::new();
     let mut unsettled = Vec::new();
     let mut next = Some(RunCursor::at(Partition::new(0)));

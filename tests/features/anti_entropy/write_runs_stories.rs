@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::Kind;
-use dkvs::{Client, Durability, Hlc, NewValue, Partition, RunChange, RunOutcome};
+use dkvs_proto::message::run::NewValue;
+use dkvs_driver::front_end::write_run::RunChange;
+use dkvs_proto::message::run::RunOutcome;
+use dkvs::{Client, Durability, Hlc, Partition};
 use dkvs_core::causal::record::Record;
 use dkvs_core::register::{name_of, partition_of};
 use dkvs_proto::message::register::Voted;
@@ -31,7 +34,7 @@ fn new_value() -> NewValue {
 
 async fn run(client: &Client, db: Option<u8>, count: usize, value: Option<NewValue>) -> Vec<RunOutcome> {
     let change = |number| RunChange { key: key(number), value: value.clone(), name: None };
-    client.write_run(db, (0..count).map(change).collect(), Durability::Fsync).await
+    client.driver().write_run(db, (0..count).map(change).collect(), Durability::Fsync).await
 }
 
 async fn values(client: &Client, db: Option<u8>, number: usize) -> Vec<Bytes> {
@@ -126,7 +129,7 @@ fn a_run_leaves_a_key_untouched_that_only_the_other_owners_have() {
                 for _ in 0..2 {
                     let change = RunChange { key: key(number), value: Some(new_value()), name: None };
                     assert_eq!(
-                        client.write_run(db, vec![change], Durability::Fsync).await,
+                        client.driver().write_run(db, vec![change], Durability::Fsync).await,
                         [RunOutcome::Untouched]
                     );
                     sleep(Duration::from_millis(5)).await;

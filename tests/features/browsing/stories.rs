@@ -1,7 +1,7 @@
 //! A browser shows each key and each element once, and no page costs more because the data is large.
 
 use bytes::Bytes;
-use dkvs::browse::{Browser, Contents, KeyKind, Space};
+use dkvs_browse::{Browser, Contents, KeyKind, Space};
 use dkvs::{Error, Partition};
 use dkvs_testkit::network::Link;
 use futures::TryStreamExt;
@@ -87,7 +87,7 @@ fn each_key_with_the_prefix_is_on_one_page_also_with_a_server_down() {
         stage.kill('B');
         let with_prefix = Vec::from_iter(keys.iter().filter(|key| key.starts_with(b"1")).cloned());
         for space in [Space::Keys, Space::Items, Space::Database(1), Space::Database(16)] {
-            let browser = client.browse(space);
+            let browser = dkvs_browse::Browser::new(&client, space);
             for limit in [1, 7, 200] {
                 assert_eq!(list(&browser, "", limit).await, keys, "{space:?}");
                 assert_eq!(list(&browser, "1", limit).await, with_prefix, "{space:?}");
@@ -116,7 +116,7 @@ fn a_list_of_partition_keys_skips_their_items_and_those_that_are_deleted() {
         let keys = client.partition_key_stream().try_collect().await.unwrap();
         assert_eq!(sorted(keys), ["large", "small"]);
         assert!(records_read(stage) - before < 2_000, "{}", records_read(stage) - before);
-        let large = client.browse(Space::Items).summary("large".into()).await.unwrap().unwrap();
+        let large = dkvs_browse::Browser::new(&client, Space::Items).summary("large".into()).await.unwrap().unwrap();
         assert_eq!((large.count, large.has_more), (Some(100), true));
     });
 }
@@ -127,7 +127,7 @@ fn the_pages_of_a_collection_have_each_element_once() {
         let mut redis = Redis::start(&client).await;
         for db in [1, 16] {
             redis.ask(&format!("SELECT {db}")).await;
-            let browser = client.browse(Space::Database(db));
+            let browser = dkvs_browse::Browser::new(&client, Space::Database(db));
             for (key, call) in [
                 ("hash", "'HSET', KEYS[1], i, ('v'):rep(200)"),
                 ("set", "'SADD', KEYS[1], i"),
@@ -165,7 +165,7 @@ fn long_values_make_short_pages() {
         }
         // A bundle lists its keys without reading long strings.
         for (space, page_lens) in [(Space::Keys, 1..=8), (Space::Database(16), 12..=12)] {
-            let browser = client.browse(space);
+            let browser = dkvs_browse::Browser::new(&client, space);
             let page_len = browser.list(&Bytes::new(), None, 50).await.unwrap().keys.len();
             assert!(page_lens.contains(&page_len), "{space:?}: {page_len}");
             assert_eq!(list(&browser, "", 50).await, sorted(numbers(12)));
@@ -175,7 +175,7 @@ fn long_values_make_short_pages() {
             repeat(&mut redis, "stream", 1, &format!("'XADD', KEYS[1], '*', {number}, ('v'):rep(800000)"))
                 .await;
         }
-        let pages = pages(&client.browse(Space::Database(16)), "stream", 50).await;
+        let pages = pages(&dkvs_browse::Browser::new(&client, Space::Database(16)), "stream", 50).await;
         assert!(pages.iter().all(|page| page.len() <= 8));
         assert_eq!(pages.concat(), numbers(12));
     });
@@ -190,7 +190,7 @@ fn a_search_in_a_bundle_uses_most_of_what_it_fetches() {
         for round in 'a'..='j' {
             repeat(&mut redis, "k", 300, &format!("'SET', i .. '{round}', ('v'):rep(4000)")).await;
         }
-        let page = client.browse(Space::Database(16)).list(&"none".into(), None, 50).await.unwrap();
+        let page = dkvs_browse::Browser::new(&client, Space::Database(16)).list(&"none".into(), None, 50).await.unwrap();
         assert!((500..1_500).contains(&page.scanned), "{}", page.scanned);
     });
 }

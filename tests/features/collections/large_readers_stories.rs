@@ -1,7 +1,9 @@
 //! Scripts and long replies that keep many pages share the memory of their front end.
 
 use dkvs::Register;
-use dkvs::register::{Collection, PageMemory, PageReader};
+use dkvs_driver::register::PageMemory;
+use dkvs_driver::register::PageReader;
+use dkvs::register::{Collection};
 use dkvs_commands::pages::{Miss, PageLimits};
 use dkvs_proto::page::{Descriptor, Page};
 use tokio::time::timeout;
@@ -11,7 +13,7 @@ use crate::helpers::stage::{LONG, layout};
 
 /// Fetches a tree level by level. The reader keeps the pages, and its share of the memory, until it is dropped.
 async fn read_all(register: &Register) -> PageReader {
-    let mut opened = register.open().await.unwrap();
+    let mut opened = register.driver().open().await.unwrap();
     let mut ids = vec![Descriptor::root_of(opened.slot.value.as_ref()).unwrap()];
     while !ids.is_empty() {
         opened.reader.fetch(Miss { ids: ids.clone(), prefetch: "".into() }).await.unwrap();
@@ -24,7 +26,7 @@ async fn read_all(register: &Register) -> PageReader {
 #[test]
 fn a_long_read_goes_on_beside_a_slow_reader_that_has_the_permit() {
     play(layout(1, "A"), async |_, client| {
-        client.set_page_memory(PageMemory::new(1 << 20, PageLimits::default()));
+        client.driver().set_page_memory(PageMemory::new(1 << 20, PageLimits::default()));
         let register = client.register(1, "k");
         // 10 MiB, and a reader is large from 8 MiB on.
         let list = Collection::List(vec![vec![b'x'; 128 << 10].into(); 80]);

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{Collection, Command, CommandError, Reply};
+use dkvs_commands::Command;
+use dkvs_commands::Reply;
+use dkvs::register::{Collection, CommandError};
 use dkvs::{Liveness, Register};
 use dkvs_commands::pages::{PageLimits, paginate};
 use dkvs_commands::transaction::{FetchedPages, RunPages, WorkingCopy};
@@ -34,7 +36,7 @@ fn command(line: &str) -> Command {
 }
 
 async fn run(register: &Register, line: &str) -> Reply {
-    register.run(&command(line)).await.unwrap().result
+    register.driver().run(&command(line)).await.unwrap().result
 }
 
 async fn elements(register: &Register) -> Option<Collection> {
@@ -177,7 +179,7 @@ fn an_owner_that_only_catches_up_is_not_said_to_have_a_bad_disk() {
         stage.kill('B');
         stage.kill('C');
         let hurried = client.register(1, key_of("ABC")).timeout(Duration::from_millis(300));
-        let error = hurried.run(&command("LSET 0 second")).await.unwrap_err().to_string();
+        let error = hurried.driver().run(&command("LSET 0 second")).await.unwrap_err().to_string();
         assert!(error.contains("catching up") && !error.contains("disk"), "{error}");
     });
 }
@@ -254,7 +256,7 @@ fn a_slow_reader_keeps_its_version_of_a_deleted_collection() {
     play(layout(3, "ABC"), async |_, client| {
         let register = client.register(1, "k");
         register.set_collection(&list(5_000)).await.unwrap();
-        let mut opened = register.open().await.unwrap();
+        let mut opened = register.driver().open().await.unwrap();
         register.delete().await.unwrap();
         sleep(5 * A_MOMENT).await;
         for index in [0, 2_500, 4_999] {

@@ -1,7 +1,9 @@
 //! A scan of a collection sends its `COUNT` only to servers that know it.
 
 use bytes::Bytes;
-use dkvs::register::{Collection, Command, Reply};
+use dkvs_commands::Command;
+use dkvs_commands::Reply;
+use dkvs::register::{Collection};
 use dkvs_commands::Item;
 
 use crate::helpers::stage::{Stage, key_of, layout, play_with};
@@ -12,7 +14,7 @@ async fn first_part(stage: &Stage) -> usize {
     let members = (0..1_000).map(|number: u32| number.to_string().into()).collect();
     register.set_collection(&Collection::Set(members)).await.unwrap();
     let scan = Command::parse(b"SSCAN", &["0", "COUNT", "10"].map(Bytes::from)).unwrap();
-    let Reply::Items(_, items) = register.run(&scan).await.unwrap().result else {
+    let Reply::Items(_, items) = register.driver().run(&scan).await.unwrap().result else {
         panic!("a scan has items")
     };
     items.iter().filter(|item| matches!(item, Item::Bulk(_))).count()

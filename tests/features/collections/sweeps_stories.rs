@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{Collection, Command};
+use dkvs_commands::Command;
+use dkvs::register::{Collection};
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::pages::PageLimits;
 use dkvs_metrics::{Source, Value};
@@ -33,7 +34,7 @@ fn sweeps_that_follow_each_other_overlook_no_page() {
         register.set_collection(&Collection::List((0..20).map(element).collect())).await.unwrap();
         for number in 0..400 {
             let words = [(number % 20).to_string().into(), element(20 + number)];
-            register.run(&Command::parse(b"LSET", &words).unwrap()).await.unwrap();
+            register.driver().run(&Command::parse(b"LSET", &words).unwrap()).await.unwrap();
             sleep(Duration::from_millis(50)).await;
             if number % 20 == 0 {
                 // Each change replaces two pages, which may stay for two sweeps of up to three seconds.

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{Collection, Command, Kind, Value};
+use dkvs_commands::Command;
+use dkvs::register::{Collection, Kind, Value};
 use dkvs::{Error, Register};
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep};
@@ -29,7 +30,7 @@ async fn upload(
     time: Duration,
 ) -> Result<(Bytes, Duration), Error> {
     stage.link(CLIENT, "ABC", LINK);
-    let mut upload = register.begin_upload().await.unwrap();
+    let mut upload = register.driver().begin_upload().await.unwrap();
     stage.link(CLIENT, silent, Link::Cut);
     let uploading = async {
         let start = Instant::now();
@@ -53,7 +54,7 @@ fn an_upload_waits_for_silent_owners_that_its_quorum_needs() {
             let register = client.register(1, "k");
             let (bytes, _) = upload(stage, &register, silent, STALL).await.unwrap();
             let value = Some(Value { kind: Kind::LIST, bytes, expires: None });
-            register.run(&Command::Store { value, ttl_ms: None }).await.unwrap();
+            register.driver().run(&Command::Store { value, ttl_ms: None }).await.unwrap();
             let stored = register.get().await.unwrap().unwrap();
             assert_eq!(Collection::decode(stored.kind, &stored.value), Some(Collection::List(elements())));
         });

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dkvs::ErrorKind;
-use dkvs::register::{Collection, Command};
+use dkvs_commands::Command;
+use dkvs::register::{Collection};
 use dkvs_cluster::ServerConfig;
 use dkvs_storage::Keyspace;
 use futures::future::join_all;
@@ -93,7 +94,7 @@ fn a_collection_is_deleted_although_its_first_owner_has_no_space_for_the_newest_
         let register = client.register(1, key_of("ABC"));
         register.set_collection(&large_list()).await.unwrap();
         fill(stage, "A", AFTER_ALL_ELSE).await;
-        register.run(&Command::parse(b"rpush", &["last".into()]).unwrap()).await.unwrap();
+        register.driver().run(&Command::parse(b"rpush", &["last".into()]).unwrap()).await.unwrap();
         fill(stage, "BC", AFTER_ALL_ELSE).await;
         register.delete().await.unwrap();
         sleep(LONG).await;
@@ -110,7 +111,7 @@ fn a_full_disk_keeps_none_of_the_pages_that_a_removal_has_replaced() {
         let before = pages();
         fill(stage, "A", NO_PUTS).await;
         for _ in 0..10 {
-            register.run(&Command::parse(b"ltrim", &["1".into(), "-1".into()]).unwrap()).await.unwrap();
+            register.driver().run(&Command::parse(b"ltrim", &["1".into(), "-1".into()]).unwrap()).await.unwrap();
         }
         sleep(LONG).await;
         assert!(pages() <= before, "{} pages, and {before} before", pages());

@@ -106,7 +106,7 @@ fn a_busy_server_that_stops_sends_changes_of_registers_to_the_next_owner() {
         async |stage| {
             sleep(LONG).await;
             let client = stage.client();
-            client.set_wall_clock(Arc::new(wall_ms));
+            client.driver().set_wall_clock(Arc::new(wall_ms));
             let key = key_of("ABC");
             stage.disk('A').hold_commits(true);
             let stuck = join_all((0..2).map(|_| stage.put('A', &key, 3, 3)));

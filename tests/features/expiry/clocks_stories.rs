@@ -104,7 +104,7 @@ fn a_redis_front_end_goes_by_the_time_of_the_cluster() {
             "ABC".chars().for_each(|server| set_clock_error(server, error_ms));
             sleep(LONG).await;
             let client = stage.client_with(ClientConfig::default());
-            client.set_wall_clock(stage.server('A').cluster_clock());
+            client.driver().set_wall_clock(stage.server('A').cluster_clock());
             let mut redis = Redis::start(&client).await;
             let now_s = wall_ms().saturating_add_signed(error_ms) / 1_000;
             assert_eq!(redis.ask("SET k v EX 3600").await, "+OK");
@@ -125,8 +125,8 @@ fn a_time_that_only_one_of_two_clocks_has_passed_ends_nothing() {
         set_clock_error('A', HOURS_MS);
         sleep(LONG).await;
         let client = stage.client_with(ClientConfig::default());
-        client.set_wall_clock(stage.server('A').cluster_clock());
-        client.set_earliest_clock(stage.server('A').earliest_clock());
+        client.driver().set_wall_clock(stage.server('A').cluster_clock());
+        client.driver().set_earliest_clock(stage.server('A').earliest_clock());
         let mut redis = Redis::start(&client).await;
         let soon_s = wall_ms() / 1_000 + 600;
         for db in [0, 1, 16] {
@@ -139,7 +139,7 @@ fn a_time_that_only_one_of_two_clocks_has_passed_ends_nothing() {
         }
 
         // Backups and restores judge expiries by this reading.
-        let clock = client.register(1, "k").open().await.unwrap().snapshot().clock;
+        let clock = client.register(1, "k").driver().open().await.unwrap().snapshot().clock;
         assert!(clock.earliest <= wall_ms() && clock.now > wall_ms() + HOUR_MS, "{clock:?}");
     });
 }

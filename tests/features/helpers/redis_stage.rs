@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::PageMemory;
+use dkvs_driver::register::PageMemory;
 use dkvs::{Client, ClientConfig, ServerName, WallMs};
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::{PageLimits, StepLimits};
@@ -100,8 +100,8 @@ impl Redis {
 
     async fn in_process(stage: &Stage, server: char, machine: StoryMachine, config: Config) -> Self {
         let client = stage.client_at(server.to_ascii_lowercase(), ClientConfig::default());
-        client.set_wall_clock(Arc::new(wall_ms));
-        client.link_locally(vec![(name(server), stage.server(server).local())]).await;
+        client.driver().set_wall_clock(Arc::new(wall_ms));
+        client.driver().link_locally(vec![(name(server), stage.server(server).local())]).await;
         config.inbox.watch(vec![stage.server(server).metrics()]);
         Self::with_config(&client, machine, config).await
     }

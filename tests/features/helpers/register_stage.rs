@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::Command;
+use dkvs_commands::Command;
 use dkvs::{Client, ClientConfig, Register};
 use dkvs_cluster::ServerConfig;
 use dkvs_core::membership::view::{DiskId, Layout};
@@ -92,7 +92,7 @@ impl Stage {
     pub(crate) fn register_client(&self) -> Client {
         let client =
             self.client_with(ClientConfig { timeout: Duration::from_secs(2), ..ClientConfig::default() });
-        client.set_wall_clock(Arc::new(wall_ms));
+        client.driver().set_wall_clock(Arc::new(wall_ms));
         client
     }
 

@@ -1,7 +1,8 @@
 //! Strings above 8 MiB and elements above 1 MiB travel as pages, and wait for their protocol.
 
 use bytes::Bytes;
-use dkvs::register::{SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs_core::register::SHORT_STRING_LEN_MAX;
+use dkvs::register::{VALUE_LEN_MAX};
 use dkvs_cluster::ServerConfig;
 use dkvs_storage::Keyspace;
 use futures::TryStreamExt;

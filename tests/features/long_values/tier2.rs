@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
-use dkvs::register::{ELEMENT_LEN_MAX, STRING_LEN_MAX};
+use dkvs_core::register::ELEMENT_LEN_MAX;
+use dkvs::register::{STRING_LEN_MAX};
 use dkvs::{ClientConfig, Operation, ServerName};
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;

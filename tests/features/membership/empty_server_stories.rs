@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use dkvs::{Client, Error, ErrorKind, Listing, Partition, RunCursor};
+use dkvs_driver::listing::Listing;
+use dkvs_driver::listing::runs::RunCursor;
+use dkvs::{Client, Error, ErrorKind, Partition};
 use dkvs_testkit::network::Link;
 use tokio::time::{sleep, timeout};
 
@@ -16,7 +18,7 @@ async fn empty(stage: &Stage, server: char, others: &str) {
 }
 
 async fn saved_keys(client: &Client, lane: usize) -> usize {
-    let mut reader = client.run_reader(Listing::Keys, lane);
+    let mut reader = client.driver().run_reader(Listing::Keys, lane);
     let mut next = Some(RunCursor::at(Partition::new(0)));
     let mut keys = 0;
     while let Some(cursor) = next {

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{Collection, Command, Reply};
+use dkvs_commands::Command;
+use dkvs_commands::Reply;
+use dkvs::register::{Collection};
 use dkvs::{Client, Register};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::name_of;
@@ -26,7 +28,7 @@ async fn run_together(commands: &[(&Register, &'static str)]) -> Vec<(i64, bool)
     let start = Instant::now();
     let run = async |(register, line): &(&Register, &'static str)| {
         let words = Vec::from_iter(line.split(' ').map(Bytes::from));
-        let reply = register.run(&Command::parse(&words[0], &words[1..]).unwrap()).await.unwrap().result;
+        let reply = register.driver().run(&Command::parse(&words[0], &words[1..]).unwrap()).await.unwrap().result;
         let Reply::Integer(number) = reply else { panic!("{reply:?}") };
         (number, start.elapsed() > HELD / 2)
     };

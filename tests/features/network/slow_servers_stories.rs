@@ -29,8 +29,8 @@ fn play(story: impl AsyncFnOnce(&Stage, Client)) {
 
 async fn client(stage: &Stage, operations_max: usize) -> Client {
     let client = stage.client_with(ClientConfig { operations_max, ..ClientConfig::default() });
-    client.set_wall_clock(Arc::new(wall_ms));
-    client.wait_for_progress(OPERATION_MAX);
+    client.driver().set_wall_clock(Arc::new(wall_ms));
+    client.driver().wait_for_progress(OPERATION_MAX);
     client.register(1, key_of("ABC")).set("0").await.unwrap();
     client
 }

@@ -23,7 +23,7 @@ async fn select(front_end: &Redis, db: u8) -> Redis {
 
 async fn another_front_end(stage: &Stage) -> Redis {
     let client = stage.client_at('w', ClientConfig::default());
-    client.set_wall_clock(Arc::new(wall_ms));
+    client.driver().set_wall_clock(Arc::new(wall_ms));
     Redis::start(&client).await
 }
 

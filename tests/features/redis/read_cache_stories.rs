@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::Collection;
-use dkvs::{Client, Operation, ReadCacheConfig};
+use dkvs_driver::read::cache::ReadCacheConfig;
+use dkvs::{Client, Operation};
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -14,11 +15,11 @@ use crate::helpers::stage::{CLIENT, Stage, layout, name};
 
 /// Asks until the cache has answered more often than a new connection needs to trust the length of its replies.
 async fn warm(redis: &mut Redis, client: &Client, command: &str, reply: &str) {
-    let before = client.read_cache_hits();
+    let before = client.driver().read_cache_hits();
     for _ in 0..60 {
         assert_eq!(redis.ask(command).await, reply, "{command}");
     }
-    assert!(client.read_cache_hits() > before + 20, "{command} is not cached");
+    assert!(client.driver().read_cache_hits() > before + 20, "{command} is not cached");
 }
 
 /// Plays a story with a quorum key, with a register and in a bundle.
@@ -44,10 +45,10 @@ fn a_pipeline_of_hits_takes_one_barrier_to_each_of_two_owners() {
     play_all(async |stage, client, redis| {
         let reads = Vec::from_iter((0..100).map(|number| format!("STRLEN absent{number}")));
         redis.ask_each(&reads).await;
-        let hits = client.read_cache_hits();
+        let hits = client.driver().read_cache_hits();
         let bytes = stage.network.sent().bytes;
         assert_eq!(redis.ask_each(&reads).await, [":0"; 100]);
-        assert_eq!(client.read_cache_hits() - hits, 100);
+        assert_eq!(client.driver().read_cache_hits() - hits, 100);
         assert!(stage.network.sent().bytes - bytes < 1_000);
     });
 }
@@ -132,17 +133,17 @@ fn the_fields_of_a_large_hash_share_an_entry() {
         let mut redis = Redis::start(&client).await;
         redis.ask("SELECT 1").await;
         warm(&mut redis, &client, "HGET h 7", "$3 old").await;
-        let hits = client.read_cache_hits();
+        let hits = client.driver().read_cache_hits();
         assert_eq!(redis.ask("HLEN h").await, ":2000");
-        assert_eq!(client.read_cache_hits(), hits + 1);
+        assert_eq!(client.driver().read_cache_hits(), hits + 1);
         redis.ask("HSET h 7 new").await;
         warm(&mut redis, &client, "HGET h 7", "$3 new").await;
         for refused in ["GET h", "LLEN h"].repeat(5) {
             assert!(redis.ask(refused).await.starts_with("-WRONGTYPE"));
         }
-        let hits = client.read_cache_hits();
+        let hits = client.driver().read_cache_hits();
         assert_eq!(redis.ask("HGET h 7").await, "$3 new");
-        assert_eq!(client.read_cache_hits(), hits + 1, "commands that need an owner leave the entry alone");
+        assert_eq!(client.driver().read_cache_hits(), hits + 1, "commands that need an owner leave the entry alone");
     });
 }
 
@@ -157,7 +158,7 @@ fn a_few_misses_cache_all_pages_of_a_modest_collection() {
         for number in 0..200 {
             assert_eq!(redis.ask(&format!("HGET h {number}")).await, "$3 old");
         }
-        assert!(client.read_cache_hits() > 175, "{} hits", client.read_cache_hits());
+        assert!(client.driver().read_cache_hits() > 175, "{} hits", client.driver().read_cache_hits());
     });
 }
 
@@ -175,7 +176,7 @@ fn an_entry_serves_no_read_with_a_larger_quorum() {
 fn the_cache_stays_within_its_budget() {
     play(layout(3, "ABC"), async |_, client| {
         client.refresh().await.unwrap();
-        client.enable_read_cache(ReadCacheConfig { len_max: 20_000, is_eager: false });
+        client.driver().enable_read_cache(ReadCacheConfig { len_max: 20_000, is_eager: false });
         for keys in [0..200, 200..400] {
             client.get_many(keys.map(|number| number.to_string())).await;
         }
@@ -251,7 +252,7 @@ fn one_root_serves_all_keys_of_a_bundle() {
             }
         }
         warm(redis, client, "EXISTS absent", ":0").await;
-        let hits = client.read_cache_hits();
+        let hits = client.driver().read_cache_hits();
         for number in 0..2_000 {
             let commands = [
                 format!("STRLEN job:{number}"),
@@ -261,7 +262,7 @@ fn one_root_serves_all_keys_of_a_bundle() {
             let found = format!(":{}", number.to_string().len());
             assert_eq!(redis.ask_each(&commands).await, [&found, ":0", &found]);
         }
-        assert_eq!(client.read_cache_hits() - hits, 6_000);
+        assert_eq!(client.driver().read_cache_hits() - hits, 6_000);
     });
 }
 
@@ -272,10 +273,10 @@ fn a_read_of_an_expired_key_in_a_bundle_deletes_it() {
         let written = Instant::now();
         warm(redis, client, "GET k", "$1 b").await;
         sleep_until(written + Duration::from_millis(1_002)).await;
-        let hits = client.read_cache_hits();
+        let hits = client.driver().read_cache_hits();
         assert_eq!(redis.ask("GET k").await, "$-1");
-        assert_eq!(client.read_cache_hits(), hits);
-        assert_eq!(client.bundle(16).get().await.unwrap(), None);
+        assert_eq!(client.driver().read_cache_hits(), hits);
+        assert_eq!(client.driver().bundle(16).get().await.unwrap(), None);
     });
 }
 
@@ -287,11 +288,11 @@ fn the_cache_works_while_all_servers_are_slow() {
         for _ in 0..20 {
             redis.ask("GET k").await;
         }
-        let hits = client.read_cache_hits();
+        let hits = client.driver().read_cache_hits();
         for _ in 0..50 {
             redis.ask_each(&reads).await;
         }
-        assert!(client.read_cache_hits() - hits > 900, "{} hits", client.read_cache_hits() - hits);
+        assert!(client.driver().read_cache_hits() - hits > 900, "{} hits", client.driver().read_cache_hits() - hits);
     });
 }
 

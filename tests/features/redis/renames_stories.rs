@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::Register;
-use dkvs::register::{Collection, Command};
+use dkvs_commands::Command;
+use dkvs::register::{Collection};
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::Redis;
@@ -35,7 +36,7 @@ fn each_element_that_is_pushed_during_a_rename_ends_in_exactly_one_key() {
             let mut len = first_len;
             let pushing = async {
                 while !is_renamed.get() {
-                    old.run(&Command::parse(b"RPUSH", &[element(len)]).unwrap()).await.unwrap();
+                    old.driver().run(&Command::parse(b"RPUSH", &[element(len)]).unwrap()).await.unwrap();
                     len += 1;
                 }
             };
@@ -69,7 +70,7 @@ fn a_rename_whose_reservation_ends_early_copies_again_or_says_what_is_left() {
             stage.disk('B').hold_commits(true);
             let changing = async {
                 sleep(Duration::from_millis(50)).await;
-                old.run(&meanwhile).await.unwrap();
+                old.driver().run(&meanwhile).await.unwrap();
                 stage.disk('B').hold_commits(false);
             };
             let (replied, ()) = tokio::join!(redis.ask(&rename), changing);

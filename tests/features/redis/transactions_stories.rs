@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::Register;
-use dkvs::register::{Command, Forecast, RegisterSnapshot, Transaction};
+use dkvs_commands::Command;
+use dkvs_transaction::attempt::forecast::Forecast;
+use dkvs_driver::register::RegisterSnapshot;
+use dkvs_transaction::attempt::RegisterTransaction;
 use dkvs_commands::transaction::Changes;
 use tokio::time::{Instant, sleep};
 

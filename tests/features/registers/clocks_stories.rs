@@ -114,7 +114,7 @@ fn a_cluster_that_allows_no_skew_takes_changes_from_a_clock_that_is_nearly_right
     play_with(layout(3, "ABC"), settings, async |stage| {
         for (ahead_ms, is_taken) in [(200, true), (2_000, false)] {
             let client = stage.client_with(dkvs::ClientConfig::default());
-            client.set_wall_clock(Arc::new(move || wall_ms() + ahead_ms));
+            client.driver().set_wall_clock(Arc::new(move || wall_ms() + ahead_ms));
             let added = client.register(1, key_of("ABC")).timeout(LONG).add(1).await;
             assert_eq!(added.is_ok(), is_taken, "{ahead_ms} ms ahead: {added:?}");
         }

@@ -96,7 +96,7 @@ fn a_disk_that_was_put_back_votes_no_more_until_an_operator_says_so() {
 #[test]
 fn a_client_that_waits_for_progress_is_soon_told_that_too_few_can_vote() {
     play(layout(3, "ABC"), async |stage, client| {
-        client.wait_for_progress(LONG);
+        client.driver().wait_for_progress(LONG);
         let register = client.register(1, key_of("BAC"));
         register.set("v").await.unwrap();
         sleep(LONG).await;

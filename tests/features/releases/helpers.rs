@@ -106,7 +106,9 @@ pub(crate) async fn has_keys_that_merge(client: &Client) {
 
 /// A lookup by name also pins the hash that orders the pages.
 pub(crate) async fn has_paged_collections(client: &Client) {
-    use dkvs::register::{Collection, Command, Reply};
+    use dkvs_commands::Command;
+    use dkvs_commands::Reply;
+    use dkvs::register::{Collection};
 
     let names = || (0..300).rev().map(|number| Bytes::from(format!("element-{number:04}")));
     let table = [
@@ -119,7 +121,7 @@ pub(crate) async fn has_paged_collections(client: &Client) {
         let register = client.register(3, key);
         assert_eq!(register.get().await.unwrap().unwrap().collection(), Some(collection));
         let lookup = Command::parse(lookup.as_bytes(), &["element-0007".into()]).unwrap();
-        assert_eq!(register.run(&lookup).await.unwrap().result, Reply::Integer(found));
+        assert_eq!(register.driver().run(&lookup).await.unwrap().result, Reply::Integer(found));
     }
 }
 

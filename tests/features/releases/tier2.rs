@@ -241,7 +241,7 @@ async fn a_cluster_with_every_kind_of_key_is_upgraded_under_load_and_fails_no_re
     const NOW_MS: i64 = 1_798_830_000_000;
     let mut cluster = golden_cluster("cluster-7", NOW_MS).await;
     let client = golden_client(&cluster).await;
-    client.set_wall_clock(Arc::new(|| NOW_MS.unsigned_abs()));
+    client.driver().set_wall_clock(Arc::new(|| NOW_MS.unsigned_abs()));
 
     let mut load = Load::default();
     load.add_library("load", &client);
@@ -255,9 +255,9 @@ async fn a_cluster_with_every_kind_of_key_is_upgraded_under_load_and_fails_no_re
     load.during(upgrade_one_at_a_time(&mut cluster, &client)).await;
 
     assert_eq!(client.merging("visits").w(3).add(1).await.unwrap(), 18);
-    let pop = dkvs::register::Command::parse(b"LPOP", &[]).unwrap();
-    let popped = client.register(3, "list").run(&pop).await.unwrap().result;
-    assert_eq!(popped, dkvs::register::Reply::Bulk("element-0299".into()));
+    let pop = dkvs_commands::Command::parse(b"LPOP", &[]).unwrap();
+    let popped = client.register(3, "list").driver().run(&pop).await.unwrap().result;
+    assert_eq!(popped, dkvs_commands::Reply::Bulk("element-0299".into()));
 }
 
 #[tokio::test]

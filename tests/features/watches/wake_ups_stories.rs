@@ -24,7 +24,7 @@ const CONSUME: &str = "XREADGROUP GROUP group me BLOCK 0 STREAMS stream >";
 
 fn waiting_client(stage: &Stage) -> Client {
     let client = stage.client_at(WAITING, ClientConfig::default());
-    client.set_wall_clock(Arc::new(wall_ms));
+    client.driver().set_wall_clock(Arc::new(wall_ms));
     client
 }
 

@@ -221,13 +221,13 @@ impl IncomingBundle {
         cluster: &Cluster,
         snapshot: Option<&OutgoingBundle<'_>>,
     ) -> Result<(), Error> {
-        let register = cluster.client.bundle(self.db);
+        let register = Register::from(cluster.client.driver().bundle(self.db));
         let version = snapshot.map(|snapshot| snapshot.version);
         // The id is created lazily: it contains a timestamp, and an upload may take longer than servers remember ids.
         let id = LazyCell::new(|| cluster.client.operation_id());
         let write = async || {
             // The flags for keyspace notifications are a setting, not data, so they are preserved.
-            let flags = EventFlags::of(register.open().await?.slot.value.as_ref());
+            let flags = EventFlags::of(register.driver().open().await?.slot.value.as_ref());
             if self.key_count == 0 && flags.is_empty() {
                 assert!(snapshot.is_none(), "only an operation that may delete keys empties a bundle");
                 return Ok(register.delete().id(*id).await.map(drop)?);
@@ -249,7 +249,7 @@ impl IncomingBundle {
 
     async fn upload(&self, register: &Register, flags: EventFlags) -> Result<Bytes, Error> {
         assert_eq!(self.keep, Keep::Elements, "an upload needs the values");
-        let mut upload = register.begin_bundle_upload().await?;
+        let mut upload = register.driver().begin_bundle_upload().await?;
         let mut keys = self.keys()?;
         while let Some(IncomingKey { name, mut record, .. }) = keys.next().await? {
             let tagged = std::mem::take(&mut record.value.bytes);

@@ -4,7 +4,8 @@
 use std::vec;
 
 use dkvs::Bytes;
-use dkvs::register::{Download, Kind, STRING_LEN_MAX};
+use dkvs_driver::register::pages::download::Download;
+use dkvs::register::{Kind, STRING_LEN_MAX};
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
 use tokio::sync::Mutex;
@@ -32,7 +33,7 @@ pub(crate) struct OutgoingKey {
 
 impl<'a> OutgoingBundle<'a> {
     pub(crate) async fn open(cluster: &'a Cluster, db: u8) -> Result<Self, Error> {
-        let register = cluster.client.bundle(db);
+        let register = cluster.client.driver().bundle(db);
         let download = Download::of(Box::pin(cluster.retry(|| register.open())).await?);
         Ok(Self {
             cluster,

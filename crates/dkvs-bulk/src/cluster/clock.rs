@@ -87,7 +87,7 @@ impl Cluster {
     async fn read_time(&self, timeout: Duration) -> Result<Option<WallMs>, dkvs::Error> {
         // Any register will do, and one without a value is the cheapest.
         let register = self.client.register(1, Bytes::from_static(b"dkvs:time")).timeout(timeout);
-        let clock = register.open().await?.snapshot().clock;
+        let clock = register.driver().open().await?.snapshot().clock;
         if clock.now == UNKNOWN_TIME {
             return Ok(None);
         }

@@ -3,7 +3,9 @@
 use std::ops::RangeInclusive;
 
 use dkvs::register::{BUNDLES, DATABASES};
-use dkvs::{Bytes, KeyPage, KeyWalk, Listing, Partition};
+use dkvs_driver::listing::walk::KeyWalk;
+use dkvs_driver::listing::Listing;
+use dkvs::{Bytes, KeyPage, Partition};
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
@@ -32,7 +34,7 @@ impl Cluster {
         let (sender, pages) = mpsc::channel(1);
         let failed = if matches!(listing, Listing::Registers(_)) { Error::Registers } else { Error::Cluster };
         for range in ranges {
-            let mut walk = self.client.walk_keys(KeyWalk { from: *range.start(), ..walk_of(listing) });
+            let mut walk = self.client.driver().walk_keys(KeyWalk { from: *range.start(), ..walk_of(listing) });
             let sender = sender.clone();
             tokio::spawn(async move {
                 let mut next = Some(*range.start());
@@ -51,13 +53,13 @@ impl Cluster {
 
     /// Whether the listing has any key. Stops at the first one.
     pub(crate) async fn has_keys(&self, listing: Listing) -> Result<bool, Error> {
-        let pages = self.client.walk_keys(KeyWalk { records: PROBE_RECORDS, ..walk_of(listing) });
+        let pages = self.client.driver().walk_keys(KeyWalk { records: PROBE_RECORDS, ..walk_of(listing) });
         Ok(pages.try_any(|page| std::future::ready(!page.keys.is_empty())).await?)
     }
 
     /// Whether the cluster holds any item. The view must be fresh.
     pub(crate) async fn has_items(&self) -> Result<bool, Error> {
-        Ok(self.client.has_items() && self.has_keys(Listing::Items).await?)
+        Ok(self.client.has_registers() && self.has_keys(Listing::Items).await?)
     }
 
     /// Fails unless a majority lists the registers of a database.
@@ -86,7 +88,7 @@ impl Cluster {
     }
 
     async fn bundle_key_count(&self, db: u8) -> Result<u64, Error> {
-        let register = self.client.bundle(db);
+        let register = self.client.driver().bundle(db);
         Ok(self.retry(|| register.open()).await?.key_count())
     }
 }

@@ -47,7 +47,7 @@ impl Cluster {
         let clock = Clock::default();
         // Changes of registers carry the client's time, and servers refuse one that is ahead of theirs.
         let shared = clock.clone();
-        client.set_wall_clock(Arc::new(move || shared.timestamp()));
+        client.driver().set_wall_clock(Arc::new(move || shared.timestamp()));
         Self { client, durability, clock }
     }
 
@@ -78,7 +78,7 @@ impl Cluster {
 
     /// Reads a quorum key or an item, also one that holds a collection.
     pub(crate) async fn get(&self, key: &Bytes) -> Result<Got, Error> {
-        self.retry(|| self.client.with_collections().get(key.clone())).await
+        self.retry(|| Client::from(self.client.driver().with_collections()).get(key.clone())).await
     }
 
     /// Whether the cluster can have bundles. The view must be fresh.
@@ -89,7 +89,7 @@ impl Cluster {
     /// Fails if the cluster cannot have bundles. A cluster that has just started gets a moment to enable them.
     pub(crate) async fn require_bundles(&self) -> Result<(), Error> {
         if !self.supports_bundles() {
-            self.client.bundle(BUNDLES.start).open().await?;
+            self.client.driver().bundle(BUNDLES.start).open().await?;
         }
         Ok(())
     }

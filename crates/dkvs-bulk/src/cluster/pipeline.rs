@@ -14,7 +14,9 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use dkvs::{Bytes, RunChange, RunOutcome};
+use dkvs_driver::front_end::write_run::RunChange;
+use dkvs_proto::message::run::RunOutcome;
+use dkvs::{Bytes};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -156,7 +158,7 @@ impl<'a, J: KeyJob + 'a> Pipeline<'a, J> {
 
     fn send(&mut self, db: Option<u8>) {
         let Some(OpenRun { jobs, changes, .. }) = self.open.remove(&db) else { return };
-        let outcomes = self.cluster.client.write_run(db, changes, self.cluster.durability);
+        let outcomes = self.cluster.client.driver().write_run(db, changes, self.cluster.durability);
         self.runs.push(outcomes.map(|outcomes| (jobs, outcomes)).boxed_local());
     }
 

@@ -4,7 +4,9 @@
 //! by default is a hash of its key and value. Puts with the same name collapse into one.
 
 use dkvs::register::{self, Change, Kind, Register};
-use dkvs::{Bytes, Got, NewValue, Position, Put, RunChange, WallMs};
+use dkvs_proto::message::run::NewValue;
+use dkvs_driver::front_end::write_run::RunChange;
+use dkvs::{Bytes, Got, Position, Put, WallMs};
 use dkvs_commands::{Command, Reply};
 
 use super::Cluster;

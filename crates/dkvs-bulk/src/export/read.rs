@@ -159,7 +159,7 @@ async fn read(cluster: &Cluster, db: Option<u8>, key: Bytes, len_max: usize) -> 
         });
     };
     let register = cluster.client.register(db, key.clone());
-    let get = async || match register.get_short().await {
+    let get = async || match register.driver().get_short().await {
         Err(RegisterError::Rejected(CommandError::TooLongToFetch | CommandError::ReplyTooLong)) => Ok(None),
         got => got.map(Some),
     };

@@ -1,7 +1,8 @@
 //! Sections: the kinds of keys that bulk operations process one after another.
 
 use dkvs::register::BUNDLES;
-use dkvs::{Listing, Partition};
+use dkvs_driver::listing::Listing;
+use dkvs::{Partition};
 use dkvs_core::item::has_mark;
 
 /// A kind of keys. Files and listings have the sections in this order.

@@ -201,7 +201,7 @@ impl Incoming {
     }
 
     async fn upload(&self, register: &Register) -> Result<Bytes, Error> {
-        let mut upload = register.begin_upload().await?;
+        let mut upload = register.driver().begin_upload().await?;
         for entries in self.tree_entries() {
             let mut reader = entries.reader()?;
             while let Some(entry) = reader.next()? {

@@ -3,7 +3,8 @@
 use std::io;
 
 use dkvs::Bytes;
-use dkvs::register::{CommandError, Download, Kind, Register, RegisterError, VALUE_LEN_MAX, Versioned};
+use dkvs_driver::register::pages::download::Download;
+use dkvs::register::{CommandError, Kind, Register, RegisterError, VALUE_LEN_MAX, Versioned};
 use dkvs_commands::{Element, EntryOrder};
 use tokio::task::yield_now;
 
@@ -52,12 +53,12 @@ pub(crate) struct Parts<'a> {
 
 pub(crate) async fn fetch(register: &Register) -> Result<Option<Fetched>, Error> {
     loop {
-        match register.get_short().await {
+        match register.driver().get_short().await {
             Err(RegisterError::Rejected(CommandError::TooLongToFetch | CommandError::ReplyTooLong)) => {}
             got => return Ok(got?.map(Fetched::Flat)),
         }
         // The value may have shrunk between the two reads.
-        if let Some(large) = Download::of(register.open().await?)
+        if let Some(large) = Download::of(register.driver().open().await?)
             && (large.flat_len > VALUE_LEN_MAX || large.stored.kind == Kind::PAGED_STRING)
         {
             return Ok(Some(Fetched::Large(large.into())));

@@ -3,7 +3,8 @@
 //! Only a single reply is a consistent snapshot of a collection, and it may have a gigabyte. So a caller can read the
 //! elements of an array one at a time.
 
-use dkvs::register::{ELEMENT_LEN_MAX, Kind, STRING_LEN_MAX};
+use dkvs_core::register::ELEMENT_LEN_MAX;
+use dkvs::register::{Kind, STRING_LEN_MAX};
 use dkvs_commands::Element;
 use dkvs_resp::Reply;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, copy_buf, sink};

@@ -4,7 +4,8 @@
 //! entries. Its maps have gained fields with the releases of Redis. So unknown fields are skipped, and those that an
 //! older release lacks get a default.
 
-use dkvs::register::{ELEMENT_LEN_MAX, Kind, VALUE_LEN_MAX};
+use dkvs_core::register::ELEMENT_LEN_MAX;
+use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::{EntryId, ReadableBuf, StreamElement};
 
 use super::destination::Keyspace;

@@ -11,7 +11,9 @@ use std::cell::LazyCell;
 use std::cmp::Reverse;
 
 use dkvs::register::{self, Register, RegisterError};
-use dkvs::{Bytes, Context, RunChange, RunOutcome};
+use dkvs_driver::front_end::write_run::RunChange;
+use dkvs_proto::message::run::RunOutcome;
+use dkvs::{Bytes, Context};
 use dkvs_core::register::state::time_at;
 
 use super::compare::{self, Effect};

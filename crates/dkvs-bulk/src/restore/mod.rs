@@ -17,7 +17,8 @@ mod bundle;
 mod tally;
 
 use dkvs::register::{DATABASES, Db0};
-use dkvs::{Bytes, Listing};
+use dkvs_driver::listing::Listing;
+use dkvs::{Bytes};
 use dkvs_core::item::ItemName;
 
 use self::archive::Archive;
@@ -169,7 +170,7 @@ impl Restore {
     /// The sections to list: those that may have keys and that the restore covers, in the order of the file.
     async fn sections(&self) -> Result<Vec<Section>, Error> {
         let mut sections = vec![Section::Keys];
-        if self.cluster.client.has_items() {
+        if self.cluster.client.has_registers() {
             sections.push(Section::Items);
         }
         if !self.summary.header.registers_left_out {

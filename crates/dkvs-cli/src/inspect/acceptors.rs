@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use bytes::Bytes;
-use dkvs::browse::Space;
+use dkvs_browse::Space;
 use dkvs::register::{BUNDLES, Ballot, Db0, RegisterReport, StateReport, Voting};
 use dkvs::{Client, Partition, Position, Ring, ServerName};
 use dkvs_bulk::terminal::{note, one_line};

@@ -40,13 +40,13 @@ async fn ask(
     statuses: &[Option<RegisterStatus>],
     db: u8,
 ) -> Option<BundleStatus> {
-    let owners = client.bundle_owners(db);
+    let owners = client.driver().bundle_owners(db);
     let voter = owners.iter().copied().find(
         |owner| matches!(statuses.get(owner.as_usize()), Some(Some(status)) if status.voting == Voting::Yes),
     )?;
     let report = client.explain_register(voter, db, "").await.ok()?;
     let bytes = report.state.filter(|state| state.kind.is_some())?.len;
-    let keys = client.bundle_key_count(voter, db).await?;
+    let keys = client.driver().bundle_key_count(voter, db).await?;
     let owners = owners.into_iter().filter_map(|owner| ring.servers().get(owner));
     let owners = owners.map(|entry| entry.name.to_string()).collect();
     Some(BundleStatus { db, keys, bytes, bytes_max: BUNDLE_LEN_MAX, owners })

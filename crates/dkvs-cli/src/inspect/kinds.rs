@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use dkvs::Client;
-use dkvs::browse::{KeyKind, Space};
+use dkvs_browse::{KeyKind, Space};
 use dkvs_bulk::terminal::note;
 use serde::Serialize;
 

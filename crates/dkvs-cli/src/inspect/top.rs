@@ -10,7 +10,7 @@ use crossterm::terminal::{
     self, Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode,
 };
 use crossterm::{cursor, queue};
-use dkvs::activity::Activity;
+use dkvs_driver::admin::activity::Activity;
 use dkvs::register::RegisterStatus;
 use dkvs::servers::ServerEntry;
 use dkvs::{Client, Health, RequestsReport, ServerHealth, Status};
@@ -94,7 +94,7 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     let mut keys = EventStream::new();
     let mut view = View::new();
     let mut answers = ask_again_and_again(client.clone(), |client| Box::pin(ask_all(client)));
-    let mut activities = ask_again_and_again(client.clone(), |client| Box::pin(client.activity(ANSWER_TIME)));
+    let mut activities = ask_again_and_again(client.clone(), |client| Box::pin(client.driver().activity(ANSWER_TIME)));
     loop {
         tokio::select! {
             event = keys.next() => match event {

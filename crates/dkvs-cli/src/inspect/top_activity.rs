@@ -4,7 +4,7 @@ use std::io::Write;
 use std::time::Duration;
 
 use dkvs::Client;
-use dkvs::activity::{Activity, BusyKey, SlowCommand};
+use dkvs_driver::admin::activity::{Activity, BusyKey, SlowCommand};
 use dkvs_bulk::terminal::{aligned, escaped, grouped};
 use dkvs_json::activity_json;
 
@@ -19,7 +19,7 @@ const SHA_LEN: usize = 6;
 
 /// `top --json`. The client's timeout ends the wait.
 pub(super) async fn write_json(client: &Client, out: &mut Output<impl Write>) -> Result<(), Failure> {
-    let activity = client.activity(Duration::MAX).await;
+    let activity = client.driver().activity(Duration::MAX).await;
     // A busy server reports no activity either, but it answers a refresh.
     if activity.missing.len() == client.ring().servers().len() && client.refresh().await.is_err() {
         out.json(&OutcomeJson::of(Some(&Failure::NobodyAnswered)))?;
@@ -125,7 +125,7 @@ fn cut(mut line: String, width: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use dkvs::activity::KeySpace;
+    use dkvs_driver::admin::activity::KeySpace;
 
     use super::*;
 

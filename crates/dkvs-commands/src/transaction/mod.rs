@@ -109,3 +109,7 @@ pub use crate::collections::bundle::entry::KeyRecord;
 pub use crate::collections::bundle::entry::order as key_order;
 pub use crate::collections::bundle::eviction::{ExpiryRun, chunks_added, expiry_runs};
 pub use crate::collections::bundle::largest::largest_key;
+
+/// The stack that a thread needs to run scripts. Lua nests up to 200 native calls, and the innermost may recurse
+/// through 1,000 levels of JSON.
+pub const STACK_LEN: usize = 16 << 20;

@@ -1,4 +1,4 @@
-//! Gathers the slowest commands and the busiest keys of all servers. This is not part of the public API.
+//! Gathers the slowest commands and the busiest keys of all servers.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ pub use dkvs_proto::message::activity::{KeySpace, SlowCommand};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use tokio::time::timeout;
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::routing::snapshot::Snapshot;
 
 /// The length of each list.
@@ -79,9 +79,8 @@ pub fn counted_key(key: &[u8]) -> (KeySpace, &[u8]) {
     }
 }
 
-impl Client {
+impl Driver {
     /// Fetches the activity of all servers concurrently, waiting up to `time_max` for each. Needs the role `admin`.
-    #[doc(hidden)]
     pub async fn activity(&self, time_max: Duration) -> Activity {
         // The ring is refreshed first, because servers answer this request on any ring and would not report a newer
         // view.

@@ -5,8 +5,9 @@
 //! servers except the sender.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::{CallError, CallOptions, Endpoint};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::client::Failure;
@@ -14,19 +15,41 @@ use dkvs_proto::message::{Answer, Refusal, Request};
 use futures::future::{BoxFuture, join};
 use tokio::time::Instant;
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::{Error, QuorumKind, unexpected_answer};
 use crate::failure_reason::FailureReason;
 use crate::routing::snapshot::Snapshot;
 
+/// The server to inspect, by name or by index in the current ring. A membership change may change the
+/// index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ServerRef {
+    /// The index in the current ring.
+    Index(ServerIndex),
+    /// The name.
+    Name(ServerName),
+}
+
+impl From<ServerIndex> for ServerRef {
+    fn from(server: ServerIndex) -> Self {
+        Self::Index(server)
+    }
+}
+
+impl From<&ServerName> for ServerRef {
+    fn from(server: &ServerName) -> Self {
+        Self::Name(server.clone())
+    }
+}
+
 /// Whether a request has failed because another server has answered it.
-pub(crate) fn has_met_another(error: &Error) -> bool {
+pub fn has_met_another(error: &Error) -> bool {
     matches!(error, Error::Connect { reason: FailureReason::AnotherServer, .. })
 }
 
 /// Sends an admin request in the form that the server accepts: the datacenter-aware form if the cluster has
 /// datacenters, and otherwise the plain form, which older servers understand too.
-pub(crate) async fn call_admin_at(
+pub async fn call_admin_at(
     endpoint: &Endpoint,
     to: SocketAddr,
     request: AdminRequest,
@@ -42,9 +65,9 @@ pub(crate) async fn call_admin_at(
     endpoint.call(to, &Request::Admin(request.aware()), options).await
 }
 
-impl Client {
+impl Driver {
     /// Sends an admin request to one server. A scan goes over TCP.
-    pub(crate) fn ask_admin<'a>(
+    pub fn ask_admin<'a>(
         &'a self,
         snapshot: &'a Snapshot,
         server: ServerIndex,
@@ -64,6 +87,25 @@ impl Client {
                 (answer, _) => answer,
             }
         })
+    }
+
+    /// Looks up a server's index in the latest ring.
+    pub async fn find(&self, server: ServerRef) -> Result<(Arc<Snapshot>, ServerIndex), Error> {
+        let name = match server {
+            ServerRef::Index(server) => return Ok((self.snapshot(), server)),
+            ServerRef::Name(name) => name,
+        };
+        let on_ring = || {
+            let snapshot = self.snapshot();
+            let index = snapshot.ring.servers().position(&name);
+            index.map(|index| (snapshot, index))
+        };
+        if let Some(found) = on_ring() {
+            return Ok(found);
+        }
+        self.refresh().await?;
+        let reason = "it is not in the cluster".into();
+        on_ring().ok_or_else(|| Error::Connect { server: name.to_string(), reason })
     }
 
     async fn call_admin(
@@ -126,3 +168,12 @@ fn asks_for_own_data(request: &AdminRequest) -> bool {
         | AdminRequest::RecoverRegisters { .. } => false,
     }
 }
+
+/// The error for an answer that does not fit its request.
+pub fn nonsense(snapshot: &Snapshot, server: ServerIndex) -> Error {
+    Error::UnexpectedAnswer {
+        server: snapshot.name(server).to_string(),
+        reason: "it answered another question".into(),
+    }
+}
+

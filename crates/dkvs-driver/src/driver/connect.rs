@@ -14,27 +14,14 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::admin::request::call_admin_at;
-use crate::client::config::ClientConfig;
-use crate::client::{Client, SILENCE_SHARE, endpoint};
+use crate::driver::config::ClientConfig;
+use crate::driver::{Driver, SILENCE_SHARE, endpoint};
 use crate::error::{Error, OwnerReport, no_server};
 use crate::routing::follow::{first_answer, ring_in};
 use crate::routing::snapshot::{Reported, Snapshot};
 
-impl Client {
-    /// Connects to the cluster of the server at `HOST:PORT`. Given several servers, separated by commas, it needs an
-    /// answer from only one of them.
-    ///
-    /// # Errors
-    /// [`Error::Usage`] if an address is malformed. [`Error::Unavailable`], with a reason for each server, if none
-    /// answers.
-    pub async fn connect(servers: &str) -> Result<Self, Error> {
-        Self::connect_with(servers, ClientConfig::default()).await
-    }
-
-    /// Like [`Client::connect`], but with these settings.
-    ///
-    /// # Errors
-    /// The same as for [`Client::connect`].
+impl Driver {
+    /// Fetches the ring from one of `servers`, which are separated by commas.
     pub fn connect_with(servers: &str, config: ClientConfig) -> BoxFuture<'_, Result<Self, Error>> {
         Box::pin(async move {
             let names: Vec<ServerName> =
@@ -47,22 +34,18 @@ impl Client {
             let view = View::try_from(&report.ring.view).map_err(unusable)?;
             let ring = Ring::of(&view).map_err(|error| unusable(error.to_string()))?;
             let (addresses, port) = reach(ring.servers()).await?;
-            let client =
+            let driver =
                 Self::new(DynSocket::new(port), Snapshot::from_report(ring, addresses, &report), config)?;
             if may_be_far {
-                client.measure_distances().await;
+                driver.measure_distances().await;
             }
             // The client chooses its own datacenter now. If that fails, the first operation tries again.
-            let _ = client.find_home(&names, Instant::now() + client.timeout()).await;
-            Ok(client)
+            let _ = driver.find_home(&names, Instant::now() + driver.timeout()).await;
+            Ok(driver)
         })
     }
 
-    /// Creates a client from the list in a `servers.txt`, without contacting any server. A server whose name does not
-    /// resolve counts as down, and the client resolves it again later.
-    ///
-    /// # Errors
-    /// [`Error::Connect`] if no local port can be bound.
+    /// Builds the ring from a list, without contacting any server.
     pub async fn with_servers(servers: ServerList, config: ClientConfig) -> Result<Self, Error> {
         let (addresses, port) = reach(&servers).await?;
         Self::with_socket(port, Ring::new(servers), addresses, None, config)

@@ -1,11 +1,9 @@
-//! The client, and the state that its clones share. Each operation adds its methods in its own file.
+//! The driver, and the state that its clones share. Each operation adds its methods in its own file.
 //!
-//! An `async fn` is compiled again in each crate that awaits it, so the larger operations return boxed futures.
-//!
-//! Two terms recur. A *snapshot* is the cluster as the client knows it: ring, addresses and defaults. A *window* limits
-//! the operations in flight.
+//! A *snapshot* is the cluster as the driver knows it: ring, addresses and defaults. A *window* limits the operations
+//! in flight.
 
-pub(crate) mod config;
+pub mod config;
 mod connect;
 
 use std::net::SocketAddr;
@@ -33,7 +31,7 @@ use rand::{Rng, SeedableRng};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::client::config::{ClientConfig, TIMEOUT_DEFAULT};
+use crate::driver::config::{ClientConfig, TIMEOUT_DEFAULT};
 use crate::error::{Error, OwnerReport, QuorumKind};
 use crate::key_rules::check_key;
 use crate::lock;
@@ -57,9 +55,9 @@ const DISTANCE_ASSUMED: Duration = Duration::from_millis(400);
 /// A silent server gets `1 / SILENCE_SHARE` of an operation's timeout before the client fails over.
 pub(crate) const SILENCE_SHARE: u32 = 4;
 
-/// A client of a cluster. Clones are cheap, share one port, and can be used concurrently.
+/// The connection of one client to its cluster. Clones share everything but their scope and the keys that they accept.
 #[derive(Clone)]
-pub struct Client {
+pub struct Driver {
     inner: Arc<Inner>,
     scope: Option<Scope>,
     /// Whether a key may be the *name* of an item: its partition key and sort key, encoded as one key.
@@ -68,9 +66,9 @@ pub struct Client {
     takes_collections: bool,
 }
 
-impl std::fmt::Debug for Client {
+impl std::fmt::Debug for Driver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Client of {:?}", self.ring())
+        write!(f, "Driver of {:?}", self.ring())
     }
 }
 
@@ -111,13 +109,8 @@ pub(crate) fn endpoint(socket: DynSocket, config: &ClientConfig) -> Result<(Endp
     Ok((endpoint, random))
 }
 
-impl Client {
-    /// Creates a client on a custom socket, for simulations or for servers whose addresses differ from their names.
-    /// `addresses` follows the order of the ring's servers: a vector of fixed addresses, or [`Addresses`] that may
-    /// change.
-    ///
-    /// # Errors
-    /// [`Error::Usage`] if the numbers of addresses and servers differ, or a setting is out of range.
+impl Driver {
+    /// Starts on a custom socket. `addresses` follows the order of the ring's servers.
     pub fn with_socket(
         socket: impl Socket,
         ring: Ring,
@@ -135,35 +128,12 @@ impl Client {
         Self::new(DynSocket::new(socket), snapshot, config)
     }
 
-    /// A clone whose requests and listings have this scope, unless they choose one.
+    /// A clone with another default scope.
     #[must_use]
     pub fn in_scope(&self, scope: Scope) -> Self {
-        let mut client = self.clone();
-        client.set_scope(scope);
-        client
-    }
-
-    /// The address of a server of the ring; `None` while its name does not resolve.
-    #[must_use]
-    pub fn address(&self, server: ServerIndex) -> Option<SocketAddr> {
-        let snapshot = self.snapshot();
-        if snapshot.knows(server) { snapshot.address_of(server).ok() } else { None }
-    }
-
-    /// The quorum of a request with this N, R and W; `None` takes the default. During a membership change this is the
-    /// quorum in the new layout, and requests also need one in the old layout. With datacenters it is the quorum in the
-    /// client's own datacenter, or among all owners if the [scope](Client::scope) is `global`.
-    ///
-    /// # Errors
-    /// [`Error::Usage`] if the numbers are impossible on this ring.
-    pub fn quorum(&self, n: Option<usize>, r: Option<usize>, w: Option<usize>) -> Result<Quorum, Error> {
-        Ok(self.snapshot().quorum(self.chosen(n, r, w))?)
-    }
-
-    /// The longest value that this client writes, in bytes.
-    #[must_use]
-    pub fn value_len_max(&self) -> usize {
-        self.config().value_len_max
+        let mut driver = self.clone();
+        driver.set_scope(scope);
+        driver
     }
 
     pub(crate) fn new(
@@ -197,18 +167,17 @@ impl Client {
         Ok(Self { inner: Arc::new(inner), scope: None, takes_item_names: false, takes_collections: false })
     }
 
-    /// The scope of requests that do not choose one: this clone's scope if it has one, and otherwise the cluster's.
+    /// This clone's scope, or else the cluster's.
     #[must_use]
     pub fn scope(&self) -> Scope {
         self.scope.unwrap_or_else(|| self.snapshot().scope)
     }
 
-    pub(crate) fn set_scope(&mut self, scope: Scope) {
+    pub fn set_scope(&mut self, scope: Scope) {
         self.scope = Some(scope);
     }
 
     /// A clone that takes the encoded name of an item wherever it takes a key.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_item_names(&self) -> Self {
         Self { takes_item_names: true, ..self.clone() }
@@ -216,7 +185,6 @@ impl Client {
 
     /// A clone whose gets also accept sets and hashes that merge. They return them encoded like the collections of
     /// registers.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_collections(&self) -> Self {
         Self { takes_collections: true, ..self.clone() }
@@ -232,21 +200,20 @@ impl Client {
     }
 
     /// Checks a plain key, or the name of an item if this clone accepts item names.
-    pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), Error> {
+    pub fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         match ItemName::of(key) {
             Some(item) if self.takes_item_names => Ok(item.check()?),
             Some(_) | None => check_key(key),
         }
     }
 
-    /// This client's id in the records that it writes. Each record also carries a sequence number, which starts at 0
-    /// with the client's first put or delete.
+    /// The id in the records that this driver writes.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.inner.client_id
     }
 
-    /// The default timeout of an operation.
+    /// The configured timeout, or the default at the measured distance.
     #[must_use]
     pub fn timeout(&self) -> Duration {
         self.timeout_at_distance(self.endpoint().farthest())
@@ -254,7 +221,7 @@ impl Client {
 
     /// The timeout of a register's operation. Its proposer may have to reach another datacenter before this client has
     /// measured the distance.
-    pub(crate) fn register_timeout(&self) -> Duration {
+    pub fn register_timeout(&self) -> Duration {
         let snapshot = self.snapshot();
         let is_measured_abroad = |server| {
             snapshot.ring.servers()[server].datacenter() != snapshot.home.name()
@@ -274,7 +241,7 @@ impl Client {
         }
     }
 
-    /// The current use and the high-water mark of each bounded resource, such as a queue.
+    /// The levels of the endpoint, the windows, the watchers and the cache.
     #[must_use]
     pub fn levels(&self) -> Vec<Level> {
         let mut levels = self.inner.endpoint.levels();
@@ -286,14 +253,14 @@ impl Client {
         levels
     }
 
-    /// The current ring. A membership change replaces it, and a [`ServerIndex`] is valid in one ring only.
+    /// The ring of the latest snapshot.
     #[must_use]
     pub fn ring(&self) -> Arc<Ring> {
         self.snapshot().ring.clone()
     }
 
     /// Fills in a request's missing N, R and W from the client's configuration.
-    pub(crate) fn chosen(&self, n: Option<usize>, r: Option<usize>, w: Option<usize>) -> Chosen {
+    pub fn chosen(&self, n: Option<usize>, r: Option<usize>, w: Option<usize>) -> Chosen {
         let config = &self.inner.config;
         Chosen { n: n.or(config.n), r: r.or(config.r), w: w.or(config.w), scope: self.scope }
     }
@@ -304,7 +271,7 @@ impl Client {
     }
 
     /// The latest snapshot. An operation takes a fresh one for each attempt.
-    pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
+    pub fn snapshot(&self) -> Arc<Snapshot> {
         self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -318,7 +285,6 @@ impl Client {
     }
 
     /// Gives this client and its clones a read cache, unless they have one.
-    #[doc(hidden)]
     pub fn enable_read_cache(&self, config: ReadCacheConfig) {
         // The read lock is held until the cache exists, so that the cache misses no replacement of the snapshot.
         let snapshot = self.inner.snapshot.read().unwrap_or_else(PoisonError::into_inner);
@@ -334,15 +300,15 @@ impl Client {
         &self.inner.asked
     }
 
-    pub(crate) fn config(&self) -> &ClientConfig {
+    pub fn config(&self) -> &ClientConfig {
         &self.inner.config
     }
 
-    pub(crate) fn endpoint(&self) -> &Endpoint {
+    pub fn endpoint(&self) -> &Endpoint {
         &self.inner.endpoint
     }
 
-    pub(crate) fn window(&self, kind: QuorumKind) -> &Arc<Window> {
+    pub fn window(&self, kind: QuorumKind) -> &Arc<Window> {
         if kind == QuorumKind::Write { &self.inner.write_window } else { &self.inner.read_window }
     }
 
@@ -360,13 +326,12 @@ impl Client {
         names.filter_map(|name| snapshot.ring.servers().position(name)).collect()
     }
 
-    pub(crate) fn puts_locally(&self) -> &AtomicBool {
+    pub fn puts_locally(&self) -> &AtomicBool {
         &self.inner.puts_locally
     }
 
     /// Lets each operation on a key take up to `operation_max` at servers that are slow, but not silent. It applies to
     /// all clones. Only the first call has an effect.
-    #[doc(hidden)]
     pub fn wait_for_progress(&self, operation_max: Duration) {
         self.inner.progress_limits.get_or_init(|| ProgressLimits::new(operation_max));
         self.window(QuorumKind::Read).wait_for_progress();
@@ -377,12 +342,12 @@ impl Client {
         self.inner.progress_limits.get().is_some()
     }
 
-    pub(crate) fn extension(&self, start: Instant, timeout: Duration) -> Option<Extension> {
+    pub fn extension(&self, start: Instant, timeout: Duration) -> Option<Extension> {
         self.inner.progress_limits.get().map(|limits| limits.extension(start, timeout))
     }
 
     /// Returns `deadline`, or a later time while a front end's servers may still be starting.
-    pub(crate) fn allow_for_start(&self, deadline: Instant) -> Instant {
+    pub fn allow_for_start(&self, deadline: Instant) -> Instant {
         self.inner.progress_limits.get().map_or(deadline, |limits| limits.allow_for_start(deadline))
     }
 
@@ -398,7 +363,7 @@ impl Client {
         &self.inner.waiting_gets
     }
 
-    pub(crate) fn registers(&self) -> &Shared {
+    pub fn registers(&self) -> &Shared {
         &self.inner.registers
     }
 
@@ -407,18 +372,18 @@ impl Client {
     }
 
     /// Runs a task on the client's own runtime.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         // With a box, Tokio's code for tasks is compiled once for all callers.
         self.inner.read_window.runtime.spawn(task.boxed());
     }
 
-    pub(crate) fn next_op(&self) -> OpId {
+    pub fn next_op(&self) -> OpId {
         let sequence = self.inner.operations.fetch_add(1, Ordering::Relaxed);
         OpId { client: self.inner.client_id, sequence }
     }
 
     /// How long a server may be silent, out of the `time` of an operation.
-    pub(crate) fn silence(&self, time: Duration) -> Duration {
+    pub fn silence(&self, time: Duration) -> Duration {
         (time / SILENCE_SHARE).min(self.inner.config.silence_max)
     }
 
@@ -435,7 +400,7 @@ impl Client {
         Ok(self.inner.endpoint.ask_owned(to, Request::Client(request), options).with_failover(has_failover))
     }
 
-    /// Like [`Client::call`], but signs of life from the server may extend the deadline.
+    /// Like [`Driver::call`], but signs of life from the server may extend the deadline.
     pub(crate) fn call_extended(
         &self,
         snapshot: &Snapshot,
@@ -453,7 +418,7 @@ impl Client {
 }
 
 /// The report for a server whose call has ended without an answer.
-pub(crate) fn silent(error: &CallError) -> OwnerReport {
+pub fn silent(error: &CallError) -> OwnerReport {
     match error {
         CallError::Silent(_) | CallError::Absent(_) | CallError::TimedOut => OwnerReport::TimedOut,
         CallError::NoStream { port, .. } => OwnerReport::NoStream { port: *port },

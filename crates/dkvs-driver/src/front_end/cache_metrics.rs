@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, Weak};
 
 use dkvs_metrics::{Metric, Value, to_f64};
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::lock;
 use crate::read::cache::ReadCache;
 
@@ -14,8 +14,8 @@ pub struct ReadCacheMetrics(Mutex<Vec<Weak<Mutex<ReadCache>>>>);
 
 impl ReadCacheMetrics {
     /// Includes this client's cache in the sums.
-    pub fn add(&self, client: &Client) {
-        lock(&self.0).extend(client.read_cache().map(Arc::downgrade));
+    pub fn add(&self, driver: &Driver) {
+        lock(&self.0).extend(driver.read_cache().map(Arc::downgrade));
     }
 
     /// How many reads the caches have answered.

@@ -7,11 +7,10 @@
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::register::Value;
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::read::cache::entry::Hit;
 
-#[doc(hidden)]
-impl Client {
+impl Driver {
     /// How many reads the cache has answered.
     #[must_use]
     pub fn read_cache_hits(&self) -> u64 {

@@ -10,14 +10,13 @@ use dkvs_core::register::bundle::bundle_key;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::read::cache::entry::{CacheKey, Hit};
-use crate::register::Register;
+use crate::register::RegisterDriver;
 use crate::register::read::FETCH_STATE;
 
-impl Client {
+impl Driver {
     /// Looks a register up in the cache.
-    #[doc(hidden)]
     #[must_use]
     pub fn find_register(&self, db: u8, key: &[u8]) -> Option<Hit> {
         let mut name = SmallVec::<[u8; 64]>::from_slice(&[db]);
@@ -26,7 +25,6 @@ impl Client {
     }
 
     /// Runs a read-only command that needs no clock on a cached register. `None` if the owners have to run it.
-    #[doc(hidden)]
     #[must_use]
     pub fn run_on_hit(&self, hit: &Hit, command: &Command) -> Option<Reply> {
         match self.run_on(hit.register_state()?, command) {
@@ -36,7 +34,6 @@ impl Client {
     }
 
     /// Like [`run_on_hit`](Self::run_on_hit), for a key of a bundle. It looks up the bundle's root itself.
-    #[doc(hidden)]
     #[must_use]
     pub fn run_in_cached_bundle(&self, db: u8, key: &[u8], command: &Command) -> Option<(Hit, Reply)> {
         let pages = &self.registers().page_memory.get()?.cache;
@@ -58,16 +55,16 @@ impl Client {
     }
 }
 
-impl Register {
+impl RegisterDriver {
     /// Counts a cache miss of a bundle's root. If the root is worth caching, reads it in the background.
     fn fill_for_later(self) {
-        let client = self.client.clone();
-        if client.with_cache(|cache| cache.count_miss(CacheKey::Register(&self.name))) == Some(true)
-            && client.snapshot().ring.features().has_met()
-            && let Some(memory) = client.registers().page_memory.get()
+        let driver = self.driver.clone();
+        if driver.with_cache(|cache| cache.count_miss(CacheKey::Register(&self.name))) == Some(true)
+            && driver.snapshot().ring.features().has_met()
+            && let Some(memory) = driver.registers().page_memory.get()
             && let Some(permit) = memory.background_fetches.try_take(1)
         {
-            client.spawn(async move {
+            driver.spawn(async move {
                 let _permit = permit;
                 if let Err(error) = self.read_since(Instant::now(), FETCH_STATE.clone()).await {
                     tracing::debug!(%error, "the root of a bundle cannot be read for the read cache");

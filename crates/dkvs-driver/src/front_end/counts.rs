@@ -11,14 +11,13 @@ use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::register::RegisterCounts;
 use tokio::time::timeout;
 
-use crate::client::Client;
+use crate::driver::Driver;
 
 const PARTITIONS: u32 = 1 << 16;
 
-impl Client {
+impl Driver {
     /// Estimates the keys of each database, without reading any. `None` if the servers have not met, or
     /// no server has counts within `time_max`. Needs the role admin.
-    #[doc(hidden)]
     pub async fn register_counts(&self, time_max: Duration) -> Option<Vec<u64>> {
         let snapshot = &self.snapshot();
         if !snapshot.ring.features().has_met() {
@@ -42,10 +41,8 @@ impl Client {
 
     /// The number of keys in one server's copy of a bundle. `None` if the server does not report it. Needs the role
     /// admin.
-    #[doc(hidden)]
     pub async fn bundle_key_count(&self, server: ServerIndex, db: u8) -> Option<u64> {
-        let (snapshot, server) = self.find(server.into()).await.ok()?;
-        let answer = self.ask_admin(&snapshot, server, AdminRequest::RegisterCounts).await;
+        let answer = self.ask_admin(&self.snapshot(), server, AdminRequest::RegisterCounts).await;
         if let Ok(AdminAnswer::RegisterCounts(counts)) = answer { Some(count_of(&counts, db)) } else { None }
     }
 }

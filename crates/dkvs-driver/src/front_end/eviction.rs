@@ -8,12 +8,11 @@ use dkvs_net::join::join_all;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use tokio::time::timeout;
 
-use crate::client::Client;
+use crate::driver::Driver;
 
-impl Client {
+impl Driver {
     /// Fetches the eviction goals of a bundle's owners. Skips owners that have no goal, or do not answer within
     /// `time_max`. Needs the role admin.
-    #[doc(hidden)]
     pub async fn eviction_goals(&self, db: u8, time_max: Duration) -> Vec<EvictionGoal> {
         let snapshot = &self.snapshot();
         if !snapshot.ring.features().has_met() {

@@ -8,12 +8,11 @@ use dkvs_proto::page::Descriptor;
 
 use crate::error::Error;
 use crate::register::pages::upload::UploadSource;
-use crate::register::{Opened, PageReader, Register};
+use crate::register::{Opened, PageReader, RegisterDriver};
 
-impl Register {
+impl RegisterDriver {
     /// Like [`open`](Self::open), but sends no request: `value` is what a read or a watch has already returned. The
     /// result's version and time are 0.
-    #[doc(hidden)]
     #[must_use]
     pub fn open_known(&self, value: Option<Value>) -> Opened {
         let reader = PageReader::new(self.clone(), value.as_ref());
@@ -25,7 +24,6 @@ impl Register {
     ///
     /// # Errors
     /// Fails without a majority of the owners. No value was changed.
-    #[doc(hidden)]
     pub async fn copy_pages(&self, source: &mut Opened) -> Result<(), Error> {
         let Some(root) = Descriptor::root_of(source.slot.value.as_ref()) else { return Ok(()) };
         self.upload(root, UploadSource::Owners(&mut source.reader)).await

@@ -5,11 +5,10 @@ use std::net::SocketAddr;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{Addresses, LocalServer, resolve};
 
-use crate::client::Client;
+use crate::driver::Driver;
 
-impl Client {
+impl Driver {
     /// Shares the addresses that a server of this process learns. See [`Addresses::shared`]. Call it first.
-    #[doc(hidden)]
     pub fn share_addresses(&self, server: &Addresses, own: &[(ServerName, SocketAddr)]) {
         let snapshot = self.snapshot();
         self.replace_snapshot(snapshot.at(server.shared(snapshot.ring.servers(), own)));
@@ -49,7 +48,6 @@ impl Client {
 
     /// Lets gets with R = 1 read from an owner in this process. Call it if other clients of the process prefer that
     /// owner as the coordinator of their puts, so that it has their writes.
-    #[doc(hidden)]
     pub fn expect_local_puts(&self) {
         self.puts_locally().store(true, std::sync::atomic::Ordering::Relaxed);
     }

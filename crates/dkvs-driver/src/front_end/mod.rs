@@ -1,12 +1,11 @@
-//! What only the front ends and our own tools call. A user of the library can skip this folder, and nothing else in
-//! the crate depends on it.
+//! What only the front ends and our own tools call. Nothing else in the crate depends on it.
 //!
-//! A front end runs in a server's process. It [sets up](setup) its client, which reaches that server without the
+//! A front end runs in a server's process. It [sets up](setup) its driver, which reaches that server without the
 //! network ([`local`]). It runs [`commands`] on registers, and answers [`cached_reads`]. The Redis front end also
-//! copies [`large_values`], [renames](rename) registers, [`counts`] keys, asks for the goals of [`eviction`], and
-//! calls its [`peers`]. `FLUSHDB`, restores and imports use [`write_run`].
+//! copies [`large_values`], [`counts`] keys, asks for the goals of [`eviction`], and calls its [`peers`]. `FLUSHDB`,
+//! restores and imports use [`write_run`].
 
-pub(crate) mod cache_metrics;
+pub mod cache_metrics;
 mod cached_reads;
 mod cached_registers;
 mod commands;
@@ -15,6 +14,5 @@ mod eviction;
 mod large_values;
 mod local;
 mod peers;
-mod rename;
 mod setup;
-pub(crate) mod write_run;
+pub mod write_run;

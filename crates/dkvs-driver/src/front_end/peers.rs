@@ -1,4 +1,4 @@
-//! Calls from one Redis front end to those of other servers. They are not part of the public API.
+//! Calls from one Redis front end to those of other servers.
 
 use std::io;
 
@@ -9,13 +9,12 @@ use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk};
 use dkvs_proto::message::{Answer, Request};
 use tokio::time::{Instant, timeout};
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::Error;
 
-impl Client {
+impl Driver {
     /// Returns the servers of the ring that are not in this process, except those whose disks are declared lost. Also
     /// returns the number of servers in this process.
-    #[doc(hidden)]
     #[must_use]
     pub fn remote_servers(&self) -> (Vec<ServerName>, usize) {
         let snapshot = self.snapshot();
@@ -27,24 +26,21 @@ impl Client {
     }
 
     /// The servers of the ring that are in this process.
-    #[doc(hidden)]
     #[must_use]
     pub fn own_servers(&self) -> Vec<ServerName> {
         let snapshot = self.snapshot();
         self.local_servers(&snapshot).into_iter().map(|server| snapshot.name(server)).collect()
     }
 
-    /// Waits until all servers are known to understand [`Client::ask_front_end`].
+    /// Waits until all servers are known to understand [`Driver::ask_front_end`].
     ///
     /// # Errors
     /// Fails with the reason if that is not known within the client's timeout.
-    #[doc(hidden)]
     pub async fn await_protocol(&self) -> Result<(), Error> {
         self.with_registers(Instant::now() + self.timeout()).await.map(drop)
     }
 
     /// Sends a request to the front end of a server. `None` if there is no answer; the request may still have run.
-    #[doc(hidden)]
     pub async fn ask_front_end(&self, server: &ServerName, ask: FrontEndAsk) -> Option<FrontEndAnswer> {
         let snapshot = self.snapshot();
         let server = snapshot.ring.servers().position(server)?;
@@ -62,7 +58,6 @@ impl Client {
     }
 
     /// Whether a server's machine refuses connections to its port, so that it is known not to run.
-    #[doc(hidden)]
     pub async fn has_stopped(&self, server: &ServerName) -> bool {
         let snapshot = self.snapshot();
         let address = snapshot.ring.servers().position(server).and_then(|at| snapshot.address_of(at).ok());

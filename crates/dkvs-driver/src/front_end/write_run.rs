@@ -17,8 +17,8 @@ use dkvs_proto::message::{Answer, Durability};
 use futures::stream::{self, StreamExt};
 use tokio::time::{Instant, sleep_until};
 
-use crate::client::Client;
-use crate::quorum_keys::put::named;
+use crate::driver::Driver;
+use crate::quorum_keys::coordinate::named;
 use crate::routing::snapshot::Snapshot;
 
 /// A message ends after this many bytes of keys and values, so that it and its records fit a link.
@@ -52,12 +52,11 @@ struct Message {
     len: usize,
 }
 
-impl Client {
+impl Driver {
     /// Changes registers of the database `db`, or quorum keys and items if `db` is `None`. Returns an outcome for each
     /// change. It is fastest if the keys are in the order of a listing.
     ///
     /// No change begins after this has returned.
-    #[doc(hidden)]
     pub async fn write_run(
         &self,
         db: Option<u8>,

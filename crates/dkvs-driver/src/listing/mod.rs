@@ -16,9 +16,9 @@
 //! A *name* is a key as servers store it. A register's name begins with its database, and an item's has both its
 //! partition key and its sort key.
 
-pub(crate) mod pace;
-pub(crate) mod runs;
-pub(crate) mod walk;
+pub mod pace;
+pub mod runs;
+pub mod walk;
 
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ use futures::future::{BoxFuture, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::{Error, OwnerReport};
 use crate::failure_reason::FailureReason;
 use crate::listing::pace::{Pace, RECORDS_MAX};
@@ -79,17 +79,17 @@ pub enum Listing {
 
 impl Listing {
     /// The most records that one request should scan.
-    pub(crate) fn records_max(self) -> usize {
+    pub fn records_max(self) -> usize {
         if let Self::PartitionKeys = self { PARTITION_KEYS_RECORDS_MAX } else { RECORDS_MAX }
     }
 
     /// The partition of a name that servers have listed.
-    pub(crate) fn partition_of(self, name: &[u8]) -> Partition {
+    pub fn partition_of(self, name: &[u8]) -> Partition {
         if let Self::Registers(_) = self { partition_of(name) } else { Partition::of_key(name) }
     }
 
     /// The highest stored name that belongs to `key`. Resuming after that name skips the key.
-    pub(crate) fn last_name_of(self, key: &Bytes) -> Bytes {
+    pub fn last_name_of(self, key: &Bytes) -> Bytes {
         match self {
             Self::Keys | Self::LastWrites | Self::Items => key.clone(),
             Self::Registers(db) => name_of(db, key),
@@ -127,43 +127,15 @@ struct MergedLists {
     reached: Option<ListCursor>,
 }
 
-impl Client {
-    /// Lists the keys of partition `from` and of some that follow. Start with partition 0, and continue with the page's
-    /// `next`. A key that exists throughout is in exactly one page. `records` is roughly how many records each server
-    /// scans per page, tombstones included.
-    ///
-    /// A key from a sloppy write may be missing until hinted handoff has delivered it to its owners.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] if too few owners answer.
-    pub async fn keys(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.one_page(from, records, Listing::Keys).await
-    }
-
-    /// Like [`Client::keys`], for programs that see only the last write of a key. Omits a key whose last write is a
-    /// deletion, even if an older sibling remains.
-    ///
-    /// # Errors
-    /// The same as for [`Client::keys`].
-    pub async fn keys_by_last_write(&self, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.one_page(from, records, Listing::LastWrites).await
-    }
-
-    /// Like [`Client::keys`], but lists the registers of a database.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] without a majority of the owners.
-    pub async fn register_keys(&self, db: u8, from: Partition, records: usize) -> Result<KeyPage, Error> {
-        self.one_page(from, records, Listing::Registers(db)).await
-    }
-
-    async fn one_page(&self, from: Partition, records: usize, listing: Listing) -> Result<KeyPage, Error> {
+impl Driver {
+    /// Lists the keys of partition `from` and of some that follow, with about `records` records from each server.
+    pub async fn one_page(&self, from: Partition, records: usize, listing: Listing) -> Result<KeyPage, Error> {
         let mut pace = Pace::new(records, records, self.timeout());
         self.key_page(from, &mut Bytes::new(), &mut pace, listing).await
     }
 
     /// Lists one page. It starts behind the key `after` in partition `from`, and updates `after` for the next page.
-    pub(crate) fn key_page<'a>(
+    pub fn key_page<'a>(
         &'a self,
         from: Partition,
         after: &'a mut Bytes,
@@ -321,7 +293,7 @@ impl Client {
     }
 
     async fn exists(&self, key: &Bytes, listing: Listing) -> Result<bool, Error> {
-        let get = |client: &Self| client.get_within(key.clone(), Chosen::default(), None, self.timeout());
+        let get = |driver: &Self| driver.get_within(key.clone(), Chosen::default(), None, self.timeout());
         Ok(match listing {
             Listing::Keys | Listing::Items | Listing::PartitionKeys => {
                 get(&self.with_item_names()).await?.live() > 0

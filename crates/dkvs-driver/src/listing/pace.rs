@@ -17,7 +17,7 @@ const RECORDS_MIN: usize = 16;
 const REQUEST_TIMEOUTS_MAX: u32 = 8;
 
 /// The size and the timeout of a listing's requests.
-pub(crate) struct Pace {
+pub struct Pace {
     records: usize,
     records_max: usize,
     timeout: Duration,
@@ -27,7 +27,7 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    pub(crate) fn new(records: usize, records_max: usize, timeout: Duration) -> Self {
+    pub fn new(records: usize, records_max: usize, timeout: Duration) -> Self {
         Self {
             records: records.min(records_max),
             records_max,

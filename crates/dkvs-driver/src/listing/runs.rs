@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use super::pace::{Pace, RECORDS_MAX};
 use super::walk::RETRY_PAUSE;
 use super::{ListCursor, Listing, MergedLists, is_agreed, last_with_owners_of, readers};
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::Error;
 use crate::quorum_keys::got::Got;
 use crate::register::Versioned;
@@ -33,7 +33,7 @@ use crate::routing::snapshot::Snapshot;
 /// Reads the pages of one listing. It learns which owner to ask, and how many records the owners' disks can read at a
 /// time.
 pub struct RunReader {
-    client: Client,
+    driver: Driver,
     listing: Listing,
     pace: Pace,
     /// The offset in the list of owners at which the choice of readers begins.
@@ -73,14 +73,13 @@ struct PageRequest<'a> {
     last: Partition,
 }
 
-impl Client {
+impl Driver {
     /// Creates a reader for a listing. Give concurrent readers different `lane` numbers, so that they prefer different
     /// owners.
-    #[doc(hidden)]
     #[must_use]
     pub fn run_reader(&self, listing: Listing, lane: usize) -> RunReader {
         let pace = Pace::new(RECORDS_MAX, RECORDS_MAX, self.timeout());
-        RunReader { client: self.clone(), listing, pace, rotation: lane }
+        RunReader { driver: self.clone(), listing, pace, rotation: lane }
     }
 }
 
@@ -105,7 +104,7 @@ impl RunReader {
                 Err(error) => error,
             };
             let is_late = Instant::now() >= self.pace.deadline();
-            if !self.client.may_retry(&error, is_late, true, &mut first_failure) {
+            if !self.driver.may_retry(&error, is_late, true, &mut first_failure) {
                 return Err(error);
             }
             if is_late {
@@ -117,12 +116,12 @@ impl RunReader {
 
     async fn try_page(&mut self, from: &ListCursor, last: Partition) -> Result<RunPage, Error> {
         self.pace.begin();
-        self.client.prepare_listing(self.listing, self.pace.deadline()).await?;
+        self.driver.prepare_listing(self.listing, self.pace.deadline()).await?;
         loop {
-            let snapshot = self.client.snapshot();
+            let snapshot = self.driver.snapshot();
             match self.page_in(&snapshot, from, last).await {
                 Ok(page) => return Ok(page),
-                Err(error) => self.client.follow(&snapshot, error, self.pace.deadline()).await?,
+                Err(error) => self.driver.follow(&snapshot, error, self.pace.deadline()).await?,
             }
         }
     }
@@ -133,7 +132,7 @@ impl RunReader {
         from: &ListCursor,
         end: Partition,
     ) -> Result<RunPage, Error> {
-        let counts = self.client.counts(snapshot, from.0, self.listing)?;
+        let counts = self.driver.counts(snapshot, from.0, self.listing)?;
         let last = last_with_owners_of(&snapshot.ring, from.0, &counts).min(end);
         let request = PageRequest { snapshot, counts, from, last };
         let (keys, reached) = match self.read_values(&request).await? {
@@ -206,7 +205,7 @@ impl RunReader {
         let read = ClientRequest::ReadRun(ReadRun { list: request.list(owner, records), names, wanted });
         self.pace.begin();
         let answer =
-            self.client.ask_unless_behind(request.snapshot, owner, read, self.pace.deadline()).await?;
+            self.driver.ask_unless_behind(request.snapshot, owner, read, self.pace.deadline()).await?;
         if Instant::now() >= self.pace.deadline() {
             self.pace.slow_down();
         }
@@ -231,7 +230,7 @@ impl RunReader {
         let ask = |owner| self.listing.request(request.list(owner, records));
         let lists = request.counts.iter().map(|&count| {
             let owners = readers(request.snapshot, request.from.0, count, self.rotation);
-            self.client.lists(request.snapshot, owners, count, &ask, self.pace.deadline())
+            self.driver.lists(request.snapshot, owners, count, &ask, self.pace.deadline())
         });
         let mut merged = MergedLists::of(try_join_all(lists).await?.into_iter().flatten(), self.listing);
         let mut sent = BTreeMap::new();

@@ -10,18 +10,18 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::{Error, ErrorKind};
 use crate::listing::pace::{Pace, RECORDS_MAX};
 use crate::listing::{KeyPage, Listing};
 
-/// Records that servers scan for the first page of [`Client::key_stream`].
+/// Records that servers scan for the first page of [`Driver::stream`].
 const PAGE_RECORDS: usize = 1_000;
 
 /// How long a page is retried after its first failure, as a multiple of the client's timeout.
 const RETRY_TIMEOUTS: u32 = 10;
 
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A listing from some partition to the last.
 #[derive(Clone, Copy, Debug)]
@@ -44,39 +44,20 @@ impl KeyWalk {
     }
 }
 
-impl Client {
-    /// Streams all keys, in no useful order, a page at a time. A key that exists throughout appears exactly once.
-    ///
-    /// A late page is retried for ten times the client's timeout. So is a missed quorum, except on the first page. The
-    /// stream ends after its first error; use [`Client::keys`] for a listing that another process can resume.
-    pub fn key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
-        self.stream(Listing::Keys)
-    }
-
-    /// Like [`Client::key_stream`], but for the registers of a database.
-    pub fn register_key_stream(&self, db: u8) -> BoxStream<'static, Result<Bytes, Error>> {
-        self.stream(Listing::Registers(db))
-    }
-
-    /// Like [`Client::key_stream`], but for the partition keys that have [items](crate::items). It skips most items of
-    /// a large partition.
-    pub fn partition_key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
-        self.stream(Listing::PartitionKeys)
-    }
-
-    pub(crate) fn stream(&self, listing: Listing) -> BoxStream<'static, Result<Bytes, Error>> {
+impl Driver {
+    /// Streams all keys of a listing. It ends after its first error.
+    pub fn stream(&self, listing: Listing) -> BoxStream<'static, Result<Bytes, Error>> {
         let pages = self.walk_keys(KeyWalk { records: PAGE_RECORDS, ..KeyWalk::of(listing) });
         pages.map_ok(|page| stream::iter(page.keys).map(Ok)).try_flatten().boxed()
     }
 
     /// Streams the pages of a walk. It ends after its first error.
-    #[doc(hidden)]
     pub fn walk_keys(&self, walk: KeyWalk) -> BoxStream<'static, Result<KeyPage, Error>> {
-        let fetch = |(client, walk, mut after, mut pace): (Self, Option<KeyWalk>, Bytes, Pace)| async move {
+        let fetch = |(driver, walk, mut after, mut pace): (Self, Option<KeyWalk>, Bytes, Pace)| async move {
             let Some(walk) = walk else { return Ok(None) };
-            let page = client.retry_page(walk, &mut after, &mut pace).await?;
+            let page = driver.retry_page(walk, &mut after, &mut pace).await?;
             let rest = page.next.map(|from| KeyWalk { from, awaits_quorum: true, ..walk });
-            Ok(Some((page, (client, rest, after, pace))))
+            Ok(Some((page, (driver, rest, after, pace))))
         };
         let pace = Pace::new(walk.records, walk.listing.records_max(), self.timeout());
         stream::try_unfold((self.clone(), Some(walk), Bytes::new(), pace), fetch).boxed()
@@ -102,7 +83,7 @@ impl Client {
 
     /// Whether to retry a page that has failed. `is_late` says that its deadline has passed, so that a smaller request
     /// may succeed.
-    pub(crate) fn may_retry(
+    pub fn may_retry(
         &self,
         error: &Error,
         is_late: bool,

@@ -32,6 +32,12 @@ impl Context {
     }
 }
 
+impl From<Context> for Bytes {
+    fn from(context: Context) -> Self {
+        context.0
+    }
+}
+
 impl fmt::Display for Context {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_hex(&self.0, f)
@@ -65,7 +71,7 @@ impl FromStr for Context {
 }
 
 /// Writes many digits at once. `{:02x}` would run the formatter for each byte, and a range has a context for each item.
-pub(crate) fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+pub fn write_hex(bytes: &[u8], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut pairs = [[0; 2]; 64];
     for chunk in bytes.chunks(pairs.len()) {

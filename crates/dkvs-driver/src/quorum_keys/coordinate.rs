@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dkvs_core::causal::record::OpId;
 use dkvs_core::quorum::route::{End, Route, RouteReply};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::position::Partition;
@@ -18,7 +19,7 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Failure, ReadMany
 use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Client, silent};
+use crate::driver::{Driver, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, long_answer};
 use crate::failure_reason::FailureReason;
 use crate::routing::failover::{Attempt, Attempts, Operation};
@@ -27,35 +28,35 @@ use crate::routing::snapshot::{AttemptFields, Chosen, Snapshot};
 
 /// An operation for a coordinator.
 #[derive(Clone, Copy)]
-pub(crate) struct Task {
+pub struct Task {
     /// The partition of the operation's key.
-    pub(crate) partition: Partition,
-    pub(crate) kind: QuorumKind,
-    pub(crate) chosen: Chosen,
-    pub(crate) sloppy: Option<bool>,
-    pub(crate) deadline: Instant,
+    pub partition: Partition,
+    pub kind: QuorumKind,
+    pub chosen: Chosen,
+    pub sloppy: Option<bool>,
+    pub deadline: Instant,
     /// Set if signs of life from a slow server may extend the deadline.
-    pub(crate) extension: Option<Extension>,
+    pub extension: Option<Extension>,
     /// Whether an answer that exceeds a datagram ends the operation with [`long_answer`].
-    pub(crate) is_short_only: bool,
+    pub is_short_only: bool,
     /// Whether an owner in this process is preferred to the first owner as the coordinator.
-    pub(crate) prefers_local: bool,
+    pub prefers_local: bool,
     /// Whether the operation is an edit, which must run at most once, and at an owner.
-    pub(crate) is_edit: bool,
+    pub is_edit: bool,
 }
 
 /// The result of a coordinated operation.
-pub(crate) struct Done<A> {
-    pub(crate) answer: A,
+pub struct Done<A> {
+    pub answer: A,
     /// Whether an earlier attempt may also have been applied, by another server or before this one restarted.
-    pub(crate) is_repeated: bool,
+    pub is_repeated: bool,
     /// The snapshot to which the server indices in `answer` refer.
-    pub(crate) snapshot: Arc<Snapshot>,
+    pub snapshot: Arc<Snapshot>,
 }
 
 /// A task under way. `request` builds the message of each attempt, and `read` extracts the result from its answer.
 struct Coordination<'a, Q, R> {
-    client: &'a Client,
+    driver: &'a Driver,
     task: Task,
     request: Q,
     read: R,
@@ -76,8 +77,8 @@ struct Candidates {
     has_overloaded: bool,
 }
 
-impl Client {
-    pub(crate) async fn coordinate<A>(
+impl Driver {
+    pub async fn coordinate<A>(
         &self,
         task: Task,
         request: impl Fn(AttemptFields) -> ClientRequest,
@@ -89,7 +90,7 @@ impl Client {
             Box::pin(self.learn_defaults(task.deadline)).await;
         }
         let candidates = self.candidates(self.snapshot(), &task, attempts.deadline);
-        let mut operation = Coordination { client: self, task, request, read, candidates };
+        let mut operation = Coordination { driver: self, task, request, read, candidates };
         let answer = self.fail_over(&mut operation, &mut attempts).await?;
         let Candidates { snapshot, route, .. } = operation.candidates;
         Ok(Done { answer, is_repeated: route.maybe_done(), snapshot })
@@ -160,7 +161,7 @@ where
         {
             // Boxed, so that this rare path does not enlarge every operation's future.
             Box::pin(sleep(OVERLOAD_PAUSE)).await;
-            self.restart(self.client.snapshot(), attempts);
+            self.restart(self.driver.snapshot(), attempts);
             next = self.candidates.route.next_server();
         }
         if Instant::now() >= attempts.deadline {
@@ -202,7 +203,7 @@ where
         let is_worth_waiting = || {
             extension.is_some()
                 || attempts.maybe_done
-                || self.client.local_servers(snapshot).contains(&server)
+                || self.driver.local_servers(snapshot).contains(&server)
         };
         // A silent server may only be busy. Giving up early would save time for the next server, but an edit or a last
         // attempt has none.
@@ -214,8 +215,8 @@ where
             ..CallOptions::until(deadline)
         };
         let answered =
-            self.client.call_extended(snapshot, server, request, options, has_failover, extension).await;
-        self.client.window(kind).heard(&answered);
+            self.driver.call_extended(snapshot, server, request, options, has_failover, extension).await;
+        self.driver.window(kind).heard(&answered);
         match answered {
             Ok(Answered {
                 answer: Answer::Client(ClientAnswer::Failed(failure)), maybe_done_before, ..
@@ -225,7 +226,7 @@ where
                 if is_edit {
                     snapshot.note_answered(server, began);
                 }
-                self.client.note_answer(snapshot, server, began);
+                self.driver.note_answer(snapshot, server, began);
                 self.candidates.answered(server, (self.read)(answer), maybe_done_before, attempts)
             }
             Ok(Answered { maybe_done_before, .. }) => {
@@ -236,7 +237,7 @@ where
     }
 
     fn restart(&mut self, snapshot: Arc<Snapshot>, attempts: &Attempts) {
-        self.candidates = self.client.candidates(snapshot, &self.task, attempts.deadline);
+        self.candidates = self.driver.candidates(snapshot, &self.task, attempts.deadline);
         if attempts.maybe_done {
             self.candidates.route.heard(MAYBE_DONE, false);
         }
@@ -257,7 +258,7 @@ impl<Q, R> Coordination<'_, Q, R> {
         let request = ClientRequest::ReadMany(nothing);
         let began = Instant::now();
         let ping =
-            self.client.call_extended(snapshot, server, request, options, has_failover, self.task.extension);
+            self.driver.call_extended(snapshot, server, request, options, has_failover, self.task.extension);
         let Err(error) = ping.await else {
             snapshot.note_answered(server, began);
             // The answer is a sign of life, so the deadline is extended: the ping must not use up the request's time.
@@ -345,3 +346,11 @@ impl Candidates {
         Attempt::InVain
     }
 }
+
+/// The operation id for an idempotency key.
+pub fn named(name: u128) -> OpId {
+    let halves = [name >> u64::BITS, name & u128::from(u64::MAX)];
+    let [client, sequence] = halves.map(|half| u64::try_from(half).expect("it has 64 bits"));
+    OpId { client, sequence }
+}
+

@@ -1,4 +1,4 @@
-//! Gets. A builder collects the settings, and `await` sends the request.
+//! Sends gets.
 //!
 //! A get first tries the [quorum read](crate::read), in a batch if other gets are under way. If the owners differ, or
 //! the get is sloppy, a server coordinates it.
@@ -14,7 +14,7 @@ use futures::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::{Error, ErrorKind, QuorumKind};
 use crate::failure_reason::FailureReason;
 use crate::into_bytes::IntoBytes;
@@ -28,50 +28,28 @@ use crate::routing::snapshot::{AttemptFields, Chosen};
 use crate::watch::key::WatchedKey;
 use crate::watch::{Cursor, Watch};
 
-/// A get. Await it to send it.
-#[must_use = "an operation is sent when it is awaited"]
+/// A get with its settings. `None` takes the default.
 #[derive(Clone, Debug)]
-pub struct Get {
-    client: Client,
+pub struct GetRequest {
+    /// The driver, which has the scope.
+    pub driver: Driver,
     key: Bytes,
-    n: Option<usize>,
-    r: Option<usize>,
-    sloppy: Option<bool>,
-    after: Option<Box<Context>>,
-    timeout: Duration,
+    /// N.
+    pub n: Option<usize>,
+    /// R.
+    pub r: Option<usize>,
+    /// Whether other servers may stand in for owners.
+    pub sloppy: Option<bool>,
+    /// The writes that the result must have.
+    pub after: Option<Box<Context>>,
+    /// The timeout, including all retries.
+    pub timeout: Duration,
 }
 
-impl Client {
-    /// Reads a key. Await the builder to send it. Gets that run at the same time share messages.
-    pub fn get<K>(&self, key: impl IntoBytes<K>) -> Get {
-        Get::new(self.clone(), key.into_bytes())
-    }
-
-    /// Reads any number of keys with few messages. Returns a result for each key, in their order. Each is what
-    /// [`Client::get`] would return, and has its own timeout. Together they are not a snapshot.
-    pub async fn get_many<K>(&self, keys: impl IntoIterator<Item: IntoBytes<K>>) -> Vec<Result<Got, Error>> {
-        let gets: Vec<_> = keys.into_iter().map(|key| self.get(key)).collect();
-        // More concurrent gets would queue in the client, and use up their timeouts there.
-        let at_once = self.config().operations_max.min(BATCH_KEYS_MAX);
-        stream::iter(gets).map(Get::into_future).buffered(at_once).collect().await
-    }
-
+impl Driver {
     /// Reads the keys that a single batch can answer: those whose owners agree, and have values of up to 256 KiB in
-    /// their caches. The results are in the order of the keys, and `None` means that the key has to be read alone. `n`
-    /// and `r` are N and R; `None` takes the default. Most programs want [`Client::get_many`].
-    pub async fn try_get_many(
-        &self,
-        keys: Vec<Bytes>,
-        n: Option<usize>,
-        r: Option<usize>,
-    ) -> Vec<Option<Got>> {
-        let mut found: Vec<_> = keys.iter().map(|_| None).collect();
-        self.try_get_each(keys, n, r, |index, got| found[index] = Some(got)).await;
-        found
-    }
-
-    /// Like [`Client::try_get_many`], but calls `found` with each key's index and result as soon as that is known. So a
-    /// short value does not wait for a long one.
+    /// their caches. The others have to be read alone. It calls `found` with each key's index and result as soon as
+    /// that is known, so a short value does not wait for a long one.
     pub async fn try_get_each(
         &self,
         keys: Vec<Bytes>,
@@ -104,7 +82,7 @@ impl Client {
     }
 
     /// A get for the library's own use. Settings that `chosen` and `sloppy` leave open take the client's defaults.
-    pub(crate) fn get_within(
+    pub fn get_within(
         &self,
         key: Bytes,
         chosen: Chosen,
@@ -112,11 +90,11 @@ impl Client {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Got, Error>> {
         let mut get =
-            Get { n: chosen.n, r: chosen.r, sloppy, timeout, ..Get::new(self.with_collections(), key) };
+            GetRequest { n: chosen.n, r: chosen.r, sloppy, timeout, ..GetRequest::new(self.with_collections(), key) };
         if let Some(scope) = chosen.scope {
-            get.client.set_scope(scope);
+            get.driver.set_scope(scope);
         }
-        get.into_future()
+        get.start(false)
     }
 
     async fn send_batch(self, Batch { keys, mut waiters, .. }: Batch<(Chosen, Duration), WaitingGet>) {
@@ -134,86 +112,27 @@ impl Client {
     }
 }
 
-impl Get {
-    /// Sets the number of copies.
-    pub fn n(mut self, n: usize) -> Self {
-        self.n = Some(n);
-        self
+impl GetRequest {
+    /// A get with the default settings.
+    pub fn new(driver: Driver, key: Bytes) -> Self {
+        let timeout = driver.timeout();
+        Self { driver, key, n: None, r: None, sloppy: None, after: None, timeout }
     }
 
-    /// Sets the number of copies that must agree.
-    pub fn r(mut self, r: usize) -> Self {
-        self.r = Some(r);
-        self
+    /// Sends the get. With `is_short_only` it fails if the values are too long for a datagram.
+    pub fn start(mut self, is_short_only: bool) -> BoxFuture<'static, Result<Got, Error>> {
+        match self.after.take() {
+            Some(context) => self.send_after(*context, is_short_only),
+            None => Box::pin(self.send(is_short_only)),
+        }
     }
 
-    /// Sets the datacenters in which N and R count.
-    pub fn scope(mut self, scope: Scope) -> Self {
-        self.client.set_scope(scope);
-        self
-    }
-
-    /// Whether other servers may stand in for owners that are down, and answer with the writes that they keep
-    /// for them. Then a get may miss the latest write, even if R + W > N. See docs/reference/guarantees.md, *Sloppy
-    /// quorums*.
-    pub fn sloppy(mut self, sloppy: bool) -> Self {
-        self.sloppy = Some(sloppy);
-        self
-    }
-
-    /// Sets the timeout of the request, including all retries.
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-
-    /// Waits until the result has the writes that `context` covers, or newer ones. So a user reads their own write,
-    /// even after W = 1 or in another datacenter. If the write does not arrive in time, the get fails as
-    /// [unavailable](ErrorKind::Unavailable).
-    pub fn after(mut self, context: &Context) -> Self {
-        self.after = Some(Box::new(context.clone()));
-        self
-    }
-
-    /// Watches the key: yields its current state, and then each later one. A watch uses this get's N and scope. Its
-    /// quorum is strict, and at least a majority. To begin at a context, use [`Get::watch_after`].
-    pub fn watch(self) -> Watch<Got> {
-        self.watched().watch(None)
-    }
-
-    /// Watches the states that follow `seen`, which is a [`Got::cursor`], or the context of a get or put.
-    pub fn watch_after(self, seen: impl Into<Cursor>) -> Watch<Got> {
-        self.watched().watch(Some(seen.into()))
-    }
-
-    /// Sends the get, but fetches no values that are too long for a datagram, about a kilobyte: the result is then
-    /// `None`. So a program can read many keys of unknown length at once, and the long ones a few at a time.
-    ///
-    /// # Errors
-    /// The same as for any get.
-    pub fn if_short(mut self) -> BoxFuture<'static, Result<Option<Got>, Error>> {
-        Box::pin(async move {
-            let got = match self.after.take() {
-                Some(context) => self.send_after(*context, true).await,
-                None => self.send(true).await,
-            };
-            match got {
-                Err(Error::Refused { reason: FailureReason::LongAnswer, .. }) => Ok(None),
-                got => got.map(Some),
-            }
-        })
-    }
-
-    fn new(client: Client, key: Bytes) -> Self {
-        let timeout = client.timeout();
-        Self { client, key, n: None, r: None, sloppy: None, after: None, timeout }
-    }
-
-    fn watched(&self) -> WatchedKey {
+    /// The key with this get's quorum, for a watch.
+    pub fn watched(&self) -> WatchedKey {
         WatchedKey {
-            client: self.client.clone(),
+            driver: self.driver.clone(),
             key: self.key.clone(),
-            chosen: self.client.chosen(self.n, self.r, None),
+            chosen: self.driver.chosen(self.n, self.r, None),
         }
     }
 
@@ -224,46 +143,46 @@ impl Get {
     }
 
     fn join_batch(&self, options: ReadOptions) -> oneshot::Receiver<ReadOutcome> {
-        let client = &self.client;
+        let driver = &self.driver;
         let (get, outcome) = oneshot::channel();
-        if client.waiting_gets().add(&self.key, (options.chosen, self.timeout), (options, get)) {
-            client.send_soon(QuorumKind::Read, |client| client.waiting_gets().take(), Client::send_batch);
+        if driver.waiting_gets().add(&self.key, (options.chosen, self.timeout), (options, get)) {
+            driver.send_soon(QuorumKind::Read, |driver| driver.waiting_gets().take(), Driver::send_batch);
         }
         outcome
     }
 
     async fn send(self, is_short_only: bool) -> Result<Got, Error> {
-        self.client.check_key(&self.key)?;
-        let chosen = self.client.chosen(self.n, self.r, None);
-        let mut permit = self.client.window(QuorumKind::Read).enter(Instant::now(), self.timeout).await?;
+        self.driver.check_key(&self.key)?;
+        let chosen = self.driver.chosen(self.n, self.r, None);
+        let mut permit = self.driver.window(QuorumKind::Read).enter(Instant::now(), self.timeout).await?;
         let start = permit.start;
         let deadline = permit.start + self.timeout;
         let options = ReadOptions { chosen, start, deadline, is_short_only };
-        if self.client.read_cache().is_some()
+        if self.driver.read_cache().is_some()
             && !is_short_only
-            && !self.client.is_sloppy(self.sloppy, &self.client.snapshot())
-            && let Some(got) = self.client.get_cached(&self.key, &options).await
+            && !self.driver.is_sloppy(self.sloppy, &self.driver.snapshot())
+            && let Some(got) = self.driver.get_cached(&self.key, &options).await
         {
             return Ok(got);
         }
         // A get joins a batch only if other reads are in flight, and only in its first attempt.
         let mut is_batched = !permit.is_only() && !is_short_only && self.key.len() <= BATCH_KEY_LEN_MAX;
         loop {
-            let snapshot = self.client.snapshot();
-            if self.client.is_sloppy(self.sloppy, &snapshot) {
+            let snapshot = self.driver.snapshot();
+            if self.driver.is_sloppy(self.sloppy, &snapshot) {
                 break;
             }
             let mut outcome = ReadOutcome::Coordinate;
-            let is_alone = !(std::mem::take(&mut is_batched) && self.client.batching().pays());
+            let is_alone = !(std::mem::take(&mut is_batched) && self.driver.batching().pays());
             if is_alone {
-                self.client
+                self.driver
                     .read(&snapshot, std::slice::from_ref(&self.key), options, |_, one| outcome = one)
                     .await;
             } else {
                 outcome = self.join_batch(options).await.unwrap_or(ReadOutcome::Alone);
             }
             match outcome {
-                ReadOutcome::Agreed(got) => return self.client.check_kind(got.kind()).map(|()| got),
+                ReadOutcome::Agreed(got) => return self.driver.check_kind(got.kind()).map(|()| got),
                 // An owner has left the key out of the batch, so the loop now reads it alone.
                 ReadOutcome::Alone if !is_alone => {}
                 // The get retries alone, because the batch may have used another ring or an earlier deadline.
@@ -272,10 +191,10 @@ impl Get {
                 ReadOutcome::Coordinate | ReadOutcome::Alone => break,
                 // This client waits for owners that are slow but alive. A direct read cannot do that, so a coordinator
                 // takes over.
-                ReadOutcome::Failed(Error::Unavailable(_)) if self.client.waits_for_progress() => {
+                ReadOutcome::Failed(Error::Unavailable(_)) if self.driver.waits_for_progress() => {
                     break;
                 }
-                ReadOutcome::Failed(error) => self.client.follow(&snapshot, error, deadline).await?,
+                ReadOutcome::Failed(error) => self.driver.follow(&snapshot, error, deadline).await?,
             }
         }
         let request = |AttemptFields { ring, n, r, is_sloppy: sloppy, timeout_ms, scoped, .. }| {
@@ -288,29 +207,17 @@ impl Get {
             chosen,
             sloppy: self.sloppy,
             deadline,
-            extension: self.client.extension(start, self.timeout),
+            extension: self.driver.extension(start, self.timeout),
             is_short_only,
             prefers_local: true,
             is_edit: false,
         };
         // The future is boxed, so that gets without a coordinator need no memory for it.
-        let Done { answer, snapshot, .. } = Box::pin(self.client.coordinate(task, request, read))
+        let Done { answer, snapshot, .. } = Box::pin(self.driver.coordinate(task, request, read))
             .await
             .inspect_err(|error| permit.failed(error))?;
         let got = Got::new(&snapshot, answer);
-        self.client.check_kind(got.kind()).map(|()| got)
-    }
-}
-
-impl IntoFuture for Get {
-    type Output = Result<Got, Error>;
-    type IntoFuture = BoxFuture<'static, Self::Output>;
-
-    fn into_future(mut self) -> Self::IntoFuture {
-        match self.after.take() {
-            Some(context) => self.send_after(*context, false),
-            None => Box::pin(self.send(false)),
-        }
+        self.driver.check_kind(got.kind()).map(|()| got)
     }
 }
 
@@ -322,7 +229,8 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::{ClientConfig, Ring, servers};
+    use crate::ClientConfig;
+    use dkvs_core::ring::{Ring, servers};
 
     #[test]
     fn a_get_in_a_batch_fails_when_the_runtime_of_its_client_ends() {
@@ -331,15 +239,15 @@ mod tests {
         let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
         let addresses = vec![silent.local_addr().unwrap()];
         let ring = Ring::new(servers::parse("192.0.2.1 1 1", "test").unwrap());
-        let client = of_client.block_on(async {
+        let driver = of_client.block_on(async {
             let port = Port::for_calls(&addresses).unwrap();
-            let client = Client::with_socket(port, ring, addresses, None, ClientConfig::default()).unwrap();
+            let driver = Driver::with_socket(port, ring, addresses, None, ClientConfig::default()).unwrap();
             // The event loop starts.
             tokio::task::yield_now().await;
-            client
+            driver
         });
         let _entered = other.enter();
-        let mut gets = ["first", "batched"].map(|key| client.get(key).into_future());
+        let mut gets = ["first", "batched"].map(|key| GetRequest::new(driver.clone(), key.into()).start(false));
         assert!(gets.iter_mut().all(|get| get.now_or_never().is_none()));
         drop(of_client);
         let [_, batched] = gets;

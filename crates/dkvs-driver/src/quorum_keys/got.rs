@@ -60,7 +60,7 @@ impl Got {
         Self::of(values, None, Arc::default(), Vec::new())
     }
 
-    pub(crate) fn of(
+    pub fn of(
         values: Vec<Found>,
         context: Option<Token>,
         answered: Arc<[ServerName]>,
@@ -94,7 +94,7 @@ impl Got {
     }
 
     /// The type of the value. It is always a string, unless the client [accepts
-    /// collections](crate::Client::with_collections).
+    /// collections](crate::Driver::with_collections).
     #[doc(hidden)]
     #[must_use]
     pub fn kind(&self) -> Kind {
@@ -141,7 +141,7 @@ impl Got {
     }
 
     /// The number of values that have not expired.
-    pub(crate) fn live(&self) -> usize {
+    pub fn live(&self) -> usize {
         self.siblings.iter().flatten().count()
     }
 

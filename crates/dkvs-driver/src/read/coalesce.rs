@@ -13,7 +13,7 @@ use smallvec::SmallVec;
 use crate::lock;
 
 /// The most keys in a batch. With several batches, the client uses the results of one while servers work on the next.
-pub(crate) const BATCH_KEYS_MAX: usize = 112;
+pub const BATCH_KEYS_MAX: usize = 112;
 
 /// The batches that are not sent yet. Reads share a batch if their options `T` are equal. `W` is the waiter that
 /// receives a read's result.

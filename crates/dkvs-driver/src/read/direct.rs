@@ -23,7 +23,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::hedging::{Event, next_event};
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::QuorumKind;
 use crate::routing::snapshot::Snapshot;
 
@@ -78,9 +78,9 @@ pub(crate) type Copies<C> = SmallVec<[Option<C>; 1]>;
 
 /// What one owner is asked about a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Question {
-    pub(crate) owner: ServerIndex,
-    pub(crate) with_values: bool,
+pub struct Question {
+    pub owner: ServerIndex,
+    pub with_values: bool,
     /// Whether the read can do without this owner.
     pub(crate) has_failover: bool,
 }
@@ -124,11 +124,11 @@ impl DirectRead<'_> {
     /// the read window, which limits the client's reads in flight.
     pub(crate) async fn run<R: Rules>(
         self,
-        client: &Client,
+        driver: &Driver,
         mut rules: R,
         mut done: impl FnMut(usize, R::Outcome),
     ) {
-        let datagram = Capacity { items: R::KEYS_MAX, ..client.endpoint().batch_capacity() };
+        let datagram = Capacity { items: R::KEYS_MAX, ..driver.endpoint().batch_capacity() };
         let mut packer = Packer::default();
         let mut reads = SmallVec::<[Option<R::Progress>; 1]>::with_capacity(self.keys.len());
         for (index, key) in self.keys.iter().enumerate() {
@@ -136,7 +136,7 @@ impl DirectRead<'_> {
             reads.push(begun.map_err(|outcome| done(index, outcome)).ok());
         }
         let mut left = reads.iter().flatten().count();
-        client.hedges().earn(left);
+        driver.hedges().earn(left);
         let mut under_way = FuturesUnordered::new();
         let mut has_hedged = false;
         let watch = |call, message: Packed<Question, usize>, began, may_be_late| {
@@ -146,14 +146,14 @@ impl DirectRead<'_> {
             for message in std::mem::take(&mut packer) {
                 let request =
                     rules.request(message.key, message.items.iter().map(|&index| self.keys[index].clone()));
-                let silence = client.silence(self.deadline.saturating_duration_since(Instant::now()));
+                let silence = driver.silence(self.deadline.saturating_duration_since(Instant::now()));
                 let options = CallOptions {
                     silence: Some(silence),
                     is_short_only: self.is_short_only,
                     ..CallOptions::until(self.deadline)
                 };
                 let call =
-                    client.call(self.snapshot, message.key.owner, request, options, message.key.has_failover);
+                    driver.call(self.snapshot, message.key.owner, request, options, message.key.has_failover);
                 under_way.push(watch(call, message, Instant::now(), true));
             }
             let Some((message, began, event)) = under_way.next().await else { return };
@@ -162,7 +162,7 @@ impl DirectRead<'_> {
                 Event::Late(call) => {
                     for &index in &message.items {
                         let hedge =
-                            |progress| rules.hedge(progress, message.key, || client.hedges().try_spend());
+                            |progress| rules.hedge(progress, message.key, || driver.hedges().try_spend());
                         if let Some(question) = reads[index].as_mut().and_then(hedge) {
                             self.pack(&mut packer, index, question, datagram);
                             has_hedged = true;
@@ -173,9 +173,9 @@ impl DirectRead<'_> {
                 }
             };
             let Packed { key: question, items: indices, .. } = message;
-            client.window(QuorumKind::Read).heard(&answered);
+            driver.window(QuorumKind::Read).heard(&answered);
             if answered.is_ok() {
-                client.note_answer(self.snapshot, question.owner, began);
+                driver.note_answer(self.snapshot, question.owner, began);
             }
             let mut copies = rules.copies(question.owner, answered.map(|answered| answered.answer));
             if let Ok(copies) = &copies {
@@ -200,7 +200,7 @@ impl DirectRead<'_> {
         }
         if has_hedged {
             let stragglers = under_way.map(|(message, began, event)| (message.key.owner, began, event));
-            client.follow_stragglers(self.snapshot, stragglers);
+            driver.follow_stragglers(self.snapshot, stragglers);
         }
     }
 

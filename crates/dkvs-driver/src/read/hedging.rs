@@ -11,7 +11,7 @@ use dkvs_net::{Answered, CallError, Calling};
 use futures::{FutureExt, Stream, StreamExt};
 use tokio::time::Instant;
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::QuorumKind;
 use crate::routing::snapshot::Snapshot;
 
@@ -39,7 +39,7 @@ pub(crate) async fn next_event(call: Result<Calling, CallError>, may_be_late: bo
     ended.await.map_or_else(|| Event::Late(call), Event::Ended)
 }
 
-impl Client {
+impl Driver {
     /// Lets the calls that a hedged read no longer needs finish in the background. While they are pending, other reads
     /// avoid their owners. Their outcomes also distinguish a silent owner from a distant one.
     pub(super) fn follow_stragglers(
@@ -47,21 +47,21 @@ impl Client {
         snapshot: &Snapshot,
         calls: impl Stream<Item = (ServerIndex, Instant, Event)> + Send + 'static,
     ) {
-        let client = self.clone();
+        let driver = self.clone();
         let ring = snapshot.ring.id();
         self.window(QuorumKind::Read).runtime.spawn(calls.for_each_concurrent(
             None,
             move |(owner, began, event)| {
-                let client = client.clone();
+                let driver = driver.clone();
                 async move {
                     let answered = match event {
                         Event::Ended(answered) => answered,
                         Event::Late(call) => call.await,
                     };
-                    let snapshot = client.snapshot();
+                    let snapshot = driver.snapshot();
                     match answered {
                         _ if snapshot.ring.id() != ring => {}
-                        Ok(_) => client.note_answer(&snapshot, owner, began),
+                        Ok(_) => driver.note_answer(&snapshot, owner, began),
                         Err(CallError::Absent(_) | CallError::Silent(_)) => snapshot.suspect(owner),
                         Err(_) => {}
                     }

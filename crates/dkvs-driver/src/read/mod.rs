@@ -6,13 +6,13 @@
 //!
 //! A client may have a [`cache`], which these reads consult and fill. Only front ends enable one.
 
-pub(crate) mod batching;
-pub(crate) mod cache;
-pub(crate) mod coalesce;
-pub(crate) mod direct;
-pub(crate) mod hedge_budget;
-pub(crate) mod hedging;
-pub(crate) mod options;
-pub(crate) mod order;
-pub(crate) mod quorum;
-pub(crate) mod scan;
+pub mod batching;
+pub mod cache;
+pub mod coalesce;
+pub mod direct;
+pub mod hedge_budget;
+pub mod hedging;
+pub mod options;
+pub mod order;
+pub mod quorum;
+pub mod scan;

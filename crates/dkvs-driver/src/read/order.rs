@@ -9,21 +9,21 @@ use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
 use smallvec::SmallVec;
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::QuorumKind;
 use crate::routing::snapshot::Snapshot;
 
 pub(crate) type Owners = SmallVec<[ServerIndex; 8]>;
 
 /// The preferences of one read, for all its keys.
-pub(crate) struct OwnerOrder {
+pub struct OwnerOrder {
     /// The servers of this process. A local owner is preferred for the values, which then need no copying.
     pub(super) local: Owners,
     /// Whether a local server coordinates the puts of this client.
     pub(super) puts_locally: bool,
     /// Where the round robin over the owners begins. It rises with each read of the client.
     pub(super) offset: usize,
-    /// Whether the offset is [the same for all reads](Client::steady_offset) instead of rising.
+    /// Whether the offset is [the same for all reads](Driver::steady_offset) instead of rising.
     pub(super) is_steady: bool,
     /// The servers whose answers to earlier calls are late. They are asked last.
     pub(super) overdue: Vec<SocketAddr>,
@@ -32,9 +32,9 @@ pub(crate) struct OwnerOrder {
 /// A key's owners in the order in which they are asked, and how many must agree.
 pub(crate) type Readers = (Owners, usize);
 
-impl Client {
+impl Driver {
     /// The preferences of the next read.
-    pub(crate) fn owner_order(&self, snapshot: &Snapshot) -> OwnerOrder {
+    pub fn owner_order(&self, snapshot: &Snapshot) -> OwnerOrder {
         OwnerOrder {
             local: self.local_servers(snapshot),
             offset: self.reads().fetch_add(1, Ordering::Relaxed),
@@ -48,7 +48,7 @@ impl Client {
 impl OwnerOrder {
     /// The fewest owners of a key that form all quorums, without those that have failed. `None` if the others are too
     /// few.
-    pub(crate) fn readers_without(
+    pub fn readers_without(
         &self,
         snapshot: &Snapshot,
         key: &[u8],

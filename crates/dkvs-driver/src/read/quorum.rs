@@ -26,7 +26,7 @@ use tokio::time::Instant;
 use super::direct::{Copies, DirectRead, KeyAnswer, Question, ReadAction, Rules};
 use super::options::{ReadOptions, ReadOutcome};
 use super::order::{OwnerOrder, Owners, Readers};
-use crate::client::{Client, silent};
+use crate::driver::{Driver, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, long_answer, no_read_quorum};
 use crate::failure_reason::FailureReason;
 use crate::quorum_keys::got::Got;
@@ -35,7 +35,7 @@ use crate::read::cache::entry::{CacheKey, Cached, Fill};
 use crate::routing::snapshot::Snapshot;
 
 struct QuorumRules<'a> {
-    client: &'a Client,
+    driver: &'a Driver,
     snapshot: &'a Snapshot,
     options: ReadOptions,
     quorums: Result<Quorums, Error>,
@@ -79,7 +79,7 @@ enum OwnerFailure {
     Refused(Error),
 }
 
-impl Client {
+impl Driver {
     /// Reads quorum keys, as [`DirectRead::run`] does.
     pub(crate) fn read(
         &self,
@@ -114,7 +114,7 @@ impl Client {
         };
         let quorums = snapshot.read_quorums(options.chosen);
         let rules = QuorumRules {
-            client: self,
+            driver: self,
             snapshot,
             options,
             common_readers: quorums
@@ -250,7 +250,7 @@ impl QuorumRules<'_> {
         let begin = |cache: &mut ReadCache| {
             if cache.count_miss(key) { cache.begin_fill(self.snapshot, key).map(Box::new) } else { None }
         };
-        self.client.with_cache(begin)?
+        self.driver.with_cache(begin)?
     }
 
     fn end_fill(&self, read: &mut KeyRead, got: &Got) {
@@ -260,7 +260,7 @@ impl QuorumRules<'_> {
             && !read.has_hedged
             && read.failed.is_empty()
         {
-            self.client.end_fill(self.snapshot, *fill, &read.answered, Cached::of_quorum_key(got));
+            self.driver.end_fill(self.snapshot, *fill, &read.answered, Cached::of_quorum_key(got));
         }
     }
 }
@@ -336,6 +336,6 @@ impl KeyRead {
 /// do not rule that out: an owner that has dropped the bytes of an expired value hides it, whatever another owner's
 /// clock says.
 #[inline]
-pub(crate) fn hides_value(has_dropped: bool, whole: &OwnCopy) -> bool {
+pub fn hides_value(has_dropped: bool, whole: &OwnCopy) -> bool {
     has_dropped && whole.values.iter().any(|found| found.expires.is_some())
 }

@@ -17,27 +17,27 @@ use tokio::time::{Instant, timeout_at};
 
 use super::direct::Question;
 use super::order::Owners;
-use crate::client::{Client, silent};
+use crate::driver::{Driver, silent};
 use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
 use crate::failure_reason::FailureReason;
 use crate::routing::snapshot::{Outcome, Snapshot};
 
 /// One request to a quorum of owners.
-pub(crate) struct QuorumScan<'a> {
-    pub(crate) snapshot: &'a Snapshot,
+pub struct QuorumScan<'a> {
+    pub snapshot: &'a Snapshot,
     /// Chooses the readers, best first, without the given owners. `None` if the others form no quorum.
-    pub(crate) readers_without: &'a (dyn Fn(&[ServerIndex]) -> Option<Owners> + Sync),
+    pub readers_without: &'a (dyn Fn(&[ServerIndex]) -> Option<Owners> + Sync),
     /// Whether one reader has to send values. The others send only digests.
-    pub(crate) with_values: bool,
-    pub(crate) replacement: OwnerReplacement,
+    pub with_values: bool,
+    pub replacement: OwnerReplacement,
     /// The size of the quorum, for the report of a failure.
-    pub(crate) needed: usize,
-    pub(crate) deadline: Instant,
+    pub needed: usize,
+    pub deadline: Instant,
 }
 
 /// When a scan replaces an owner that has failed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum OwnerReplacement {
+pub enum OwnerReplacement {
     /// Replace it while the other calls are still in flight. No owner is asked twice, so this is for scans without
     /// values.
     AtOnce,
@@ -58,15 +58,15 @@ struct ScanProgress<T> {
 impl QuorumScan<'_> {
     /// Returns the answers of a quorum. If values were requested, the first answer has them. An owner whose answer
     /// `decode` rejects counts as failed.
-    pub(crate) async fn run<T>(
+    pub async fn run<T>(
         self,
-        client: &Client,
+        driver: &Driver,
         request: impl Fn(Question) -> ClientRequest,
         decode: impl Fn(ClientAnswer) -> Result<T, OwnerReport>,
     ) -> Result<Vec<(ServerIndex, T)>, Error> {
         let start = Instant::now();
         let ask = |question: Question| {
-            client
+            driver
                 .ask_owner(
                     self.snapshot,
                     question.owner,
@@ -171,7 +171,7 @@ impl<T> ScanProgress<T> {
     }
 }
 
-impl Client {
+impl Driver {
     /// Like [`ask_owner`](Self::ask_owner), for a caller that can do without this server. So one whose view is stale
     /// has simply failed.
     pub(crate) async fn ask_unless_behind(
@@ -196,7 +196,7 @@ impl Client {
 
     /// Sends a request to one server, such as an owner's part of a scan. The outer error means that the server has
     /// another view.
-    pub(crate) async fn ask_owner(
+    pub async fn ask_owner(
         &self,
         snapshot: &Snapshot,
         owner: ServerIndex,

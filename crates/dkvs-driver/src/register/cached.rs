@@ -11,8 +11,8 @@ use tokio::time::Instant;
 
 use super::pages::reader::PageReader;
 use super::read::FETCH_STATE;
-use super::{Changed, Register};
-use crate::client::Client;
+use super::{Changed, RegisterDriver};
+use crate::driver::Driver;
 use crate::error::Error;
 use crate::read::cache::entry::{CacheKey, RegisterState};
 
@@ -20,28 +20,28 @@ use crate::read::cache::entry::{CacheKey, RegisterState};
 /// their next use.
 const FETCHED_TREE_LEN_MAX: usize = 32 << 20;
 
-impl Client {
+impl Driver {
     pub(crate) fn run_on(&self, state: &RegisterState, command: &Command) -> CachedRun {
         let pages = self.registers().page_memory.get().map(|memory| &memory.cache);
         run_cached(command, state.value.as_ref(), pages)
     }
 }
 
-impl Register {
+impl RegisterDriver {
     /// Runs a read-only command: on the cached state if possible, otherwise on a state that is fetched to fill the
     /// cache, otherwise at the owners.
-    pub(super) async fn read_with_cache(&self, command: &Command) -> Result<Changed<Reply>, Error> {
+    pub async fn read_with_cache(&self, command: &Command) -> Result<Changed<Reply>, Error> {
         let began = Instant::now();
         // A command that depends on the current time has to run at the owners, by their clock.
         if !command.needs_time() {
             let key = CacheKey::Register(&self.name);
-            if let Some(hit) = self.client.with_cache(|cache| cache.find(key)).flatten()
+            if let Some(hit) = self.driver.with_cache(|cache| cache.find(key)).flatten()
                 && let Some(ran) = hit.register_state().and_then(|state| self.run_here(state, command))
-                && self.client.passes(&hit, began + self.timeout).await
+                && self.driver.passes(&hit, began + self.timeout).await
             {
                 return Ok(ran);
             }
-            if self.client.with_cache(|cache| cache.count_miss(key)) == Some(true) {
+            if self.driver.with_cache(|cache| cache.count_miss(key)) == Some(true) {
                 let decided = self.read_since(began, FETCH_STATE.clone()).await?;
                 if let Reply::Whole(value) = decided.reply()?
                     && let Some(ran) =
@@ -49,7 +49,7 @@ impl Register {
                 {
                     return Ok(ran);
                 }
-                self.client.with_cache(|cache| cache.penalize(key));
+                self.driver.with_cache(|cache| cache.penalize(key));
             }
         }
         let decided = self.read_since(began, command.encode()).await?;
@@ -57,7 +57,7 @@ impl Register {
     }
 
     fn run_here(&self, state: &RegisterState, command: &Command) -> Option<Changed<Reply>> {
-        match self.client.run_on(state, command) {
+        match self.driver.run_on(state, command) {
             CachedRun::Done(result) => return Some(Changed { version: state.version, result }),
             CachedRun::PageMiss => self.fetch_for_later(state, command),
             CachedRun::OverBudget => {}
@@ -68,14 +68,14 @@ impl Register {
     fn fetch_for_later(&self, state: &RegisterState, command: &Command) {
         let Some(value) = &state.value else { return };
         if Descriptor::of(value).is_some_and(|descriptor| descriptor.root.len > FETCHED_TREE_LEN_MAX) {
-            self.client.with_cache(|cache| cache.penalize(CacheKey::Register(&self.name)));
+            self.driver.with_cache(|cache| cache.penalize(CacheKey::Register(&self.name)));
             return;
         }
-        let Some(memory) = self.client.registers().page_memory.get() else { return };
+        let Some(memory) = self.driver.registers().page_memory.get() else { return };
         let Some(permit) = memory.background_fetches.try_take(1) else { return };
         let miss = pages_to_cache(command, value, &memory.cache);
         let mut reader = PageReader::new(self.clone(), Some(value));
-        self.client.spawn(async move {
+        self.driver.spawn(async move {
             let _permit = permit;
             if let Err(error) = reader.fetch(miss).await {
                 tracing::debug!(%error, "pages for the read cache cannot be fetched");

@@ -19,12 +19,12 @@ use tokio::time::{Instant, sleep};
 
 use super::shared::{Destination, ProposerAnswer};
 use super::usual_time::PAUSE_MAX;
-use crate::client::Client;
+use crate::driver::Driver;
 
 /// The channel to the caller that waits for a change. `None` once the outcome is sent.
 type Caller = Option<oneshot::Sender<ProposerAnswer>>;
 
-impl Client {
+impl Driver {
     /// Awaits the `answer` to a message. Meanwhile it polls, and sends each change that is already decided its outcome
     /// through `callers`.
     pub(super) async fn with_early_outcomes<A>(

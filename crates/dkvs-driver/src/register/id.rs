@@ -13,7 +13,7 @@ use dkvs_core::register::state::{COMMIT_FLAG, Stamp};
 use dkvs_proto::page::PageIds;
 
 use super::shared::Numbers;
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::Error;
 use crate::lock;
 
@@ -55,7 +55,7 @@ impl FromStr for OperationId {
 }
 
 /// A change that waits for its outcome. Later changes acknowledge it once this is dropped.
-pub(crate) struct PendingChange {
+pub struct PendingChange {
     numbers: Arc<Mutex<Numbers>>,
     /// Its entry in [`Numbers::waiting`].
     entry: (u64, u64),
@@ -67,8 +67,8 @@ impl Drop for PendingChange {
     }
 }
 
-impl Client {
-    /// A new id for one change. Make it right before that change, and let this client send it first.
+impl Driver {
+    /// A new id, which is remembered as unused.
     #[must_use]
     pub fn operation_id(&self) -> OperationId {
         let mut numbers = lock(&self.registers().numbers);
@@ -83,14 +83,14 @@ impl Client {
 
     /// A unique id for a place in a lock's queue, or for an upload. It builds on the client's random id, so other
     /// clients get different ones.
-    pub(super) fn unique_id(&self) -> u64 {
+    pub fn unique_id(&self) -> u64 {
         let mut numbers = lock(&self.registers().numbers);
         numbers.last += 1;
         self.id().wrapping_add(numbers.last)
     }
 
     /// Ids for the new B-tree pages that one run of a transaction, or one upload, creates.
-    pub(super) fn page_ids(&self) -> PageIds {
+    pub fn page_ids(&self) -> PageIds {
         // Page ids count up from a start number, and after very many pages the count overflows into that number. So
         // start numbers are spaced apart, to keep the ids of different runs distinct.
         const SPACING: u64 = (1 << 16) + 1;
@@ -98,12 +98,12 @@ impl Client {
     }
 
     /// Whether a change with this id may have been sent before.
-    pub(super) fn is_used(&self, OperationId { op, .. }: OperationId) -> bool {
+    pub fn is_used(&self, OperationId { op, .. }: OperationId) -> bool {
         op.client != self.id() || !lock(&self.registers().numbers).unused.contains(&op.sequence)
     }
 
     /// The stamp of a change of the register `name` that begins now.
-    pub(crate) fn stamp(&self, name: &[u8], id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
+    pub fn stamp(&self, name: &[u8], id: Option<OperationId>) -> (Stamp, Option<PendingChange>) {
         let Some(OperationId { op, sent_ms }) = id else { return self.next_stamp(name, self.id(), 0) };
         let is_first = op.client == self.id() && lock(&self.registers().numbers).unused.remove(&op.sequence);
         (Stamp { op, acknowledged: 0, sent_ms, is_repeated: !is_first }, None)
@@ -111,7 +111,7 @@ impl Client {
 
     /// The stamp of a transaction's commit. Commits use a separate client id: a commit may wait through a long outage,
     /// and would otherwise keep all later changes from being acknowledged.
-    pub(super) fn commit_stamp(&self, name: &[u8]) -> (Stamp, Option<PendingChange>) {
+    pub fn commit_stamp(&self, name: &[u8]) -> (Stamp, Option<PendingChange>) {
         self.next_stamp(name, !self.id(), COMMIT_FLAG)
     }
 

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::shared::{Destination, ProposerAnswer, WaitingChange};
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::QuorumKind;
 use crate::lock;
 use crate::routing::failover::with_most_left;
@@ -26,7 +26,7 @@ const CHANGE_LEN: usize = 38;
 const VERSION_LEN: usize = 9;
 const EFFECT_LEN: usize = 1;
 
-impl Client {
+impl Driver {
     /// Adds a change to a message, which is sent once all tasks that are ready have added theirs.
     pub(super) fn join_message(
         &self,
@@ -59,7 +59,7 @@ impl Client {
         );
         drop(open);
         if is_first {
-            let take = |client: &Self| std::mem::take(&mut *lock(&client.registers().messages));
+            let take = |driver: &Self| std::mem::take(&mut *lock(&driver.registers().messages));
             self.send_soon(QuorumKind::Write, take, Self::send_message);
         }
         answer

@@ -1,101 +1,54 @@
-//! Registers: linearizable keys, for counters, locks and compare-and-set.
+//! Sends commands to the owners of a register.
 //!
-//! ```no_run
-//! # use dkvs::register::RegisterError;
-//! # async fn example(client: dkvs::Client) -> Result<(), RegisterError> {
-//! let visits = client.register(1, "visits").add(1).await?.result;
-//! let guard = client.register(1, "report").lock().await?;
-//! println!("visit {visits} has the fencing token {}", guard.token());
-//! guard.release().await?;
-//! # Ok(())
-//! # }
-//! ```
-//! Registers live in 16 databases, apart from the quorum keys. Redis clients reach them with `SELECT`. There is no N, R
-//! or W to choose: each operation needs a majority of the key's owners, and each change is synced.
-//!
-//! A change has three outcomes: done (`Ok`), nothing done, or [unknown](RegisterError::is_unknown). The client retries
-//! it at other owners until its timeout, and it takes effect at most once. To retry it safely after an unknown outcome
-//! too, give it an [id](Change::id).
+//! A read goes to the cache ([`cached`]) or to a quorum of the owners ([`read`]). A change goes to the proposer
+//! ([`propose`]), often in a shared [`message`], with an [`id`] by which it takes effect only once. Large values are
+//! trees of [`pages`].
 
-// What programs call.
-mod admin;
-mod change;
-mod lease;
-mod lock;
-mod update;
-mod watch;
-
-// How a command is sent. A read goes to the cache or the owners, and a change goes to the proposer in a `message`.
-mod cached;
+pub mod cached;
 mod early;
-mod id;
-mod message;
-mod propose;
-pub(crate) mod read;
-mod renamed;
-pub(crate) mod shared;
+pub mod id;
+pub mod message;
+pub mod page_memory;
+pub mod pages;
+pub mod propose;
+pub mod read;
+pub mod shared;
+pub mod snapshot;
 mod usual_time;
-
-// Transactions, which run in the client on a copy of the value, and the pages of large collections.
-mod page_memory;
-pub(crate) mod pages;
-mod transaction;
+pub mod watch;
 
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-// For the front ends; not part of the public API.
-#[doc(hidden)]
-pub use dkvs_commands::{Class, Command, Reply, Slot};
-pub use dkvs_commands::{Collection, CommandError};
+use dkvs_commands::{Class, Collection, Command, CommandError, Reply};
 use dkvs_core::causal::hlc::WallMs;
-pub use dkvs_core::membership::view::{Db0, Features};
-#[doc(hidden)]
-pub use dkvs_core::register::bundle::bundle_key;
-use dkvs_core::register::bundle::is_bundle;
-pub use dkvs_core::register::bundle::{BUNDLE_LEN_MAX, BUNDLES};
-use dkvs_core::register::name_of;
-use dkvs_core::register::state::Condition;
-pub use dkvs_core::register::{
-    Ballot, COLLECTION_LEN_MAX, DATABASES, Kind, Round, STRING_LEN_MAX, VALUE_LEN_MAX, Value,
-};
-#[doc(hidden)]
-pub use dkvs_core::register::{ELEMENT_LEN_MAX, SHORT_STRING_LEN_MAX};
-pub use dkvs_proto::message::refused::RefusalReason;
-pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
+use dkvs_core::register::bundle::{BUNDLES, is_bundle};
+use dkvs_core::register::state::{Condition, Stamp};
+use dkvs_core::register::{DATABASES, Kind, Value, name_of};
+use dkvs_proto::message::register::Action;
+use futures::future::BoxFuture;
+use tokio::time::Instant;
 
-pub use self::admin::{RedisRefusal, RegisterStatus};
-pub use self::change::{Change, Changed};
-pub use self::id::OperationId;
-pub use self::lease::LockGuard;
-pub use self::lock::Lock;
-#[doc(hidden)]
+use self::id::OperationId;
 pub use self::page_memory::PageMemory;
-#[doc(hidden)]
-pub use self::pages::key_sizes::{KeySize, KeySizes};
-pub use self::pages::largest::{LargeCollection, LargestCollections};
-#[doc(hidden)]
-pub use self::pages::{
-    Opened, bundle_upload::BundleUpload, download::Download, reader::PageReader, upload::Upload,
-};
-#[doc(hidden)]
-pub use self::renamed::Renamed;
+pub use self::pages::Opened;
+pub use self::pages::reader::PageReader;
 use self::shared::ProposerHint;
-#[doc(hidden)]
-pub use self::transaction::{Transaction, forecast::Forecast, snapshot::RegisterSnapshot};
-use crate::client::Client;
-use crate::error::{Error, unexpected_answer};
+pub use self::snapshot::RegisterSnapshot;
+use crate::driver::Driver;
+use crate::error::{Error, QuorumKind, unexpected_answer};
 use crate::into_bytes::IntoBytes;
 use crate::key_rules::check_key;
 
-/// A linearizable key. [`Client::register`] makes one, without a request.
+/// A driver with the name of one register, and the settings of its requests.
 #[derive(Clone)]
-pub struct Register {
-    pub(crate) client: Client,
+pub struct RegisterDriver {
+    /// The driver that sends the requests.
+    pub driver: Driver,
     /// The register's name: one byte for the database, then the key.
-    pub(crate) name: Bytes,
-    pub(crate) timeout: Duration,
+    pub name: Bytes,
+    /// The timeout of each operation, including all retries.
+    pub timeout: Duration,
     /// Whether a change waits, until its timeout, while another client's long script or transaction has reserved the
     /// register.
     pub(crate) waits_if_held: bool,
@@ -116,7 +69,7 @@ pub struct Versioned {
 }
 
 impl Versioned {
-    fn new(Value { kind, bytes, expires }: Value, version: u64) -> Self {
+    pub fn new(Value { kind, bytes, expires }: Value, version: u64) -> Self {
         Self { value: bytes, kind, version, expires }
     }
 
@@ -127,7 +80,7 @@ impl Versioned {
     }
 
     /// Like [`of`](Self::of), but an error in the reply is a rejection.
-    fn of_fetch(read: Changed<Reply>) -> Result<Option<Self>, RegisterError> {
+    pub fn of_fetch(read: Changed<Reply>) -> Result<Option<Self>, RegisterError> {
         if let Reply::Error(error) = read.result {
             return Err(RegisterError::Rejected(error));
         }
@@ -139,6 +92,15 @@ impl Versioned {
     pub fn collection(&self) -> Option<Collection> {
         Collection::decode(self.kind, &self.value)
     }
+}
+
+/// A change that was done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Changed<T> {
+    /// The register's version afterwards. It is above all earlier ones, unless there was nothing to change.
+    pub version: u64,
+    /// What the change returns.
+    pub result: T,
 }
 
 /// Why an operation on a register did not succeed.
@@ -168,38 +130,37 @@ impl RegisterError {
 }
 
 /// The encoded result of a command that was decided.
-pub(crate) struct Decided {
-    pub(crate) version: u64,
-    reply: Bytes,
+pub struct Decided {
+    pub version: u64,
+    pub reply: Bytes,
     /// The owner that has run the command.
-    source: ProposerHint,
+    pub source: ProposerHint,
 }
 
 impl Decided {
     /// Whether the condition of a change did not hold. There is no reply then.
-    pub(crate) fn is_conflict(&self) -> bool {
+    pub fn is_conflict(&self) -> bool {
         self.reply.is_empty()
     }
 
-    pub(crate) fn reply(&self) -> Result<Reply, Error> {
+    pub fn reply(&self) -> Result<Reply, Error> {
         Reply::decode(&self.reply).ok_or_else(nonsense)
     }
 }
 
-impl Client {
-    /// The register with this key in database `db`, from 0 to 15. Database 1 is the first that Redis clients reach by
-    /// default. The key may be empty.
-    pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register {
+impl Driver {
+    /// The register with this key in a database from 0 to 15. Its operations refuse any other database.
+    pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> RegisterDriver {
         // A caller must not be able to address the register that holds a bundle. So in a bundle's database the key is
         // replaced by the empty one, which operations refuse there.
         let key = if BUNDLES.contains(&db) { Bytes::new() } else { key.into_bytes() };
         self.any_register(db, key)
     }
 
-    /// Like [`Client::register`], but it also reaches the register that holds a bundle.
-    pub(crate) fn any_register<K>(&self, db: u8, key: impl IntoBytes<K>) -> Register {
-        Register {
-            client: self.clone(),
+    /// Like [`Driver::register`], but it also reaches the register that holds a bundle.
+    pub fn any_register<K>(&self, db: u8, key: impl IntoBytes<K>) -> RegisterDriver {
+        RegisterDriver {
+            driver: self.clone(),
             name: name_of(db, &key.into_bytes()),
             timeout: self.register_timeout(),
             waits_if_held: true,
@@ -207,7 +168,6 @@ impl Client {
     }
 
     /// Reads the clock that [`set_wall_clock`](Self::set_wall_clock) has set, or else the system's.
-    #[doc(hidden)]
     #[must_use]
     pub fn wall_ms(&self) -> WallMs {
         let system =
@@ -216,68 +176,68 @@ impl Client {
     }
 
     /// Reads the clock that [`set_earliest_clock`](Self::set_earliest_clock) has set, or else the wall clock.
-    #[doc(hidden)]
     #[must_use]
     pub fn earliest_ms(&self) -> WallMs {
         self.registers().earliest_clock.get().map_or_else(|| self.wall_ms(), |clock| clock())
     }
 }
 
-impl Register {
-    /// Sets the timeout of each operation, including all retries.
+impl RegisterDriver {
+    /// Replaces the timeout.
     #[must_use]
-    pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
+    pub fn with_timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
-    /// Reads the value. A string above 8 MiB is fetched in chunks, and the timeout applies to each.
-    ///
-    /// # Errors
-    /// [`RegisterError::Failed`] without a majority of the owners. A collection above 1 MiB is
-    /// [rejected](RegisterError::Rejected): [`get_large`](Self::get_large) reads it.
-    pub fn get(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
-        Box::pin(async move {
-            let read = self.read_with_cache(&Command::Fetch).await?;
-            let is_long = matches!(read.result, Reply::Error(CommandError::ReplyTooLong));
-            Versioned::of_fetch(if is_long { self.fetch_long().await? } else { read })
-        })
-    }
-
-    /// Like [`get`](Self::get), but it rejects a string above 8 MiB with [`CommandError::ReplyTooLong`].
-    #[doc(hidden)]
+    /// Reads the value, but rejects a string above 8 MiB with [`CommandError::ReplyTooLong`].
     pub async fn get_short(&self) -> Result<Option<Versioned>, RegisterError> {
         Versioned::of_fetch(self.run(&Command::Fetch).await?)
     }
 
-    /// The version of the value or of its deletion. It is 0 if there was none, or its tombstone was collected.
-    ///
-    /// # Errors
-    /// Fails without a majority of the owners.
+    /// Reads the version, and none of the value.
     pub fn version(&self) -> BoxFuture<'_, Result<u64, Error>> {
         Box::pin(async move { Ok(self.read(&Command::FetchShort(0)).await?.version) })
     }
 
-    /// Runs any command, as a Redis client would. The command's own errors are replies.
+    /// Runs a read, or a change whose reply is short, at the owners. The command's own errors are replies.
     ///
     /// # Errors
     /// [`Error::Unknown`] if a change may still take effect. After other errors nothing was done.
-    #[doc(hidden)]
     pub fn run<'a>(&'a self, command: &'a Command) -> BoxFuture<'a, Result<Changed<Reply>, Error>> {
         Box::pin(async move {
             let decided = match command.class() {
                 Class::Read => return self.read_with_cache(command).await,
                 Class::Short => self.change(command, Condition::Always, None, 0).await?,
-                Class::Long => {
-                    // The future is boxed, so that this rare path does not enlarge every operation's future.
-                    return Box::pin(self.run_in_transaction(command)).await;
-                }
+                Class::Long => return Err(Error::Usage("this command needs a transaction".into())),
             };
             Ok(Changed { version: decided.version, result: decided.reply()? })
         })
     }
 
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    /// Sends a command whose reply is short to the proposer, which runs it. The new version will be greater than
+    /// `above`.
+    pub async fn change(
+        &self,
+        command: &Command,
+        condition: Condition,
+        id: Option<OperationId>,
+        above: u64,
+    ) -> Result<Decided, Error> {
+        let driver = &self.driver;
+        let start = Instant::now();
+        self.check()?;
+        let mut permit = driver.window(QuorumKind::Write).enter(start, self.timeout).await?;
+        let (stamp, _waiting) = driver.stamp(&self.name, id);
+        // Versions are times in microseconds, and the proposer picks one that is later than `sent_ms`. So raising
+        // `sent_ms` to `above`, converted to milliseconds, makes the new version exceed `above`.
+        let stamp = Stamp { sent_ms: stamp.sent_ms.max(above.div_ceil(1_000)), ..stamp };
+        let action = Action::Change { command: command.encode(), condition, stamp };
+        let executed = self.submit(action, permit.start, !permit.is_only(), None).await;
+        executed.inspect_err(|error| permit.failed(error))?.decided()
+    }
+
+    /// Checks the database and the length of the key.
+    pub fn check(&self) -> Result<(), Error> {
         if is_bundle(&self.name) {
             return Ok(());
         }
@@ -288,7 +248,7 @@ impl Register {
     }
 }
 
-impl std::fmt::Debug for Register {
+impl std::fmt::Debug for RegisterDriver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Register({}, {:?})", self.name[0], self.name.slice(1..))
     }
@@ -311,10 +271,10 @@ fn found(version: Option<u64>) -> String {
 }
 
 /// The error for a reply whose type does not fit its command.
-pub(crate) fn unexpected(reply: &Reply) -> Error {
+pub fn unexpected(reply: &Reply) -> Error {
     if let Reply::Error(error) = reply { Error::Rejected(*error) } else { nonsense() }
 }
 
-pub(crate) fn nonsense() -> Error {
+pub fn nonsense() -> Error {
     unexpected_answer("the register's owners".into())
 }

@@ -16,7 +16,7 @@ const BACKGROUND_FETCHES_MAX: usize = 4;
 /// A front end's page cache and budgets. Clones share them, so that the clients of all threads use the same memory.
 #[derive(Clone, Debug)]
 pub struct PageMemory {
-    pub(crate) cache: PageCache,
+    pub cache: PageCache,
     pub(super) limits: PageLimits,
     /// A reader that needs more memory than `shared_budget` gives it must hold this permit. So only one reader at a
     /// time keeps pages up to the limit of a transaction.
@@ -50,7 +50,6 @@ impl PageMemory {
     }
 
     /// The sizes of the trees that transactions make.
-    #[doc(hidden)]
     #[must_use]
     pub fn limits(&self) -> PageLimits {
         self.limits

@@ -28,8 +28,8 @@ use dkvs_proto::message::register::{Action, NO_SPACE_REPLY, Order, Outcome};
 use tokio::time::{Instant, sleep_until};
 
 use super::shared::{Destination, ProposerAnswer, ProposerHint};
-use super::{Decided, Register, nonsense};
-use crate::client::silent;
+use super::{Decided, RegisterDriver, nonsense};
+use crate::driver::silent;
 use crate::error::{Error, ErrorKind, OwnerReport, QuorumKind};
 use crate::failure_reason::FailureReason;
 use crate::lock;
@@ -60,15 +60,15 @@ const DOES_NOT_PROPOSE: &str = "it leaves the command to another owner, because 
 
 /// A command that a proposer has carried out.
 #[derive(Clone)]
-pub(crate) struct Executed {
-    pub(crate) outcome: Outcome,
+pub struct Executed {
+    pub outcome: Outcome,
     proposer: Destination,
     passed_over: Vec<ServerIndex>,
 }
 
 /// A command on its way to a proposer.
 struct Submission<'a> {
-    register: &'a Register,
+    register: &'a RegisterDriver,
     action: Action,
     hint: Option<ProposerHint>,
     /// Whether the next attempt may share its message.
@@ -88,20 +88,20 @@ struct Route {
 }
 
 impl Executed {
-    pub(crate) fn decided(self) -> Result<Decided, Error> {
+    pub fn decided(self) -> Result<Decided, Error> {
         let source = self.hint();
         let Outcome::Done { version, reply } = self.outcome else { return Err(nonsense()) };
         Ok(Decided { version, reply, source })
     }
 
-    pub(crate) fn hint(&self) -> ProposerHint {
+    pub fn hint(&self) -> ProposerHint {
         ProposerHint::Proposer(self.proposer.snapshot.ring.id(), self.proposer.owner)
     }
 }
 
-impl Register {
+impl RegisterDriver {
     /// Sends an action to the proposer, and returns its outcome. The timeout runs from `start`.
-    pub(crate) async fn submit(
+    pub async fn submit(
         &self,
         action: Action,
         start: Instant,
@@ -111,29 +111,29 @@ impl Register {
         let mut attempts = Attempts::new(start, start + self.timeout);
         // An earlier call with the same id may have taken effect.
         attempts.maybe_done = action.stamp().is_some_and(|stamp| stamp.is_repeated);
-        let snapshot = self.client.with_registers(self.client.allow_for_start(attempts.deadline)).await;
-        attempts.set_extension(self.client.extension(start, self.timeout));
+        let snapshot = self.driver.with_registers(self.driver.allow_for_start(attempts.deadline)).await;
+        attempts.set_extension(self.driver.extension(start, self.timeout));
         let route = self.route(snapshot.map_err(|error| attempts.unless_done(error))?, hint);
         let mut submission = Submission { register: self, action, hint, is_batched, was_late: false, route };
-        self.client.fail_over(&mut submission, &mut attempts).await
+        self.driver.fail_over(&mut submission, &mut attempts).await
     }
 
     /// Releases a reservation. If the request fails, the reservation expires by itself.
-    pub(crate) async fn release(&self, reserved: &Executed, op: OpId, start: Instant) {
+    pub async fn release(&self, reserved: &Executed, op: OpId, start: Instant) {
         let release = vec![Order { name: self.name.clone(), action: Action::Release(op) }];
         let end = self
-            .client
+            .driver
             .extension(start, self.timeout)
             .map_or(start + self.timeout, |extension| extension.limit);
         let deadline = (Instant::now() + RELEASE_MAX).min(end);
         let _ = self
-            .client
+            .driver
             .send_commands(&reserved.proposer, &reserved.passed_over, release, deadline, None)
             .await;
     }
 
     fn route(&self, snapshot: Arc<Snapshot>, hint: Option<ProposerHint>) -> Route {
-        let mut unreachable = lock(&self.client.registers().unreachable);
+        let mut unreachable = lock(&self.driver.registers().unreachable);
         unreachable.take_if(|(_, until)| *until <= Instant::now());
         let passed_over =
             unreachable.iter().filter_map(|(name, _)| snapshot.ring.servers().position(name)).collect();
@@ -167,13 +167,13 @@ impl Operation for Submission<'_> {
                 break;
             }
             pause(ROUND_PAUSE, attempts).await;
-            self.route = self.register.route(self.register.client.snapshot(), None);
+            self.route = self.register.route(self.register.driver.snapshot(), None);
         }
         None
     }
 
     async fn attempt(&mut self, owner: ServerIndex, attempts: &mut Attempts) -> Attempt<Executed> {
-        let Register { client, name, timeout, .. } = self.register;
+        let RegisterDriver { driver, name, timeout, .. } = self.register;
         let Route { snapshot, passed_over, .. } = &self.route;
         let to =
             || Destination { snapshot: snapshot.clone(), owner, timeout: *timeout, was_late: self.was_late };
@@ -185,9 +185,9 @@ impl Operation for Submission<'_> {
         }
         let Attempts { deadline, extension, .. } = *attempts;
         let answer = if std::mem::take(&mut self.is_batched) && passed_over.is_empty() {
-            client.join_message(to(), command, deadline, extension).await.unwrap_or(Err(CallError::Closed))
+            driver.join_message(to(), command, deadline, extension).await.unwrap_or(Err(CallError::Closed))
         } else {
-            let outcomes = client.send_commands(&to(), passed_over, vec![command], deadline, extension).await;
+            let outcomes = driver.send_commands(&to(), passed_over, vec![command], deadline, extension).await;
             outcomes.map(|mut outcomes| outcomes.pop().unwrap_or(Outcome::Interrupted))
         };
         match answer {
@@ -273,7 +273,7 @@ impl Submission<'_> {
             }
             Ok(Outcome::Refused(Refusal::Overloaded)) if attempts.extend() => {
                 self.report(owner, OwnerReport::Failed(FailureReason::Overloaded), attempts);
-                self.register.client.window(QuorumKind::Write).shrink();
+                self.register.driver.window(QuorumKind::Write).shrink();
                 self.back_off(owner, attempts).await;
             }
             Ok(Outcome::Refused(refusal)) => return self.refused(owner, refusal, attempts),
@@ -337,7 +337,7 @@ impl Submission<'_> {
         if refusal == Refusal::NoVote {
             let now = Instant::now();
             // Servers that are still starting do not vote yet, and waiting for them must not use up the timeout.
-            if self.register.client.allow_for_start(now) > now {
+            if self.register.driver.allow_for_start(now) > now {
                 attempts.extend();
             }
             self.report(owner, OwnerReport::Failed(DOES_NOT_PROPOSE.into()), attempts);
@@ -400,7 +400,7 @@ impl Submission<'_> {
             // The owner that sent the redirection sees this owner as up. So only the client cannot reach it, and later
             // commands would be redirected here in vain too.
             let until = Instant::now() + UNREACHABLE_FOR;
-            *lock(&self.register.client.registers().unreachable) =
+            *lock(&self.register.driver.registers().unreachable) =
                 Some((self.route.snapshot.name(owner), until));
         }
         self.pass_over(owner);

@@ -29,8 +29,8 @@ use tokio::time::Instant;
 
 use super::propose::likely_proposer;
 use super::shared::{Direct, ProposerHint, WaitingRead};
-use super::{Decided, Register};
-use crate::client::Client;
+use super::{Decided, RegisterDriver};
+use crate::driver::Driver;
 use crate::error::{Error, QuorumKind};
 use crate::read::cache::entry::{CACHED_LEN_MAX, CacheKey, Cached, Fill};
 use crate::read::coalesce::Batch;
@@ -47,7 +47,7 @@ pub(crate) static FETCH_STATE: LazyLock<Bytes> =
     LazyLock::new(|| Command::FetchState(CACHED_LEN_MAX).encode());
 
 struct RegisterRules<'a> {
-    client: &'a Client,
+    driver: &'a Driver,
     fills_cache: bool,
     snapshot: &'a Snapshot,
     command: &'a Bytes,
@@ -73,32 +73,32 @@ struct RegisterRead<'a> {
     asked: Owners,
 }
 
-impl Register {
+impl RegisterDriver {
     /// Runs a command that changes nothing.
-    pub(crate) fn read(&self, command: &Command) -> impl Future<Output = Result<Decided, Error>> {
+    pub fn read(&self, command: &Command) -> impl Future<Output = Result<Decided, Error>> {
         self.read_since(Instant::now(), command.encode())
     }
 
     /// Runs an encoded read-only command. The timeout runs from `began`.
     pub(crate) async fn read_since(&self, began: Instant, command: Bytes) -> Result<Decided, Error> {
-        let client = &self.client;
+        let driver = &self.driver;
         self.check()?;
-        let mut permit = client.window(QuorumKind::Read).enter(began, self.timeout).await?;
+        let mut permit = driver.window(QuorumKind::Read).enter(began, self.timeout).await?;
         let start = permit.start;
         let deadline = permit.start + self.timeout;
-        let snapshot = client.with_registers(client.allow_for_start(deadline)).await;
+        let snapshot = driver.with_registers(driver.allow_for_start(deadline)).await;
         let snapshot = snapshot.inspect_err(|error| permit.failed(error))?;
         let mut direct = Err(None);
         if permit.is_only() {
             let names = std::slice::from_ref(&self.name);
-            Box::pin(client.read_directly(&snapshot, &command, names, deadline, |_, one| direct = one)).await;
+            Box::pin(driver.read_directly(&snapshot, &command, names, deadline, |_, one| direct = one)).await;
         } else {
             let (tell, heard) = oneshot::channel();
-            if client.registers().reads.add(&self.name, (command.clone(), self.timeout), (deadline, tell)) {
-                client.send_soon(
+            if driver.registers().reads.add(&self.name, (command.clone(), self.timeout), (deadline, tell)) {
+                driver.send_soon(
                     QuorumKind::Read,
-                    |client| client.registers().reads.take(),
-                    Client::send_reads,
+                    |driver| driver.registers().reads.take(),
+                    Driver::send_reads,
                 );
             }
             direct = heard.await.unwrap_or(Err(None));
@@ -113,7 +113,7 @@ impl Register {
     }
 }
 
-impl Client {
+impl Driver {
     async fn send_reads(self, batch: Batch<(Bytes, Duration), WaitingRead>) {
         let Batch { options: (command, _), keys, mut waiters, .. } = batch;
         let Some(deadline) = waiters.iter().flatten().map(|(deadline, _)| *deadline).min() else { return };
@@ -156,7 +156,7 @@ impl Client {
         let common_group = if may_share { Some(snapshot.ring.group(Partition::new(0))) } else { None };
         let common_group = common_group.filter(|group| group.owners.len() == servers.len());
         let fills_cache = *command == *FETCH_STATE;
-        let rules = RegisterRules { client: self, fills_cache, snapshot, command, servers, common_group };
+        let rules = RegisterRules { driver: self, fills_cache, snapshot, command, servers, common_group };
         read.run(self, rules, done).await;
     }
 }
@@ -282,7 +282,7 @@ impl<'a> Rules for RegisterRules<'a> {
 
 impl RegisterRules<'_> {
     fn begin_fill(&self, name: &[u8]) -> Option<Box<Fill>> {
-        self.client
+        self.driver
             .with_cache(|cache| cache.begin_fill(self.snapshot, CacheKey::Register(name)))?
             .map(Box::new)
     }
@@ -292,7 +292,7 @@ impl RegisterRules<'_> {
             Some(Reply::Whole(value)) => Some(Cached::of_register(held.version, value)),
             Some(_) | None => None,
         };
-        self.client.end_fill(self.snapshot, fill, owners, cached);
+        self.driver.end_fill(self.snapshot, fill, owners, cached);
     }
 }
 

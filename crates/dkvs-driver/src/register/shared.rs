@@ -24,7 +24,7 @@ use crate::routing::snapshot::Snapshot;
 /// How many strings above 8 MiB a client reads at a time. The limit is lower if memory is scarce.
 const LONG_FETCHES_MAX: usize = 4;
 
-pub(crate) struct Shared {
+pub struct Shared {
     /// Reads share a batch if their commands and timeouts are equal. Each has its deadline.
     pub(super) reads: Coalescer<(Bytes, Duration), WaitingRead>,
     pub(super) reply_len: LenEstimate,
@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub(super) numbers: Arc<Mutex<Numbers>>,
     pub(crate) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
     pub(crate) earliest_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
-    pub(crate) page_memory: OnceLock<PageMemory>,
+    pub page_memory: OnceLock<PageMemory>,
     pub(super) long_fetches: Semaphore,
 }
 
@@ -74,7 +74,7 @@ pub(super) struct WaitingChange {
 
 /// Where a command goes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ProposerHint {
+pub enum ProposerHint {
     /// Send it to this owner, which has just returned the value and the time.
     Proposer(RingId, ServerIndex),
     /// Do not send it to this owner, which has just failed.

@@ -40,7 +40,7 @@ impl RegisterSnapshot {
 }
 
 /// The value and the time in an owner's reply.
-pub(crate) fn with_clock(reply: Reply) -> Result<(Option<Value>, Reading), Error> {
+pub fn with_clock(reply: Reply) -> Result<(Option<Value>, Reading), Error> {
     if let Reply::Clocked(read) = reply {
         return Ok((read.value, read.clock));
     }
@@ -48,9 +48,3 @@ pub(crate) fn with_clock(reply: Reply) -> Result<(Option<Value>, Reading), Error
     Ok((value, Reading::anonymous(now)))
 }
 
-/// Whether the proposer stores this value unchanged, without splitting it into pages. Otherwise the client cannot guess
-/// it: without a page commit, only the proposer knows the ids of the new pages.
-pub(super) fn stays_whole(value: &Value) -> bool {
-    value.kind == Kind::STRING
-        || (Descriptor::of(value).is_none() && value.bytes.len() <= PageLimits::default().flat_len_max)
-}

@@ -9,7 +9,7 @@ use dkvs_commands::{Command, Reply, Slot};
 use dkvs_proto::message::watch::Interest;
 use tokio::time::Instant;
 
-use super::{Decided, Register, Versioned, nonsense};
+use super::{Decided, RegisterDriver, Versioned, nonsense};
 use crate::error::Error;
 use crate::routing::snapshot::Chosen;
 use crate::watch::shared::Topic;
@@ -21,7 +21,7 @@ use crate::watch::{Watch, Watcher};
 type Decode<T> = fn(u64, Reply) -> Result<T, Error>;
 
 struct RegisterWatcher<T> {
-    register: Register,
+    register: RegisterDriver,
     topic: Topic,
     decode: Decode<T>,
     /// The command's reply when the register has no value.
@@ -30,30 +30,19 @@ struct RegisterWatcher<T> {
     shown: Option<RegisterState>,
 }
 
-impl Register {
-    /// Watches the register: yields the current value, and then each later one. It yields `None` after a deletion or an
-    /// expiry.
-    pub fn watch(&self) -> Watch<Option<Versioned>> {
-        self.watch_values(None)
-    }
-
-    /// Watches the states that follow the value with this version. Version 0 means that the reader has seen no value.
-    pub fn watch_after(&self, version: u64) -> Watch<Option<Versioned>> {
-        self.watch_values(Some(version))
-    }
-
-    fn watch_values(&self, after: Option<u64>) -> Watch<Option<Versioned>> {
+impl RegisterDriver {
+    /// Watches the values that follow the version `after`, or all from the current one on.
+    pub fn watch_values(&self, after: Option<u64>) -> Watch<Option<Versioned>> {
         self.watch_as(&Command::Fetch, false, after, Versioned::of)
     }
 
     /// Watches the reply of a read-only command: yields it now, and again for each later version of the register.
-    #[doc(hidden)]
     pub fn watch_reply(&self, command: &Command) -> Watch<Reply> {
         self.watch_as(command, false, None, |_, reply| Ok(reply))
     }
 
     /// Watches the reply of `command`. With `is_reply_only`, a new version with the same reply yields no item.
-    pub(super) fn watch_as<T: Send + 'static>(
+    pub fn watch_as<T: Send + 'static>(
         &self,
         command: &Command,
         is_reply_only: bool,
@@ -69,7 +58,7 @@ impl Register {
         Watch::of(RegisterWatcher { register: self.clone(), topic, decode, absent, shown })
     }
 
-    pub(super) fn topic(&self, command: &Command, is_reply_only: bool) -> Topic {
+    pub fn topic(&self, command: &Command, is_reply_only: bool) -> Topic {
         let interest =
             Interest::Register { name: self.name.clone(), command: command.encode(), is_reply_only };
         Topic { interest, chosen: Chosen::default() }
@@ -91,7 +80,7 @@ impl<T: Send + 'static> Watcher for RegisterWatcher<T> {
 
     async fn begin(&mut self, _: Duration) -> Result<(Subscription, Arc<State>), Error> {
         self.register.check()?;
-        let subscription = self.register.client.subscribe(&self.topic, None)?;
+        let subscription = self.register.driver.subscribe(&self.topic, None)?;
         // Version 0 only says that the caller has seen no value. The feed may be at an earlier deletion than the
         // caller, so this case always needs a fresh read.
         let named = self.shown.as_ref().map(|shown| shown.version).filter(|version| *version > 0);

@@ -11,7 +11,7 @@ use dkvs_core::ring::servers::{ServerIndex, ServerName};
 use dkvs_net::Extension;
 use tokio::time::Instant;
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::{Error, OwnerReport, QuorumKind, no_server};
 use crate::routing::snapshot::Snapshot;
 
@@ -55,7 +55,7 @@ pub(crate) struct Attempts {
     pub(crate) needed: Option<usize>,
 }
 
-impl Client {
+impl Driver {
     pub(crate) async fn fail_over<O: Operation>(
         &self,
         operation: &mut O,

@@ -56,7 +56,7 @@ impl Snapshot {
         }
     }
 
-    pub(crate) fn missed(&self, kind: QuorumKind, missed: QuorumMissed) -> Error {
+    pub fn missed(&self, kind: QuorumKind, missed: QuorumMissed) -> Error {
         let owner = |(server, answer): (ServerIndex, OwnerAnswer)| {
             let report = match answer {
                 OwnerAnswer::Ok => OwnerReport::Ok,

@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::{Error, OwnerReport};
 use crate::routing::distance::NEAR;
 use crate::routing::home::Home;
@@ -16,12 +16,8 @@ use crate::routing::snapshot::Snapshot;
 /// How many servers of each datacenter are probed. Several are, because some may be down.
 const PROBED_MAX: usize = 3;
 
-impl Client {
-    /// Sets the datacenter of the client and all its clones. Call this before the first operation. Otherwise the client
-    /// chooses the datacenter that is nearest at that time.
-    ///
-    /// # Errors
-    /// [`Error::Usage`] if the cluster has no such datacenter.
+impl Driver {
+    /// Replaces the nearest datacenter by a chosen one, for all clones.
     pub async fn set_datacenter(&self, name: &str) -> Result<(), Error> {
         let has_it = |snapshot: &Snapshot| snapshot.ring.datacenter_named(name).is_some();
         if !has_it(&self.snapshot()) {
@@ -42,7 +38,7 @@ impl Client {
         Ok(())
     }
 
-    /// The client's datacenter. `None` if the cluster has none, or the client has yet to find the nearest.
+    /// The datacenter that was chosen or found, if any.
     #[must_use]
     pub fn datacenter(&self) -> Option<String> {
         let snapshot = self.snapshot();

@@ -36,7 +36,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::admin::request::call_admin_at;
-use crate::client::{Client, silent};
+use crate::driver::{Driver, silent};
 use crate::error::{Error, OwnerReport};
 use crate::failure_reason::FailureReason;
 use crate::routing::snapshot::{Outcome, Reported, RingFetch, Snapshot};
@@ -51,12 +51,8 @@ const SILENCE: Duration = Duration::from_millis(50);
 /// cause requests to all of them.
 const HEDGED_MAX: usize = 10;
 
-impl Client {
-    /// Fetches the ring, and adopts it if it is newer than the client's. Reads and writes do this when they need to.
-    /// Call it before [`Client::ring`] if the client was created from a server list that may be stale.
-    ///
-    /// # Errors
-    /// [`Error::Unavailable`] if no server answers.
+impl Driver {
+    /// Fetches the ring, and adopts it if it is newer.
     pub fn refresh(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let start = Instant::now();
@@ -95,8 +91,7 @@ impl Client {
         })
     }
 
-    /// Like [`Client::refresh`], but a server of this process is asked first.
-    #[doc(hidden)]
+    /// Like [`Driver::refresh`], but a server of this process is asked first.
     pub fn refresh_locally(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let asked = self.asked().lock().await;
@@ -133,7 +128,7 @@ impl Client {
     ///
     /// # Errors
     /// `refused`, if the failure is final. [`Error::Unavailable`] if the server is still behind at the deadline.
-    pub(crate) fn follow<'a>(
+    pub fn follow<'a>(
         &'a self,
         snapshot: &'a Arc<Snapshot>,
         refused: Error,
@@ -171,7 +166,7 @@ impl Client {
 
     /// Fetches the view of a server on another ring, and adopts it if it is newer. Returns how that view compares with
     /// the one in `snapshot`.
-    pub(crate) async fn outcome(
+    pub async fn outcome(
         &self,
         snapshot: &Arc<Snapshot>,
         refused_by: ServerIndex,
@@ -209,7 +204,7 @@ impl Client {
 
     /// Adopts a newer view from one of `servers`, even if it shares no disk with the known view. Call this only after
     /// no server has acted as a member of the known view.
-    pub(crate) async fn follow_any(&self, snapshot: &Arc<Snapshot>, servers: Vec<ServerIndex>) {
+    pub async fn follow_any(&self, snapshot: &Arc<Snapshot>, servers: Vec<ServerIndex>) {
         let _asked = self.asked().lock().await;
         let deadline = Instant::now() + self.timeout();
         for server in servers {
@@ -359,7 +354,7 @@ pub(crate) fn ring_in(answer: Result<Answer, dkvs_net::CallError>) -> Result<Rep
 ///
 /// # Errors
 /// A report for each server, if none has answered by the deadline.
-pub(crate) async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerReport>>>(
+pub async fn first_answer<T: Copy, A, F: Future<Output = Result<A, OwnerReport>>>(
     servers: Vec<T>,
     silence: Duration,
     deadline: Instant,

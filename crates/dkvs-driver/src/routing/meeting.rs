@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::{Error, OwnerReport};
 use crate::routing::snapshot::{Outcome, Snapshot};
 
 /// How often the client asks whether the servers have met yet.
 const ASK_PAUSE: Duration = Duration::from_millis(25);
 
-impl Client {
+impl Driver {
     /// A snapshot of a cluster whose servers have met. An error names the `feature` that needs it.
-    pub(crate) async fn once_met(&self, feature: &str, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+    pub async fn once_met(&self, feature: &str, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
         let snapshot = self.snapshot();
         if snapshot.ring.features().has_met() {
             Ok(snapshot)
@@ -26,12 +26,12 @@ impl Client {
     }
 
     /// A snapshot of a cluster that has registers.
-    pub(crate) async fn with_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+    pub async fn with_registers(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
         self.once_met("the registers", deadline).await
     }
 
     /// A snapshot of a cluster that has items.
-    pub(crate) async fn with_items(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
+    pub async fn with_items(&self, deadline: Instant) -> Result<Arc<Snapshot>, Error> {
         self.once_met("the items", deadline).await
     }
 

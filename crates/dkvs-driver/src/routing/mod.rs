@@ -5,15 +5,15 @@
 //! [`home`] come first. A client may wait for [`progress`] at slow servers.
 
 mod deferred;
-pub(crate) mod distance;
-pub(crate) mod failover;
+pub mod distance;
+pub mod failover;
 mod failure;
 mod find_home;
-pub(crate) mod follow;
-pub(crate) mod home;
+pub mod follow;
+pub mod home;
 mod meeting;
 mod probe;
-pub(crate) mod progress;
+pub mod progress;
 mod scoped;
-pub(crate) mod snapshot;
-pub(crate) mod window;
+pub mod snapshot;
+pub mod window;

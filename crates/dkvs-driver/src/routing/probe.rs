@@ -13,8 +13,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout};
 
-use crate::client::Client;
-use crate::client::config::TIMEOUT_DEFAULT;
+use crate::driver::Driver;
+use crate::driver::config::TIMEOUT_DEFAULT;
 use crate::error::QuorumKind;
 use crate::routing::distance::{Measured, NEAR};
 use crate::routing::snapshot::Snapshot;
@@ -36,7 +36,7 @@ pub(crate) struct Probed {
     pub(crate) took: Duration,
 }
 
-impl Client {
+impl Driver {
     /// Notes that a server has answered a call that began at `began`.
     pub(crate) fn note_answer(&self, snapshot: &Snapshot, server: ServerIndex, began: Instant) {
         let now = Instant::now();

@@ -38,7 +38,7 @@ const SUSPICION_BEHIND: Duration = Duration::from_millis(100);
 
 /// N, R, W and scope as set by the request or the client's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Chosen {
+pub struct Chosen {
     pub(crate) n: Option<usize>,
     pub(crate) r: Option<usize>,
     pub(crate) w: Option<usize>,
@@ -47,16 +47,16 @@ pub(crate) struct Chosen {
 
 /// The fields of a request that are computed anew for each attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AttemptFields {
-    pub(crate) ring: RingId,
+pub struct AttemptFields {
+    pub ring: RingId,
     /// 0 means each layout's own default, as it does for `r` and `w`.
-    pub(crate) n: u16,
-    pub(crate) r: u16,
-    pub(crate) w: u16,
-    pub(crate) is_sloppy: bool,
-    pub(crate) timeout_ms: u32,
+    pub n: u16,
+    pub r: u16,
+    pub w: u16,
+    pub is_sloppy: bool,
+    pub timeout_ms: u32,
     /// `None` without datacenters.
-    pub(crate) scoped: Option<Scoped>,
+    pub scoped: Option<Scoped>,
 }
 
 /// A server's answer about its ring.
@@ -66,10 +66,10 @@ pub(crate) struct Reported {
 }
 
 /// The cluster at one moment.
-pub(crate) struct Snapshot {
-    pub(crate) ring: Arc<Ring>,
+pub struct Snapshot {
+    pub ring: Arc<Ring>,
     /// The view's epoch. 0 if the caller supplied the ring.
-    pub(crate) epoch: u64,
+    pub epoch: u64,
     /// The view, unless the caller supplied the ring. Its disks distinguish this cluster from any other.
     pub(crate) view: Option<View>,
     pub(crate) addresses: Addresses,
@@ -99,7 +99,7 @@ pub(crate) struct RingFetch {
 
 /// How a server's view compares with the client's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// The client has adopted a newer view.
     Newer,
     /// Both have the same view.
@@ -205,7 +205,7 @@ impl Snapshot {
     }
 
     /// A request's quorum in the latest layout, with the cluster's defaults filled in.
-    pub(crate) fn quorum(&self, chosen: Chosen) -> Result<Quorum, QuorumError> {
+    pub fn quorum(&self, chosen: Chosen) -> Result<Quorum, QuorumError> {
         if self.ring.has_datacenters() {
             return self.quorum_at_home(chosen);
         }
@@ -229,7 +229,7 @@ impl Snapshot {
 
     /// The quorums that a read waits for. During a membership change, the cluster reports its R for the new layout
     /// only; a majority of the old layout may be larger.
-    pub(crate) fn read_quorums(&self, chosen: Chosen) -> Result<Quorums, Error> {
+    pub fn read_quorums(&self, chosen: Chosen) -> Result<Quorums, Error> {
         if self.ring.has_datacenters() {
             return self.scoped_quorums(chosen);
         } else if !self.ring.is_changing() {
@@ -274,26 +274,26 @@ impl Snapshot {
     // ---------------------------------------------------------------------------------------------- servers
 
     /// Whether the ring has this server. An index from the network may be any number.
-    pub(crate) fn knows(&self, server: ServerIndex) -> bool {
+    pub fn knows(&self, server: ServerIndex) -> bool {
         self.ring.servers().get(server).is_some()
     }
 
-    pub(crate) fn name(&self, server: ServerIndex) -> ServerName {
+    pub fn name(&self, server: ServerIndex) -> ServerName {
         self.ring.servers()[server].name.clone()
     }
 
-    pub(crate) fn names(&self, mut servers: Vec<ServerIndex>) -> Vec<ServerName> {
+    pub fn names(&self, mut servers: Vec<ServerIndex>) -> Vec<ServerName> {
         servers.retain(|&server| self.knows(server));
         servers.into_iter().map(|server| self.name(server)).collect()
     }
 
     /// The error if none of these servers has answered since `start`.
-    pub(crate) fn unavailable(&self, reports: Vec<(ServerIndex, OwnerReport)>, start: Instant) -> Error {
+    pub fn unavailable(&self, reports: Vec<(ServerIndex, OwnerReport)>, start: Instant) -> Error {
         let named = reports.into_iter().map(|(server, report)| (self.name(server), report));
         Error::Unavailable(no_server(named.collect(), start))
     }
 
-    pub(crate) fn stand_ins(&self, stand_ins: Vec<wire::StandIn>) -> Vec<StandIn> {
+    pub fn stand_ins(&self, stand_ins: Vec<wire::StandIn>) -> Vec<StandIn> {
         let named = |wire::StandIn { server, owner }| {
             if !self.knows(server) || !self.knows(owner) {
                 return None;
@@ -303,12 +303,12 @@ impl Snapshot {
         stand_ins.into_iter().filter_map(named).collect()
     }
 
-    pub(crate) fn address_of(&self, server: ServerIndex) -> Result<SocketAddr, Arc<std::io::Error>> {
+    pub fn address_of(&self, server: ServerIndex) -> Result<SocketAddr, Arc<std::io::Error>> {
         self.addresses.current(server)
     }
 
     /// All servers: near ones first, and suspects last.
-    pub(crate) fn best_first(&self) -> Vec<ServerIndex> {
+    pub fn best_first(&self) -> Vec<ServerIndex> {
         let mut servers: Vec<_> = self.ring.servers().indices().collect();
         self.nearest_first(&mut servers);
         self.suspects_last(&mut servers);
@@ -402,7 +402,7 @@ impl Snapshot {
         self.suspects_last(servers);
     }
 
-    pub(crate) fn suspects_last(&self, servers: &mut [ServerIndex]) {
+    pub fn suspects_last(&self, servers: &mut [ServerIndex]) {
         let mut suspects = lock(&self.suspects);
         if !suspects.is_empty() {
             let now = Instant::now();
@@ -412,7 +412,7 @@ impl Snapshot {
     }
 
     /// Suspects a server that did not answer, and resolves its name again.
-    pub(crate) fn suspect(&self, server: ServerIndex) {
+    pub fn suspect(&self, server: ServerIndex) {
         self.addresses.look_again(server);
         self.suspect_for(server, SUSPICION);
     }

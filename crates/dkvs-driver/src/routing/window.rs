@@ -54,7 +54,7 @@ const GROWTH_MIN: f64 = 1.0 / 32.0;
 const BUSY_MEMORY: Duration = Duration::from_secs(1);
 
 /// The window and the queue for one kind of operation: reads or writes.
-pub(crate) struct Window {
+pub struct Window {
     state: Mutex<WindowState>,
     /// Runs the queue's timer, because the callers' threads may have no timers.
     pub(crate) runtime: Handle,
@@ -64,11 +64,11 @@ pub(crate) struct Window {
 }
 
 /// A slot in the window, released on drop.
-pub(crate) struct WindowPermit {
+pub struct WindowPermit {
     window: Option<Arc<Window>>,
     is_only: bool,
     /// When the operation's timeout begins.
-    pub(crate) start: Instant,
+    pub start: Instant,
     has_failed: bool,
 }
 
@@ -143,7 +143,7 @@ impl Window {
     }
 
     /// Acquires a slot for an operation that starts at `now`.
-    pub(crate) async fn enter(
+    pub async fn enter(
         self: &Arc<Self>,
         now: Instant,
         timeout: Duration,
@@ -255,13 +255,13 @@ impl Window {
 
 impl WindowPermit {
     /// Whether no other operation of its kind was in flight when the permit was granted.
-    pub(crate) fn is_only(&self) -> bool {
+    pub fn is_only(&self) -> bool {
         self.is_only
     }
 
     /// Notes whether the operation has failed because of an outage or overload. A register that a long step has
     /// reserved is neither.
-    pub(crate) fn failed(&mut self, error: &Error) {
+    pub fn failed(&mut self, error: &Error) {
         let is_held = matches!(error, Error::Unavailable(report) if report.is_held());
         self.has_failed = !is_held
             && matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Unknown | ErrorKind::Overloaded);

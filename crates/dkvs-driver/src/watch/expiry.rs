@@ -7,13 +7,13 @@
 
 use dkvs_core::causal::hlc::WallMs;
 
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::quorum_keys::got::Got;
 
 /// Correct clocks differ by less than this.
 const CLOCK_ERROR_MS: u64 = 2_000;
 
-impl Client {
+impl Driver {
     /// The latest time that a correct clock can show now. A value that expires after it is certainly still alive.
     pub(super) fn expiry_horizon(&self) -> WallMs {
         self.wall_ms().saturating_add(CLOCK_ERROR_MS)

@@ -21,7 +21,7 @@ use super::order::Order;
 use super::session::Registration;
 use super::shared::{Feed, FeedStatus};
 use super::state::{KeyState, State, agree, version_of};
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::Error;
 use crate::failure_reason::FailureReason;
 use crate::lock;
@@ -41,7 +41,7 @@ pub(super) const OUTAGE_MIN: Duration = Duration::from_secs(10);
 const LINGER: Duration = Duration::from_secs(1);
 
 pub(super) struct FeedTask {
-    client: Client,
+    driver: Driver,
     feed: Arc<Feed>,
     placement: Option<Placement>,
     read_at: Option<Instant>,
@@ -70,9 +70,9 @@ enum FeedVerdict {
 }
 
 impl FeedTask {
-    pub(super) fn new(client: Client, feed: Arc<Feed>) -> Self {
+    pub(super) fn new(driver: Driver, feed: Arc<Feed>) -> Self {
         Self {
-            client,
+            driver,
             feed,
             placement: None,
             read_at: None,
@@ -99,7 +99,7 @@ impl FeedTask {
 
     /// Leaves the registry once no watcher is left. Returns whether it has left.
     fn leave_if_unwatched(&mut self) -> bool {
-        let mut registry = lock(&self.client.watching().registry);
+        let mut registry = lock(&self.driver.watching().registry);
         let status = lock(&self.feed.status);
         let linger =
             if self.feed.topic.is_reply_only() || status.outage.is_some() { Duration::ZERO } else { LINGER };
@@ -112,11 +112,11 @@ impl FeedTask {
     }
 
     fn follow_ring(&mut self) {
-        let snapshot = self.client.snapshot();
+        let snapshot = self.driver.snapshot();
         if self.placement.as_ref().is_none_or(|placement| !Arc::ptr_eq(&placement.snapshot, &snapshot)) {
             // The old placement is dropped first, so that its notices are cleared before any new one arrives.
             self.placement = None;
-            self.placement = Placement::new(&self.client, &self.feed, snapshot);
+            self.placement = Placement::new(&self.driver, &self.feed, snapshot);
         }
     }
 
@@ -133,7 +133,7 @@ impl FeedTask {
                     current,
                     &status.notices,
                     self.feed.topic.is_reply_only(),
-                    self.client.expiry_horizon(),
+                    self.driver.expiry_horizon(),
                 )
             };
             match self.placement.as_ref().map_or(FeedVerdict::Doubtful(PAUSE_MAX), judge) {
@@ -168,11 +168,11 @@ impl FeedTask {
             status.is_read_wanted = false;
             status.current.clone()
         };
-        let mut read = self.client.read_topic(&self.feed.topic, current.as_deref()).await;
+        let mut read = self.driver.read_topic(&self.feed.topic, current.as_deref()).await;
         let is_outage = self.failing_since.is_some_and(|since| since.elapsed() >= OUTAGE_MIN);
         if is_outage
             && read.as_ref().is_err_and(Error::is_refusal_of_ring)
-            && self.client.is_cluster_replaced().await
+            && self.driver.is_cluster_replaced().await
         {
             read =
                 Err(Error::Connect { server: "the cluster".into(), reason: FailureReason::ClusterReplaced });
@@ -217,7 +217,7 @@ impl FeedTask {
         if next.version.events != current.version.events || has_quorum(next) {
             return true;
         }
-        !has_quorum(current) && !is_premature(&next.got, self.client.expiry_horizon())
+        !has_quorum(current) && !is_premature(&next.got, self.driver.expiry_horizon())
     }
 }
 
@@ -236,7 +236,7 @@ fn publish(feed: &Feed, status: &mut FeedStatus, next: Option<State>, outage: Op
 impl Placement {
     /// Registers the feed with the key's owners. `None` if the servers have not met, or the key's quorum is
     /// not known yet.
-    fn new(client: &Client, feed: &Arc<Feed>, snapshot: Arc<Snapshot>) -> Option<Self> {
+    fn new(driver: &Driver, feed: &Arc<Feed>, snapshot: Arc<Snapshot>) -> Option<Self> {
         let ring = Some(&snapshot.ring).filter(|ring| ring.features().has_met())?;
         let (partition, quorums) = match &feed.topic.interest {
             Interest::Key(key) => {
@@ -249,7 +249,7 @@ impl Placement {
             Some(quorums) => Slots::of(ring, partition, quorums, None).owners().collect(),
             None => ring.group(partition).owners.clone(),
         };
-        let registration = Registration::new(client, feed, ring.id(), owners);
+        let registration = Registration::new(driver, feed, ring.id(), owners);
         Some(Self { snapshot, partition, quorums, registration })
     }
 

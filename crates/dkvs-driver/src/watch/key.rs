@@ -23,7 +23,7 @@ use super::shared::Topic;
 use super::state::{KeyState, State};
 use super::subscription::Subscription;
 use super::{Watch, Watcher};
-use crate::client::{Client, silent};
+use crate::driver::{Driver, silent};
 use crate::error::{Error, OwnerReport};
 use crate::failure_reason::FailureReason;
 use crate::into_bytes::IntoBytes;
@@ -38,8 +38,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// A quorum key, with the quorum settings for its reads.
-pub(crate) struct WatchedKey {
-    pub(crate) client: Client,
+pub struct WatchedKey {
+    pub(crate) driver: Driver,
     pub(crate) key: Bytes,
     pub(crate) chosen: Chosen,
 }
@@ -62,16 +62,8 @@ struct Seen {
     may_be_lost: bool,
 }
 
-impl Client {
-    /// The key's present state, and then each later one: after a write, a deletion or an expiry. It is short for
-    /// [`Get::watch`](crate::Get::watch).
-    pub fn watch<K>(&self, key: impl IntoBytes<K>) -> Watch<Got> {
-        self.get(key).watch()
-    }
-}
-
 impl WatchedKey {
-    pub(crate) fn watch(self, after: Option<Cursor>) -> Watch<Got> {
+    pub fn watch(self, after: Option<Cursor>) -> Watch<Got> {
         Watch::of(KeyWatcher { watched: self, after, shown: None })
     }
 
@@ -94,12 +86,12 @@ impl WatchedKey {
             timeout(time.saturating_sub(start.elapsed()), self.catch_up(&mut subscription, &seen)).await;
         let state = caught_up.map_err(|_| not_arrived(time))??;
         let got = &state.key().got;
-        self.client.check_kind(got.kind()).map(|()| got.clone())
+        self.driver.check_kind(got.kind()).map(|()| got.clone())
     }
 
     fn subscribe(&self) -> Result<Subscription, Error> {
-        self.client.check_key(&self.key)?;
-        self.client.subscribe(&Topic { interest: Interest::Key(self.key.clone()), chosen: self.chosen }, None)
+        self.driver.check_key(&self.key)?;
+        self.driver.subscribe(&Topic { interest: Interest::Key(self.key.clone()), chosen: self.chosen }, None)
     }
 
     /// Waits until the feed is no older than what was seen.
@@ -131,7 +123,7 @@ impl WatchedKey {
         let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
         loop {
             sleep(backoff.pause()).await;
-            let got = self.client.read_all_owners(&self.key, self.chosen).await;
+            let got = self.driver.read_all_owners(&self.key, self.chosen).await;
             match got.map(|got| StateVersion::of(&got).against(&seen.version)) {
                 Ok(Order::Same | Order::Later) => return,
                 Ok(Order::Unproven) if !seen.is_hinted => return,
@@ -144,16 +136,16 @@ impl WatchedKey {
     /// Asks a server whether the context is valid for this key. Only servers can distinguish another key's context from
     /// one whose writes tombstone GC has erased.
     async fn check(&self, context: &Context) -> Result<(), Error> {
-        let snapshot = &self.client.snapshot();
+        let snapshot = &self.driver.snapshot();
         let start = Instant::now();
         if !snapshot.ring.features().has_met() {
             return Ok(());
         }
-        let deadline = start + self.client.timeout();
+        let deadline = start + self.driver.timeout();
         let ask = |server| async move {
             let request =
                 ClientRequest::CheckContext { key: self.key.clone(), context: Token(context.0.clone()) };
-            let call = self.client.call_extended(
+            let call = self.driver.call_extended(
                 snapshot,
                 server,
                 request,
@@ -184,7 +176,7 @@ impl Watcher for KeyWatcher {
         };
         let seen = Seen { may_be_lost: true, ..Seen::of(after)? };
         // The timeout leaves time for a read to fail first, because its error is more informative.
-        let time = wait_max + self.watched.client.timeout();
+        let time = wait_max + self.watched.driver.timeout();
         let caught_up = timeout(time, self.watched.catch_up(&mut subscription, &seen)).await;
         let state = caught_up.map_err(|_| not_arrived(time))??;
         self.shown = Some(seen.counted_in(state.key()));
@@ -193,10 +185,10 @@ impl Watcher for KeyWatcher {
 
     fn show(&mut self, state: &State) -> Result<Option<Got>, Error> {
         let KeyState { got, version } = state.key();
-        self.watched.client.check_kind(got.kind())?;
+        self.watched.driver.check_kind(got.kind())?;
         if let Some(shown) = &self.shown
             && version.against(shown) == Order::Same
-            && surely_live(got, self.watched.client.expiry_horizon()) <= shown.live
+            && surely_live(got, self.watched.driver.expiry_horizon()) <= shown.live
         {
             return Ok(None);
         }

@@ -17,19 +17,19 @@
 
 // The watchers of quorum keys. Those of registers are in `register/watch.rs`.
 mod cursor;
-pub(crate) mod key;
-pub(crate) mod subscription;
+pub mod key;
+pub mod subscription;
 
 // Feeds, and the rules for their states.
 mod expiry;
 mod feed;
 mod order;
 mod reads;
-pub(crate) mod state;
+pub mod state;
 
 // The owners' sessions, and the registry of feeds and sessions.
 mod session;
-pub(crate) mod shared;
+pub mod shared;
 
 use std::pin::Pin;
 use std::sync::Arc;

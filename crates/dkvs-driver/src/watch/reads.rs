@@ -8,7 +8,7 @@ use dkvs_proto::message::watch::Interest;
 use super::order::Order;
 use super::shared::Topic;
 use super::state::{KeyState, State};
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::Error;
 use crate::quorum_keys::got::Got;
 use crate::routing::snapshot::{Chosen, Snapshot};
@@ -32,7 +32,7 @@ impl Snapshot {
     }
 }
 
-impl Client {
+impl Driver {
     /// Reads a topic. `None` if that finds nothing later than `current`.
     pub(super) async fn read_topic(
         &self,

@@ -20,7 +20,7 @@ use dkvs_proto::message::{Answer, Refusal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::shared::{Feed, Owner, SessionKeys};
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::QuorumKind;
 use crate::lock;
 
@@ -36,14 +36,14 @@ const REMOVAL_DELAY: Duration = Duration::from_millis(200);
 
 /// Keeps a feed in the sessions of some owners until it is dropped.
 pub(super) struct Registration {
-    client: Client,
+    driver: Driver,
     ring: RingId,
     pub(super) owners: Vec<ServerIndex>,
     id: u64,
 }
 
 struct Session {
-    client: Client,
+    driver: Driver,
     owner: Owner,
     backoff: Backoff,
 }
@@ -58,14 +58,14 @@ enum SessionEnd {
 }
 
 impl Registration {
-    pub(super) fn new(client: &Client, feed: &Arc<Feed>, ring: RingId, owners: Vec<ServerIndex>) -> Self {
-        let mut registry = lock(&client.watching().registry);
+    pub(super) fn new(driver: &Driver, feed: &Arc<Feed>, ring: RingId, owners: Vec<ServerIndex>) -> Self {
+        let mut registry = lock(&driver.watching().registry);
         let id = registry.next_id();
         for &server in &owners {
             let keys = registry.sessions.entry((ring, server)).or_insert_with(|| {
-                client.spawn(
+                driver.spawn(
                     Session {
-                        client: client.clone(),
+                        driver: driver.clone(),
                         owner: (ring, server),
                         backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
                     }
@@ -76,13 +76,13 @@ impl Registration {
             keys.feeds.insert(id, feed.clone());
             keys.edited.notify_one();
         }
-        Self { client: client.clone(), ring, owners, id }
+        Self { driver: driver.clone(), ring, owners, id }
     }
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let mut registry = lock(&self.client.watching().registry);
+        let mut registry = lock(&self.driver.watching().registry);
         for &server in &self.owners {
             let Some(keys) = registry.sessions.get_mut(&(self.ring, server)) else { continue };
             if let Some(feed) = keys.feeds.remove(&self.id) {
@@ -101,7 +101,7 @@ impl Session {
     async fn run(mut self) {
         loop {
             let end = self.exchange().await;
-            let is_outdated = self.client.ring().id() != self.owner.0;
+            let is_outdated = self.driver.ring().id() != self.owner.0;
             self.with_keys(|keys| {
                 let is_full = matches!(end, SessionEnd::Full);
                 // The feeds whose keys were sent lose this owner's notice. A full owner or a new ring affects all
@@ -117,7 +117,7 @@ impl Session {
                 sleep(self.backoff.pause()).await;
                 self.backoff.grow();
             }
-            if let Entry::Occupied(keys) = lock(&self.client.watching().registry).sessions.entry(self.owner)
+            if let Entry::Occupied(keys) = lock(&self.driver.watching().registry).sessions.entry(self.owner)
                 && keys.get().feeds.is_empty()
             {
                 return drop(keys.remove());
@@ -128,7 +128,7 @@ impl Session {
     /// Runs one session at the owner.
     async fn exchange(&mut self) -> SessionEnd {
         let (ring, owner) = self.owner;
-        let session = lock(&self.client.watching().registry).next_id();
+        let session = lock(&self.driver.watching().registry).next_id();
         let mut last = Watch {
             ring,
             owner,
@@ -173,7 +173,7 @@ impl Session {
     /// Moves as many additions and removals of keys into a request as fit a datagram. Returns whether the request has
     /// any.
     fn fill(&self, request: &mut Watch) -> bool {
-        let mut left = self.client.endpoint().batch_capacity().bytes;
+        let mut left = self.driver.endpoint().batch_capacity().bytes;
         self.with_keys(|keys| {
             request.remove =
                 keys.removed.split_off(keys.removed.len().saturating_sub(left / size_of::<u64>() / 2));
@@ -205,18 +205,18 @@ impl Session {
     }
 
     async fn ask(&self, request: Watch, is_edit: bool) -> Result<Notices, SessionEnd> {
-        let client = &self.client;
-        let snapshot = self.client.snapshot();
+        let driver = &self.driver;
+        let snapshot = self.driver.snapshot();
         let server = self.owner.1;
         if snapshot.ring.id() != request.ring {
             return Err(SessionEnd::Lost);
         }
-        let silence = client.timeout().max(SILENCE_MIN);
+        let silence = driver.timeout().max(SILENCE_MIN);
         let options = CallOptions {
             silence: Some(silence),
             ..CallOptions::until(Instant::now() + PARKED_MAX + 2 * silence)
         };
-        let call = client
+        let call = driver
             .call(&snapshot, server, ClientRequest::Watch(request), options, true)
             .map_err(|_| SessionEnd::Lost)?;
         match call.parked(!is_edit).await.map(|answered| answered.answer) {
@@ -227,7 +227,7 @@ impl Session {
             Ok(Answer::Client(ClientAnswer::Failed(failure))) => {
                 let (_, error) = snapshot.failed(server, QuorumKind::Read, failure);
                 // The error is ignored: if following the ring fails, so do the reads of the feeds, and they report it.
-                let _ = Box::pin(client.follow(&snapshot, error, Instant::now() + silence)).await;
+                let _ = Box::pin(driver.follow(&snapshot, error, Instant::now() + silence)).await;
             }
             Ok(_) | Err(_) => snapshot.look_again(server),
         }
@@ -235,7 +235,7 @@ impl Session {
     }
 
     fn with_keys<A>(&self, work: impl FnOnce(&mut SessionKeys) -> A) -> A {
-        let mut registry = lock(&self.client.watching().registry);
+        let mut registry = lock(&self.driver.watching().registry);
         work(registry.sessions.get_mut(&self.owner).expect("only its task removes a session"))
     }
 }

@@ -42,7 +42,7 @@ pub(super) type Owner = (RingId, ServerIndex);
 
 /// What is watched, and with which quorum. The watchers of one topic share a feed.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Topic {
+pub struct Topic {
     pub(crate) interest: Interest,
     pub(crate) chosen: Chosen,
 }

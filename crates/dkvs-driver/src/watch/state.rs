@@ -12,23 +12,23 @@ use super::order::{Order, StateVersion};
 use crate::quorum_keys::got::Got;
 
 #[derive(Clone, Debug)]
-pub(crate) enum State {
+pub enum State {
     Key(Box<KeyState>),
     Register(RegisterState),
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct KeyState {
+pub struct KeyState {
     pub(super) got: Got,
     pub(super) version: StateVersion,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct RegisterState {
+pub struct RegisterState {
     /// 0 if it was never written, or its tombstone was collected.
-    pub(crate) version: u64,
+    pub version: u64,
     /// The encoded reply of the watched command.
-    pub(crate) reply: Bytes,
+    pub reply: Bytes,
 }
 
 impl RegisterState {
@@ -53,7 +53,7 @@ impl State {
         state
     }
 
-    pub(crate) fn register(&self) -> &RegisterState {
+    pub fn register(&self) -> &RegisterState {
         let Self::Register(state) = self else { unreachable!("a register's feed has no quorum key") };
         state
     }

@@ -8,21 +8,21 @@ use tokio::sync::Notify;
 use super::feed::FeedTask;
 use super::shared::{Feed, FeedStatus, Topic};
 use super::state::State;
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::{Error, too_many_waiters};
 use crate::lock;
 
-pub(crate) struct Subscription {
+pub struct Subscription {
     feed: Arc<Feed>,
     /// The feed's *edition*, a count of its changes, when [`Subscription::next`] last returned.
     edition: u64,
     _permit: Permit,
 }
 
-impl Client {
+impl Driver {
     /// Joins the topic's feed. A new feed begins with `known`, or else has no state until it is asked for a
     /// [fresh](Subscription::fresh) one.
-    pub(crate) fn subscribe(&self, topic: &Topic, known: Option<State>) -> Result<Subscription, Error> {
+    pub fn subscribe(&self, topic: &Topic, known: Option<State>) -> Result<Subscription, Error> {
         let _permit = self.watching().watchers.try_take(1).ok_or_else(|| too_many_waiters("the key"))?;
         let mut registry = lock(&self.watching().registry);
         let feed = registry.feeds.entry(topic.clone()).or_insert_with(|| {
@@ -66,7 +66,7 @@ impl Subscription {
     }
 
     /// Waits for news since the last call. The state may be the same, as at the end of an outage.
-    pub(crate) async fn next(&mut self) -> Result<Arc<State>, Error> {
+    pub async fn next(&mut self) -> Result<Arc<State>, Error> {
         let news = |status: &FeedStatus| {
             if status.edition <= self.edition {
                 return None;

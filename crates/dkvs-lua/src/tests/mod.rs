@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dkvs_resp::{Reply, Version};
 
-use super::{Host, STACK_LEN, Sandbox, Script};
+use dkvs_commands::transaction::STACK_LEN;
+
+use super::{Host, Sandbox, Script};
 
 /// Knows a few commands, and one for each type of reply.
 #[derive(Default)]

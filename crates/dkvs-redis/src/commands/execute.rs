@@ -183,5 +183,5 @@ fn slot(got: &Fetched, cluster: &Client) -> Slot {
     let value = got.last_write();
     // A read needs the time only to tell how long a value has left.
     let has_expiry = value.as_ref().is_some_and(|value| value.expires.is_some());
-    Slot::new(value, if has_expiry { cluster.wall_ms() } else { 0 })
+    Slot::new(value, if has_expiry { cluster.driver().wall_ms() } else { 0 })
 }

@@ -12,7 +12,8 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 
 use bytes::Bytes;
-use dkvs::{Client, Hit};
+use dkvs_driver::read::cache::entry::Hit;
+use dkvs::{Client};
 use dkvs_commands::{Class, Command, Reply as OperationReply, Slot};
 use dkvs_transaction::keyspace::Keyspace;
 use dkvs_transaction::reply_budget::{Charged, charge};
@@ -80,7 +81,7 @@ impl Connection {
             let Stage::Cached(read) = stage else { continue };
             let Some(hit) = read.hit.take() else { continue };
             // If a read must be repeated, later reads of its key must be too, or they could see an older value.
-            if stale.iter().any(|earlier| earlier.shares_key(footprint)) || !cluster.confirm(&hit) {
+            if stale.iter().any(|earlier| earlier.shares_key(footprint)) || !cluster.driver().confirm(&hit) {
                 *stage = Stage::Held(Box::new(read.held.clone()));
                 stale.push(footprint);
             }
@@ -105,7 +106,7 @@ impl Connection {
             Keyspace::Quorum if spec.needs_register() => None,
             Keyspace::Quorum => {
                 let QuorumChoice { n, r, scope, .. } = self.session.caller.quorum_choice;
-                let (hit, value) = cluster.find_last_write(key, n, r, scope)?;
+                let (hit, value) = cluster.driver().find_last_write(key, n, r, scope)?;
                 let answer = answer(spec, arguments, |command| Some(command.run(&mut Slot::new(value, 0))))?;
                 Some((hit, answer))
             }
@@ -114,15 +115,15 @@ impl Connection {
             Keyspace::Bundle(db) => {
                 let mut found = None;
                 let answer = answer(spec, arguments, |command| {
-                    let (hit, reply) = cluster.run_in_cached_bundle(*db, key, command)?;
+                    let (hit, reply) = cluster.driver().run_in_cached_bundle(*db, key, command)?;
                     found = Some(hit);
                     Some(reply)
                 })?;
                 Some((found?, answer))
             }
             Keyspace::Registers(db) => {
-                let hit = cluster.find_register(*db, key)?;
-                let answer = answer(spec, arguments, |command| cluster.run_on_hit(&hit, command))?;
+                let hit = cluster.driver().find_register(*db, key)?;
+                let answer = answer(spec, arguments, |command| cluster.driver().run_on_hit(&hit, command))?;
                 Some((hit, answer))
             }
         }
@@ -130,7 +131,7 @@ impl Connection {
 }
 
 async fn await_barriers(cluster: &Client, commands: &mut VecDeque<UnderWay>) {
-    poll_fn(|cx| cluster.poll_barriers(commands.iter_mut().filter_map(|command| command.hit()), cx)).await;
+    poll_fn(|cx| cluster.driver().poll_barriers(commands.iter_mut().filter_map(|command| command.hit()), cx)).await;
 }
 
 /// Runs the only operation of a command's plan through `run`. `None` if the cache cannot serve the command.

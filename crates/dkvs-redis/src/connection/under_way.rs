@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::Hit;
+use dkvs_driver::read::cache::entry::Hit;
 use dkvs_metrics::Permit;
 use dkvs_resp::Version;
 use dkvs_transaction::failure::Failure;

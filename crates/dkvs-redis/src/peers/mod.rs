@@ -122,7 +122,7 @@ impl Peers {
     /// Fails until the servers have met.
     pub(crate) async fn check_protocol(&self) -> Result<(), Failure> {
         if !self.cluster.has_registers() {
-            self.cluster.await_protocol().await.map_err(|error| {
+            self.cluster.driver().await_protocol().await.map_err(|error| {
                 Failure::new(
                     FailureKind::Unavailable,
                     format!("TRYAGAIN pub/sub begins together with registers: {error}"),
@@ -141,8 +141,8 @@ impl Peers {
         }
         let is_first = outboxes.in_order.is_empty();
         let mut remote =
-            if self.cluster.has_registers() { self.cluster.remote_servers().0 } else { Vec::new() };
-        let own = self.cluster.own_servers();
+            if self.cluster.has_registers() { self.cluster.driver().remote_servers().0 } else { Vec::new() };
+        let own = self.cluster.driver().own_servers();
         // The servers after this one come first, so that each index is a distance along the list.
         remote.sort_by_key(|name| Some(name) < own.first());
         let mut left = std::mem::take(&mut outboxes.by_name);
@@ -270,8 +270,8 @@ impl Peers {
         if !self.cluster.ring().features().has_met() {
             return Err(Nameless::Unreachable);
         }
-        for server in self.cluster.own_servers() {
-            let answer = self.cluster.ask_front_end(&server, FrontEndAsk::Subscribers(Vec::new())).await;
+        for server in self.cluster.driver().own_servers() {
+            let answer = self.cluster.driver().ask_front_end(&server, FrontEndAsk::Subscribers(Vec::new())).await;
             if answer.ok_or(Nameless::Unknown)? != FrontEndAnswer::Absent {
                 return Ok(self.own_name.get_or_init(|| server.to_string()).clone());
             }
@@ -320,7 +320,7 @@ impl Peers {
         let outboxes = self.follow_ring();
         let up = outboxes.iter().filter(|outbox| outbox.peer().is_up());
         join_all(up.map(|outbox| async {
-            (outbox.server.clone(), self.cluster.ask_front_end(&outbox.server, ask.clone()).await)
+            (outbox.server.clone(), self.cluster.driver().ask_front_end(&outbox.server, ask.clone()).await)
         }))
         .await
     }
@@ -349,7 +349,7 @@ impl Peers {
         servers: impl Iterator<Item = &'a ServerName>,
     ) -> bool {
         self.follow_ring();
-        let own = self.cluster.own_servers();
+        let own = self.cluster.driver().own_servers();
         let outboxes = lock(&self.outboxes);
         let mut unprobed = None;
         for server in servers.take_while(|server| !own.contains(server)) {

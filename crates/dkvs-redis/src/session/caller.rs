@@ -59,12 +59,12 @@ impl Caller {
 
     /// The cluster's time, in Unix milliseconds.
     pub(crate) fn now(&self) -> i64 {
-        time::of_cluster(&self.front_end.cluster)
+        time::of_cluster(self.front_end.cluster.driver())
     }
 
     /// The latest time that has surely passed, in Unix milliseconds.
     pub(crate) fn passed(&self) -> i64 {
-        i64::try_from(self.front_end.cluster.earliest_ms()).unwrap_or(i64::MAX)
+        i64::try_from(self.front_end.cluster.driver().earliest_ms()).unwrap_or(i64::MAX)
     }
 
     /// Starts a read, whether or not the future is polled.

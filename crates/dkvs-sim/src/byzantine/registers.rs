@@ -58,7 +58,7 @@ impl Byzantine {
         let (ring, name, random) = (self.ring, self.register(), &mut self.random);
         let owner = self.shared.addresses.iter().position(|address| *address == to).unwrap_or(0);
         let owner = ServerIndex::new(*pick(&[u16::try_from(owner).unwrap_or(0), u16::MAX], random));
-        let add = dkvs::register::Command::Add { by: i64::MAX, ttl_ms: Some(u64::MAX) }.encode();
+        let add = dkvs_commands::Command::Add { by: i64::MAX, ttl_ms: Some(u64::MAX) }.encode();
         let command = pick(&[add, Bytes::new(), Bytes::from_static(b"\xff\xff")], random).clone();
         let op = OpId { client: 7, sequence: *pick(&[0, 7, u64::MAX], random) };
         let (acknowledged, sent_ms) = (*pick(&[0, u64::MAX], random), *pick(&[0, u64::MAX], random));

@@ -5,7 +5,9 @@
 
 use bytes::Bytes;
 use dkvs::register::Kind;
-use dkvs::{Durability, RunChange, RunOutcome};
+use dkvs_driver::front_end::write_run::RunChange;
+use dkvs_proto::message::run::RunOutcome;
+use dkvs::{Durability};
 use dkvs_core::causal::record::OpId;
 
 use super::{Recorded, Worker, value};
@@ -35,9 +37,9 @@ impl Recorded {
         name: u64,
     ) -> RunOutcome {
         let new =
-            |bytes| dkvs::NewValue { kind: Kind::STRING, bytes, expires: None, written: None, above: 0 };
+            |bytes| dkvs_proto::message::run::NewValue { kind: Kind::STRING, bytes, expires: None, written: None, above: 0 };
         let change = RunChange { key, value: bytes.map(new), name: Some(name.into()) };
-        self.client.write_run(db, vec![change], Durability::default()).await[0]
+        self.client.driver().write_run(db, vec![change], Durability::default()).await[0]
     }
 }
 

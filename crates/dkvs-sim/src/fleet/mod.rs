@@ -145,9 +145,9 @@ impl Fleet {
         let (local, stop) = (address(number, FRONT_END), CancellationToken::new());
         let config = ClientConfig { endpoint, seed: Some(self.seed + 1), ..ClientConfig::default() };
         let client = Client::with_socket(self.network.port(local), (*ring).clone(), addresses, None, config)?;
-        client.link_locally(vec![(name(number), server.local())]).await;
-        client.set_wall_clock(server.cluster_clock());
-        client.set_earliest_clock(server.earliest_clock());
+        client.driver().link_locally(vec![(name(number), server.local())]).await;
+        client.driver().set_wall_clock(server.cluster_clock());
+        client.driver().set_earliest_clock(server.earliest_clock());
         redis.inbox.watch(vec![server.metrics()]);
         let (connections, accepted) = mpsc::unbounded();
         let accepted = accepted.map(move |stream| Ok((Box::new(stream) as Box<dyn ByteStream>, local)));

@@ -1,6 +1,6 @@
 //! The caches of reads, and the change logs that confirm them.
 
-use dkvs::ReadCacheConfig;
+use dkvs_driver::read::cache::ReadCacheConfig;
 use rand::RngExt;
 
 use crate::seed::{self, pick};

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dkvs::register::PageMemory;
+use dkvs_driver::register::PageMemory;
 use dkvs_cluster::{AskFrontEnd, Server};
 use dkvs_commands::tree::StepLimits;
 use dkvs_core::causal::hlc::WallMs;
@@ -96,8 +96,8 @@ pub(crate) async fn run(
         let number = u64::from(shared.recorder.new_redis_number());
         let recorded = Recorded::with_clock(shared.clone(), host, number, server.cluster_clock()).await?;
         let client = recorded.client().clone();
-        client.enable_read_cache(shared.plan.read_cache.config());
-        client.link_locally(vec![(shared.ring.servers()[me].name.clone(), server.local())]).await;
+        client.driver().enable_read_cache(shared.plan.read_cache.config());
+        client.driver().link_locally(vec![(shared.ring.servers()[me].name.clone(), server.local())]).await;
         let machine = Arc::new(SimMachine {
             clock: wall_clock(&shared.servers[host].clock),
             random: Mutex::new(seed::random(shared.plan.seed, "front end", number)),

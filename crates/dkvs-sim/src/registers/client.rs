@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::RunOutcome;
+use dkvs_proto::message::run::RunOutcome;
 use dkvs::register::{Change, OperationId, Register, RegisterError};
 
 use crate::checkers::registers::{Condition, Operation, Outcome, Request, Value};

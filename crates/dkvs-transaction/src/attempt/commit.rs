@@ -16,12 +16,14 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::forecast::{Forecast, SnapshotSource};
-use super::snapshot::stays_whole;
-use super::{HOLD_MS, Reservation, Transaction, TransactionRun};
-use crate::error::Error;
-use crate::failure_reason::FailureReason;
-use crate::register::id::PendingChange;
-use crate::register::shared::ProposerHint;
+use dkvs_commands::tree::PageLimits;
+use dkvs_core::register::Kind;
+use dkvs_proto::page::Descriptor;
+use super::{HOLD_MS, Reservation, RegisterTransaction, TransactionRun};
+use dkvs_driver::error::Error;
+use dkvs_driver::failure_reason::FailureReason;
+use dkvs_driver::register::id::PendingChange;
+use dkvs_driver::register::shared::ProposerHint;
 
 /// The time of this many short runs is not charged to the timeout, which should bound only the wait for the cluster.
 const UNTIMED_RUNS: usize = 3;
@@ -35,7 +37,7 @@ pub(super) struct Commit {
     _waiting: Option<PendingChange>,
 }
 
-impl Transaction {
+impl RegisterTransaction {
     /// Ends a run, and commits the value in `slot` if the run has changed it. Returns the register's version if the run
     /// has taken effect, and `None` if it has to be repeated.
     ///
@@ -103,7 +105,7 @@ impl Transaction {
             reader.note_bundle(value.as_ref());
         }
         let can_guess = if let Command::Graft(page_commit) = command {
-            if let Some(memory) = self.register.client.registers().page_memory.get() {
+            if let Some(memory) = self.register.driver.registers().page_memory.get() {
                 page_commit.update_cache(&memory.cache);
             }
             // If this run has fetched pages, the next one will probably lack some too, and then needs a read anyway.
@@ -153,12 +155,12 @@ impl Transaction {
             return Err(Error::Rejected(CommandError::ChangeTooLarge));
         }
         let has_company = self.enter_window().await?;
-        let client = &self.register.client;
+        let driver = &self.register.driver;
         let (stamp, _waiting) = match &mut run.reservation {
             Some(Reservation { stamp, waiting, .. }) => {
-                (Stamp { sent_ms: client.wall_ms(), ..*stamp }, waiting.take())
+                (Stamp { sent_ms: driver.wall_ms(), ..*stamp }, waiting.take())
             }
-            None => client.commit_stamp(&self.register.name),
+            None => driver.commit_stamp(&self.register.name),
         };
         let command = self.encode_commit(run, command);
         // `has_your_time` is a placeholder: each attempt sets it according to whether it goes to the owner that
@@ -217,3 +219,11 @@ impl Transaction {
         Ok(Some(stored.version))
     }
 }
+
+/// Whether the proposer stores this value unchanged, without splitting it into pages. Otherwise the client cannot guess
+/// it: without a page commit, only the proposer knows the ids of the new pages.
+fn stays_whole(value: &Value) -> bool {
+    value.kind == Kind::STRING
+        || (Descriptor::of(value).is_none() && value.bytes.len() <= PageLimits::default().flat_len_max)
+}
+

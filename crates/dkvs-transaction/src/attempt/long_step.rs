@@ -17,12 +17,12 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::forecast::SnapshotSource;
-use super::{Reservation, Transaction, TransactionRun};
-use crate::error::Error;
-use crate::register::pages::reader::PageReader;
-use crate::register::pages::upload::Receivers;
-use crate::register::propose::Executed;
-use crate::register::{Register, nonsense};
+use super::{Reservation, RegisterTransaction, TransactionRun};
+use dkvs_driver::error::Error;
+use dkvs_driver::register::pages::reader::PageReader;
+use dkvs_driver::register::pages::upload::Receivers;
+use dkvs_driver::register::propose::Executed;
+use dkvs_driver::register::{RegisterDriver, nonsense};
 
 /// If this client dies, other writers wait this long. A proposer allows no more.
 const LONG_HOLD_MS: u16 = 2_000;
@@ -35,7 +35,7 @@ const PIN_PAUSE: Duration = Duration::from_secs(1);
 
 /// The state of one long run.
 pub(super) struct LongRunState {
-    register: Register,
+    register: RegisterDriver,
     /// The owners that receive the uploads, and the id of their pin, which no page has. The first upload sets both.
     upload: Option<(Receivers, PageId)>,
     pinned_at: Instant,
@@ -44,7 +44,7 @@ pub(super) struct LongRunState {
     renewals: Option<oneshot::Sender<()>>,
 }
 
-impl Transaction {
+impl RegisterTransaction {
     /// The pages on which a long run begins.
     ///
     /// # Errors
@@ -85,7 +85,7 @@ impl Transaction {
 
 impl LongRunState {
     /// Begins to renew the run's reservation, if it has one.
-    pub(super) fn start(register: &Register, run: &TransactionRun) -> Self {
+    pub(super) fn start(register: &RegisterDriver, run: &TransactionRun) -> Self {
         let mut step =
             Self { register: register.clone(), upload: None, pinned_at: Instant::now(), renewals: None };
         if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {
@@ -99,7 +99,7 @@ impl LongRunState {
         let register = self.register.clone();
         let (renewals, mut ended) = oneshot::channel();
         self.renewals = Some(renewals);
-        self.register.client.spawn(async move {
+        self.register.driver.spawn(async move {
             // A renewal is never given up halfway, or it might reserve the register after the release.
             while matches!(reserved.outcome, Outcome::Reserved { version: held, .. } if held == version)
                 && timeout(RENEWAL_PAUSE, &mut ended).await.is_err()
@@ -130,7 +130,7 @@ impl LongRunState {
         let (receivers, pin) = match &mut self.upload {
             Some(upload) => upload,
             None => {
-                let pin = self.register.client.page_ids().next(0);
+                let pin = self.register.driver.page_ids().next(0);
                 self.upload.insert((Receivers::of(&self.register).await?, pin))
             }
         };

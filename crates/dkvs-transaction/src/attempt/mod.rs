@@ -23,42 +23,43 @@
 //! [`read`] takes the snapshot, and [`commit`] ends the run. Both follow the [`StepKind`].
 //!
 //! # Invariants
-//! - A snapshot has the value and the time of a moment after [`Transaction::read`] was called. A guess has only the
+//! - A snapshot has the value and the time of a moment after [`RegisterTransaction::read`] was called. A guess has only the
 //!   client's own time.
 //! - A run that changes nothing takes effect at that moment. So it is never valid on a guess.
 //! - A run that changes the value takes effect at its commit, which proves that the snapshot was still current.
 //! - The proposer adds a grace period to a new expiry, for clocks that differ, unless the run took its time from that
 //!   proposer.
 
+mod command;
 mod commit;
-pub(super) mod forecast;
+pub mod forecast;
 mod long_step;
 mod read;
-pub(super) mod snapshot;
 
 use dkvs_commands::transaction::{Miss, RunPages, StepKind};
 use dkvs_core::register::state::Stamp;
 use dkvs_proto::message::register::Action;
 use tokio::time::Instant;
 
+pub use self::command::run_command;
 use self::commit::Commit;
 use self::forecast::{Forecast, SnapshotSource};
 use self::long_step::LongRunState;
-use super::id::PendingChange;
-use super::pages::reader::PageReader;
-use super::propose::Executed;
-use super::shared::ProposerHint;
-use super::{Register, nonsense};
-use crate::error::{Error, QuorumKind};
-use crate::routing::window::WindowPermit;
+use dkvs_driver::register::id::PendingChange;
+use dkvs_driver::register::pages::reader::PageReader;
+use dkvs_driver::register::propose::Executed;
+use dkvs_driver::register::shared::ProposerHint;
+use dkvs_driver::register::{RegisterDriver, nonsense};
+use dkvs_driver::error::{Error, QuorumKind};
+use dkvs_driver::routing::window::WindowPermit;
 
 /// How long the first reservation lasts. Each conflict doubles it, to at least twice the time of the run.
 const HOLD_MS: u16 = 100;
 
 /// A transaction under way. Call [`read`](Self::read), [`run`](Self::run) and [`end`](Self::end) in that order, and
 /// repeat until `end` returns a version.
-pub struct Transaction {
-    register: Register,
+pub struct RegisterTransaction {
+    register: RegisterDriver,
     kind: StepKind,
     /// Where the next run gets its snapshot. After the last run, this is advice for the register's next transaction.
     forecast: Forecast,
@@ -102,13 +103,12 @@ struct Reservation {
     waiting: Option<PendingChange>,
 }
 
-impl Register {
+impl RegisterTransaction {
     /// Begins a transaction. Its timeout runs from now.
-    #[doc(hidden)]
     #[must_use]
-    pub fn transaction(&self, forecast: Forecast) -> Transaction {
-        Transaction {
-            register: self.clone(),
+    pub fn new(register: RegisterDriver, forecast: Forecast) -> Self {
+        Self {
+            register,
             kind: StepKind::Short,
             is_contended: matches!(forecast.source, SnapshotSource::Reservation),
             forecast,
@@ -121,9 +121,7 @@ impl Register {
             undecided: None,
         }
     }
-}
 
-impl Transaction {
     /// Whether the outcome of the last run is unknown, and [`repeat`](Self::repeat) may yet learn it.
     #[must_use]
     pub fn is_undecided(&self) -> bool {
@@ -137,7 +135,6 @@ impl Transaction {
     }
 
     /// Like [`into_forecast`](Self::into_forecast), for a caller that cannot give the transaction up.
-    #[doc(hidden)]
     pub fn take_forecast(&mut self) -> Forecast {
         std::mem::take(&mut self.forecast)
     }
@@ -198,10 +195,10 @@ impl Transaction {
     /// Acquires a slot in the write window, unless the transaction has one. Returns whether other writes were in
     /// flight.
     async fn enter_window(&mut self) -> Result<bool, Error> {
-        let Register { client, timeout, .. } = &self.register;
+        let RegisterDriver { driver, timeout, .. } = &self.register;
         let permit = match self.permit.take() {
             Some(permit) => permit,
-            None => client.window(QuorumKind::Write).enter(self.start, *timeout).await?,
+            None => driver.window(QuorumKind::Write).enter(self.start, *timeout).await?,
         };
         self.start = self.start.max(permit.start);
         Ok(!self.permit.insert(permit).is_only())
@@ -214,7 +211,7 @@ impl TransactionRun {
     }
 }
 
-impl std::fmt::Debug for Transaction {
+impl std::fmt::Debug for RegisterTransaction {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Transaction on {:?}", self.register)
     }

@@ -12,11 +12,11 @@ use futures::future::BoxFuture;
 
 use super::forecast::SnapshotSource;
 use super::long_step::{LongRunState, long_reservation};
-use super::snapshot::{RegisterSnapshot, with_clock};
-use super::{Reservation, Transaction, TransactionRun};
-use crate::error::Error;
-use crate::register::pages::reader::PageReader;
-use crate::register::{Register, nonsense};
+use dkvs_driver::register::snapshot::{RegisterSnapshot, with_clock};
+use super::{Reservation, RegisterTransaction, TransactionRun};
+use dkvs_driver::error::Error;
+use dkvs_driver::register::pages::reader::PageReader;
+use dkvs_driver::register::{RegisterDriver, nonsense};
 
 /// A snapshot as its source returns it: the value, its time, and the run that begins on them.
 struct Taken {
@@ -25,7 +25,7 @@ struct Taken {
     run: TransactionRun,
 }
 
-impl Transaction {
+impl RegisterTransaction {
     /// Takes a snapshot. A large collection comes as its descriptor.
     ///
     /// # Errors
@@ -35,10 +35,10 @@ impl Transaction {
             self.register.check()?;
             // This ends the renewals of a long run that was given up.
             self.run = None;
-            let Register { client, name, timeout, .. } = &self.register;
+            let RegisterDriver { driver, name, timeout, .. } = &self.register;
             let is_bundle = is_bundle(name);
-            let deadline = client.allow_for_start(self.start + *timeout);
-            client.with_registers(deadline).await?;
+            let deadline = driver.allow_for_start(self.start + *timeout);
+            driver.with_registers(deadline).await?;
             let source = std::mem::take(&mut self.forecast.source);
             let Taken { value, clock, mut run } = match (source, self.forecast.written) {
                 (SnapshotSource::Guess(value), Some(version)) => self.guess(value, version),
@@ -61,8 +61,8 @@ impl Transaction {
     }
 
     fn guess(&self, value: Option<Value>, version: u64) -> Taken {
-        let client = &self.register.client;
-        let clock = Reading { earliest: client.earliest_ms(), ..Reading::anonymous(client.wall_ms()) };
+        let driver = &self.register.driver;
+        let clock = Reading { earliest: driver.earliest_ms(), ..Reading::anonymous(driver.wall_ms()) };
         Taken { value, clock, run: TransactionRun::new(version, None) }
     }
 
@@ -76,7 +76,7 @@ impl Transaction {
 
     async fn reserve(&mut self) -> Result<Taken, Error> {
         self.enter_window().await?;
-        let (stamp, waiting) = self.register.client.commit_stamp(&self.register.name);
+        let (stamp, waiting) = self.register.driver.commit_stamp(&self.register.name);
         let action = match self.kind {
             StepKind::Short => Action::ReserveStored { op: stamp.op, hold_ms: self.hold_ms },
             StepKind::Long => long_reservation(stamp.op),

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use dkvs::register::Transaction as RegisterTransaction;
+use crate::attempt::RegisterTransaction;
 use dkvs_commands::tree::{LongRun, StepLimits};
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::front_end::LongStepReport;

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dkvs::{Client, EXPIRES_MAX, WallMs};
+use dkvs_driver::Driver;
+use dkvs_core::limits::EXPIRES_MAX;
+use dkvs_core::causal::hlc::WallMs;
 
 use crate::machine;
 
@@ -20,7 +22,7 @@ pub fn now() -> i64 {
 }
 
 /// The cluster's time in Unix milliseconds, as this process's server knows it.
-pub fn of_cluster(cluster: &Client) -> i64 {
+pub fn of_cluster(cluster: &Driver) -> i64 {
     i64::try_from(cluster.wall_ms()).unwrap_or(i64::MAX)
 }
 

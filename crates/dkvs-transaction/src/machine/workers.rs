@@ -5,7 +5,7 @@
 
 use std::sync::OnceLock;
 
-use dkvs_lua::STACK_LEN;
+use dkvs_commands::transaction::STACK_LEN;
 use dkvs_metrics::memory::{self, Share};
 use futures::FutureExt;
 use tokio::runtime::{Builder, Runtime};

@@ -21,7 +21,7 @@ pub(crate) mod eviction;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::BUNDLES;
+use dkvs_core::register::bundle::BUNDLES;
 use dkvs_core::eviction::EvictionGoal;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::oneshot::{self, error::TryRecvError};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::Forecast;
+use crate::attempt::forecast::Forecast;
 use dkvs_commands::{Command, Reply};
 use tokio::sync::oneshot;
 use tokio::time::sleep;

@@ -2,7 +2,8 @@
 
 use std::sync::atomic::Ordering;
 
-use dkvs::{Error, ErrorKind};
+use dkvs_driver::Error;
+use dkvs_driver::error::ErrorKind;
 use dkvs_proto::page::Descriptor;
 
 use super::Step;

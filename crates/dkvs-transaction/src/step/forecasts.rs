@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use dkvs::register::Forecast;
+use crate::attempt::forecast::Forecast;
 
 use crate::keyspace::RegisterName;
 

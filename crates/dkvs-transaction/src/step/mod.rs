@@ -9,7 +9,7 @@
 //!
 //! | after | it repeats | in | until |
 //! |---|---|---|---|
-//! | a page miss | the run, on the same snapshot | [`dkvs::register::PageReader::run`] | it has all its pages |
+//! | a page miss | the run, on the same snapshot | [`dkvs_driver::register::PageReader::run`] | it has all its pages |
 //! | an unknown outcome | the same commit, which is applied once | [`undecided`] | nobody waits for it |
 
 mod commit;
@@ -20,7 +20,8 @@ mod undecided;
 
 use std::sync::Arc;
 
-use dkvs::register::{RegisterSnapshot, Transaction as RegisterTransaction};
+use crate::attempt::RegisterTransaction;
+use dkvs_driver::register::RegisterSnapshot;
 use dkvs_commands::Reply;
 use dkvs_commands::transaction::Changes;
 use tokio::time::Instant;
@@ -90,13 +91,13 @@ impl<'a> Step<'a> {
             queue.name.register(&transactions.cluster, permit.as_ref().map(|permit| permit.timeout));
         let forecast = lock(&transactions.forecasts).take(&queue.name);
         let (transaction, runner) = match switch {
-            None => (register.unless_held().transaction(forecast), StepRunner::Short { _permit: permit }),
+            None => (RegisterTransaction::new(register.unless_held(), forecast), StepRunner::Short { _permit: permit }),
             Some(switch) => {
                 // A long step has memory of its own, and the long values of other keys must not wait for it.
                 drop(permit);
                 let long_step = transactions.long_steps.begin(switch).await;
                 let long_step = long_step.map_err(|failure| Next::failure(1, failure))?;
-                let mut transaction = register.transaction(forecast);
+                let mut transaction = RegisterTransaction::new(register, forecast);
                 transaction.make_long(queue.waiting[0].transaction.may_write());
                 (transaction, StepRunner::Long(long_step))
             }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dkvs::register::Transaction as RegisterTransaction;
+use crate::attempt::RegisterTransaction;
 use dkvs_commands::CommandError;
 use dkvs_commands::transaction::{Miss, ProcedureLimits, RunPages, StepKind};
 

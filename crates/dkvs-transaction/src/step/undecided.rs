@@ -8,8 +8,9 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use dkvs::register::Transaction as RegisterTransaction;
-use dkvs::{Error, QuorumReport};
+use crate::attempt::RegisterTransaction;
+use dkvs_driver::Error;
+use dkvs_driver::error::QuorumReport;
 use tokio::time::{Instant, sleep};
 
 use crate::RETRY_PAUSE;

@@ -34,12 +34,13 @@ use dkvs_proto::message::{Answer, Refusal};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::admin::request::call_admin_at;
-use crate::client::{Client, silent};
-use crate::error::{Error, OwnerReport, no_server};
-use crate::failure_reason::FailureReason;
-use crate::routing::follow::first_answer;
-use crate::routing::snapshot::Snapshot;
+use dkvs_driver::admin::request::call_admin_at;
+use crate::client::Client;
+use dkvs_driver::driver::silent;
+use dkvs_driver::error::{Error, OwnerReport, no_server};
+use dkvs_driver::failure_reason::FailureReason;
+use dkvs_driver::routing::follow::first_answer;
+use dkvs_driver::routing::snapshot::Snapshot;
 
 /// The default number of virtual nodes per server.
 pub const NODES_DEFAULT: u32 = 64;
@@ -140,7 +141,7 @@ impl Client {
         Box::pin(async move {
             loop {
                 self.refresh().await?;
-                let snapshot = self.snapshot();
+                let snapshot = self.driver.snapshot();
                 let elsewhere = Mutex::default();
                 let error = match self.cluster_on(&snapshot, &elsewhere).await {
                     Ok(status) => return Ok(status),
@@ -148,8 +149,8 @@ impl Client {
                 };
                 // The client's ring may be stale: the server that confirmed it may have missed the change in which the
                 // servers in `elsewhere` left.
-                self.follow_any(&snapshot, elsewhere.into_inner().unwrap_or_default()).await;
-                if self.snapshot().epoch <= snapshot.epoch {
+                self.driver.follow_any(&snapshot, elsewhere.into_inner().unwrap_or_default()).await;
+                if self.driver.snapshot().epoch <= snapshot.epoch {
                     return Err(error);
                 }
             }
@@ -215,7 +216,7 @@ impl Client {
                     }
                     Answer::Admin(AdminAnswer::Refused(refusal)) => {
                         if matches!(refusal, Refusal::WrongRing { ring } if ring != snapshot.ring.id()) {
-                            crate::lock(elsewhere).push(server);
+                            dkvs_driver::lock(elsewhere).push(server);
                         }
                         Err(OwnerReport::Failed(FailureReason::from(&refusal)))
                     }
@@ -225,7 +226,7 @@ impl Client {
                 }
             }
         };
-        let answer = first_answer(members(snapshot), self.config().silence_max, deadline, ask).await;
+        let answer = first_answer(members(snapshot), self.driver.config().silence_max, deadline, ask).await;
         answer.map_err(|reports| snapshot.unavailable(reports, start))
     }
 
@@ -255,7 +256,7 @@ impl Client {
     /// Tries one server after another until one accepts the command.
     async fn submit_command(&self, command: AdminRequest) -> Result<u64, Error> {
         let start = Instant::now();
-        let snapshot = self.snapshot();
+        let snapshot = self.driver.snapshot();
         let deadline = start + self.timeout().max(COMMAND_TIME_MIN);
         let mut failures = Vec::new();
         for server in members(&snapshot) {
@@ -305,9 +306,9 @@ impl Client {
         let to = snapshot.address_of(server).map_err(CallError::NoAddress)?;
         let ask = async |request, silence| {
             let options = CallOptions { silence: Some(silence), ..CallOptions::until(deadline) };
-            call_admin_at(self.endpoint(), to, request, snapshot.ring.has_datacenters(), options).await
+            call_admin_at(self.driver.endpoint(), to, request, snapshot.ring.has_datacenters(), options).await
         };
-        let silence_max = self.config().silence_max;
+        let silence_max = self.driver.config().silence_max;
         let answer = if let AdminRequest::Change(_) | AdminRequest::Recover { .. } = request {
             // An unanswered command has an unknown outcome, so a harmless request first checks that the server is up.
             match ask(AdminRequest::Ring, silence_max).await {

@@ -11,7 +11,7 @@ pub use dkvs_core::ring::servers::OwnCopies;
 use dkvs_core::ring::servers::{ServerEntry, ServerName, ServersFault, Zone};
 
 use crate::cluster;
-use crate::error::Error;
+use dkvs_driver::error::Error;
 
 /// Puts all servers in one datacenter. No key moves.
 ///

@@ -17,11 +17,11 @@ use futures::future::{join, join4};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::inspect::{Lag, Status};
-use crate::admin::request::has_met_another;
+use dkvs_driver::admin::request::has_met_another;
 use crate::client::Client;
-use crate::error::{Error, unexpected_answer};
-use crate::failure_reason::FailureReason;
-use crate::routing::snapshot::Snapshot;
+use dkvs_driver::error::{Error, unexpected_answer};
+use dkvs_driver::failure_reason::FailureReason;
+use dkvs_driver::routing::snapshot::Snapshot;
 
 /// How long a check waits for host names to resolve, and how often it polls meanwhile.
 const LOOKUP_TIME_MAX: Duration = Duration::from_millis(500);
@@ -56,7 +56,7 @@ impl Client {
         // checks again: first at once, and then after a new view has had time to spread.
         let mut pauses = [Duration::ZERO, VIEW_SPREADS].into_iter();
         loop {
-            let snapshot = self.snapshot();
+            let snapshot = self.driver.snapshot();
             let servers = self.health_on(&snapshot, timeout).await;
             let is_elsewhere = |server: &ServerHealth| {
                 server.health.as_ref().is_ok_and(|health| health.state == HealthState::OtherRing)
@@ -123,7 +123,7 @@ impl Client {
             |reason: FailureReason| Error::Connect { server: snapshot.name(server).to_string(), reason };
         let to = snapshot.address_of(server).map_err(|error| failed(error.to_string().into()))?;
         let request = Request::Admin(AdminRequest::health(snapshot.ring.id()));
-        match self.endpoint().call(to, &request, CallOptions::until(deadline)).await {
+        match self.driver.endpoint().call(to, &request, CallOptions::until(deadline)).await {
             Ok(Answer::Admin(AdminAnswer::Health(health))) => Ok(Ok(health)),
             Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => Ok(Err(refusal)),
             Ok(Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => {

@@ -17,38 +17,17 @@ pub use dkvs_proto::message::admin::{
 use dkvs_proto::message::client::Token;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use dkvs_driver::admin::request::{ServerRef, nonsense};
 use crate::client::Client;
-use crate::error::Error;
-use crate::into_bytes::IntoBytes;
-use crate::routing::snapshot::Snapshot;
+use dkvs_driver::error::Error;
+use dkvs_driver::into_bytes::IntoBytes;
+use dkvs_driver::routing::snapshot::Snapshot;
 
 /// The maximum bytes of keys and values in one page.
 const PAGE_LEN: u32 = 256 * 1024;
 
 /// A server's status, and the commit that it was built from if it reports that.
 type StatusWithCommit = (Status, Option<String>);
-
-/// The server to inspect, by name or by index in the current [ring](Client::ring). A membership change may change the
-/// index.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ServerRef {
-    /// The index in the current ring.
-    Index(ServerIndex),
-    /// The name.
-    Name(ServerName),
-}
-
-impl From<ServerIndex> for ServerRef {
-    fn from(server: ServerIndex) -> Self {
-        Self::Index(server)
-    }
-}
-
-impl From<&ServerName> for ServerRef {
-    fn from(server: &ServerName) -> Self {
-        Self::Name(server.clone())
-    }
-}
 
 /// The status of one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,11 +152,11 @@ impl Client {
     /// # Errors
     /// [`Error::Connect`] when it does not answer, or is not in the cluster.
     pub async fn status(&self, server: impl Into<ServerRef>) -> Result<Status, Error> {
-        let (snapshot, server) = self.find(server.into()).await?;
+        let (snapshot, server) = self.driver.find(server.into()).await?;
         let (status, _) = self.status_on(&snapshot, server).await?;
         if status.ring != snapshot.ring.id().to_string() {
-            let deadline = Instant::now() + self.config().silence_max;
-            let _ = timeout_at(deadline, self.outcome(&snapshot, server, deadline)).await;
+            let deadline = Instant::now() + self.driver.config().silence_max;
+            let _ = timeout_at(deadline, self.driver.outcome(&snapshot, server, deadline)).await;
         }
         Ok(status)
     }
@@ -185,7 +164,7 @@ impl Client {
     /// Fetches the status of all servers concurrently, in the order of the returned ring. A server that takes longer
     /// than `time_max` counts as down. If a server has a newer ring, the client adopts it and asks again.
     pub async fn statuses(&self, time_max: Duration) -> (Arc<Ring>, Vec<Result<Status, Error>>) {
-        let snapshot = self.snapshot();
+        let snapshot = self.driver.snapshot();
         let statuses = self.statuses_on(&snapshot, time_max).await;
         let id = snapshot.ring.id().to_string();
         let is_elsewhere = |status: &Result<Status, _>| status.as_ref().is_ok_and(|status| status.ring != id);
@@ -202,7 +181,7 @@ impl Client {
     /// # Errors
     /// [`Error::Connect`] when the server does not answer, or is not in the cluster.
     pub async fn lags(&self, server: impl Into<ServerRef>) -> Result<Vec<Lag>, Error> {
-        let (snapshot, server) = self.find(server.into()).await?;
+        let (snapshot, server) = self.driver.find(server.into()).await?;
         self.lags_on(&snapshot, server).await
     }
 
@@ -213,8 +192,8 @@ impl Client {
     /// [`Error::Connect`] when it does not answer.
     pub async fn page(&self, server: impl Into<ServerRef>, after: Option<Bytes>) -> Result<Page, Error> {
         let request = AdminRequest::Scan { after: after.map(Token), len_max: PAGE_LEN };
-        let (snapshot, server) = self.find(server.into()).await?;
-        let answer = self.ask_admin(&snapshot, server, request).await?;
+        let (snapshot, server) = self.driver.find(server.into()).await?;
+        let answer = self.driver.ask_admin(&snapshot, server, request).await?;
         let AdminAnswer::Page(page) = answer else { return Err(nonsense(&snapshot, server)) };
         Ok(read_page(page))
     }
@@ -230,24 +209,24 @@ impl Client {
         key: impl IntoBytes<K>,
     ) -> Result<KeyReport, Error> {
         let key = key.into_bytes();
-        self.check_key(&key)?;
+        self.driver.check_key(&key)?;
         let deadline = Instant::now() + self.timeout();
-        let (mut snapshot, mut server) = self.find(server.into()).await?;
+        let (mut snapshot, mut server) = self.driver.find(server.into()).await?;
         loop {
             let request = AdminRequest::Explain { ring: snapshot.ring.id(), key: key.clone() };
-            match self.ask_admin(&snapshot, server, request).await {
+            match self.driver.ask_admin(&snapshot, server, request).await {
                 Ok(AdminAnswer::Key(report)) => return Ok(report),
                 Ok(_) => return Err(nonsense(&snapshot, server)),
-                Err(error) => self.follow(&snapshot, error, deadline).await?,
+                Err(error) => self.driver.follow(&snapshot, error, deadline).await?,
             }
-            (snapshot, server) = self.find(ServerRef::Name(snapshot.name(server))).await?;
+            (snapshot, server) = self.driver.find(ServerRef::Name(snapshot.name(server))).await?;
         }
     }
 
     /// Refreshes the ring within `time_max`, and returns the new snapshot if the ring has changed.
     pub(crate) async fn newer_than(&self, snapshot: &Snapshot, time_max: Duration) -> Option<Arc<Snapshot>> {
         timeout(time_max, self.refresh()).await.ok()?.ok()?;
-        Some(self.snapshot()).filter(|newer| newer.ring.id() != snapshot.ring.id())
+        Some(self.driver.snapshot()).filter(|newer| newer.ring.id() != snapshot.ring.id())
     }
 
     async fn statuses_on(&self, snapshot: &Snapshot, time_max: Duration) -> Vec<Result<Status, Error>> {
@@ -270,7 +249,7 @@ impl Client {
     }
 
     async fn status_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<StatusWithCommit, Error> {
-        let answer = self.ask_admin(snapshot, server, AdminRequest::Status).await?;
+        let answer = self.driver.ask_admin(snapshot, server, AdminRequest::Status).await?;
         let AdminAnswer::Status(report) = answer else { return Err(nonsense(snapshot, server)) };
         let (version, commit) = match report.version.split_once('+') {
             Some((version, commit)) => (version.to_owned(), Some(commit.to_owned())),
@@ -280,12 +259,12 @@ impl Client {
     }
 
     pub(crate) async fn disk_capacity_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Option<u64> {
-        let answer = self.ask_admin(snapshot, server, AdminRequest::DiskCapacity).await;
+        let answer = self.driver.ask_admin(snapshot, server, AdminRequest::DiskCapacity).await;
         if let Ok(AdminAnswer::DiskCapacity(capacity)) = answer { capacity } else { None }
     }
 
     pub(crate) async fn memory_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Option<MemoryReport> {
-        let answer = self.ask_admin(snapshot, server, AdminRequest::Memory).await;
+        let answer = self.driver.ask_admin(snapshot, server, AdminRequest::Memory).await;
         if let Ok(AdminAnswer::Memory(report)) = answer { report } else { None }
     }
 
@@ -293,37 +272,12 @@ impl Client {
         if snapshot.ring.datacenters().len() < 2 {
             return Ok(Vec::new());
         }
-        let answer = self.ask_admin(snapshot, server, AdminRequest::Lag).await?;
+        let answer = self.driver.ask_admin(snapshot, server, AdminRequest::Lag).await?;
         let AdminAnswer::Lag(reports) = answer else { return Err(nonsense(snapshot, server)) };
         let lag = |LagReport { datacenter, lag_ms }| Lag { datacenter, age: Duration::from_millis(lag_ms) };
         Ok(reports.into_iter().map(lag).collect())
     }
 
-    /// Looks up a server's index in the latest ring.
-    pub(crate) async fn find(&self, server: ServerRef) -> Result<(Arc<Snapshot>, ServerIndex), Error> {
-        let name = match server {
-            ServerRef::Index(server) => return Ok((self.snapshot(), server)),
-            ServerRef::Name(name) => name,
-        };
-        let on_ring = || {
-            let snapshot = self.snapshot();
-            let index = snapshot.ring.servers().position(&name);
-            index.map(|index| (snapshot, index))
-        };
-        if let Some(found) = on_ring() {
-            return Ok(found);
-        }
-        self.refresh().await?;
-        let reason = "it is not in the cluster".into();
-        on_ring().ok_or_else(|| Error::Connect { server: name.to_string(), reason })
-    }
-}
-
-pub(crate) fn nonsense(snapshot: &Snapshot, server: ServerIndex) -> Error {
-    Error::UnexpectedAnswer {
-        server: snapshot.name(server).to_string(),
-        reason: "it answered another question".into(),
-    }
 }
 
 fn status(report: StatusReport) -> Status {

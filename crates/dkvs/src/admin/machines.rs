@@ -4,7 +4,7 @@ use dkvs_core::membership::view::Layout;
 use dkvs_core::ring::servers::{Host, ServerName, Zone};
 
 use crate::cluster;
-use crate::error::Error;
+use dkvs_driver::error::Error;
 
 /// The names of `count` servers with consecutive ports.
 ///

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use dkvs_core::item::Direction;
 use dkvs_core::ring::position::Position;
 
-use crate::quorum_keys::context::{Context, write_hex};
+use dkvs_driver::quorum_keys::context::{Context, write_hex};
 
 const CHECKSUM_LEN: usize = 8;
 
@@ -60,7 +60,7 @@ impl FromStr for RangeCursor {
     type Err = RangeCursorParseError;
 
     fn from_str(text: &str) -> Result<Self, RangeCursorParseError> {
-        text.parse().map(|Context(bytes)| Self(bytes)).map_err(|_| RangeCursorParseError)
+        text.parse().map(|context: Context| Self(context.into())).map_err(|_| RangeCursorParseError)
     }
 }
 

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use super::cursor::RangeCursor;
 use super::page::{Item, ItemPage};
 use super::range::Range;
-use crate::error::Error;
+use dkvs_driver::error::Error;
 use crate::quorum_keys::put::{Put, Written};
 
 /// The delete of a range has stopped. Repeating it is safe, but also deletes what was written since.

@@ -10,7 +10,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_proto::message::client::OwnCopy;
 use dkvs_proto::message::range::{OwnItem, OwnRange};
 
-use crate::read::quorum::hides_value;
+use dkvs_driver::read::quorum::hides_value;
 
 /// The answers of a quorum, side by side.
 #[derive(Debug, PartialEq, Eq)]

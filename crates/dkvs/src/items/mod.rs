@@ -39,8 +39,8 @@ pub use self::delete::{DeleteError, DeletedPage};
 pub use self::page::{Item, ItemPage};
 pub use self::range::Range;
 use crate::client::Client;
-use crate::error::Error;
-use crate::into_bytes::IntoBytes;
+use dkvs_driver::error::Error;
+use dkvs_driver::into_bytes::IntoBytes;
 use crate::quorum_keys::get::Get;
 use crate::quorum_keys::put::{Put, Written};
 
@@ -70,15 +70,9 @@ pub struct Items {
 impl Client {
     /// The [items](crate::items) of a partition key. They have nothing to do with a plain key of the same name.
     pub fn items<K>(&self, partition_key: impl IntoBytes<K>) -> Items {
-        Items { client: self.with_item_names(), partition_key: partition_key.into_bytes() }
+        Items { client: self.driver.with_item_names().into(), partition_key: partition_key.into_bytes() }
     }
 
-    /// Whether the cluster is known to have items, which requires that all servers have been in contact once.
-    /// [`Client::refresh`] updates the answer.
-    #[must_use]
-    pub fn has_items(&self) -> bool {
-        self.snapshot().ring.features().has_met()
-    }
 }
 
 impl Items {
@@ -122,6 +116,6 @@ impl Items {
     }
 
     fn writes_at_once(&self) -> usize {
-        self.client.config().operations_max.min(WRITES_AT_ONCE)
+        self.client.driver.config().operations_max.min(WRITES_AT_ONCE)
     }
 }

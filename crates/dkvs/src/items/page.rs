@@ -26,12 +26,12 @@ use tokio::time::Instant;
 use super::cursor::RangeCursor;
 use super::merge::{ItemVerdict, MergedRanges, merge};
 use crate::client::Client;
-use crate::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
-use crate::failure_reason::FailureReason;
-use crate::quorum_keys::got::Got;
-use crate::read::direct::Question;
-use crate::read::scan::{OwnerReplacement, QuorumScan};
-use crate::routing::snapshot::{Chosen, Snapshot};
+use dkvs_driver::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
+use dkvs_driver::failure_reason::FailureReason;
+use dkvs_driver::quorum_keys::got::Got;
+use dkvs_driver::read::direct::Question;
+use dkvs_driver::read::scan::{OwnerReplacement, QuorumScan};
+use dkvs_driver::routing::snapshot::{Chosen, Snapshot};
 
 /// The maximum of concurrent gets for items on which the owners differ.
 const GETS_MAX: usize = 32;
@@ -95,7 +95,7 @@ impl PageRead {
             let half_time = start + self.timeout / 2;
             let mut page =
                 PartialPage { items: Vec::new(), len: 0, half_time, deadline: start + self.timeout };
-            self.client.with_items(page.deadline).await?;
+            self.client.driver.with_items(page.deadline).await?;
             loop {
                 let answers = self.ask(self.items_max - page.items.len(), page.deadline).await?;
                 let Some(reached) = self.add(&mut page, answers).await? else {
@@ -123,7 +123,7 @@ impl PageRead {
         let deadline = page.deadline;
         let get = |name| {
             let left = deadline.saturating_duration_since(Instant::now());
-            self.client.get_within(name, self.chosen, Some(false), left)
+            self.client.driver.get_within(name, self.chosen, Some(false), left)
         };
         let mut gets = stream::iter(names).map(get).buffered(GETS_MAX);
 
@@ -156,12 +156,12 @@ impl PageRead {
     async fn ask(&self, items_max: usize, deadline: Instant) -> Result<RangeAnswers, Error> {
         let now = Instant::now();
         let _permit =
-            self.client.window(QuorumKind::Read).enter(now, deadline.saturating_duration_since(now)).await?;
+            self.client.driver.window(QuorumKind::Read).enter(now, deadline.saturating_duration_since(now)).await?;
         loop {
-            let snapshot = self.client.snapshot();
+            let snapshot = self.client.driver.snapshot();
             match self.ask_in(&snapshot, items_max, deadline).await {
                 Ok(answers) => return Ok(answers),
-                Err(error) => self.client.follow(&snapshot, error, deadline).await?,
+                Err(error) => self.client.driver.follow(&snapshot, error, deadline).await?,
             }
         }
     }
@@ -175,7 +175,7 @@ impl PageRead {
     ) -> Result<RangeAnswers, Error> {
         let start = Instant::now();
         let quorums = snapshot.read_quorums(self.chosen)?;
-        let order = self.client.owner_order(snapshot);
+        let order = self.client.driver.owner_order(snapshot);
         let name = self.name(&[]);
         let needed = quorums.total(Quorum::r);
         if Instant::now() >= deadline {
@@ -191,7 +191,7 @@ impl PageRead {
             deadline,
         };
         let request = |question| self.request(snapshot, question, items_max);
-        let answers = scan.run(&self.client, request, |answer| self.range_in(answer)).await?;
+        let answers = scan.run(&self.client.driver, request, |answer| self.range_in(answer)).await?;
         let owners = answers.iter().map(|(owner, _)| snapshot.name(*owner)).collect();
         let ranges = answers.into_iter().map(|(_, range)| range).collect();
         Ok(RangeAnswers { ranges, owners })

@@ -13,8 +13,8 @@ use super::Items;
 use super::cursor::RangeCursor;
 use super::page::{Item, ItemPage, PageRead};
 use crate::client::Client;
-use crate::error::Error;
-use crate::into_bytes::IntoBytes;
+use dkvs_driver::error::Error;
+use dkvs_driver::into_bytes::IntoBytes;
 
 /// The most items on a page.
 const PAGE_ITEMS_MAX: usize = 1_000;
@@ -116,7 +116,7 @@ impl Range {
 
     /// Sets the datacenters in which N, R and W count.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.items.client.set_scope(scope);
+        self.items.client.driver.set_scope(scope);
         self
     }
 
@@ -209,7 +209,7 @@ impl RangeSettings {
             rest: self.after_cursor(partition_key)?,
             direction: self.direction,
             items_max: self.limit.map_or(PAGE_ITEMS_MAX, |limit| limit.min(PAGE_ITEMS_MAX)),
-            chosen: client.chosen(self.n, self.r, None),
+            chosen: client.driver.chosen(self.n, self.r, None),
             timeout: self.timeout.unwrap_or_else(|| client.timeout()),
         })
     }

@@ -20,11 +20,12 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::error::{Error, QuorumKind, StandIn};
-use crate::into_bytes::IntoBytes;
-use crate::quorum_keys::context::Context;
-use crate::quorum_keys::coordinate::{Done, Task};
-use crate::routing::snapshot::AttemptFields;
+use dkvs_driver::Driver;
+use dkvs_driver::error::{Error, QuorumKind, StandIn};
+use dkvs_driver::into_bytes::IntoBytes;
+use dkvs_driver::quorum_keys::context::Context;
+use dkvs_driver::quorum_keys::coordinate::{Done, Task, named};
+use dkvs_driver::routing::snapshot::AttemptFields;
 
 /// The longest time to live of a value: 100 years.
 pub const TTL_MAX: Duration = Duration::from_millis(TTL_MS_MAX);
@@ -33,7 +34,7 @@ pub const TTL_MAX: Duration = Duration::from_millis(TTL_MS_MAX);
 #[must_use = "an operation is sent when it is awaited"]
 #[derive(Clone, Debug)]
 pub struct Put {
-    client: Client,
+    driver: Driver,
     key: Bytes,
     body: PutBody,
     context: Option<Context>,
@@ -89,12 +90,12 @@ impl Written {
 impl Client {
     /// Writes a value. Await the builder to send it.
     pub fn put<K, V>(&self, key: impl IntoBytes<K>, value: impl IntoBytes<V>) -> Put {
-        Put::new(self.clone(), key.into_bytes(), PutBody::Value(value.into_bytes()))
+        Put::new(self.driver.clone(), key.into_bytes(), PutBody::Value(value.into_bytes()))
     }
 
     /// Deletes a key; deleting one that does not exist succeeds. Await the builder to send it.
     pub fn delete<K>(&self, key: impl IntoBytes<K>) -> Put {
-        Put::new(self.clone(), key.into_bytes(), PutBody::Tombstone)
+        Put::new(self.driver.clone(), key.into_bytes(), PutBody::Tombstone)
     }
 }
 
@@ -113,7 +114,7 @@ impl Put {
 
     /// Sets the datacenters in which N and W count. All owners get the write, whatever the scope.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.client.set_scope(scope);
+        self.driver.set_scope(scope);
         self
     }
 
@@ -180,14 +181,14 @@ impl Put {
     /// such writes become siblings more often.
     pub fn prefer_local(mut self) -> Self {
         self.prefers_local = true;
-        self.client.puts_locally().store(true, Ordering::Relaxed);
+        self.driver.puts_locally().store(true, Ordering::Relaxed);
         self
     }
 
-    fn new(client: Client, key: Bytes, body: PutBody) -> Self {
-        let timeout = client.timeout();
+    fn new(driver: Driver, key: Bytes, body: PutBody) -> Self {
+        let timeout = driver.timeout();
         Self {
-            client,
+            driver,
             key,
             body,
             context: None,
@@ -220,9 +221,9 @@ impl Put {
 
     async fn send(self) -> Result<Written, Error> {
         let start = Instant::now();
-        self.client.check_key(&self.key)?;
+        self.driver.check_key(&self.key)?;
         if let PutBody::Value(value) = &self.body {
-            let len_max = self.client.config().value_len_max;
+            let len_max = self.driver.config().value_len_max;
             if value.len() > len_max {
                 let len = value.len();
                 return Err(Error::Usage(format!(
@@ -231,7 +232,7 @@ impl Put {
             }
         }
         let expires = self.expiry()?;
-        let chosen = self.client.chosen(self.n, None, self.w);
+        let chosen = self.driver.chosen(self.n, None, self.w);
         let put = wire::Put {
             // Placeholders: each attempt fills these in from its `AttemptFields`.
             ring: RingId::from_bits(0),
@@ -242,8 +243,8 @@ impl Put {
             key: self.key.clone(),
             body: self.body,
             // An empty context says that the client has seen no value.
-            context: self.context.map(|context| Token(context.0)),
-            op: self.name.map_or_else(|| self.client.next_op(), named),
+            context: self.context.map(|context| Token(context.into())),
+            op: self.name.map_or_else(|| self.driver.next_op(), named),
             forwarded: false,
             durability: self.durability,
             expires,
@@ -253,9 +254,9 @@ impl Put {
             ClientRequest::put(wire::Put { ring, n, w, timeout_ms, sloppy, ..put.clone() }, scoped)
         };
         let read = |answer| if let ClientAnswer::Put(done) = answer { Some(done) } else { None };
-        let mut permit = self.client.window(QuorumKind::Write).enter(start, self.timeout).await?;
+        let mut permit = self.driver.window(QuorumKind::Write).enter(start, self.timeout).await?;
         if has_mark(&self.key) {
-            self.client.with_items(permit.start + self.timeout).await?;
+            self.driver.with_items(permit.start + self.timeout).await?;
         }
         let task = Task {
             partition: Partition::of_key(&self.key),
@@ -263,19 +264,19 @@ impl Put {
             chosen,
             sloppy: self.sloppy,
             deadline: permit.start + self.timeout,
-            extension: self.client.extension(permit.start, self.timeout),
+            extension: self.driver.extension(permit.start, self.timeout),
             is_short_only: false,
             prefers_local: self.prefers_local,
             is_edit: false,
         };
         // The future is boxed, so that a queued put takes little memory.
-        let Done { answer, is_repeated, snapshot } = Box::pin(self.client.coordinate(task, request, read))
+        let Done { answer, is_repeated, snapshot } = Box::pin(self.driver.coordinate(task, request, read))
             .await
             .inspect_err(|error| permit.failed(error))?;
         let PutDone { acked, context, stand_ins } = answer;
         let acked = snapshot.names(acked);
         let stand_ins = snapshot.stand_ins(stand_ins);
-        Ok(Written { acked, stand_ins, context: Context(context.0), is_repeated })
+        Ok(Written { acked, stand_ins, context: Context::from_bytes(context.0), is_repeated })
     }
 }
 
@@ -288,9 +289,3 @@ impl IntoFuture for Put {
     }
 }
 
-/// The operation id for an idempotency key.
-pub(crate) fn named(name: u128) -> OpId {
-    let halves = [name >> u64::BITS, name & u128::from(u64::MAX)];
-    let [client, sequence] = halves.map(|half| u64::try_from(half).expect("it has 64 bits"));
-    OpId { client, sequence }
-}

@@ -9,10 +9,10 @@ use dkvs_proto::message::refused::RefusalReason;
 use dkvs_proto::message::register::{RefusedCommand, RegisterReport, RegistersReport, Voting};
 use tokio::time::Instant;
 
-use crate::admin::inspect::{ServerRef, nonsense};
+use dkvs_driver::admin::request::{ServerRef, nonsense};
 use crate::client::Client;
-use crate::error::Error;
-use crate::into_bytes::IntoBytes;
+use dkvs_driver::error::Error;
+use dkvs_driver::into_bytes::IntoBytes;
 
 /// The registers of one server. The counts of commands cover those that it has proposed since its start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,26 +90,19 @@ impl Client {
     /// [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn has_registers(&self) -> bool {
-        self.snapshot().ring.features().has_met()
+        self.driver.snapshot().ring.features().has_met()
     }
 
     /// The kind of keys in Redis database 0, as far as the client knows. [`Client::refresh`] updates the answer.
     #[must_use]
     pub fn redis_db0(&self) -> Db0 {
-        self.snapshot().ring.features().db0()
+        self.driver.snapshot().ring.features().db0()
     }
 
     /// The acceptors of the registers with this key. The first one that is up proposes.
     #[must_use]
     pub fn register_owners(&self, key: &[u8]) -> Vec<ServerIndex> {
-        self.snapshot().ring.group(Partition::of_key(key)).owners.clone()
-    }
-
-    /// The acceptors of the bundle of database `db`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn bundle_owners(&self, db: u8) -> Vec<ServerIndex> {
-        self.register_owners(&bundle_key(db))
+        self.driver.snapshot().ring.group(Partition::of_key(key)).owners.clone()
     }
 
     /// The state of a server's registers; `None` if the cluster has none yet. Needs the role admin.
@@ -120,10 +113,10 @@ impl Client {
         &self,
         server: impl Into<ServerRef>,
     ) -> Result<Option<RegisterStatus>, Error> {
-        let (known, server) = self.find(server.into()).await?;
+        let (known, server) = self.driver.find(server.into()).await?;
         if !known.ring.features().has_met() {
             // The client's view may be stale, so the server's own view decides whether it supports the request.
-            let answer = self.ask_admin(&known, server, AdminRequest::Ring).await?;
+            let answer = self.driver.ask_admin(&known, server, AdminRequest::Ring).await?;
             let has_registers = matches!(
                 answer,
                 AdminAnswer::Ring(ring) | AdminAnswer::ScopedRing(ring, _)
@@ -133,7 +126,7 @@ impl Client {
                 return Ok(None);
             }
         }
-        let answer = self.ask_admin(&known, server, AdminRequest::Registers).await?;
+        let answer = self.driver.ask_admin(&known, server, AdminRequest::Registers).await?;
         let AdminAnswer::Registers(report) = answer else { return Err(nonsense(&known, server)) };
         Ok(Some(RegisterStatus::of(report)))
     }
@@ -150,20 +143,20 @@ impl Client {
         db: u8,
         key: impl IntoBytes<K>,
     ) -> Result<RegisterReport, Error> {
-        let register = if BUNDLES.contains(&db) { self.bundle(db) } else { self.any_register(db, key) };
+        let register = if BUNDLES.contains(&db) { self.driver.bundle(db) } else { self.driver.any_register(db, key) };
         let deadline = Instant::now() + self.timeout();
         register.check()?;
-        let (mut snapshot, mut server) = self.find(server.into()).await?;
-        self.with_registers(deadline).await?;
+        let (mut snapshot, mut server) = self.driver.find(server.into()).await?;
+        self.driver.with_registers(deadline).await?;
         loop {
             let request =
                 AdminRequest::ExplainRegister { ring: snapshot.ring.id(), name: register.name.clone() };
-            match self.ask_admin(&snapshot, server, request).await {
+            match self.driver.ask_admin(&snapshot, server, request).await {
                 Ok(AdminAnswer::Register(report)) => return Ok(report),
                 Ok(_) => return Err(nonsense(&snapshot, server)),
-                Err(error) => self.follow(&snapshot, error, deadline).await?,
+                Err(error) => self.driver.follow(&snapshot, error, deadline).await?,
             }
-            (snapshot, server) = self.find(ServerRef::Name(snapshot.name(server))).await?;
+            (snapshot, server) = self.driver.find(ServerRef::Name(snapshot.name(server))).await?;
         }
     }
 
@@ -174,7 +167,7 @@ impl Client {
     /// # Errors
     /// The same as for [`Client::change`].
     pub async fn recover_registers(&self, epoch: u64) -> Result<u64, Error> {
-        let before = self.with_registers(Instant::now() + self.timeout()).await?.ring.features().recoveries();
+        let before = self.driver.with_registers(Instant::now() + self.timeout()).await?.ring.features().recoveries();
         self.command(AdminRequest::RecoverRegisters { epoch }, epoch, |view| {
             view.features().recoveries() > before
         })

@@ -12,14 +12,16 @@ use dkvs_proto::message::register::Action;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{Decided, OperationId, Register, RegisterError, nonsense};
-use crate::error::{Error, QuorumKind};
-use crate::into_bytes::IntoBytes;
+use dkvs_driver::RegisterDriver;
+use super::{Changed, OperationId, Register, RegisterError};
+use dkvs_driver::register::nonsense;
+use dkvs_driver::error::{Error, QuorumKind};
+use dkvs_driver::into_bytes::IntoBytes;
 
 /// A change of a register. It begins when it is awaited, and gives a [`Changed`].
 #[must_use = "a change begins when it is awaited"]
 pub struct Change<T> {
-    register: Register,
+    register: RegisterDriver,
     edit: RegisterEdit,
     condition: Condition,
     ttl: Option<Duration>,
@@ -28,16 +30,6 @@ pub struct Change<T> {
     id: Option<OperationId>,
     /// Converts the number in the reply.
     result: fn(i64) -> T,
-}
-
-/// A change that was done.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Changed<T> {
-    /// The register's version afterwards. It is above all earlier ones, unless there was nothing to change.
-    pub version: u64,
-    /// What the change returns.
-    pub result: T,
 }
 
 #[derive(Clone, Debug)]
@@ -84,7 +76,7 @@ impl Register {
 
     fn edit<T>(&self, edit: RegisterEdit, result: fn(i64) -> T) -> Change<T> {
         Change {
-            register: self.clone(),
+            register: self.driver.clone(),
             edit,
             condition: Condition::Always,
             ttl: None,
@@ -95,27 +87,6 @@ impl Register {
         }
     }
 
-    /// Sends a command whose reply is short to the proposer, which runs it. The new version will be greater than
-    /// `above`.
-    pub(super) async fn change(
-        &self,
-        command: &Command,
-        condition: Condition,
-        id: Option<OperationId>,
-        above: u64,
-    ) -> Result<Decided, Error> {
-        let client = &self.client;
-        let start = Instant::now();
-        self.check()?;
-        let mut permit = client.window(QuorumKind::Write).enter(start, self.timeout).await?;
-        let (stamp, _waiting) = client.stamp(&self.name, id);
-        // Versions are times in microseconds, and the proposer picks one that is later than `sent_ms`. So raising
-        // `sent_ms` to `above`, converted to milliseconds, makes the new version exceed `above`.
-        let stamp = Stamp { sent_ms: stamp.sent_ms.max(above.div_ceil(1_000)), ..stamp };
-        let action = Action::Change { command: command.encode(), condition, stamp };
-        let executed = self.submit(action, permit.start, !permit.is_only(), None).await;
-        executed.inspect_err(|error| permit.failed(error))?.decided()
-    }
 }
 
 impl<T> Change<T> {
@@ -187,7 +158,7 @@ impl<T> Change<T> {
     /// Turns a failed upload into an unknown outcome if the change's id was used before, because that earlier change
     /// may have taken effect.
     fn unless_sent(&self, error: RegisterError) -> RegisterError {
-        if self.id.is_some_and(|id| self.register.client.is_used(id))
+        if self.id.is_some_and(|id| self.register.driver.is_used(id))
             && let RegisterError::Failed(Error::Unavailable(report)) = error
         {
             return Error::Unknown(report).into();

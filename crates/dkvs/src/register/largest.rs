@@ -13,8 +13,8 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use crate::error::{Error, OwnerReport, no_server};
-use crate::failure_reason::FailureReason;
+use dkvs_driver::error::{Error, OwnerReport, no_server};
+use dkvs_driver::failure_reason::FailureReason;
 
 /// The largest collections of the servers that have answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,11 +48,11 @@ impl Client {
     pub fn largest_collections(&self) -> BoxFuture<'_, Result<LargestCollections, Error>> {
         Box::pin(async move {
             let start = Instant::now();
-            let snapshot = self.with_registers(start + self.register_timeout()).await?;
+            let snapshot = self.driver.with_registers(start + self.driver.register_timeout()).await?;
             let servers = snapshot.ring.servers();
-            let deadline = Instant::now() + self.register_timeout();
+            let deadline = Instant::now() + self.driver.register_timeout();
             let ask =
-                |server| self.ask_owner(&snapshot, server, ClientRequest::LargestCollections, deadline, true);
+                |server| self.driver.ask_owner(&snapshot, server, ClientRequest::LargestCollections, deadline, true);
             let mut sizes = Vec::new();
             let mut reports = Vec::new();
             let answers = join_all(servers.indices().map(ask)).await;
@@ -73,11 +73,6 @@ impl Client {
         })
     }
 
-    /// Whether the cluster accepts collections above 1 MiB, as far as the client knows.
-    #[must_use]
-    pub fn has_large_collections(&self) -> bool {
-        self.has_registers()
-    }
 }
 
 /// Merges the servers' lists. If the owners of a collection differ, the largest size wins.

@@ -12,9 +12,10 @@ use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::{Register, RegisterError};
-use crate::error::Error;
-use crate::lock;
+use dkvs_driver::RegisterDriver;
+use super::RegisterError;
+use dkvs_driver::error::Error;
+use dkvs_driver::lock;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -45,7 +46,7 @@ struct Lease {
 
 /// A place in a lock's queue. It is given up in the background if it is dropped.
 pub(super) struct Contender {
-    register: Register,
+    register: RegisterDriver,
     ttl: Duration,
     pub(super) id: u64,
     pub(super) has_left: bool,
@@ -116,12 +117,12 @@ impl Lease {
 }
 
 impl Contender {
-    pub(super) fn new(register: Register, ttl: Duration) -> Self {
-        Self { id: register.client.unique_id(), register, ttl, has_left: false }
+    pub(super) fn new(register: RegisterDriver, ttl: Duration) -> Self {
+        Self { id: register.driver.unique_id(), register, ttl, has_left: false }
     }
 
     /// A contender in another process. Only that process may give up its place.
-    pub(super) fn remote(register: Register, ttl: Duration, id: u64) -> Self {
+    pub(super) fn remote(register: RegisterDriver, ttl: Duration, id: u64) -> Self {
         Self { id, register, ttl, has_left: true }
     }
 
@@ -151,7 +152,7 @@ impl Contender {
         let (hold, mut dropped) = oneshot::channel();
         let (tell, released) = oneshot::channel();
         let guard = LockGuard { token: granted.version, lease: lease.clone(), hold, released };
-        self.register.client.clone().spawn(async move {
+        self.register.driver.clone().spawn(async move {
             tokio::select! {
                 biased;
                 _ = &mut dropped => {}
@@ -191,7 +192,7 @@ impl Drop for Contender {
     fn drop(&mut self) {
         if !self.has_left {
             let last = Self { register: self.register.clone(), has_left: true, ..*self };
-            self.register.client.spawn(async { drop(last.leave().await) });
+            self.register.driver.spawn(async { drop(last.leave().await) });
         }
     }
 }

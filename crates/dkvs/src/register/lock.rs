@@ -12,11 +12,13 @@ use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use dkvs_driver::RegisterDriver;
 use super::lease::{Contender, LockAnswer, LockGuard, RETRY_PAUSE, not_a_lock, standing};
-use super::{Register, RegisterError, nonsense};
-use crate::error::{Error, too_many_waiters};
-use crate::watch::Watch;
-use crate::watch::state::{RegisterState, State};
+use super::{Register, RegisterError};
+use dkvs_driver::register::nonsense;
+use dkvs_driver::error::{Error, too_many_waiters};
+use dkvs_driver::watch::Watch;
+use dkvs_driver::watch::state::{RegisterState, State};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 const TTL_MIN: Duration = Duration::from_millis(100);
@@ -28,7 +30,7 @@ const TTL_MAX: Duration = Duration::from_secs(86_400);
 #[must_use = "a lock is requested when it is awaited"]
 #[derive(Debug)]
 pub struct Lock {
-    register: Register,
+    register: RegisterDriver,
     ttl: Duration,
     label: String,
     waits: bool,
@@ -37,12 +39,12 @@ pub struct Lock {
 impl Register {
     /// Uses this register as a lock, or for leader election. It must have no other value.
     pub fn lock(&self) -> Lock {
-        Lock { register: self.clone(), ttl: TTL_DEFAULT, label: String::new(), waits: true }
+        Lock { register: self.driver.clone(), ttl: TTL_DEFAULT, label: String::new(), waits: true }
     }
 
     /// The [label](Lock::label) of the lock's holder, and then that of each later one. `None` while it is free.
     pub fn watch_holder(&self) -> Watch<Option<String>> {
-        self.watch_as(&Command::Lock(LockCommand::Holder), true, None, |_, reply| {
+        self.driver.watch_as(&Command::Lock(LockCommand::Holder), true, None, |_, reply| {
             if let Reply::Bulk(label) = reply {
                 return Ok(Some(String::from_utf8_lossy(&label).into_owned()));
             }
@@ -199,8 +201,8 @@ impl Lock {
             ));
         }
         self.register.check()?;
-        let client = &self.register.client;
-        client.with_registers(Instant::now() + self.register.timeout).await.map(drop)
+        let driver = &self.register.driver;
+        driver.with_registers(Instant::now() + self.register.timeout).await.map(drop)
     }
 
     fn join(&self, contender: &Contender, since: u64) -> LockCommand {
@@ -218,7 +220,7 @@ impl Lock {
         let topic = self.register.topic(&Command::Lock(LockCommand::Standing(contender.id)), true);
         let waiting =
             State::Register(RegisterState { version, reply: LockStanding::Waiting.reply().encode() });
-        let mut subscription = self.register.client.subscribe(&topic, Some(waiting))?;
+        let mut subscription = self.register.driver.subscribe(&topic, Some(waiting))?;
         loop {
             let state = match subscription.next().await {
                 Ok(state) => state,

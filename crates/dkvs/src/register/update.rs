@@ -1,4 +1,4 @@
-//! Runs a closure on a register's value, as a [transaction](super::transaction).
+//! Runs a closure on a register's value, as a [transaction](dkvs_transaction::attempt).
 
 use std::future::ready;
 
@@ -8,9 +8,10 @@ use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
 use dkvs_core::register::STRING_LEN_MAX;
 use dkvs_core::register::{SHORT_STRING_LEN_MAX, Value};
 
-use super::transaction::Transaction;
-use super::{Changed, Forecast, Register, RegisterError};
-use crate::error::Error;
+use dkvs_transaction::attempt::RegisterTransaction;
+use dkvs_transaction::attempt::forecast::Forecast;
+use super::{Changed, Register, RegisterError};
+use dkvs_driver::error::Error;
 
 impl Register {
     /// Replaces the value with the result of `change`; `None` is no value. The expiry stays. `change` runs again if
@@ -35,12 +36,13 @@ impl Register {
             slot.replace(after.clone().map(|bytes| Value { expires, ..Value::string(bytes) }));
             Ok(after)
         };
-        let mut transaction = self.contended();
+        // Nothing is known about other writers, and a conflict would make `change` run twice. So they have to wait.
+        let mut transaction = RegisterTransaction::new(self.driver.clone(), Forecast::CONTENDED);
         loop {
             let snapshot = transaction.read().await?;
             let get = |pages: Option<RunPages>| {
                 let mut copy = snapshot.working_copy(pages.as_ref());
-                let found = copy.run(&self.name, &Command::String(StringCommand::Get));
+                let found = copy.run(&self.driver.name, &Command::String(StringCommand::Get));
                 ready(copy.discard().map(|()| found))
             };
             let Some(found) = transaction.run(get).await? else { continue };
@@ -48,7 +50,7 @@ impl Register {
             let result = update(&mut slot, found);
             let changes = match &mut slot.value {
                 Some(value) if value.bytes.len() > SHORT_STRING_LEN_MAX => {
-                    Box::pin(self.upload_value(value)).await?;
+                    Box::pin(self.driver.upload_value(value)).await?;
                     Changes::uploaded()
                 }
                 Some(_) | None => Changes::default(),
@@ -59,27 +61,4 @@ impl Register {
         }
     }
 
-    /// Runs a change whose reply may be long.
-    pub(super) async fn run_in_transaction(&self, command: &Command) -> Result<Changed<Reply>, Error> {
-        let mut transaction = self.contended();
-        loop {
-            let snapshot = transaction.read().await?;
-            let run = |pages: Option<RunPages>| {
-                let mut copy = snapshot.working_copy(pages.as_ref());
-                let reply = copy.run(&self.name, command);
-                ready(copy.finish().map(|finished| (reply, finished)))
-            };
-            let Some((result, finished)) = transaction.run(run).await? else { continue };
-            let (slot, changes) = finished.map_err(Error::Rejected)?;
-            if let Some(version) = transaction.end(slot, changes).await? {
-                return Ok(Changed { version, result });
-            }
-        }
-    }
-
-    /// A transaction that first reserves the register, so that other writers wait. Nothing is known about them, and a
-    /// conflict would make the work run twice.
-    fn contended(&self) -> Transaction {
-        self.transaction(Forecast::CONTENDED)
-    }
 }

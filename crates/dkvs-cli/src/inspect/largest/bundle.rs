@@ -4,7 +4,9 @@ use std::cmp::Reverse;
 use std::io::Write;
 
 use dkvs::Client;
-use dkvs::register::{BUNDLES, Db0, KeySize, KeySizes};
+use dkvs_driver::register::pages::key_sizes::KeySize;
+use dkvs_driver::register::pages::key_sizes::KeySizes;
+use dkvs::register::{BUNDLES, Db0};
 use dkvs_bulk::terminal::{Progress, aligned, grouped, note, shell_word};
 use dkvs_commands::ReadableBytes;
 use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
@@ -49,7 +51,7 @@ pub(in crate::inspect) async fn run(
 impl Contents {
     /// Keeps the `count` largest keys and prefixes.
     async fn read(client: &Client, db: u8, count: usize) -> Result<Self, Failure> {
-        let mut sizes = KeySizes::of(client.bundle(db).open().await?);
+        let mut sizes = KeySizes::of(client.driver().bundle(db).open().await?);
         let len = sizes.bundle_len;
         let mut progress = Progress::new(Some(len));
         let mut keys = Vec::new();

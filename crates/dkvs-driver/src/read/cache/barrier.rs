@@ -19,14 +19,14 @@ use tokio::time::{Instant, timeout_at};
 use super::ReadCache;
 use super::entry::{Cached, Fill, Hit};
 use super::feed::SentBarrier;
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::QuorumKind;
 use crate::lock;
 use crate::read::hedging::{Event, next_event};
 use crate::routing::distance::NEAR;
 use crate::routing::snapshot::Snapshot;
 
-impl Client {
+impl Driver {
     /// Runs `work` on the locked cache, and then sends the barriers that it needs. `None` for a client without a cache.
     pub(crate) fn with_cache<A>(&self, work: impl FnOnce(&mut ReadCache) -> A) -> Option<A> {
         let mut cache = lock(self.read_cache()?);
@@ -79,7 +79,6 @@ impl Client {
     }
 
     /// Ready once these hits need not wait for any more barriers.
-    #[doc(hidden)]
     pub fn poll_barriers<'a>(&self, hits: impl IntoIterator<Item = &'a Hit>, cx: &Context<'_>) -> Poll<()> {
         let waits =
             |cache: &mut ReadCache| hits.into_iter().any(|hit| cache.poll_barriers(hit, cx).is_pending());
@@ -88,13 +87,12 @@ impl Client {
 
     /// Whether a hit is still valid, and so is the result of its read. Call this once, after the hit's barriers.
     #[must_use]
-    #[doc(hidden)]
     pub fn confirm(&self, hit: &Hit) -> bool {
         self.with_cache(|cache| cache.confirm(hit)) == Some(true)
     }
 
     fn send_barriers_soon(&self) {
-        let take = |client: &Self| client.with_cache(ReadCache::take_round).unwrap_or_default();
+        let take = |driver: &Self| driver.with_cache(ReadCache::take_round).unwrap_or_default();
         self.send_soon(QuorumKind::Read, take, Self::send_barrier);
     }
 

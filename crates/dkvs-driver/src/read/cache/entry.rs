@@ -36,7 +36,7 @@ pub(crate) enum Cached {
 
 /// The state of a register. The value of a large collection is its descriptor.
 pub(crate) struct RegisterState {
-    pub(crate) version: u64,
+    pub version: u64,
     pub(crate) value: Option<Value>,
 }
 

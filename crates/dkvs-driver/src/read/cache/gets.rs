@@ -10,20 +10,20 @@ use tokio::time::timeout_at;
 
 use super::ReadCache;
 use super::entry::{CacheKey, Hit};
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::lock;
 use crate::quorum_keys::got::Got;
 use crate::read::options::{ReadOptions, ReadOutcome};
 use crate::routing::snapshot::{Chosen, Snapshot};
 
-impl Client {
+impl Driver {
     /// Answers a get from the cache. `None` if the key needs an ordinary read.
     pub(crate) async fn get_cached(&self, key: &[u8], options: &ReadOptions) -> Option<Got> {
         let hit = self.find_get(key, &options.chosen)?;
         if self.passes(&hit, options.deadline).await { hit.got().cloned() } else { None }
     }
 
-    /// Like [`Client::read`]. The keys that miss the cache are read while the others wait for their barriers.
+    /// Like [`Driver::read`]. The keys that miss the cache are read while the others wait for their barriers.
     pub(crate) async fn read_with_cache(
         &self,
         snapshot: &Snapshot,

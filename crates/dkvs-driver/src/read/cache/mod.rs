@@ -24,7 +24,7 @@
 //! [`payoff`] decides what is worth caching, and no guarantee depends on that.
 
 mod barrier;
-pub(crate) mod entry;
+pub mod entry;
 mod feed;
 mod gets;
 mod payoff;

@@ -12,14 +12,14 @@ use dkvs_proto::message::pages::PAGES_LEN_MAX;
 use dkvs_proto::page::{Page, PageId};
 
 use super::upload::Receivers;
-use crate::client::Client;
+use crate::driver::Driver;
 use crate::error::Error;
-use crate::register::Register;
+use crate::register::RegisterDriver;
 
 /// An [`Upload`](super::upload::Upload) for a bundle. Push all keys and then their expiries, in the order of the
 /// directory. Each method fails without a majority of the owners, which ends the upload.
 pub struct BundleUpload {
-    client: Client,
+    driver: Driver,
     receivers: Receivers,
     pin: PageId,
     directory: TreeBuilder,
@@ -32,12 +32,12 @@ pub struct BundleUpload {
 }
 
 impl BundleUpload {
-    pub(super) async fn begin(register: &Register) -> Result<Self, Error> {
+    pub(super) async fn begin(register: &RegisterDriver) -> Result<Self, Error> {
         register.await_meeting().await?;
-        let mut ids = register.client.page_ids();
+        let mut ids = register.driver.page_ids();
         let pin = ids.next(0);
         Ok(Self {
-            client: register.client.clone(),
+            driver: register.driver.clone(),
             receivers: Receivers::of(register).await?,
             pin,
             directory: TreeBuilder::for_directory(ids, PAGES_LEN_MAX),
@@ -50,7 +50,7 @@ impl BundleUpload {
 
     /// Adds an entry to the collection of the next key, in the order of its tree.
     pub async fn push_element(&mut self, entry: Vec<u8>) -> Result<(), Error> {
-        let begin = || TreeBuilder::new(self.client.page_ids(), PAGES_LEN_MAX);
+        let begin = || TreeBuilder::new(self.driver.page_ids(), PAGES_LEN_MAX);
         let batches = self.collection.get_or_insert_with(begin).push(entry);
         self.add(batches).await
     }
@@ -66,7 +66,7 @@ impl BundleUpload {
             value.bytes = descriptor.encode();
             self.add(batches).await?;
         } else if value.bytes.len() > PageLimits::default().flat_len_max {
-            let (_, pages) = paginate(value, self.client.page_ids()).map_err(Error::Rejected)?;
+            let (_, pages) = paginate(value, self.driver.page_ids()).map_err(Error::Rejected)?;
             // The order is reversed, because parents sort before their children but must be sent after them.
             self.add(vec![pages.into_values().rev().collect()]).await?;
         }

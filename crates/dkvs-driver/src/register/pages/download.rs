@@ -68,7 +68,6 @@ impl Download {
 
     /// Starts a thread that renews the pins at all owners. The download may then pause for any time, and survives the
     /// failure of an owner.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_lasting_pins(mut self) -> Self {
         self.pin_keeper = self.reader.root.map(|root| PinKeeper::start(&self.reader.register, root));

@@ -9,15 +9,14 @@
 //! - [`download`] streams all entries in their order. [`pin_keeper`] renews its pins, so that it may take any time.
 //! - [`upload`] sends a tree to a register's owners, before one change stores its descriptor.
 //! - [`bundle_upload`] does that for all trees of a bundle.
-//! - [`largest`] lists the largest collections, and [`key_sizes`] the keys of a bundle.
+//! - [`key_sizes`] lists the keys of a bundle.
 
-pub(super) mod bundle_upload;
-pub(super) mod download;
-pub(super) mod key_sizes;
-pub(super) mod largest;
+pub mod bundle_upload;
+pub mod download;
+pub mod key_sizes;
 mod pin_keeper;
-pub(crate) mod reader;
-pub(crate) mod upload;
+pub mod reader;
+pub mod upload;
 
 use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
@@ -31,8 +30,8 @@ use tokio::time::Instant;
 
 use self::download::Download;
 use self::reader::PageReader;
-use super::transaction::snapshot::with_clock;
-use super::{Changed, Register, RegisterError, RegisterSnapshot, Versioned};
+use super::snapshot::with_clock;
+use super::{Changed, RegisterDriver, RegisterError, RegisterSnapshot, Versioned};
 use crate::error::Error;
 
 /// A register's value as it is stored, with a reader for its pages.
@@ -74,37 +73,18 @@ impl Opened {
     }
 }
 
-impl Register {
-    /// Like [`get`](Self::get), but also for a collection above 1 MiB. It reads one version while changes continue, and
-    /// needs about four times the collection's size in memory. The timeout applies to each request.
-    ///
-    /// # Errors
-    /// [`RegisterError::Failed`] without a majority of the owners.
-    pub fn get_large(&self) -> BoxFuture<'_, Result<Option<Versioned>, RegisterError>> {
-        Box::pin(async move {
-            match self.get().await {
-                Err(RegisterError::Rejected(CommandError::TooLongToFetch)) => {}
-                found => return found,
-            }
-            let Opened { slot, version, reader, .. } = self.open().await?;
-            let Some(mut value) = slot.value else { return Ok(None) };
-            flatten(&mut value, &reader.fetch_all().await?).map_err(RegisterError::Rejected)?;
-            Ok(Some(Versioned::new(value, version)))
-        })
-    }
-
+impl RegisterDriver {
     /// Reads the value, or the descriptor of a large collection.
     ///
     /// # Errors
     /// Fails without a majority of the owners.
-    #[doc(hidden)]
     pub fn open(&self) -> BoxFuture<'_, Result<Opened, Error>> {
         Box::pin(async move {
             self.await_meeting().await?;
             let decided = self.read(&Command::FetchClocked).await?;
             let (value, clock) = with_clock(decided.reply()?)?;
             let reader = PageReader::new(self.clone(), value.as_ref());
-            let slot = Slot::new(value, self.client.wall_ms());
+            let slot = Slot::new(value, self.driver.wall_ms());
             Ok(Opened { slot, version: decided.version, reader, clock })
         })
     }
@@ -113,7 +93,6 @@ impl Register {
     ///
     /// # Errors
     /// Fails without a majority of the owners, or if the cluster does not support pages yet.
-    #[doc(hidden)]
     pub async fn begin_upload(&self) -> Result<upload::Upload, Error> {
         Box::pin(upload::Upload::begin(self)).await
     }
@@ -122,21 +101,20 @@ impl Register {
     ///
     /// # Errors
     /// Fails without a majority of the owners, or if the cluster does not support bundles yet.
-    #[doc(hidden)]
     pub async fn begin_bundle_upload(&self) -> Result<bundle_upload::BundleUpload, Error> {
         Box::pin(bundle_upload::BundleUpload::begin(self)).await
     }
 
     /// Waits until the servers have met, which a new cluster needs for its registers.
     async fn await_meeting(&self) -> Result<(), Error> {
-        let deadline = self.client.allow_for_start(Instant::now() + self.timeout);
-        self.client.with_registers(deadline).await.map(drop)
+        let deadline = self.driver.allow_for_start(Instant::now() + self.timeout);
+        self.driver.with_registers(deadline).await.map(drop)
     }
 
     /// Makes the reply to [`Command::Fetch`] for a string that is too long for a server's reply.
-    pub(super) fn fetch_long(&self) -> BoxFuture<'_, Result<Changed<Reply>, Error>> {
+    pub fn fetch_long(&self) -> BoxFuture<'_, Result<Changed<Reply>, Error>> {
         Box::pin(async move {
-            let _permit = self.client.registers().long_fetches.acquire().await;
+            let _permit = self.driver.registers().long_fetches.acquire().await;
             loop {
                 let is_string = |download: &Download| download.stored.kind == Kind::PAGED_STRING;
                 if let Some(download) = Download::of(self.open().await?).filter(is_string) {

@@ -16,8 +16,8 @@ use dkvs_proto::page::PageId;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-use crate::client::Client;
-use crate::register::Register;
+use crate::driver::Driver;
+use crate::register::RegisterDriver;
 
 /// The interval between renewals. It is slightly shorter than the time after which a newly started server begins to
 /// delete replaced trees.
@@ -31,19 +31,19 @@ pub(super) struct PinKeeper {
 
 impl PinKeeper {
     /// Starts the thread. If that fails, only the download's own requests renew a pin.
-    pub(super) fn start(register: &Register, root: PageId) -> Self {
-        let ring = register.client.ring();
+    pub(super) fn start(register: &RegisterDriver, root: PageId) -> Self {
+        let ring = register.driver.ring();
         let servers = Vec::from_iter(ring.servers().iter().map(|entry| entry.name.to_string())).join(",");
-        let config = register.client.config().clone();
+        let config = register.driver.config().clone();
         let register = register.clone();
         let renew = async move {
-            let client = loop {
-                match Client::connect_with(&servers, config.clone()).await {
-                    Ok(client) => break client,
+            let driver = loop {
+                match Driver::connect_with(&servers, config.clone()).await {
+                    Ok(driver) => break driver,
                     Err(_) => sleep(RENEWAL_PAUSE).await,
                 }
             };
-            let register = Register { client, ..register };
+            let register = RegisterDriver { driver, ..register };
             loop {
                 // An owner that is down must not delay the others' renewals.
                 let _ = tokio::join!(timeout(RENEWAL_PAUSE, register.pin_at_all(root)), sleep(RENEWAL_PAUSE));
@@ -68,9 +68,9 @@ impl PinKeeper {
     }
 }
 
-impl Register {
+impl RegisterDriver {
     async fn pin_at_all(&self, root: PageId) {
-        let snapshot = self.client.snapshot();
+        let snapshot = self.driver.snapshot();
         let request =
             ReadPages { name: self.name.clone(), pin: Some(root), ids: Vec::new(), prefetch: Bytes::new() };
         let owners = snapshot.ring.group(partition_of(&self.name)).owners.iter();

@@ -24,11 +24,11 @@ use futures::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::client::silent;
+use crate::driver::silent;
 use crate::error::{Error, OwnerReport, no_server};
 use crate::failure_reason::FailureReason;
 use crate::lock;
-use crate::register::{PageMemory, Register};
+use crate::register::{PageMemory, RegisterDriver};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
@@ -54,7 +54,7 @@ const TRIES: usize = 3;
 /// The pages of one tree that were fetched so far.
 #[derive(Debug)]
 pub struct PageReader {
-    pub(super) register: Register,
+    pub(super) register: RegisterDriver,
     pub(super) root: Option<PageId>,
     fetched: FetchedPages,
     /// The reader stops fetching once it has this many bytes of pages.
@@ -70,7 +70,7 @@ pub struct PageReader {
 }
 
 impl PageReader {
-    pub(crate) fn new(register: Register, value: Option<&Value>) -> Self {
+    pub fn new(register: RegisterDriver, value: Option<&Value>) -> Self {
         Self {
             register,
             root: Descriptor::root_of(value),
@@ -86,7 +86,7 @@ impl PageReader {
     }
 
     /// Switches to another version of the collection. Most of the fetched pages will belong to that version too.
-    pub(in crate::register) fn move_to(&mut self, value: Option<&Value>) {
+    pub fn move_to(&mut self, value: Option<&Value>) {
         self.root = Descriptor::root_of(value);
         self.began = Instant::now();
     }
@@ -118,34 +118,34 @@ impl PageReader {
     }
 
     /// Like [`pages`](Self::pages), but adds the client's cache and ids for new pages. Each commit needs fresh ids.
-    pub(in crate::register) fn run_pages(&self) -> RunPages {
-        let client = &self.register.client;
+    pub fn run_pages(&self) -> RunPages {
+        let driver = &self.register.driver;
         let cache = self.memory().map(|memory| memory.cache.clone());
         let limits = self.memory().map_or_else(PageLimits::default, |memory| memory.limits);
-        RunPages::new(self.fetched.clone(), cache, client.page_ids(), limits)
+        RunPages::new(self.fetched.clone(), cache, driver.page_ids(), limits)
     }
 
-    pub(in crate::register) fn has_fetched(&self) -> bool {
+    pub fn has_fetched(&self) -> bool {
         self.fetched.len > 0
     }
 
     /// Stops using the client's page cache. This is for a caller that bounds its reads by
     /// [`fetched_len`](Self::fetched_len), and whose pages nobody else needs.
-    pub(crate) fn bypass_cache(&mut self) {
+    pub fn bypass_cache(&mut self) {
         self.bypasses_cache = true;
     }
 
     /// Makes further fetches fail once the reader has `len_max` bytes. `None` restores the default limit.
-    pub(crate) fn set_len_max(&mut self, len_max: Option<usize>) {
+    pub fn set_len_max(&mut self, len_max: Option<usize>) {
         self.len_max = len_max.unwrap_or(usize::MAX).min(memory::share(Share::LargeReader));
     }
 
-    pub(crate) fn fetched_len(&self) -> usize {
+    pub fn fetched_len(&self) -> usize {
         self.fetched.len
     }
 
     /// Frees the fetched pages, but keeps its share of memory.
-    pub(in crate::register) fn forget(&mut self) {
+    pub fn forget(&mut self) {
         self.fetched = FetchedPages::default();
     }
 
@@ -187,7 +187,7 @@ impl PageReader {
 
     /// If this is a busy bundle, fetches the pages that other front ends have just written. The run will probably need
     /// them, and so need not miss them first.
-    pub(in crate::register) async fn catch_up(&mut self, value: Option<&Value>) {
+    pub async fn catch_up(&mut self, value: Option<&Value>) {
         if let Some(known) = self.note_bundle(value)
             && let Some((value, root)) = value.zip(self.root)
             && root != known
@@ -199,13 +199,13 @@ impl PageReader {
     }
 
     /// Remembers the root of a bundle, and returns the one before.
-    pub(in crate::register) fn note_bundle(&self, value: Option<&Value>) -> Option<PageId> {
+    pub fn note_bundle(&self, value: Option<&Value>) -> Option<PageId> {
         let root = Descriptor::root_of(value.filter(|value| value.kind == Kind::BUNDLE))?;
         lock(&self.memory()?.bundle_roots).insert(self.register.name[0], root)
     }
 
     /// Fetches the whole tree.
-    pub(super) async fn fetch_all(mut self) -> Result<PageMap, Error> {
+    pub async fn fetch_all(mut self) -> Result<PageMap, Error> {
         let mut all = PageMap::new();
         let Some(mut walk) = self.root.map(Walk::new) else { return Ok(all) };
         while let Some(step) = walk.step() {
@@ -222,7 +222,7 @@ impl PageReader {
 
     /// Requests these pages from one owner after another, and returns at least one of them. Without ids, it only renews
     /// the pin.
-    pub(in crate::register) async fn ask(
+    pub async fn ask(
         &mut self,
         ids: &[PageId],
         prefetch: Bytes,
@@ -234,7 +234,7 @@ impl PageReader {
         let mut reports = Vec::new();
         for _ in 0..TRIES {
             reports.clear();
-            let snapshot = self.register.client.snapshot();
+            let snapshot = self.register.driver.snapshot();
             for owner in self.owners(&snapshot) {
                 let report = match self
                     .register
@@ -260,7 +260,7 @@ impl PageReader {
         Err(Error::Unavailable(no_server(reports, start)))
     }
 
-    pub(in crate::register) async fn renew_pin(&mut self) -> Result<(), Error> {
+    pub async fn renew_pin(&mut self) -> Result<(), Error> {
         let Some(root) = self.root else { return Ok(()) };
         // A root that is a leaf is not requested, because it may be one long element.
         let ids = if root.level() == 0 { &[][..] } else { &[root] };
@@ -303,12 +303,12 @@ impl PageReader {
     }
 
     fn memory(&self) -> Option<&PageMemory> {
-        self.register.client.registers().page_memory.get().filter(|_| !self.bypasses_cache)
+        self.register.driver.registers().page_memory.get().filter(|_| !self.bypasses_cache)
     }
 
     /// The register's owners, the best one first.
     fn owners(&self, snapshot: &Snapshot) -> Vec<ServerIndex> {
-        let local = self.register.client.local_servers(snapshot);
+        let local = self.register.driver.local_servers(snapshot);
         let mut owners = snapshot.ring.group(partition_of(&self.register.name)).owners.to_vec();
         owners.sort_by_key(|owner| !local.contains(owner));
         snapshot.nearest_first(&mut owners);
@@ -327,7 +327,7 @@ fn long_element_len(value: &Value) -> Option<usize> {
     root.len.checked_div(root.count).filter(|len| *len > VALUE_LEN_MAX)
 }
 
-impl Register {
+impl RegisterDriver {
     /// Sends a request about pages. It uses the TCP link, because the request or its answer is too long for a datagram.
     pub(super) async fn call_owner(
         &self,
@@ -337,12 +337,12 @@ impl Register {
     ) -> Result<ClientAnswer, OwnerReport> {
         let now = Instant::now();
         let options = CallOptions {
-            silence: Some(self.client.silence(self.timeout)),
+            silence: Some(self.driver.silence(self.timeout)),
             ..CallOptions::until(now + self.timeout)
         };
         let call = async {
-            let call = self.client.call(snapshot, owner, request, options, true)?;
-            call.with_extension(self.client.extension(now, self.timeout)).over_link(true).await
+            let call = self.driver.call(snapshot, owner, request, options, true)?;
+            call.with_extension(self.driver.extension(now, self.timeout)).over_link(true).await
         };
         match call.await.map(|answered| answered.answer) {
             Ok(Answer::Client(ClientAnswer::Failed(Failure::Refused(refusal)))) => {

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use super::reader::PageReader;
 use crate::error::{Error, OwnerReport, no_read_quorum};
 use crate::failure_reason::FailureReason;
-use crate::register::{Register, RegisterError};
+use crate::register::{RegisterDriver, RegisterError};
 use crate::routing::progress::OVERLOAD_PAUSE;
 use crate::routing::snapshot::Snapshot;
 
@@ -40,19 +40,19 @@ pub struct Upload {
 }
 
 /// The owners that have stored all pages so far.
-pub(crate) struct Receivers {
-    register: Register,
+pub struct Receivers {
+    register: RegisterDriver,
     snapshot: Arc<Snapshot>,
     owners: Vec<ServerIndex>,
     /// The reasons why the other owners have dropped out.
     reports: Vec<(ServerName, OwnerReport)>,
     start: Instant,
     /// The kind of write, which decides whether a nearly full disk accepts the next pages.
-    pub(in crate::register) effect: Effect,
+    pub effect: Effect,
 }
 
 /// Where the pages of an upload come from.
-pub(crate) enum UploadSource<'a> {
+pub enum UploadSource<'a> {
     Memory(PageMap),
     /// The owners of another register.
     Owners(&'a mut PageReader),
@@ -61,7 +61,7 @@ pub(crate) enum UploadSource<'a> {
 }
 
 impl Upload {
-    pub(super) async fn begin(register: &Register) -> Result<Self, Error> {
+    pub(super) async fn begin(register: &RegisterDriver) -> Result<Self, Error> {
         let mut ids = register.new_page_ids().await?;
         let pin = ids.next(0);
         Ok(Self {
@@ -95,10 +95,10 @@ impl Upload {
 }
 
 impl Receivers {
-    pub(crate) async fn of(register: &Register) -> Result<Self, Error> {
+    pub async fn of(register: &RegisterDriver) -> Result<Self, Error> {
         // Requests for pages name no ring, so this read brings the client's ring up to date.
         register.version().await?;
-        let snapshot = register.client.snapshot();
+        let snapshot = register.driver.snapshot();
         let owners = snapshot.ring.group(partition_of(&register.name)).owners.to_vec();
         Ok(Self {
             register: register.clone(),
@@ -110,7 +110,7 @@ impl Receivers {
         })
     }
 
-    pub(crate) async fn write_tree(
+    pub async fn write_tree(
         &mut self,
         root: PageId,
         mut source: UploadSource<'_>,
@@ -138,7 +138,7 @@ impl Receivers {
     }
 
     /// Stores pages under the pin of `root`. Fails if no majority is left.
-    pub(in crate::register) fn write(
+    pub fn write(
         &mut self,
         root: PageId,
         pages: Vec<Page>,
@@ -190,9 +190,9 @@ impl Receivers {
     }
 }
 
-impl Register {
+impl RegisterDriver {
     /// Splits a collection or string into pages, uploads them, and replaces `value` by its descriptor.
-    pub(in crate::register) async fn upload_value(&self, value: &mut Value) -> Result<(), RegisterError> {
+    pub async fn upload_value(&self, value: &mut Value) -> Result<(), RegisterError> {
         let ids = self.new_page_ids().await?;
         let (root, pages) = paginate(value, ids).map_err(RegisterError::Rejected)?;
         Ok(self.upload(root, UploadSource::Memory(pages)).await?)
@@ -209,7 +209,7 @@ impl Register {
     /// Ids for new pages. Fails unless the cluster supports pages.
     async fn new_page_ids(&self) -> Result<PageIds, Error> {
         self.await_meeting().await?;
-        Ok(self.client.page_ids())
+        Ok(self.driver.page_ids())
     }
 
     async fn write_to(

@@ -102,7 +102,7 @@ async fn kept_count(caller: &Caller, keyspace: Keyspace) -> Option<u64> {
     match keyspace {
         Keyspace::Quorum => Some(quorum_keys(caller).await),
         Keyspace::Registers(db) | Keyspace::Bundle(db) => {
-            cluster.register_counts(COUNTING_MAX).await?.get(usize::from(db)).copied()
+            cluster.driver().register_counts(COUNTING_MAX).await?.get(usize::from(db)).copied()
         }
     }
 }
@@ -136,7 +136,7 @@ async fn quorum_keys(caller: &Caller) -> u64 {
 /// Updates the front end's counts of registers. They stay as they are if no server answers.
 async fn update_registers(caller: &Caller) {
     let front_end = &caller.front_end;
-    if let Some(counts) = front_end.cluster.register_counts(COUNTING_MAX).await {
+    if let Some(counts) = front_end.cluster.driver().register_counts(COUNTING_MAX).await {
         front_end
             .register_counts
             .iter()

@@ -9,7 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::BUNDLES;
-use dkvs::{Durability, KeyWalk, Listing, RunChange, RunOutcome};
+use dkvs_driver::listing::walk::KeyWalk;
+use dkvs_driver::listing::Listing;
+use dkvs_driver::front_end::write_run::RunChange;
+use dkvs_proto::message::run::RunOutcome;
+use dkvs::{Durability};
 use dkvs_commands::{Command, is};
 use dkvs_metrics::Outcome;
 use dkvs_proto::message::refused::RefusalReason;
@@ -104,7 +108,7 @@ async fn flush(caller: &Caller, keyspace: Keyspace) -> Result<(), Failure> {
 
 impl Flush<'_> {
     async fn run(&self, listing: Listing) -> Result<(), Failure> {
-        let mut pages = self.caller.front_end.cluster.walk_keys(KeyWalk::of(listing));
+        let mut pages = self.caller.front_end.cluster.driver().walk_keys(KeyWalk::of(listing));
         while let Some(page) = pages.next().await {
             let left = self.delete_in_run(page?.keys, listing).await;
             each(left, |key| self.retry_delete(key)).await.into_iter().collect::<Result<(), _>>()?;
@@ -125,7 +129,7 @@ impl Flush<'_> {
         }
         let changes =
             keys.iter().map(|key| RunChange { key: key.clone(), value: None, name: None }).collect();
-        let outcomes = cluster.write_run(db, changes, Durability::default()).await;
+        let outcomes = cluster.driver().write_run(db, changes, Durability::default()).await;
         let may_have_deleted = outcomes.iter().any(|outcome| *outcome != RunOutcome::Untouched);
         self.may_have_deleted.fetch_or(may_have_deleted, Ordering::Relaxed);
         if db.is_none() && outcomes.contains(&RunOutcome::Written) {

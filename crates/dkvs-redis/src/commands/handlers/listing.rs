@@ -4,7 +4,9 @@
 //! key, so a scan can resume at any server and stays correct while keys come and go.
 
 use bytes::Bytes;
-use dkvs::{KeyWalk, Listing, Partition};
+use dkvs_driver::listing::walk::KeyWalk;
+use dkvs_driver::listing::Listing;
+use dkvs::{Partition};
 use dkvs_commands::{Command, KeyCommand, Reply as OperationReply, cursor, glob, integer, is};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
@@ -173,5 +175,5 @@ pub(super) fn pages(caller: &Caller, keyspace: Keyspace, from: Partition, record
         Keyspace::Quorum => Listing::LastWrites,
         Keyspace::Registers(db) | Keyspace::Bundle(db) => Listing::Registers(db),
     };
-    caller.front_end.cluster.walk_keys(KeyWalk { from, records, ..KeyWalk::of(listing) })
+    caller.front_end.cluster.driver().walk_keys(KeyWalk { from, records, ..KeyWalk::of(listing) })
 }

@@ -4,12 +4,12 @@
 //! and its error begins with `UNKNOWN`.
 
 use bytes::Bytes;
-use dkvs::register::Renamed;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::keyspace::RegisterName;
 use dkvs_transaction::reply_budget;
 
+use crate::keyspace::atomic::rename::{self, Renamed};
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
 use crate::session::Caller;
@@ -48,15 +48,15 @@ fn move_value(
     caller.note_register_change();
     async move {
         reply_budget::admit(&front_end.budget).await?;
-        let value = from.register(&front_end.cluster, None).open().await?.slot.value.ok_or(NO_KEY)?;
+        let value = from.register(front_end.cluster.driver(), None).open().await?.slot.value.ok_or(NO_KEY)?;
         if from == to {
             return Ok(false);
         }
         let _charge = reply_budget::charge(&front_end.budget, value.bytes.len());
         let permit = front_end.backpressure.admit_write(value.bytes.len()).await;
         let timeout = permit.as_ref().map(|permit| permit.timeout);
-        let [source, target] = [from, to].map(|name| name.register(&front_end.cluster, timeout));
-        match source.rename(&value, &target, replaces).await? {
+        let [source, target] = [from, to].map(|name| name.register(front_end.cluster.driver(), timeout));
+        match rename::rename(&source, &value, &target, replaces).await? {
             Renamed::Moved => Ok(true),
             Renamed::TargetTaken => Ok(false),
             Renamed::NoValue => Err(NO_KEY),

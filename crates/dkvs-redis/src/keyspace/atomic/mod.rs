@@ -12,12 +12,14 @@
 
 mod large;
 mod notifications;
+pub(crate) mod rename;
 mod wake_up;
 
 use std::sync::Arc;
 
-use dkvs::Client;
-use dkvs::register::{Changed, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs_driver::Driver;
+use dkvs_core::register::SHORT_STRING_LEN_MAX;
+use dkvs::register::{Changed, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_metrics::Budget;
 use dkvs_transaction::Transactions;
@@ -37,7 +39,7 @@ use crate::tracking::Tracking;
 pub(crate) const FETCH_VERSION: Command = Command::FetchShort(0);
 
 pub(crate) struct Registers {
-    cluster: Client,
+    cluster: Driver,
     backpressure: Backpressure,
     /// The budget of replies.
     budget: Budget,
@@ -51,7 +53,7 @@ pub(crate) struct Registers {
 
 impl Registers {
     pub(crate) fn new(
-        cluster: Client,
+        cluster: Driver,
         backpressure: Backpressure,
         transactions: Arc<Transactions>,
         tracking: Arc<Tracking>,
@@ -68,7 +70,7 @@ impl Registers {
     }
 
     /// A handle for another thread, which shares the transaction queues and the page cache.
-    pub(crate) fn with_thread(&self, cluster: Client, workers: Arc<Workers>) -> Arc<Self> {
+    pub(crate) fn with_thread(&self, cluster: Driver, workers: Arc<Workers>) -> Arc<Self> {
         let transactions = self.transactions.with_thread(cluster.clone(), workers);
         Arc::new(Self {
             followed: self.followed.clone(),

@@ -23,13 +23,12 @@ use dkvs_core::register::Value;
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_proto::message::register::{Action, Outcome};
 use dkvs_proto::page::{Descriptor, PageId};
-use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use crate::error::{Error, QuorumKind};
-use crate::register::pages::reader::PageReader;
-use crate::register::pages::upload::{Receivers, UploadSource};
-use crate::register::{Decided, Register, Renamed, nonsense, unexpected};
+use dkvs_driver::error::{Error, QuorumKind};
+use dkvs_driver::register::pages::reader::PageReader;
+use dkvs_driver::register::pages::upload::{Receivers, UploadSource};
+use dkvs_driver::register::{Decided, RegisterDriver, nonsense, unexpected};
 
 /// A *pass* copies the B-tree pages that the target's owners lack. The copy has caught up with the writers once a pass
 /// takes at most this long.
@@ -43,9 +42,26 @@ const HOLD_MAX: Duration = Duration::from_secs(2);
 const PASSES_IN_HOLD: u32 = 8;
 const ATTEMPTS_MAX: usize = 4;
 
+/// How a rename has ended.
+#[derive(Debug)]
+pub(crate) enum Renamed {
+    /// The target has the value, and the source was deleted.
+    Moved,
+    /// The source has no value.
+    NoValue,
+    /// The target has a value, which was not to be replaced.
+    TargetTaken,
+    /// Nothing was done: the source changes faster than it can be copied.
+    Outpaced,
+    /// The target has a copy, and the source was not deleted because it has changed since.
+    OnlyCopied,
+    /// The target has a copy, and then the rename has failed with this error.
+    Interrupted(Error),
+}
+
 struct Rename<'a> {
-    source: &'a Register,
-    target: &'a Register,
+    source: &'a RegisterDriver,
+    target: &'a RegisterDriver,
     replaces: bool,
     /// The pages that the target's owners have received, and the root of the latest tree among them.
     copied: BTreeSet<PageId>,
@@ -69,34 +85,16 @@ enum Next {
     End(Renamed),
 }
 
-impl Register {
-    /// Moves the value to another register, with its expiry. `seen` is what [`open`](Self::open) has just found.
-    ///
-    /// # Errors
-    /// [`Error::Unknown`] if the target may have got a copy. After other errors nothing was done.
-    #[doc(hidden)]
-    pub fn rename<'a>(
-        &'a self,
-        seen: &'a Value,
-        target: &'a Self,
-        replaces: bool,
-    ) -> BoxFuture<'a, Result<Renamed, Error>> {
-        Box::pin(async move {
-            target.check()?;
-            let mut rename = Rename {
-                source: self,
-                target,
-                replaces,
-                copied: BTreeSet::new(),
-                copied_root: None,
-                receivers: None,
-                written: None,
-            };
-            match rename.run(seen).await {
-                Err(error) if rename.written.is_some() => Ok(Renamed::Interrupted(error)),
-                ended => ended,
-            }
-        })
+/// Moves the value to another register, with its expiry. `seen` is what [`RegisterDriver::open`] has just found.
+///
+/// After [`Error::Unknown`] the target may have got a copy. After other errors nothing was done.
+pub(crate) async fn rename(source: &RegisterDriver, seen: &Value, target: &RegisterDriver, replaces: bool) -> Result<Renamed, Error> {
+    target.check()?;
+    let mut rename =
+        Rename { source, target, replaces, copied: BTreeSet::new(), copied_root: None, receivers: None, written: None };
+    match Box::pin(rename.run(seen)).await {
+        Err(error) if rename.written.is_some() => Ok(Renamed::Interrupted(error)),
+        ended => ended,
     }
 }
 
@@ -110,7 +108,7 @@ impl Rename<'_> {
             return Ok(Renamed::TargetTaken);
         }
         // The write of the target may have to fail over from a server that has just crashed.
-        let failover = self.target.client.silence(self.target.timeout);
+        let failover = self.target.driver.silence(self.target.timeout);
         let mut hold = HOLD_MIN + failover + self.catch_up(seen).await? * PASSES_IN_HOLD;
         // Two renames in opposite directions wait for each other's reservation. One must outlast the other, and the
         // order of the names decides which.
@@ -119,7 +117,7 @@ impl Rename<'_> {
         }
         // All requests of the rename share one slot of the write window, which limits the client's writes in flight.
         // Otherwise the changes that wait for the reservation could take all slots, and block the rename.
-        let window = self.source.client.window(QuorumKind::Write);
+        let window = self.source.driver.window(QuorumKind::Write);
         let _permit = window.enter(Instant::now(), self.source.timeout).await?;
         for _ in 0..ATTEMPTS_MAX {
             if let Some(renamed) = self.attempt(hold.min(HOLD_MAX)).await? {
@@ -167,7 +165,7 @@ impl Rename<'_> {
     /// Moves the value under one reservation. `None` if the reservation was too short.
     async fn attempt(&mut self, hold: Duration) -> Result<Option<Renamed>, Error> {
         let source = self.source;
-        let (stamp, _waiting) = source.client.stamp(&source.name, None);
+        let (stamp, _waiting) = source.driver.stamp(&source.name, None);
         let op = stamp.op;
         let hold_ms = u16::try_from(hold.as_millis()).unwrap_or(u16::MAX);
         let reserve = Action::ReserveStored { op, hold_ms };
@@ -181,7 +179,7 @@ impl Rename<'_> {
                 let delete = Action::Change {
                     command: Command::DELETE.encode(),
                     condition: Condition::Version(*version),
-                    stamp: Stamp { sent_ms: source.client.wall_ms(), ..stamp },
+                    stamp: Stamp { sent_ms: source.driver.wall_ms(), ..stamp },
                 };
                 let deleted = source.submit(delete, Instant::now(), false, Some(reserved.hint())).await?;
                 return Ok(if deleted.decided()?.is_conflict() { None } else { Some(Renamed::Moved) });
@@ -223,7 +221,7 @@ impl Rename<'_> {
     }
 
     async fn change_target(&self, command: &Command, condition: Condition) -> Result<Decided, Error> {
-        let (stamp, _waiting) = self.target.client.stamp(&self.target.name, None);
+        let (stamp, _waiting) = self.target.driver.stamp(&self.target.name, None);
         let action = Action::Change { command: command.encode(), condition, stamp };
         self.target.submit(action, Instant::now(), false, None).await?.decided()
     }

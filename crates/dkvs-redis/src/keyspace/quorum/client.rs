@@ -115,7 +115,7 @@ impl QuorumClient {
             total_len += len(&got);
             found(index, got);
         };
-        choice.scoped(&self.cluster).try_get_each(keys, choice.n, choice.r, found).await;
+        choice.scoped(&self.cluster).driver().try_get_each(keys, choice.n, choice.r, found).await;
         self.batched_len.saw(total_len / count.max(1));
     }
 
@@ -146,7 +146,7 @@ impl QuorumClient {
 
     /// The cluster's time, in Unix milliseconds.
     pub(super) fn now(&self) -> i64 {
-        time::of_cluster(&self.cluster)
+        time::of_cluster(self.cluster.driver())
     }
 
     /// Whether clients in other datacenters may have made writes that reads here do not see yet.

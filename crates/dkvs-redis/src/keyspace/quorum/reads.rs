@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs::register::Kind;
-use dkvs::{Batch, Coalescer, Got, Version};
+use dkvs_driver::read::coalesce::Batch;
+use dkvs_driver::read::coalesce::Coalescer;
+use dkvs::{Got, Version};
 use dkvs_commands::CommandError;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_transaction::failure::Failure;

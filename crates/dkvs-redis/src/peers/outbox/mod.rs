@@ -301,10 +301,10 @@ impl Outbox {
     }
 
     async fn probe(&self, cluster: &Client, was_up: bool) -> Reach {
-        let has_stopped = async { !was_up && cluster.has_stopped(&self.server).await };
+        let has_stopped = async { !was_up && cluster.driver().has_stopped(&self.server).await };
         let ask = async {
             let began = Instant::now();
-            let answer = cluster.ask_front_end(&self.server, FrontEndAsk::Address).await;
+            let answer = cluster.driver().ask_front_end(&self.server, FrontEndAsk::Address).await;
             // The time of a far server's answer shows its distance, not its load.
             if answer.is_some() && !self.peer().is_far {
                 self.pacer.sample(began.elapsed());
@@ -348,7 +348,7 @@ impl Outbox {
         let channels = Vec::from_iter(messages.iter().map(|message| message.topic.name.clone()));
         let ask =
             if way == Way::Direct { FrontEndAsk::Publish(messages) } else { FrontEndAsk::Spread(messages) };
-        let answer = cluster.ask_front_end(&self.server, ask).await;
+        let answer = cluster.driver().ask_front_end(&self.server, ask).await;
         lock(&self.state).sending = None;
         if answer.is_none() {
             for channel in &channels {

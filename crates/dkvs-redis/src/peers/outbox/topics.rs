@@ -59,7 +59,7 @@ impl Outbox {
             }
             let own = peers.upgrade()?.own_name().await;
             let answer = match own {
-                Ok(own) => cluster.ask_front_end(&self.server, FrontEndAsk::Subscribed(own)).await,
+                Ok(own) => cluster.driver().ask_front_end(&self.server, FrontEndAsk::Subscribed(own)).await,
                 // No other front end can have asked an unreachable one for its topics, so none filters.
                 Err(Nameless::Unreachable) => Some(FrontEndAnswer::Absent),
                 Err(Nameless::Unknown) => None,
@@ -108,7 +108,7 @@ impl Outbox {
 
     async fn topics(&self, cluster: &Client, peers: &Weak<Peers>) -> Option<Vec<Topic>> {
         let own = peers.upgrade()?.own_name().await.ok()?;
-        match cluster.ask_front_end(&self.server, FrontEndAsk::Interest(own)).await? {
+        match cluster.driver().ask_front_end(&self.server, FrontEndAsk::Interest(own)).await? {
             FrontEndAnswer::Topics(topics) => Some(topics),
             FrontEndAnswer::Absent => Some(Vec::new()),
             FrontEndAnswer::Address { .. }

@@ -8,10 +8,10 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::MergingKey;
-use crate::error::{Error, QuorumKind};
-use crate::key_rules::check_key;
-use crate::quorum_keys::coordinate::{Done, Task};
-use crate::routing::snapshot::AttemptFields;
+use dkvs_driver::error::{Error, QuorumKind};
+use dkvs_driver::key_rules::check_key;
+use dkvs_driver::quorum_keys::coordinate::{Done, Task};
+use dkvs_driver::routing::snapshot::AttemptFields;
 
 /// The result of an edit.
 #[derive(Clone, Debug)]
@@ -56,11 +56,11 @@ impl MergingKey {
         Box::pin(async move {
             check_key(&self.key)?;
             let mut permit =
-                self.client.window(QuorumKind::Write).enter(Instant::now(), self.timeout).await?;
+                self.driver.window(QuorumKind::Write).enter(Instant::now(), self.timeout).await?;
             let task = self.task(permit.start);
-            self.client.once_met("the keys that merge", task.deadline).await?;
+            self.driver.once_met("the keys that merge", task.deadline).await?;
             let Done { answer, snapshot, .. } = self
-                .client
+                .driver
                 .coordinate(task, request, read)
                 .await
                 .inspect_err(|error| permit.failed(error))?;
@@ -72,10 +72,10 @@ impl MergingKey {
         Task {
             partition: Partition::of_key(&self.key),
             kind: QuorumKind::Write,
-            chosen: self.client.chosen(self.n, self.r, self.w),
+            chosen: self.driver.chosen(self.n, self.r, self.w),
             sloppy: Some(false),
             deadline: start + self.timeout,
-            extension: self.client.extension(start, self.timeout),
+            extension: self.driver.extension(start, self.timeout),
             is_short_only: false,
             // Replies are exact only while all clients use one coordinator.
             prefers_local: false,

@@ -13,8 +13,9 @@ use dkvs_proto::message::Durability;
 
 pub use self::edit::Edited;
 use crate::client::Client;
-use crate::error::Error;
-use crate::into_bytes::IntoBytes;
+use dkvs_driver::Driver;
+use dkvs_driver::error::Error;
+use dkvs_driver::into_bytes::IntoBytes;
 use crate::quorum_keys::put::TTL_MAX;
 
 /// A quorum key used as a counter, a set or a hash. Concurrent changes merge, even across a network partition between
@@ -41,7 +42,7 @@ use crate::quorum_keys::put::TTL_MAX;
 #[must_use]
 #[derive(Clone, Debug)]
 pub struct MergingKey {
-    client: Client,
+    driver: Driver,
     key: Bytes,
     n: Option<usize>,
     r: Option<usize>,
@@ -54,10 +55,10 @@ pub struct MergingKey {
 impl Client {
     /// A quorum key as a counter, a set or a hash that merges.
     pub fn merging<K>(&self, key: impl IntoBytes<K>) -> MergingKey {
-        let client = self.clone();
+        let driver = self.driver.clone();
         MergingKey {
-            timeout: client.timeout(),
-            client,
+            timeout: driver.timeout(),
+            driver,
             key: key.into_bytes(),
             n: None,
             r: None,
@@ -87,7 +88,7 @@ impl MergingKey {
 
     /// Sets the datacenters in which N, R and W count.
     pub fn scope(mut self, scope: Scope) -> Self {
-        self.client.set_scope(scope);
+        self.driver.set_scope(scope);
         self
     }
 
@@ -243,8 +244,8 @@ impl MergingKey {
     }
 
     async fn read(&self, wanted: Kind) -> Result<Option<Bytes>, Error> {
-        let chosen = self.client.chosen(self.n, self.r, None);
-        let got = self.client.get_within(self.key.clone(), chosen, Some(false), self.timeout).await?;
+        let chosen = self.driver.chosen(self.n, self.r, None);
+        let got = self.driver.get_within(self.key.clone(), chosen, Some(false), self.timeout).await?;
         let Some(Value { kind, bytes, .. }) = got.last_write() else { return Ok(None) };
         if kind == wanted { Ok(Some(bytes)) } else { Err(unsuitable(CommandError::WrongType)) }
     }

@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::Register;
+use dkvs_driver::RegisterDriver;
 use dkvs::register::Value;
 use dkvs_commands::transaction::{BundleComparer, RunPages};
 use dkvs_commands::{Command, Reply};
@@ -67,7 +67,7 @@ struct CountReceiver {
 
 /// The task of one register.
 struct Follower {
-    register: Register,
+    register: RegisterDriver,
     counts: Arc<Counts>,
     /// `None` if the register has only one key, so that every change affects it.
     comparer: Option<BundleComparer>,
@@ -95,7 +95,7 @@ impl Registers {
 }
 
 impl Followed {
-    fn add(self: &Arc<Self>, register: Register, name: RegisterName, command: Command) -> CountReceiver {
+    fn add(self: &Arc<Self>, register: RegisterDriver, name: RegisterName, command: Command) -> CountReceiver {
         let home = name.clone().home();
         let mut followed = lock(&self.0);
         let (counts, _) = followed.entry(home.clone()).or_insert_with(|| {

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use dkvs::register::Value;
-use dkvs::{Error, Register};
+use dkvs_driver::{Error, RegisterDriver};
 use dkvs_commands::{Command, Reply};
 use dkvs_transaction::failure::Failure;
 use futures::stream::{self, BoxStream};
@@ -31,7 +31,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(10);
 type Values = BoxStream<'static, Result<Option<Value>, Failure>>;
 
 pub(super) struct States {
-    register: Register,
+    register: RegisterDriver,
     values: Values,
     is_polled: bool,
     period_start: Instant,
@@ -40,7 +40,7 @@ pub(super) struct States {
 }
 
 impl States {
-    pub(super) fn new(register: Register) -> Self {
+    pub(super) fn new(register: RegisterDriver) -> Self {
         let values = watched(register.clone());
         Self { register, values, is_polled: false, period_start: Instant::now(), changes: 0 }
     }
@@ -75,7 +75,7 @@ impl States {
     }
 }
 
-fn watched(register: Register) -> Values {
+fn watched(register: RegisterDriver) -> Values {
     // The reply to `FetchStored` includes the time, so the watch reports every version, even consecutive ones without a
     // value.
     let begin = move || {
@@ -89,7 +89,7 @@ fn watched(register: Register) -> Values {
     replies.map(|reply| value_in(reply?)).boxed()
 }
 
-fn polled(register: Register) -> Values {
+fn polled(register: RegisterDriver) -> Values {
     let values = stream::unfold(register, |register| async {
         sleep(POLL_PAUSE).await;
         let opened = outlast_outage(|| register.open()).await;

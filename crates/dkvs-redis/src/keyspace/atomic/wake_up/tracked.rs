@@ -19,7 +19,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::Register;
+use dkvs_driver::RegisterDriver;
 use dkvs::register::{BUNDLES, Value};
 use dkvs_commands::transaction::{BundleComparer, RunPages};
 use dkvs_transaction::failure::Failure;
@@ -44,7 +44,7 @@ const LOOKUPS_MAX: usize = 128;
 struct TrackedKeys<'a> {
     tracking: &'a Tracking,
     db: u8,
-    register: Register,
+    register: RegisterDriver,
     comparer: BundleComparer,
     /// The state of the last round.
     state: Option<Value>,

@@ -1,0 +1,37 @@
+//! The engine of a client: it knows the ring, chooses servers, sends requests, and fails over.
+//!
+//! Programs use the crate `dkvs`, which is built on this one. The front ends and tools of DKVS also call the
+//! [`Driver`] directly. Any release may change this crate, except for the types that `dkvs` exports again.
+
+// What all requests share.
+pub mod error;
+pub mod failure_reason;
+pub mod into_bytes;
+pub mod key_rules;
+pub mod driver;
+pub mod routing;
+
+// The kinds of requests.
+pub mod read;
+pub mod admin;
+pub mod quorum_keys;
+pub mod register;
+pub mod listing;
+pub mod watch;
+
+// For the front ends and tools only.
+pub mod front_end;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use self::driver::Driver;
+pub use self::driver::config::ClientConfig;
+pub use self::error::Error;
+pub use self::register::RegisterDriver;
+
+/// Locks `mutex` and ignores poisoning. That is safe because no code under these locks leaves their contents half
+/// changed.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
