@@ -34,7 +34,9 @@ mod version;
 use std::str::FromStr;
 
 use bytes::Bytes;
+use dkvs::Client;
 use dkvs_core::register::bundle::BUNDLES;
+use dkvs_driver::error::Error;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
@@ -43,8 +45,6 @@ pub use self::partial_list::SummaryPage;
 pub use self::search::{Names, Search};
 pub use self::summary::{KeyKind, Summary};
 use self::version::RegisterVersion;
-use dkvs::Client;
-use dkvs_driver::error::Error;
 
 /// The most keys or elements on a page.
 pub const LIMIT_MAX: usize = 200;

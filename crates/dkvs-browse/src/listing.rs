@@ -1,8 +1,13 @@
 //! Fills one page of a listing of keys. It scans the keys' names, and reads only the keys that match.
 
 use bytes::Bytes;
+use dkvs::Client;
 use dkvs_core::register::VALUE_LEN_MAX;
 use dkvs_core::register::bundle::BUNDLES;
+use dkvs_driver::error::Error;
+use dkvs_driver::listing::pace::Pace;
+use dkvs_driver::listing::walk::RETRY_PAUSE;
+use dkvs_driver::listing::{KeyPage, Listing};
 use dkvs_net::join::join_all;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
@@ -15,11 +20,6 @@ use super::search::{Names, Search};
 use super::summary::{KeyKind, Summary};
 use super::version::{DirectoryPart, RegisterVersion};
 use super::{Browser, Space, check_limit, parse_cursor, wrong_cursor};
-use dkvs::Client;
-use dkvs_driver::error::Error;
-use dkvs_driver::listing::pace::Pace;
-use dkvs_driver::listing::walk::RETRY_PAUSE;
-use dkvs_driver::listing::{KeyPage, Listing};
 
 /// A page's first request scans this many records. Later requests scan more.
 const FIRST_RECORDS: usize = 256;

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_driver::error::Error;
 use tokio::time::Instant;
 
 use super::READ_LEN_MAX;
 use super::search::Search;
 use super::summary::{KeyKind, Summary};
-use dkvs_driver::error::Error;
 
 /// A page scans no further after this many keys, or after this time. The time also bounds the scan of tombstones.
 const SCANNED_MAX: usize = 50_000;

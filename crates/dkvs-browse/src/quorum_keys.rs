@@ -1,15 +1,15 @@
 //! Opens quorum keys, and the partition keys of items.
 
 use bytes::Bytes;
+use dkvs::Client;
 use dkvs_commands::Collection;
+use dkvs_driver::error::Error;
+use dkvs_driver::key_rules::check_key;
+use dkvs_driver::quorum_keys::got::{Got, Version};
 
 use super::contents::{Contents, ContentsPage, Sibling};
 use super::summary::{KeyKind, Summary, unreadable};
 use super::{Paging, no_lookup_in, wrong_cursor};
-use dkvs::Client;
-use dkvs_driver::error::Error;
-use dkvs_driver::key_rules::check_key;
-use dkvs_driver::quorum_keys::got::{Got, Version};
 
 /// The most items that a summary reads in order to count them. Servers keep no count of a partition key's items.
 const COUNTED_ITEMS_MAX: usize = 100;

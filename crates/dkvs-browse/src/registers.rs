@@ -6,13 +6,13 @@ use std::slice;
 use bytes::Bytes;
 use dkvs_commands::{Command, Contender, Item, Items, Reply, Shape, double_text};
 use dkvs_core::register::{Kind, Value};
+use dkvs_driver::error::Error;
 use dkvs_proto::page::Descriptor;
 
 use super::contents::{Contents, ContentsPage, Sibling};
 use super::summary::{KeyKind, Summary, unreadable};
 use super::version::{RegisterVersion, command};
 use super::{Paging, no_lookup_in, parse_cursor};
-use dkvs_driver::error::Error;
 
 impl RegisterVersion {
     pub(super) async fn summary(&mut self, key: Bytes) -> Result<Option<Summary>, Error> {

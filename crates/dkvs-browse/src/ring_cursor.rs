@@ -9,7 +9,6 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use dkvs_core::limits::KEY_LEN_MAX;
 use dkvs_core::ring::position::Partition;
-
 use dkvs_driver::listing::Listing;
 
 pub(super) struct RingCursor {

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use dkvs_commands::{Item, Items, Reply};
+use dkvs_driver::error::Error;
 
 use super::Paging;
 use super::contents::{ConsumerGroup, Contents, ContentsPage, StreamEntry, StreamPage};
 use super::summary::{Summary, unreadable};
 use super::version::{RegisterVersion, command};
-use dkvs_driver::error::Error;
 
 /// The most consumer groups that a page lists. Beyond that they are only counted, because `XINFO GROUPS` cannot be
 /// paged.

@@ -5,7 +5,6 @@ use std::str::FromStr;
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::register::Kind;
-
 use dkvs_driver::error::Error;
 
 /// A key without its contents.

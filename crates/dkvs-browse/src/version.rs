@@ -7,15 +7,15 @@
 use std::future::ready;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::{RunPages, WorkingCopy};
+use dkvs::Client;
+use dkvs_commands::transaction::{AttemptPages, WorkingCopy};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::register::bundle::BUNDLES;
+use dkvs_driver::error::Error;
+use dkvs_driver::register::Opened;
 
 use super::summary::KeyKind;
 use super::{READ_LEN_MAX, wrong_cursor};
-use dkvs::Client;
-use dkvs_driver::error::Error;
-use dkvs_driver::register::Opened;
 
 /// A snapshot of a register or a bundle. Later changes do not show in it.
 pub(super) struct RegisterVersion {
@@ -36,8 +36,11 @@ type Read<'a, T> = &'a (dyn Fn(&mut WorkingCopy<'_>, usize) -> Result<T, Error> 
 impl RegisterVersion {
     /// Reads the register that holds `key`.
     pub(super) async fn read(client: &Client, db: u8, key: &Bytes) -> Result<Self, Error> {
-        let register =
-            if BUNDLES.contains(&db) { client.driver().bundle(db) } else { client.driver().register(db, key.clone()) };
+        let register = if BUNDLES.contains(&db) {
+            client.driver().bundle(db)
+        } else {
+            client.driver().register(db, key.clone())
+        };
         let mut opened = register.open().await?;
         opened.reader.bypass_cache();
         Ok(Self { opened })
@@ -105,8 +108,8 @@ impl RegisterVersion {
         read: Read<'_, T>,
     ) -> Result<T, Error> {
         let snapshot = self.opened.snapshot();
-        let run = |pages: RunPages| {
-            let mut copy = snapshot.working_copy(Some(&pages));
+        let run = |pages: AttemptPages| {
+            let mut copy = snapshot.working_copy(&pages);
             let result = read(&mut copy, count);
             ready(copy.discard().map(|()| result))
         };

@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use dkvs_browse::{KeyKind, Space, Summary};
 use dkvs::register::BUNDLES;
+use dkvs_browse::{KeyKind, Space, Summary};
 use dkvs_bulk::terminal::{counted, escaped, grouped, shell_word};
 
 use crate::args::Common;

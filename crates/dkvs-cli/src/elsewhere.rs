@@ -8,9 +8,9 @@ use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_browse::{KeyKind, Space, Summary};
 use dkvs::register::BUNDLES;
 use dkvs::{Client, ErrorKind, Got};
+use dkvs_browse::{KeyKind, Space, Summary};
 use dkvs_bulk::terminal::note;
 use dkvs_core::item::ItemName;
 use dkvs_json::SummaryJson;
@@ -46,7 +46,7 @@ impl Namesakes {
 
     pub(crate) async fn within(client: &Client, key: &Bytes, spaces: &[Space]) -> Self {
         let ask = async |space: &Space| {
-            timeout(search_time(client), dkvs_browse::Browser::new(&client, *space).summary(key.clone())).await
+            timeout(search_time(client), dkvs_browse::Browser::new(client, *space).summary(key.clone())).await
         };
         let answers = join_all(spaces.iter().map(ask)).await;
         let mut namesakes = Self { found: Vec::new(), is_complete: true };
@@ -177,7 +177,7 @@ pub(crate) async fn note_other_spaces(
         (brief_search_time(client), "the cluster also has")
     };
     let command_if_used = async |space| {
-        let first = timeout(time, dkvs_browse::Browser::new(&client, space).names().next()).await;
+        let first = timeout(time, dkvs_browse::Browser::new(client, space).names().next()).await;
         matches!(first, Ok(Some(Ok(_)))).then(|| list_command(space, prefix, common))
     };
     let commands = join_all(all_spaces().filter(|space| *space != listed).map(command_if_used)).await;

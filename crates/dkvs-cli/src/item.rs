@@ -8,9 +8,9 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use dkvs_browse::Space;
 use dkvs::items::{DeletedPage, Item, ItemPage, Range, RangeCursor};
 use dkvs::{Bytes, Client};
+use dkvs_browse::Space;
 use dkvs_bulk::terminal::{Progress, counted, escaped, grouped, note};
 use serde_json::json;
 

@@ -9,13 +9,13 @@ use std::io::Write;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use dkvs_browse::{Space, Summary};
 use dkvs::register::BUNDLES;
-use dkvs_driver::listing::Listing;
 use dkvs::{Bytes, Partition};
+use dkvs_browse::{Space, Summary};
 use dkvs_bulk::terminal::{Progress, escaped, grouped, note, one_line};
 use dkvs_bulk::{Cluster, PARTITIONS, name_json};
 use dkvs_commands::glob;
+use dkvs_driver::listing::Listing;
 use dkvs_json::SummaryJson;
 use futures::StreamExt;
 
@@ -89,7 +89,8 @@ impl<W: Write> Lister<'_, W> {
     /// Lists partition keys or a bundle, whose names come as one stream.
     async fn list_names(&mut self) -> Result<(), Failure> {
         let mut progress = self.progress(None);
-        let mut pages = dkvs_browse::Browser::new(&self.cluster.client, self.space).names().ready_chunks(PAGE_KEYS);
+        let mut pages =
+            dkvs_browse::Browser::new(&self.cluster.client, self.space).names().ready_chunks(PAGE_KEYS);
         while let Some(page) = pages.next().await {
             for name in page {
                 let name = name.map_err(|error| self.failure(error.into()))?;

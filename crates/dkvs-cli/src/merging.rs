@@ -2,9 +2,9 @@
 
 use std::io::Write;
 
-use dkvs_browse::Space;
 use dkvs::register::{Collection, Kind};
 use dkvs::{Bytes, Got, MergingKey};
+use dkvs_browse::Space;
 use dkvs_bulk::terminal::key_text;
 use dkvs_commands::Readable;
 use serde::Serialize;

@@ -11,12 +11,12 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use dkvs_browse::{KeyKind, Space};
 use dkvs::register::{
     Change, Changed, Collection, CommandError, Kind, Register, RegisterError, STRING_LEN_MAX, Versioned,
     Voting,
 };
 use dkvs::{Bytes, Client};
+use dkvs_browse::{KeyKind, Space};
 use dkvs_bulk::terminal::{counted, escaped, note};
 use dkvs_commands::{Readable, double_text};
 use serde::Serialize;

@@ -66,12 +66,12 @@ pub enum Command {
     Collection(CollectionCommand),
     /// A Redis command for the bits of a string.
     Bits(BitCommand),
-    /// Replies with the whole value and the [time](Reply::Timed).
+    /// Only clients before 0.5.0 send it, and servers refuse it. It keeps the numbers of the others.
     FetchTimed,
     /// A command for a lock with a queue.
     Lock(LockCommand),
-    /// Like [`FetchTimed`](Self::FetchTimed), but a large collection comes as its descriptor. All transactions on
-    /// a register begin with it, and so do clients that read a collection page by page.
+    /// Replies with the value and the [time](Reply::Timed). A large collection comes as its descriptor. All
+    /// transactions on a register begin with it, and so do clients that read a collection page by page.
     FetchStored,
     /// Commits a transaction that leaves a large collection as it is. Replies `OK`.
     Replay {
@@ -267,7 +267,7 @@ impl Command {
         let reply = match self {
             Self::Graft(page_commit) => page_commit.run(slot, pager),
             Self::Fetch => whole(value, pager).map(Reply::Whole),
-            Self::FetchTimed => whole(value, pager).map(|value| Reply::Timed(value, slot.now)),
+            Self::FetchTimed => Err(CommandError::Malformed),
             Self::FetchStored => Ok(Reply::Timed(value.cloned(), slot.now)),
             Self::FetchClocked => Ok(Reply::clocked(value.cloned(), Reading::anonymous(slot.now))),
             Self::FetchShort(len_max) => match value.map(Descriptor::flat_len_of) {

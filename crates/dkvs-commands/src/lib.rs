@@ -53,26 +53,22 @@ mod words;
 mod work;
 
 pub use bits::BitCommand;
-pub use collections::{BlockingPop, Collection, CollectionCommand, Combination, SeveralKeys};
 pub use collections::{
-    Element, EntryId, EntryOrder, InvalidStream, StreamDecoder, StreamElement, StreamEncoder, StreamRead,
+    BlockingPop, Collection, CollectionCommand, Combination, Element, EntryId, EntryOrder, InvalidStream,
+    SeveralKeys, StreamDecoder, StreamElement, StreamEncoder, StreamRead,
 };
 pub use command::Command;
 pub use double::{Double, double_text};
-pub use error::SEVERAL_KEYS_CURE;
-pub use error::{CommandError, ParseError, StreamError, TimedCommand};
+pub use error::{CommandError, ParseError, SEVERAL_KEYS_CURE, StreamError, TimedCommand};
 pub use events::{Event, EventFlags};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
 pub use hyperloglog::HyperLogLog;
 pub use items::{Item, Items};
 pub use keys::KeyCommand;
-pub use lock::Contender;
-pub use lock::{LockCommand, LockStanding};
-pub use merging::{MergingRun, merged_value};
-pub use readable::ReadableBuf;
-pub use readable::{Readable, ReadableBytes, plain_text};
-pub use reply::ClockedValue;
-pub use reply::{Class, Reply, Shape};
+pub use lock::{Contender, LockCommand, LockStanding};
+pub use merging::{MergingRunner, merged_value};
+pub use readable::{Readable, ReadableBuf, ReadableBytes, plain_text};
+pub use reply::{Class, ClockedValue, Reply, Shape};
 pub use slot::Slot;
 pub use strings::{Presence, StringCommand};
 pub use support::{Support, support};

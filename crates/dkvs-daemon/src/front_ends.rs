@@ -9,11 +9,11 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use dkvs_driver::register::PageMemory;
-use dkvs::register::{Db0};
-use dkvs_driver::read::cache::ReadCacheConfig;
+use dkvs::register::Db0;
 use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
 use dkvs_auth::Keys;
+use dkvs_driver::read::cache::ReadCacheConfig;
+use dkvs_driver::register::PageMemory;
 use dkvs_metrics::Source;
 use dkvs_net::{Addresses, LocalServer};
 use dkvs_replica::WallClock;

@@ -391,6 +391,7 @@ pub fn no_server(owners: Vec<(ServerName, OwnerReport)>, start: Instant) -> Quor
     QuorumReport { kind: QuorumKind::Coordinator, needed: 1, owners, stand_ins: Vec::new(), waited }
 }
 
+/// The error of a read that too few of these owners have answered.
 pub fn no_read_quorum(needed: usize, owners: Vec<(ServerName, OwnerReport)>, start: Instant) -> Error {
     Error::Unavailable(QuorumReport { kind: QuorumKind::Read, needed, ..no_server(owners, start) })
 }

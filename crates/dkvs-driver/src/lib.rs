@@ -4,19 +4,19 @@
 //! [`Driver`] directly. Any release may change this crate, except for the types that `dkvs` exports again.
 
 // What all requests share.
+pub mod driver;
 pub mod error;
 pub mod failure_reason;
 pub mod into_bytes;
 pub mod key_rules;
-pub mod driver;
 pub mod routing;
 
 // The kinds of requests.
-pub mod read;
 pub mod admin;
-pub mod quorum_keys;
-pub mod register;
 pub mod listing;
+pub mod quorum_keys;
+pub mod read;
+pub mod register;
 pub mod watch;
 
 // For the front ends and tools only.
@@ -34,4 +34,3 @@ pub use self::register::RegisterDriver;
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
-

@@ -4,9 +4,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::register::bundle::bundle_key;
 use dkvs::register::{BUNDLES, RegisterReport, RegisterStatus};
 use dkvs::{Client, Partition, Position, ServerIndex, ServerName};
+use dkvs_core::register::bundle::bundle_key;
 use dkvs_json::AcceptorJson;
 use dkvs_net::join::join_all;
 use serde_json::{Value, json};
@@ -32,7 +32,8 @@ pub(crate) async fn bundles(client: &Client, time_max: Duration) -> Value {
     let ring = client.ring();
     let bundle = |db: u8| {
         let keys = counts.get(usize::from(db)).filter(|keys| **keys > 0)?;
-        let owners = client.driver().bundle_owners(db).into_iter().filter_map(|owner| ring.servers().get(owner));
+        let owners =
+            client.driver().bundle_owners(db).into_iter().filter_map(|owner| ring.servers().get(owner));
         let owners = Vec::from_iter(owners.map(|entry| entry.name.to_string()));
         Some(json!({ "db": db, "keys": keys, "owners": owners }))
     };

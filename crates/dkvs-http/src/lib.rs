@@ -99,10 +99,10 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, put};
 pub use connections::CONNECTIONS_MAX;
-use dkvs_driver::read::cache::ReadCacheConfig;
-use dkvs_driver::front_end::cache_metrics::ReadCacheMetrics;
 use dkvs::{Client, Operation, RingId, ServerName};
 use dkvs_auth::Keys;
+use dkvs_driver::front_end::cache_metrics::ReadCacheMetrics;
+use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs_metrics::{Budget, Requests, Source};
 use dkvs_net::threads::Threads;
 use dkvs_tls::Tls;
@@ -247,7 +247,13 @@ fn start(
         cutoff: front_end.cutoff.clone(),
     };
     let other = |(runtime, client): (Handle, Client)| {
-        (runtime, router(Arc::new(FrontEnd { client: client.driver().with_item_names().into(), ..(*front_end).clone() })))
+        (
+            runtime,
+            router(Arc::new(FrontEnd {
+                client: client.driver().with_item_names().into(),
+                ..(*front_end).clone()
+            })),
+        )
     };
     let routers = Threads::new(router(front_end.clone()), threads.into_iter().map(other));
     Box::pin(connections::serve(listener, tls, routers, limits, stop))

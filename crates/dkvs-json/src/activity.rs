@@ -2,8 +2,8 @@
 
 use std::time::UNIX_EPOCH;
 
-use dkvs_driver::admin::activity::{Activity, BusyKey, SlowCommand};
 use dkvs_commands::ReadableBytes;
+use dkvs_driver::admin::activity::{Activity, BusyKey, SlowCommand};
 use serde_json::{Value, json};
 
 use crate::ms;

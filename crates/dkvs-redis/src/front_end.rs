@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use dkvs::Client;
 use dkvs::register::BUNDLES;
-use dkvs_driver::read::cache::ReadCacheConfig;
-use dkvs::{Client};
 use dkvs_commands::glob;
+use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs_lua::ScriptCache;
 use dkvs_metrics::Budget;
 use dkvs_metrics::busy_keys::BusyKeys;
@@ -106,8 +106,12 @@ impl FrontEnd {
             BundleSizes::new(config.eviction.clone(), config.db0),
             Arc::new(audience),
         ));
-        let registers =
-            Arc::new(Registers::new(cluster.driver().clone(), backpressure.clone(), transactions, tracking.clone()));
+        let registers = Arc::new(Registers::new(
+            cluster.driver().clone(),
+            backpressure.clone(),
+            transactions,
+            tracking.clone(),
+        ));
         let reads = Reads::new(quorum_client.clone(), budget.clone());
         Self {
             writes: Writes::new(quorum_client.clone(), reads.clone(), cluster.value_len_max()),

@@ -75,7 +75,10 @@ fn serve_tcp(
         listener.poll_accept(cx).map(|accepted| Some(accepted.and_then(Accepted::of_tcp)))
     });
     // With several threads, each client must expect that the others send their puts to the server of this process.
-    threads.iter().flat_map(|(_, other)| [other, &client]).for_each(|client| client.driver().expect_local_puts());
+    threads
+        .iter()
+        .flat_map(|(_, other)| [other, &client])
+        .for_each(|client| client.driver().expect_local_puts());
     let front_end = FrontEnd::new(client, config, CommandStats::new(table::names()));
     let others = threads
         .into_iter()

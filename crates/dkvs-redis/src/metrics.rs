@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
+use dkvs::Operation;
 use dkvs_driver::front_end::cache_metrics::ReadCacheMetrics;
-use dkvs::{Operation};
 use dkvs_metrics::{Budget, Metric, Outcome, Permit, Requests, Source, Value, to_f64};
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;

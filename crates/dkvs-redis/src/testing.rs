@@ -13,6 +13,7 @@ use dkvs_metrics::Budget;
 use dkvs_resp::{Reply, Version};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::Procedure;
+pub use dkvs_transaction::machine::Machine;
 use dkvs_transaction::{machine, procedure_limits};
 use futures::StreamExt;
 use futures::stream::BoxStream;
@@ -27,7 +28,6 @@ use crate::front_end::FrontEnd;
 use crate::listener::{Accepted, serve_all};
 use crate::pubsub::Subscriptions;
 use crate::scripts::Invocation;
-pub use dkvs_transaction::machine::Machine;
 
 /// The stack that [`run_script`] needs.
 pub const STACK_LEN: usize = dkvs_commands::transaction::STACK_LEN;

@@ -6,7 +6,7 @@
 //! run, because a commit proves that the value has not changed since. So:
 //!
 //! - A latecomer's result is kept only in a batch that changes the value.
-//! - The run of a latecomer that uses the time is thrown away. It runs again on the next snapshot.
+//! - The attempt of a latecomer that uses the time is thrown away. It runs again on the next snapshot.
 //!
 //! A transaction that reaches a [limit](Failure::is_limit) is rolled back as a whole. Some limits apply to the batch's
 //! whole commit, so earlier transactions may be the cause. Therefore only the first transaction of a batch fails at a
@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_driver::register::RegisterSnapshot;
-use dkvs_commands::transaction::{Changes, Miss, Note, ProcedureLimits, RunPages, WorkingCopy};
+use dkvs_commands::transaction::{AttemptPages, Changes, Miss, Note, ProcedureLimits, WorkingCopy};
 use dkvs_commands::{CommandError, Slot};
+use dkvs_driver::register::RegisterSnapshot;
 use dkvs_proto::message::register::Effect;
 use tokio::time::Instant;
 
@@ -84,9 +84,8 @@ pub(crate) struct Ran {
 }
 
 impl Batch {
-    /// Runs the batch. `pages` is `None` in a cluster without pages. The inner error is a limit that the changes exceed
-    /// together.
-    pub(crate) fn run(&self, pages: Option<&RunPages>) -> Result<Result<Ran, CommandError>, Miss> {
+    /// Runs the batch. The inner error is a limit that the changes exceed together.
+    pub(crate) fn run(&self, pages: &AttemptPages) -> Result<Result<Ran, CommandError>, Miss> {
         let mut copy = self.snapshot.working_copy(pages);
         copy.procedure_limits = self.procedure_limits;
         if self.has_tracked_keys {
@@ -122,7 +121,7 @@ impl Batch {
             }
             let mut needs_purge = false;
             if let Err(failure) = &outcome {
-                // A long step fetches what it needs, so the pages that this run has missed do not matter.
+                // A long step fetches what it needs, so the pages that this attempt has missed do not matter.
                 if index == 0 && failure.kind() == FailureKind::Oversized && self.may_become_long {
                     return Ok(Ok(self.failed(failure.clone())));
                 }
@@ -223,10 +222,12 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
-    use dkvs_core::register::VALUE_LEN_MAX;
-    use dkvs_core::register::Value;
+    use dkvs_commands::transaction::FetchedPages;
+    use dkvs_commands::tree::PageLimits;
     use dkvs_commands::{Command, Reply, StringCommand};
     use dkvs_core::register::state::Reading;
+    use dkvs_core::register::{VALUE_LEN_MAX, Value};
+    use dkvs_proto::page::PageIds;
 
     use super::*;
     use crate::jobs::{Done, Watched};
@@ -264,7 +265,9 @@ mod tests {
             may_become_long: false,
             procedure_limits: procedure_limits::short(),
         };
-        batch.run(None).unwrap().unwrap()
+        let pages =
+            AttemptPages::new(FetchedPages::default(), None, PageIds::default(), PageLimits::default());
+        batch.run(&pages).unwrap().unwrap()
     }
 
     // With paused time, no batch ends because the machine is slow.

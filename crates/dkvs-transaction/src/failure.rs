@@ -9,10 +9,9 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
-use dkvs_driver::Error;
-use dkvs_driver::error::ErrorKind;
-use dkvs_driver::error::QuorumKind;
 use dkvs_commands::{CommandError, ParseError, Reply as OperationReply, SEVERAL_KEYS_CURE};
+use dkvs_driver::Error;
+use dkvs_driver::error::{ErrorKind, QuorumKind};
 use dkvs_metrics::Outcome;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
@@ -65,7 +64,7 @@ impl Failure {
     /// The server stops before the command has its reply.
     pub const STOPPING: Self = Self::fixed("ERR the server is stopping");
     /// Aborts a procedure that lacks pages.
-    pub const PAGE_MISS: Self = Self::of(FailureKind::PageMiss, "ERR the run lacked some pages");
+    pub const PAGE_MISS: Self = Self::of(FailureKind::PageMiss, "ERR the attempt lacked some pages");
     /// The refusal of a step with keys in several databases.
     pub const ACROSS_DATABASES: Self = Self::of(
         FailureKind::Refused(RefusalReason::Unsupported),

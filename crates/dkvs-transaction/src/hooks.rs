@@ -3,8 +3,8 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use dkvs_core::ring::servers::ServerName;
 use dkvs_commands::transaction::Note;
+use dkvs_core::ring::servers::ServerName;
 use futures::future::BoxFuture;
 
 use crate::jobs::Transaction;

@@ -12,9 +12,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_driver::Driver;
 use dkvs_core::register::bundle::BUNDLES;
-use dkvs_driver::RegisterDriver;
+use dkvs_driver::{Driver, RegisterDriver};
 
 /// The keys of a database.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

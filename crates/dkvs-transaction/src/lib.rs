@@ -1,9 +1,7 @@
 //! Transactions: scripts, `MULTI`, changes whose reply may be long, and all commands in a bundle.
 //!
-//! A register has one queue here, and one [transaction of the client
-//! library](dkvs_transaction::attempt::RegisterTransaction) under way. The queued transactions run in order on its working copy, as a
-//! batch, and share its commit. So many connections on a hot key neither conflict nor each wait for a
-//! sync.
+//! A register has one queue here, and one [`attempt`] under way. The queued transactions run in order on its working
+//! copy, as a batch, and share its commit. So many connections on a hot key neither conflict nor each wait for a sync.
 //!
 //! ```text
 //!   queue ──> step ──> attempt: read, run, commit ──> repeat? ──┬──> reply
@@ -15,7 +13,7 @@
 //! |---|---|
 //! | queued | `queue/`, as one of the [`jobs`] of a transaction |
 //! | run | `step/run.rs`, as part of a batch (`batch.rs`), or alone (`long_step/`) |
-//! | committed | `step/commit.rs`; `step/undecided.rs` if the outcome is unknown |
+//! | committed | `step/commit.rs`, through `attempt/commit.rs`; `step/undecided.rs` if the outcome is unknown |
 //! | repeated | `step/mod.rs`, as the table in `step/repeat.rs` decides |
 //!
 //! The Redis front end calls [`Transactions`], and is called back through its [`hooks`].

@@ -124,18 +124,23 @@ mod admin;
 
 pub use admin::health::{Health, HealthState, MemoryReport, MemorySource, ServerHealth};
 pub use admin::inspect::{
-    Entry, HintReport, KeyReport, Lag, Liveness, Operation, Page, Peer, RequestsReport, SiblingReport, SiblingState, Status,
+    Entry, HintReport, KeyReport, Lag, Liveness, Operation, Page, Peer, RequestsReport, SiblingReport,
+    SiblingState, Status,
 };
 pub use admin::{cluster, datacenters, machines};
+pub use bytes::Bytes;
 pub use client::Client;
 #[doc(no_inline)]
 pub use cluster::{ClusterStatus, Member};
-pub use items::Items;
-pub use quorum_keys::get::Get;
-pub use quorum_keys::merging::{Edited, MergingKey};
-pub use quorum_keys::put::{Put, TTL_MAX, Written};
-pub use register::{Register, RegisterError};
-
+pub use dkvs_auth::{Credential, Keys, Role};
+pub use dkvs_core::causal::hlc::{Hlc, WallMs};
+pub use dkvs_core::causal::version::Dot;
+pub use dkvs_core::limits::EXPIRES_MAX;
+pub use dkvs_core::quorum::Quorum;
+pub use dkvs_core::quorum::scope::Scope;
+pub use dkvs_core::ring::position::{Partition, Position};
+pub use dkvs_core::ring::servers::{self, ServerIndex, ServerList, ServerName};
+pub use dkvs_core::ring::{Node, Ring, RingId};
 pub use dkvs_driver::ClientConfig;
 pub use dkvs_driver::admin::request::ServerRef;
 pub use dkvs_driver::error::{Error, ErrorKind, OwnerReport, QuorumKind, QuorumReport, Siblings, StandIn};
@@ -146,17 +151,11 @@ pub use dkvs_driver::listing::KeyPage;
 pub use dkvs_driver::quorum_keys::context::{Context, ContextParseError};
 pub use dkvs_driver::quorum_keys::got::{Got, Version};
 pub use dkvs_driver::watch::{Cursor, CursorParseError, Watch};
-pub use bytes::Bytes;
-pub use dkvs_auth::{Credential, Keys, Role};
-pub use dkvs_core::causal::hlc::{Hlc, WallMs};
-pub use dkvs_core::causal::version::Dot;
-pub use dkvs_core::limits::EXPIRES_MAX;
-pub use dkvs_core::quorum::Quorum;
-pub use dkvs_core::quorum::scope::Scope;
-pub use dkvs_core::ring::position::{Partition, Position};
-pub use dkvs_core::ring::servers::{self, ServerIndex, ServerList, ServerName};
-pub use dkvs_core::ring::{Node, Ring, RingId};
 pub use dkvs_metrics::Level;
 pub use dkvs_net::{EndpointConfig, Socket};
 pub use dkvs_proto::message::Durability;
-
+pub use items::Items;
+pub use quorum_keys::get::Get;
+pub use quorum_keys::merging::{Edited, MergingKey};
+pub use quorum_keys::put::{Put, TTL_MAX, Written};
+pub use register::{Register, RegisterError};

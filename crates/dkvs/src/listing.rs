@@ -46,5 +46,4 @@ impl Client {
     pub fn partition_key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
         self.driver.stream(Listing::PartitionKeys)
     }
-
 }

@@ -11,10 +11,9 @@ pub use dkvs_core::quorum::QuorumError;
 pub use dkvs_core::quorum::scope::ScopeError;
 pub use dkvs_core::ring::Placed;
 pub use dkvs_core::ring::groups::{Acceptors, Group};
+pub use dkvs_driver::into_bytes::{Borrowed, Owned};
 pub use dkvs_net::addresses::{Addresses, Resolver};
 pub use dkvs_net::config::ConfigError;
 pub use dkvs_net::{Bound, Port};
 pub use dkvs_proto::context::{ContextError, ContextKeys};
 pub use dkvs_proto::message::view::{DiskReport, LayoutReport, NameReport, RingServer, ViewReport};
-
-pub use dkvs_driver::into_bytes::{Borrowed, Owned};

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_driver::listing::Listing;
-use dkvs_driver::listing::runs::RunCursor;
-use dkvs_driver::listing::runs::RunValue;
 use dkvs::{Client, Partition};
 use dkvs_core::causal::record::Record;
 use dkvs_core::register::name_of;
+use dkvs_driver::listing::Listing;
+use dkvs_driver::listing::runs::{RunCursor, RunValue};
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{CopiedState, RegisterAsk, Voted};
 use dkvs_proto::message::replica::{Ask, DigestedEntry, ReplicaAnswer};

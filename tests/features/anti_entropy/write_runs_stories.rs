@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::Kind;
-use dkvs_proto::message::run::NewValue;
-use dkvs_driver::front_end::write_run::RunChange;
-use dkvs_proto::message::run::RunOutcome;
 use dkvs::{Client, Durability, Hlc, Partition};
 use dkvs_core::causal::record::Record;
 use dkvs_core::register::{name_of, partition_of};
+use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::register::Voted;
 use dkvs_proto::message::replica::{Ask, DigestedEntry};
+use dkvs_proto::message::run::{NewValue, RunOutcome};
 use dkvs_storage::{Keyspace, Start};
 use dkvs_testkit::eventually_within;
 use futures::future::{join, join_all};

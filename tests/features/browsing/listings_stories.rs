@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::{Client, Context, Partition};
+use dkvs_driver::listing::Listing;
 use dkvs_storage::Keyspace;
 use futures::future::try_join_all;
 use tokio::time::sleep;
@@ -93,7 +94,8 @@ fn a_listing_by_last_write_omits_a_key_whose_latest_sibling_is_a_deletion() {
         all.keys.sort();
         assert_eq!(all.keys, ["deleted last", "plain", "written last"]);
 
-        let mut by_last_write = client.keys_by_last_write(Partition::new(0), 100).await.unwrap();
+        let mut by_last_write =
+            client.driver().one_page(Partition::new(0), 100, Listing::LastWrites).await.unwrap();
         by_last_write.keys.sort();
         assert_eq!(by_last_write.keys, ["plain", "written last"]);
         assert_eq!(by_last_write.next, None);

@@ -1,8 +1,8 @@
 //! A browser shows each key and each element once, and no page costs more because the data is large.
 
 use bytes::Bytes;
-use dkvs_browse::{Browser, Contents, KeyKind, Space};
 use dkvs::{Error, Partition};
+use dkvs_browse::{Browser, Contents, KeyKind, Space};
 use dkvs_testkit::network::Link;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
@@ -116,7 +116,8 @@ fn a_list_of_partition_keys_skips_their_items_and_those_that_are_deleted() {
         let keys = client.partition_key_stream().try_collect().await.unwrap();
         assert_eq!(sorted(keys), ["large", "small"]);
         assert!(records_read(stage) - before < 2_000, "{}", records_read(stage) - before);
-        let large = dkvs_browse::Browser::new(&client, Space::Items).summary("large".into()).await.unwrap().unwrap();
+        let large =
+            dkvs_browse::Browser::new(&client, Space::Items).summary("large".into()).await.unwrap().unwrap();
         assert_eq!((large.count, large.has_more), (Some(100), true));
     });
 }
@@ -190,7 +191,10 @@ fn a_search_in_a_bundle_uses_most_of_what_it_fetches() {
         for round in 'a'..='j' {
             repeat(&mut redis, "k", 300, &format!("'SET', i .. '{round}', ('v'):rep(4000)")).await;
         }
-        let page = dkvs_browse::Browser::new(&client, Space::Database(16)).list(&"none".into(), None, 50).await.unwrap();
+        let page = dkvs_browse::Browser::new(&client, Space::Database(16))
+            .list(&"none".into(), None, 50)
+            .await
+            .unwrap();
         assert!((500..1_500).contains(&page.scanned), "{}", page.scanned);
     });
 }

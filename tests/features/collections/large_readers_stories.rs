@@ -1,10 +1,9 @@
 //! Scripts and long replies that keep many pages share the memory of their front end.
 
 use dkvs::Register;
-use dkvs_driver::register::PageMemory;
-use dkvs_driver::register::PageReader;
-use dkvs::register::{Collection};
+use dkvs::register::Collection;
 use dkvs_commands::pages::{Miss, PageLimits};
+use dkvs_driver::register::{PageMemory, PageReader};
 use dkvs_proto::page::{Descriptor, Page};
 use tokio::time::timeout;
 

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::Command;
-use dkvs_commands::Reply;
 use dkvs::register::{Collection, CommandError};
 use dkvs::{Liveness, Register};
 use dkvs_commands::pages::{PageLimits, paginate};
-use dkvs_commands::transaction::{FetchedPages, RunPages, WorkingCopy};
+use dkvs_commands::transaction::{AttemptPages, FetchedPages, WorkingCopy};
+use dkvs_commands::{Command, Reply};
 use dkvs_core::register::state::State;
 use dkvs_core::register::{Ballot, Kind, Value};
 use dkvs_metrics::Source;
@@ -19,6 +18,7 @@ use dkvs_proto::page::{PageIds, reachable};
 use dkvs_proto::register::Accepted;
 use dkvs_storage::Keyspace;
 use dkvs_testkit::network::Link;
+use dkvs_transaction::attempt::run_command;
 use tokio::time::sleep;
 
 use crate::helpers::register_stage::{play, round, wall_ms};
@@ -36,7 +36,7 @@ fn command(line: &str) -> Command {
 }
 
 async fn run(register: &Register, line: &str) -> Reply {
-    register.driver().run(&command(line)).await.unwrap().result
+    run_command(register.driver(), &command(line)).await.unwrap().result
 }
 
 async fn elements(register: &Register) -> Option<Collection> {
@@ -264,7 +264,7 @@ fn a_slow_reader_keeps_its_version_of_a_deleted_collection() {
             let slot = opened.slot.clone();
             let attempt = |pages| {
                 let fetched = FetchedPages { pages, ..FetchedPages::default() };
-                let pages = RunPages::new(fetched, None, PageIds::default(), PageLimits::default());
+                let pages = AttemptPages::new(fetched, None, PageIds::default(), PageLimits::default());
                 let mut copy = WorkingCopy::of_register(slot.clone(), Some(&pages));
                 let reply = copy.run(&Bytes::new(), &read);
                 copy.discard().map(|()| reply)

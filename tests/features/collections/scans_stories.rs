@@ -1,10 +1,8 @@
 //! A scan of a collection sends its `COUNT` only to servers that know it.
 
 use bytes::Bytes;
-use dkvs_commands::Command;
-use dkvs_commands::Reply;
-use dkvs::register::{Collection};
-use dkvs_commands::Item;
+use dkvs::register::Collection;
+use dkvs_commands::{Command, Item, Reply};
 
 use crate::helpers::stage::{Stage, key_of, layout, play_with};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::Command;
-use dkvs::register::{Collection};
+use dkvs::register::Collection;
 use dkvs_cluster::ServerConfig;
+use dkvs_commands::Command;
 use dkvs_commands::pages::PageLimits;
 use dkvs_metrics::{Source, Value};
 use dkvs_proto::page::Page;

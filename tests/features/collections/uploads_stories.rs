@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::Command;
 use dkvs::register::{Collection, Kind, Value};
 use dkvs::{Error, Register};
+use dkvs_commands::Command;
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep};
 

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use dkvs::ErrorKind;
-use dkvs_commands::Command;
-use dkvs::register::{Collection};
+use dkvs::register::Collection;
 use dkvs_cluster::ServerConfig;
+use dkvs_commands::Command;
 use dkvs_storage::Keyspace;
 use futures::future::join_all;
 use tokio::time::sleep;
@@ -111,7 +111,11 @@ fn a_full_disk_keeps_none_of_the_pages_that_a_removal_has_replaced() {
         let before = pages();
         fill(stage, "A", NO_PUTS).await;
         for _ in 0..10 {
-            register.driver().run(&Command::parse(b"ltrim", &["1".into(), "-1".into()]).unwrap()).await.unwrap();
+            register
+                .driver()
+                .run(&Command::parse(b"ltrim", &["1".into(), "-1".into()]).unwrap())
+                .await
+                .unwrap();
         }
         sleep(LONG).await;
         assert!(pages() <= before, "{} pages, and {before} before", pages());

@@ -6,9 +6,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dkvs_commands::Command;
-use dkvs_commands::Reply;
 use dkvs::{Bytes, Client};
+use dkvs_commands::{Command, Reply};
 use dkvs_tests::eventually;
 use dkvs_tests::redis::RawClient;
 use futures::future::{LocalBoxFuture, join_all};
@@ -68,7 +67,10 @@ impl<'a> Load<'a> {
         });
         self.add(format!("{name}-pages"), async |Step { key, visit }| {
             let push = Command::parse(b"RPUSH", &[Bytes::from(vec![b'x'; 3_000])]).unwrap();
-            assert_eq!(client.register(1, key).driver().run(&push).await.unwrap().result, Reply::Integer(visit));
+            assert_eq!(
+                client.register(1, key).driver().run(&push).await.unwrap().result,
+                Reply::Integer(visit)
+            );
         });
         self.add(format!("{name}-lock"), async |Step { key, .. }| {
             client.register(1, key).lock().await.unwrap().release().await.unwrap();

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_driver::register::PageMemory;
 use dkvs::{Client, ClientConfig, ServerName, WallMs};
 use dkvs_cluster::ServerConfig;
 use dkvs_commands::tree::{PageLimits, StepLimits};
 use dkvs_core::eviction::Eviction;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::{name_of, partition_of};
+use dkvs_driver::register::PageMemory;
 use dkvs_redis::testing::{ByteStream, Machine, serve};
 use dkvs_redis::{Config, Inbox};
 use futures::{StreamExt, stream};

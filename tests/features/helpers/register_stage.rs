@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::Command;
 use dkvs::{Client, ClientConfig, Register};
 use dkvs_cluster::ServerConfig;
+use dkvs_commands::Command;
 use dkvs_core::membership::view::{DiskId, Layout};
 use dkvs_core::register::state::{Condition, Stamp, State};
 use dkvs_core::register::{Ballot, Round, Value, name_of};

@@ -67,6 +67,6 @@ async fn gets_at_the_same_time_share_their_calls() {
 
     // A batch takes its place in the window, too.
     let client = cluster.connect().await;
-    client.try_get_many(keys().map(Bytes::from).collect(), None, None).await;
+    client.driver().try_get_each(keys().map(Bytes::from).collect(), None, None, |_, _| ()).await;
     assert_eq!(peak(&client, "reads"), 1);
 }

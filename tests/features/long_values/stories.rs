@@ -1,9 +1,9 @@
 //! Strings above 8 MiB and elements above 1 MiB travel as pages, and wait for their protocol.
 
 use bytes::Bytes;
-use dkvs_core::register::SHORT_STRING_LEN_MAX;
-use dkvs::register::{VALUE_LEN_MAX};
+use dkvs::register::VALUE_LEN_MAX;
 use dkvs_cluster::ServerConfig;
+use dkvs_core::register::SHORT_STRING_LEN_MAX;
 use dkvs_storage::Keyspace;
 use futures::TryStreamExt;
 use futures::future::join_all;

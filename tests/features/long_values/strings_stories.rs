@@ -1,8 +1,8 @@
 //! A string with pages is a string to all its readers and writers, and waits for its protocol.
 
 use bytes::Bytes;
-use dkvs_browse::{Contents, KeyKind, Space};
 use dkvs::register::{Kind, VALUE_LEN_MAX};
+use dkvs_browse::{Contents, KeyKind, Space};
 use dkvs_storage::Keyspace;
 use futures::TryStreamExt;
 use tokio::time::sleep;
@@ -40,7 +40,11 @@ fn redis_clients_and_browsers_see_a_string_and_its_pages_go_with_it() {
             check(&mut redis, &table).await;
             let scanned = redis.ask("SCAN 0 MATCH c TYPE string COUNT 99").await;
             assert!(scanned.ends_with("*1 $1 c"), "{scanned}");
-            let page = dkvs_browse::Browser::new(&client, Space::Database(db)).open("c".into(), None, 1).await.unwrap().unwrap();
+            let page = dkvs_browse::Browser::new(&client, Space::Database(db))
+                .open("c".into(), None, 1)
+                .await
+                .unwrap()
+                .unwrap();
             assert_eq!((page.summary.kind, page.summary.bytes), (KeyKind::String, Some(1_100_002)));
             let Contents::Values(values) = page.contents else { panic!("a string has a value") };
             assert!(values[0].value.as_ref().unwrap().ends_with(b"\0xyz"));

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use bytes::Bytes;
-use dkvs_core::register::ELEMENT_LEN_MAX;
-use dkvs::register::{STRING_LEN_MAX};
+use dkvs::register::STRING_LEN_MAX;
 use dkvs::{ClientConfig, Operation, ServerName};
+use dkvs_core::register::ELEMENT_LEN_MAX;
 use dkvs_tests::fleet::{Fleet, RunDirectory};
 use dkvs_tests::processes::binary;
 use dkvs_tests::redis::{RawClient, RedisFrontEnd};

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use dkvs::{Client, Error, ErrorKind, Partition};
 use dkvs_driver::listing::Listing;
 use dkvs_driver::listing::runs::RunCursor;
-use dkvs::{Client, Error, ErrorKind, Partition};
 use dkvs_testkit::network::Link;
 use tokio::time::{sleep, timeout};
 

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::Command;
-use dkvs_commands::Reply;
-use dkvs::register::{Collection};
+use dkvs::register::Collection;
 use dkvs::{Client, Register};
+use dkvs_commands::{Command, Reply};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::name_of;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::register::{Action, ReadRegisters};
 use dkvs_proto::message::{Answer, Request};
 use dkvs_storage::Keyspace;
+use dkvs_transaction::attempt::run_command;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -28,7 +28,10 @@ async fn run_together(commands: &[(&Register, &'static str)]) -> Vec<(i64, bool)
     let start = Instant::now();
     let run = async |(register, line): &(&Register, &'static str)| {
         let words = Vec::from_iter(line.split(' ').map(Bytes::from));
-        let reply = register.driver().run(&Command::parse(&words[0], &words[1..]).unwrap()).await.unwrap().result;
+        let reply = run_command(register.driver(), &Command::parse(&words[0], &words[1..]).unwrap())
+            .await
+            .unwrap()
+            .result;
         let Reply::Integer(number) = reply else { panic!("{reply:?}") };
         (number, start.elapsed() > HELD / 2)
     };
@@ -72,7 +75,7 @@ fn a_change_does_not_wait_for_the_reservation_of_another_key() {
         let [reserved, a, b] = [1, 2, 3].map(|db| client.register(db, &key));
         reserved.add(10).await.unwrap();
         let op = OpId { client: 1, sequence: 1 };
-        stage.propose('A', &key, vec![Action::Reserve { op, hold_ms: HELD_MS }]).await;
+        stage.propose('A', &key, vec![Action::ReserveStored { op, hold_ms: HELD_MS }]).await;
         let ran = run_together(&[(&a, "INCR"), (&reserved, "INCR"), (&b, "INCRBY 2")]).await;
         assert_eq!(ran, [(1, false), (11, true), (2, false)]);
         assert_eq!([value(&reserved).await, value(&b).await], ["11", "2"]);

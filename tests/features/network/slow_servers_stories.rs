@@ -6,6 +6,7 @@ use std::time::Duration;
 use dkvs::{Client, ClientConfig};
 use dkvs_cluster::ServerConfig;
 use dkvs_storage::Keyspace;
+use dkvs_testkit::network::Link;
 use futures::future::join_all;
 use tokio::join;
 use tokio::task::yield_now;
@@ -13,7 +14,6 @@ use tokio::time::{Instant, advance, sleep};
 
 use crate::helpers::register_stage::{value, wall_ms};
 use crate::helpers::stage::{A_MOMENT, CLIENT, Stage, key_of, layout, play_with};
-use dkvs_testkit::network::Link;
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 const STALL: Duration = Duration::from_secs(3);

@@ -191,8 +191,7 @@ async fn many_keys_read_together_have_the_values_that_single_gets_find() {
 
     // The client learns how many values fit an answer.
     let together = eventually("most keys to be read together", || async {
-        let together = client.try_get_many(keys.clone(), None, None).await;
-        assert_eq!(together.len(), keys.len());
+        let together = get_together(&client, keys.clone()).await;
         (together.iter().flatten().count() > keys.len() / 2).then_some(together)
     })
     .await;
@@ -207,7 +206,14 @@ async fn many_keys_read_together_have_the_values_that_single_gets_find() {
     client.put(key(3), "new").await.unwrap();
     cluster.restart(owners[2]).await;
     for _ in 0..10 {
-        let got = client.try_get_many(vec![key(3).into(), key(4).into()], None, None).await.remove(0);
+        let got = get_together(&client, vec![key(3).into(), key(4).into()]).await.remove(0);
         assert!(got.is_none_or(|got| got.latest() == Some(&Bytes::from("new"))));
     }
+}
+
+/// What one batch finds of each key.
+async fn get_together(client: &dkvs::Client, keys: Vec<Bytes>) -> Vec<Option<dkvs::Got>> {
+    let mut found = vec![None; keys.len()];
+    client.driver().try_get_each(keys, None, None, |index, got| found[index] = Some(got)).await;
+    found
 }

@@ -1,9 +1,8 @@
 //! Commands that share a commit or a proposal do not share their errors.
 
 use bytes::Bytes;
-use dkvs_commands::Command;
-use dkvs_commands::Reply;
-use dkvs::register::{Collection};
+use dkvs::register::Collection;
+use dkvs_commands::{Command, Reply};
 use dkvs_core::causal::record::OpId;
 use dkvs_core::register::state::{Condition, Stamp};
 use dkvs_proto::message::Answer;

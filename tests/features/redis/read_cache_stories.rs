@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::register::Collection;
-use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs::{Client, Operation};
+use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs_testkit::network::Link;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -143,7 +143,11 @@ fn the_fields_of_a_large_hash_share_an_entry() {
         }
         let hits = client.driver().read_cache_hits();
         assert_eq!(redis.ask("HGET h 7").await, "$3 new");
-        assert_eq!(client.driver().read_cache_hits(), hits + 1, "commands that need an owner leave the entry alone");
+        assert_eq!(
+            client.driver().read_cache_hits(),
+            hits + 1,
+            "commands that need an owner leave the entry alone"
+        );
     });
 }
 
@@ -276,7 +280,7 @@ fn a_read_of_an_expired_key_in_a_bundle_deletes_it() {
         let hits = client.driver().read_cache_hits();
         assert_eq!(redis.ask("GET k").await, "$-1");
         assert_eq!(client.driver().read_cache_hits(), hits);
-        assert_eq!(client.driver().bundle(16).get().await.unwrap(), None);
+        assert_eq!(dkvs::Register::from(client.driver().bundle(16)).get().await.unwrap(), None);
     });
 }
 
@@ -292,7 +296,11 @@ fn the_cache_works_while_all_servers_are_slow() {
         for _ in 0..50 {
             redis.ask_each(&reads).await;
         }
-        assert!(client.driver().read_cache_hits() - hits > 900, "{} hits", client.driver().read_cache_hits() - hits);
+        assert!(
+            client.driver().read_cache_hits() - hits > 900,
+            "{} hits",
+            client.driver().read_cache_hits() - hits
+        );
     });
 }
 

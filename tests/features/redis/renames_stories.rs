@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::Register;
+use dkvs::register::Collection;
 use dkvs_commands::Command;
-use dkvs::register::{Collection};
+use dkvs_transaction::attempt::run_command;
 use tokio::time::sleep;
 
 use crate::helpers::redis_stage::Redis;
@@ -70,7 +71,7 @@ fn a_rename_whose_reservation_ends_early_copies_again_or_says_what_is_left() {
             stage.disk('B').hold_commits(true);
             let changing = async {
                 sleep(Duration::from_millis(50)).await;
-                old.driver().run(&meanwhile).await.unwrap();
+                run_command(old.driver(), &meanwhile).await.unwrap();
                 stage.disk('B').hold_commits(false);
             };
             let (replied, ()) = tokio::join!(redis.ask(&rename), changing);

@@ -128,7 +128,8 @@ async fn long_values_of_other_databases_do_not_wait_for_a_long_step_with_long_ar
         ["EVAL", endless, "1", "n", &long, &long].map(|word| format!("${}\r\n{word}\r\n", word.len()));
     busy.send(format!("*6\r\n{}", words.concat())).await;
     // A change fails only once the step has reserved the register.
-    let register = cluster.client().await.register(1, "n").driver().unless_held();
+    let register =
+        dkvs::Register::from(cluster.client().await.register(1, "n").driver().clone().unless_held());
     eventually("the step is long", async || {
         register.set("0").await.err().filter(|error| error.to_string().contains("holds the key"))
     })

@@ -5,21 +5,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::Register;
 use dkvs_commands::Command;
-use dkvs_transaction::attempt::forecast::Forecast;
-use dkvs_driver::register::RegisterSnapshot;
-use dkvs_transaction::attempt::RegisterTransaction;
 use dkvs_commands::transaction::Changes;
+use dkvs_driver::register::RegisterSnapshot;
+use dkvs_testkit::network::Link;
+use dkvs_transaction::attempt::RegisterTransaction;
+use dkvs_transaction::attempt::forecast::Forecast;
 use tokio::time::{Instant, sleep};
 
 use crate::helpers::register_stage::{play, set_clock_error, value};
 use crate::helpers::stage::{A_MOMENT, LONG, key_of, layout};
-use dkvs_testkit::network::Link;
 
 const INCR: Command = Command::Add { by: 1, ttl_ms: None };
 const LOCK: Command = Command::Add { by: 1, ttl_ms: Some(3_000) };
 
 async fn end_with(
-    transaction: &mut Transaction,
+    transaction: &mut RegisterTransaction,
     RegisterSnapshot { mut slot, .. }: RegisterSnapshot,
     command: &Command,
 ) -> bool {
@@ -29,14 +29,14 @@ async fn end_with(
 
 /// Runs a command until it counts. Returns the values that it has seen, guesses with a question mark.
 async fn run(register: &Register, forecast: &mut Forecast, command: &Command) -> String {
-    let mut transaction = register.transaction(std::mem::take(forecast));
+    let mut transaction = RegisterTransaction::new(register.driver().clone(), std::mem::take(forecast));
     let mut seen = Vec::new();
     loop {
         let snapshot = transaction.read().await.unwrap();
         let value = snapshot.slot.value.as_ref().map_or(Bytes::from("-"), |value| value.bytes.clone());
         seen.push(format!("{}{}", String::from_utf8_lossy(&value), if snapshot.is_guess { "?" } else { "" }));
         if end_with(&mut transaction, snapshot, command).await {
-            *forecast = transaction.into_forecast();
+            *forecast = transaction.take_forecast();
             return seen.join(" ");
         }
     }
@@ -94,7 +94,7 @@ fn an_expiry_ends_on_time_at_the_server_that_told_the_time_and_late_at_any_other
                 set_clock_error('A', -90);
             }
             let asked = Instant::now();
-            let mut transaction = lock.transaction(Forecast::default());
+            let mut transaction = RegisterTransaction::new(lock.driver().clone(), Forecast::default());
             let snapshot = transaction.read().await.unwrap();
             if fails_over {
                 stage.link('A', "BCY", Link::Cut);

@@ -7,12 +7,12 @@ use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Phase, Voted};
 use dkvs_replica::registers::storage_key_of;
 use dkvs_storage::{Batch, Durability, Keyspace, Store};
+use dkvs_testkit::network::Link;
 use futures::TryStreamExt;
 use tokio::time::{Instant, sleep};
 
 use crate::helpers::register_stage::{ARE_COPIES, CACHE_BYTES, accept, play, prepare, round, value};
 use crate::helpers::stage::{A_MOMENT, LONG, Stage, key_of, layout, name};
-use dkvs_testkit::network::Link;
 
 async fn spoil(stage: &Stage, server: char, keyspace: Keyspace, place: Bytes) {
     let mut garbage = Batch::new();

@@ -106,9 +106,8 @@ pub(crate) async fn has_keys_that_merge(client: &Client) {
 
 /// A lookup by name also pins the hash that orders the pages.
 pub(crate) async fn has_paged_collections(client: &Client) {
-    use dkvs_commands::Command;
-    use dkvs_commands::Reply;
-    use dkvs::register::{Collection};
+    use dkvs::register::Collection;
+    use dkvs_commands::{Command, Reply};
 
     let names = || (0..300).rev().map(|number| Bytes::from(format!("element-{number:04}")));
     let table = [

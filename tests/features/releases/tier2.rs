@@ -12,8 +12,8 @@ use dkvs_net::Port;
 use dkvs_proto::PROTOCOL;
 use dkvs_storage::{Batch, DataDir, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store};
 use dkvs_tests::redis::RedisFrontEnd;
-use dkvs_tests::{Cluster, GOLDEN, PATIENCE, Plan, SILENCE_MAX, eventually};
-use dkvs_tests::{WALL_MS, name};
+use dkvs_tests::{Cluster, GOLDEN, PATIENCE, Plan, SILENCE_MAX, WALL_MS, eventually, name};
+use dkvs_transaction::attempt::run_command;
 use futures::future::join_all;
 
 use crate::helpers::load::Load;
@@ -256,7 +256,7 @@ async fn a_cluster_with_every_kind_of_key_is_upgraded_under_load_and_fails_no_re
 
     assert_eq!(client.merging("visits").w(3).add(1).await.unwrap(), 18);
     let pop = dkvs_commands::Command::parse(b"LPOP", &[]).unwrap();
-    let popped = client.register(3, "list").driver().run(&pop).await.unwrap().result;
+    let popped = run_command(client.register(3, "list").driver(), &pop).await.unwrap().result;
     assert_eq!(popped, dkvs_commands::Reply::Bulk("element-0299".into()));
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::{FetchedPages, KeyRecord, RunPages, WorkingCopy, describe_bundle};
+use dkvs_commands::transaction::{AttemptPages, FetchedPages, KeyRecord, WorkingCopy, describe_bundle};
 use dkvs_commands::tree::{PageLimits, TreeBuilder};
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::state::{EXPIRY_GRACE_MS, Reading};
@@ -33,7 +33,8 @@ impl Database {
         let clock = Reading { now: self.now, earliest: self.now, timekeeper: self.timekeeper + 1 };
         *fetched = FetchedPages::default();
         loop {
-            let pages = RunPages::new(fetched.clone(), None, PageIds::new(owner.proposals, 1), owner.limits);
+            let pages =
+                AttemptPages::new(fetched.clone(), None, PageIds::new(owner.proposals, 1), owner.limits);
             let mut bundle = WorkingCopy::of_bundle(owner.value.clone(), clock, &pages);
             bundle.purge()?;
             bundle.savepoint();
@@ -48,7 +49,7 @@ impl Database {
                     return if let Reply::Error(error) = reply { Err(error) } else { Ok(result) };
                 }
                 Err(miss) => {
-                    fetched.missed_runs += 1;
+                    fetched.missed_attempts += 1;
                     for id in miss.ids {
                         fetched.len += owner.pages[&id].bytes().len();
                         Arc::make_mut(&mut fetched.pages).insert(id, owner.pages[&id].clone());
@@ -193,7 +194,7 @@ fn a_change_among_many_keys_reads_and_writes_one_path() {
     let before = database.owner.pages.len();
     assert_eq!(database.ask("job:7777", "APPEND s"), Reply::Integer(6));
     assert!(database.owner.pages.len() - before <= 6);
-    assert!(database.fetched.missed_runs <= 5, "{}", database.fetched.missed_runs);
+    assert!(database.fetched.missed_attempts <= 5, "{}", database.fetched.missed_attempts);
 }
 
 #[test]

@@ -263,7 +263,7 @@ fn a_pass_with_a_page_miss_names_many_pages_at_once() {
         let owner =
             Owner { value: Some(stored.value.clone()), pages: stored.pages.clone(), ..Owner::default() };
         let fetched = prepare(&owner, |copy| copy.run(&Bytes::new(), &parse(line).unwrap())).fetched;
-        assert!(fetched.missed_runs < 14 && fetched.pages.len() > 100, "{line}");
+        assert!(fetched.missed_attempts < 14 && fetched.pages.len() > 100, "{line}");
     }
 }
 

@@ -1,7 +1,7 @@
 //! Laws of keys that merge, under random commands.
 
 use bytes::Bytes;
-use dkvs_commands::{Command, CommandError, MergingRun, Reply, Slot};
+use dkvs_commands::{Command, CommandError, MergingRunner, Reply, Slot};
 use dkvs_core::causal::hlc::{Hlc, WallMs};
 use dkvs_core::causal::record::Record;
 use dkvs_core::causal::version::{Actor, Dot, VersionVector};
@@ -36,7 +36,8 @@ impl Coordinator {
             self.events += 1;
             Dot { actor: Actor { incarnation: self.number, epoch: 1 }, counter: self.events }
         };
-        MergingRun::new(Editor::new(&mut self.record, now, Hlc::from_bits(now), &mut next_dot)).run(command)
+        MergingRunner::new(Editor::new(&mut self.record, now, Hlc::from_bits(now), &mut next_dot))
+            .run(command)
     }
 }
 

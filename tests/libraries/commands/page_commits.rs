@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::pages::PageLimits;
-use dkvs_commands::transaction::{FetchedPages, RunPages, WorkingCopy};
+use dkvs_commands::transaction::{AttemptPages, FetchedPages, WorkingCopy};
 use dkvs_commands::{Collection, Command, CommandError, Reply, Slot};
 use dkvs_proto::page::Descriptor;
 
@@ -62,7 +62,7 @@ fn lookups_fetch_little_more_than_they_touch_even_if_each_depends_on_the_last() 
     let found = Reply::Integer(5_000);
     let independent = prepare(&owner, |copy| lookups().filter(|line| run(copy, line) == found).count());
     let chained = prepare(&owner, |copy| lookups().take_while(|line| run(copy, line) == found).count());
-    assert!(independent.fetched.missed_runs < 10, "{}", independent.fetched.missed_runs);
+    assert!(independent.fetched.missed_attempts < 10, "{}", independent.fetched.missed_attempts);
     for prepared in [independent, chained] {
         assert_eq!(prepared.result, 30);
         assert!(prepared.fetched.len < 2 << 20, "{}", prepared.fetched.len);
@@ -78,7 +78,7 @@ fn lookups_that_stop_at_nil_soon_have_all_of_a_small_tree() {
         lookups.take_while(|line| run(copy, line) != Reply::Nil).count()
     });
     assert_eq!(prepared.result, 300);
-    assert!(prepared.fetched.missed_runs < 16, "{}", prepared.fetched.missed_runs);
+    assert!(prepared.fetched.missed_attempts < 16, "{}", prepared.fetched.missed_attempts);
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn many_scattered_lookups_that_stop_at_nil_do_not_need_a_run_each() {
         lookups.take_while(|line| run(copy, line) != Reply::Nil).count()
     });
     assert_eq!(prepared.result, 1_000);
-    assert!(prepared.fetched.missed_runs < 200, "{}", prepared.fetched.missed_runs);
+    assert!(prepared.fetched.missed_attempts < 200, "{}", prepared.fetched.missed_attempts);
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_loop_that_pops_until_nil_needs_far_fewer_runs_than_the_list_has_leaves() {
     for pop in ["LPOP", "RPOP"] {
         let prepared = prepare(&owner, |copy| (0..).take_while(|_| run(copy, pop) != Reply::Nil).count());
         assert_eq!(prepared.result, 1_000);
-        assert!(prepared.fetched.missed_runs < 30, "{pop}: {}", prepared.fetched.missed_runs);
+        assert!(prepared.fetched.missed_attempts < 30, "{pop}: {}", prepared.fetched.missed_attempts);
     }
 }
 
@@ -108,8 +108,9 @@ fn a_run_on_an_event_loop_gives_up_a_search_but_not_a_push() {
     let owner = Owner::with(&Collection::List(names(20_000).collect()));
     for (line, is_over_budget) in [("LPUSH a", false), ("LREM 0 a", true)] {
         let fetched = FetchedPages { pages: Arc::new(owner.pages.clone()), ..FetchedPages::default() };
-        let pages = RunPages::new(fetched, None, dkvs_proto::page::PageIds::default(), PageLimits::default())
-            .with_work_max(100_000);
+        let pages =
+            AttemptPages::new(fetched, None, dkvs_proto::page::PageIds::default(), PageLimits::default())
+                .with_work_max(100_000);
         run(&mut WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), Some(&pages)), line);
         assert_eq!(pages.is_over_budget(), is_over_budget, "{line}");
     }

@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dkvs_commands::pages::{PageLimits, PageMap, Runner, flatten, paginate};
+use dkvs_commands::transaction::{AttemptPages, FetchedPages, WorkingCopy};
+use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 use dkvs_core::register::Value;
 use dkvs_proto::page::{Descriptor, Page, PageIds, reachable, total_len};
 use proptest::prelude::*;
@@ -11,9 +14,6 @@ use proptest::test_runner::RngSeed;
 
 use super::bulks;
 use super::collections::parse;
-use dkvs_commands::pages::{PageLimits, PageMap, Runner, flatten, paginate};
-use dkvs_commands::transaction::{FetchedPages, RunPages, WorkingCopy};
-use dkvs_commands::{Class, Collection, Command, CommandError, Item, Reply, Shape, Slot};
 
 /// A register with all pages that it has ever had.
 #[derive(Clone, Default)]
@@ -79,7 +79,7 @@ pub(super) struct Prepared<T> {
 pub(super) fn prepare<T>(owner: &Owner, code: impl Fn(&mut WorkingCopy<'_>) -> T) -> Prepared<T> {
     let mut fetched = FetchedPages::default();
     loop {
-        let pages = RunPages::new(fetched.clone(), None, PageIds::new(owner.proposals, 1), owner.limits);
+        let pages = AttemptPages::new(fetched.clone(), None, PageIds::new(owner.proposals, 1), owner.limits);
         let mut copy = WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), Some(&pages));
         let result = code(&mut copy);
         let miss = match copy.finish() {
@@ -90,7 +90,7 @@ pub(super) fn prepare<T>(owner: &Owner, code: impl Fn(&mut WorkingCopy<'_>) -> T
             }
             Err(miss) => miss,
         };
-        fetched.missed_runs += 1;
+        fetched.missed_attempts += 1;
         for id in miss.ids {
             fetched.len += owner.pages[&id].bytes().len();
             Arc::make_mut(&mut fetched.pages).insert(id, owner.pages[&id].clone());

@@ -3,8 +3,8 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use dkvs_core::register::SHORT_STRING_LEN_MAX;
 use dkvs::register::{STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs_core::register::SHORT_STRING_LEN_MAX;
 use serde_json::{Value, json};
 
 use crate::bundles::helpers::{lone_server, string};

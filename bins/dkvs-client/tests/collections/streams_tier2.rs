@@ -1,7 +1,7 @@
 //! Backups, restores and imports of streams.
 
+use dkvs::register::VALUE_LEN_MAX;
 use dkvs_core::register::ELEMENT_LEN_MAX;
-use dkvs::register::{VALUE_LEN_MAX};
 use dkvs_tests::Plan;
 use dkvs_tests::redis::RedisFrontEnd;
 use serde_json::{Value, json};

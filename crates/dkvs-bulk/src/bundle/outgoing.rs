@@ -4,10 +4,10 @@
 use std::vec;
 
 use dkvs::Bytes;
-use dkvs_driver::register::pages::download::Download;
 use dkvs::register::{Kind, STRING_LEN_MAX};
 use dkvs_commands::EntryOrder;
 use dkvs_commands::transaction::KeyRecord;
+use dkvs_driver::register::pages::download::Download;
 use tokio::sync::Mutex;
 
 use crate::cluster::Cluster;

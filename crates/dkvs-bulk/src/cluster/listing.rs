@@ -3,9 +3,9 @@
 use std::ops::RangeInclusive;
 
 use dkvs::register::{BUNDLES, DATABASES};
-use dkvs_driver::listing::walk::KeyWalk;
-use dkvs_driver::listing::Listing;
 use dkvs::{Bytes, KeyPage, Partition};
+use dkvs_driver::listing::Listing;
+use dkvs_driver::listing::walk::KeyWalk;
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use tokio::sync::mpsc;
@@ -34,7 +34,8 @@ impl Cluster {
         let (sender, pages) = mpsc::channel(1);
         let failed = if matches!(listing, Listing::Registers(_)) { Error::Registers } else { Error::Cluster };
         for range in ranges {
-            let mut walk = self.client.driver().walk_keys(KeyWalk { from: *range.start(), ..walk_of(listing) });
+            let mut walk =
+                self.client.driver().walk_keys(KeyWalk { from: *range.start(), ..walk_of(listing) });
             let sender = sender.clone();
             tokio::spawn(async move {
                 let mut next = Some(*range.start());

@@ -14,9 +14,9 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use dkvs::Bytes;
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
-use dkvs::{Bytes};
 use futures::future::LocalBoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};

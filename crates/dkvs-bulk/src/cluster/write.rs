@@ -4,10 +4,10 @@
 //! by default is a hash of its key and value. Puts with the same name collapse into one.
 
 use dkvs::register::{self, Change, Kind, Register};
-use dkvs_proto::message::run::NewValue;
-use dkvs_driver::front_end::write_run::RunChange;
 use dkvs::{Bytes, Got, Position, Put, WallMs};
 use dkvs_commands::{Command, Reply};
+use dkvs_driver::front_end::write_run::RunChange;
+use dkvs_proto::message::run::NewValue;
 
 use super::Cluster;
 use crate::error::Error;

@@ -6,11 +6,8 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-use dkvs_driver::listing::runs::RunCursor;
-use dkvs_driver::listing::runs::RunPage;
-use dkvs_driver::listing::runs::RunReader;
-use dkvs_driver::listing::runs::RunValue;
 use dkvs::{Bytes, Partition};
+use dkvs_driver::listing::runs::{RunCursor, RunPage, RunReader, RunValue};
 use dkvs_metrics::{Budget, Permit};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -66,7 +63,9 @@ impl Lanes {
     pub(super) fn new(cluster: &Cluster, section: Section, from: Partition) -> Self {
         Self {
             section,
-            idle: (0..LANES).map(|lane| cluster.client.driver().run_reader(section.listing(), lane)).collect(),
+            idle: (0..LANES)
+                .map(|lane| cluster.client.driver().run_reader(section.listing(), lane))
+                .collect(),
             busy: VecDeque::new(),
             next: Some(from),
             slice_partitions: FIRST_SLICE_PARTITIONS,

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use dkvs_core::register::ELEMENT_LEN_MAX;
 use dkvs::register::{Collection, Kind};
 use dkvs_commands::StreamElement;
+use dkvs_core::register::ELEMENT_LEN_MAX;
 use serde::Deserialize;
 use serde_json::Value as Json;
 

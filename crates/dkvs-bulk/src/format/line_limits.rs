@@ -4,8 +4,8 @@
 //! serde's errors quote whole strings. So one pass, which allocates nothing, first rejects lines that no export could
 //! contain.
 
+use dkvs::register::VALUE_LEN_MAX;
 use dkvs_core::register::ELEMENT_LEN_MAX;
-use dkvs::register::{VALUE_LEN_MAX};
 
 /// The most *marks* in a line: commas, opening brackets and opening braces. A line holds up to `VALUE_LEN_MAX` bytes of
 /// a collection. Each element takes at least 4 of those bytes and has two marks, so there is at most one mark for every

@@ -1,9 +1,9 @@
 //! Sections: the kinds of keys that bulk operations process one after another.
 
+use dkvs::Partition;
 use dkvs::register::BUNDLES;
-use dkvs_driver::listing::Listing;
-use dkvs::{Partition};
 use dkvs_core::item::has_mark;
+use dkvs_driver::listing::Listing;
 
 /// A kind of keys. Files and listings have the sections in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,10 +10,10 @@
 //! because fencing tokens from before the export may still be in use. A bundle is written only if no key is lost.
 
 use dkvs::register::{self, RegisterError};
-use dkvs_driver::front_end::write_run::RunChange;
-use dkvs_proto::message::run::RunOutcome;
 use dkvs::{Bytes, Context, Version};
 use dkvs_core::register::state::time_at;
+use dkvs_driver::front_end::write_run::RunChange;
+use dkvs_proto::message::run::RunOutcome;
 
 use crate::bundle::{Difference, IncomingBundle, OutgoingBundle, compare};
 use crate::cluster::{Cluster, KeyJob, change_for, create_collection, has_live, put, set};

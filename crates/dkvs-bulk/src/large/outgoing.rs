@@ -3,9 +3,9 @@
 use std::io;
 
 use dkvs::Bytes;
-use dkvs_driver::register::pages::download::Download;
 use dkvs::register::{CommandError, Kind, Register, RegisterError, VALUE_LEN_MAX, Versioned};
 use dkvs_commands::{Element, EntryOrder};
+use dkvs_driver::register::pages::download::Download;
 use tokio::task::yield_now;
 
 use super::fingerprint::{Fingerprint, Fingerprinter};

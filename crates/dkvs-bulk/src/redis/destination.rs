@@ -1,10 +1,10 @@
 //! The destination of a Redis import: its limits, and the write that replaces a value unless it is equal.
 
-use dkvs_core::register::ELEMENT_LEN_MAX;
 use dkvs::register::{BUNDLES, COLLECTION_LEN_MAX, Kind, STRING_LEN_MAX, VALUE_LEN_MAX};
+use dkvs::{Bytes, ClientConfig, WallMs};
+use dkvs_core::register::ELEMENT_LEN_MAX;
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
-use dkvs::{Bytes, ClientConfig, WallMs};
 
 use crate::cluster::{Cluster, KeyJob, put, put_in_run, set, set_in_run};
 use crate::error::Error;

@@ -3,9 +3,9 @@
 //! Only a single reply is a consistent snapshot of a collection, and it may have a gigabyte. So a caller can read the
 //! elements of an array one at a time.
 
-use dkvs_core::register::ELEMENT_LEN_MAX;
 use dkvs::register::{Kind, STRING_LEN_MAX};
 use dkvs_commands::Element;
+use dkvs_core::register::ELEMENT_LEN_MAX;
 use dkvs_resp::Reply;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, copy_buf, sink};
 

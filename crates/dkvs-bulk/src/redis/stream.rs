@@ -4,9 +4,9 @@
 //! entries. Its maps have gained fields with the releases of Redis. So unknown fields are skipped, and those that an
 //! older release lacks get a default.
 
-use dkvs_core::register::ELEMENT_LEN_MAX;
 use dkvs::register::{Kind, VALUE_LEN_MAX};
 use dkvs_commands::{EntryId, ReadableBuf, StreamElement};
+use dkvs_core::register::ELEMENT_LEN_MAX;
 
 use super::destination::Keyspace;
 use super::from_reply::FromReply;

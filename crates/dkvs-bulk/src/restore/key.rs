@@ -11,10 +11,10 @@ use std::cell::LazyCell;
 use std::cmp::Reverse;
 
 use dkvs::register::{self, Register, RegisterError};
-use dkvs_driver::front_end::write_run::RunChange;
-use dkvs_proto::message::run::RunOutcome;
 use dkvs::{Bytes, Context};
 use dkvs_core::register::state::time_at;
+use dkvs_driver::front_end::write_run::RunChange;
+use dkvs_proto::message::run::RunOutcome;
 
 use super::compare::{self, Effect};
 use super::merge::Pair;

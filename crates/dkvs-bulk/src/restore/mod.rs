@@ -16,10 +16,10 @@ mod bundle;
 
 mod tally;
 
+use dkvs::Bytes;
 use dkvs::register::{DATABASES, Db0};
-use dkvs_driver::listing::Listing;
-use dkvs::{Bytes};
 use dkvs_core::item::ItemName;
+use dkvs_driver::listing::Listing;
 
 use self::archive::Archive;
 pub use self::key::Pass;

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use bytes::Bytes;
-use dkvs_browse::Space;
 use dkvs::register::{BUNDLES, Ballot, Db0, RegisterReport, StateReport, Voting};
 use dkvs::{Client, Partition, Position, Ring, ServerName};
+use dkvs_browse::Space;
 use dkvs_bulk::terminal::{note, one_line};
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::utc;

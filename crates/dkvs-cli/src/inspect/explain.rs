@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::io::Write;
 
 use bytes::Bytes;
-use dkvs_browse::{KeyKind, Space};
 use dkvs::{Dot, HintReport, KeyReport, Partition, Position, Ring, SiblingReport, SiblingState};
+use dkvs_browse::{KeyKind, Space};
 use dkvs_bulk::terminal::note;
 use dkvs_core::item::has_mark;
 use dkvs_json::{Copies, CopiesJson};

@@ -10,11 +10,11 @@ use crossterm::terminal::{
     self, Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen, disable_raw_mode, enable_raw_mode,
 };
 use crossterm::{cursor, queue};
-use dkvs_driver::admin::activity::Activity;
 use dkvs::register::RegisterStatus;
 use dkvs::servers::ServerEntry;
 use dkvs::{Client, Health, RequestsReport, ServerHealth, Status};
 use dkvs_bulk::terminal::{aligned, counted, grouped, one_line};
+use dkvs_driver::admin::activity::Activity;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
@@ -94,7 +94,8 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     let mut keys = EventStream::new();
     let mut view = View::new();
     let mut answers = ask_again_and_again(client.clone(), |client| Box::pin(ask_all(client)));
-    let mut activities = ask_again_and_again(client.clone(), |client| Box::pin(client.driver().activity(ANSWER_TIME)));
+    let mut activities =
+        ask_again_and_again(client.clone(), |client| Box::pin(client.driver().activity(ANSWER_TIME)));
     loop {
         tokio::select! {
             event = keys.next() => match event {

@@ -4,8 +4,8 @@ use std::io::Write;
 use std::time::Duration;
 
 use dkvs::Client;
-use dkvs_driver::admin::activity::{Activity, BusyKey, SlowCommand};
 use dkvs_bulk::terminal::{aligned, escaped, grouped};
+use dkvs_driver::admin::activity::{Activity, BusyKey, SlowCommand};
 use dkvs_json::activity_json;
 
 use crate::failure::Failure;

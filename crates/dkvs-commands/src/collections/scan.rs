@@ -38,7 +38,7 @@ const SHORT_LEN_MAX: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Scan {
-    /// Nobody sends this any more. It keeps the numbers of the others.
+    /// A scan without `COUNT`.
     Uncounted(Options),
     /// Redis reports wrong options only if there is a collection.
     Wrong(CommandError),

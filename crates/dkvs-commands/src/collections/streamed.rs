@@ -97,7 +97,6 @@ impl TreeBuilder {
 
 impl Collection {
     /// Copies elements. `None` if the kind is not a hash, list, set or sorted set.
-    #[doc(hidden)]
     pub fn of_elements<'a>(kind: Kind, elements: impl Iterator<Item = Element<'a>>) -> Option<Self> {
         let copy = Bytes::copy_from_slice;
         Some(match kind {

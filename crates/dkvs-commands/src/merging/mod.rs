@@ -33,7 +33,7 @@ use crate::strings::StringCommand;
 const COUNTER_NAME: &[u8] = &[];
 
 /// Runs commands on one record.
-pub struct MergingRun<'a> {
+pub struct MergingRunner<'a> {
     editor: Editor<'a>,
     /// The value that the record shows to commands.
     slot: Slot,
@@ -76,7 +76,7 @@ impl Command {
     }
 }
 
-impl<'a> MergingRun<'a> {
+impl<'a> MergingRunner<'a> {
     /// Reads the editor's record.
     #[must_use]
     pub fn new(editor: Editor<'a>) -> Self {

@@ -1,6 +1,6 @@
-//! Prefetch hints for bundles. After a page miss, a *run* (one attempt at a batch of transactions) tells an owner which
+//! Prefetch hints for bundles. After a page miss, an attempt tells an owner which
 //! keys and commands it has, and the owner also sends the pages that those need. Without hints, each level of each tree
-//! would cost a page miss, and so another run.
+//! would cost a page miss, and so another attempt.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! What a *run*, one attempt at a transaction's commands, requests after a page miss. The aim is few runs, since each
+//! What an attempt requests after a page miss. The aim is few attempts, since each
 //! costs a request and repeats all of its commands.
 
 use bytes::Bytes;
@@ -17,15 +17,15 @@ pub(super) const PREFETCH_COMMANDS_MAX: usize = 128;
 pub(super) const PREFETCH_LEN_MAX: usize = 32 << 10;
 
 /// Each prefetching command may read this many bytes, and more for each byte of its arguments. That covers the paths of
-/// its lookups, but not a long range: the client may have cached nearly all of that, and its next runs request the
+/// its lookups, but not a long range: the client may have cached nearly all of that, and its next attempts request the
 /// rest.
 const PATHS_LEN: usize = 16 << 10;
 const PATHS_LEN_PER_BYTE: usize = 256;
 
-/// What a run needs after a page miss.
+/// What an attempt needs after a page miss.
 #[derive(Clone, Debug)]
 pub struct Miss {
-    /// The pages that the run has not found. The next run may find that it needs more.
+    /// The pages that the attempt has not found. The next attempt may find that it needs more.
     pub ids: Vec<PageId>,
     /// An encoded hint, with which [`prefetch`](super::prefetch) reads most of those further pages too.
     pub prefetch: Bytes,
@@ -35,7 +35,7 @@ pub struct Miss {
 /// these along, and the owner runs them to find the pages of all levels.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Prefetch {
-    /// The value before the run.
+    /// The value before the attempt.
     #[serde(with = "optional_value")]
     pub(super) snapshot: Option<Value>,
     /// The encoded commands. For a bundle, the items of a `BundlePrefetch` instead.

@@ -42,7 +42,7 @@ pub struct PageCommit {
 }
 
 impl PageCommit {
-    /// The commit of a run that has led from `snapshot` to `value`. `None` if `value` has no pages.
+    /// The commit of an attempt that has led from `snapshot` to `value`. `None` if `value` has no pages.
     pub(super) fn of(
         snapshot: Option<&Value>,
         value: Value,

@@ -1,8 +1,8 @@
-//! The pages of one *run*, or attempt, of a client's transaction. It runs commands on values that may be trees, and
+//! The pages of one attempt at a client's transaction. It runs commands on values that may be trees, and
 //! makes the commit of the new pages.
 //!
-//! The commit is a [page commit](super::page_commit). A *long run*, which is too large for one proposal, uploads its
-//! new pages, and commits only their descriptor. The values themselves belong to the
+//! The commit is a [page commit](super::page_commit). A *long attempt*, which is too large for one proposal, uploads
+//! its new pages, and commits only their descriptor. The values themselves belong to the
 //! [`WorkingCopy`](super::WorkingCopy).
 
 use dkvs_core::register::Value;
@@ -10,10 +10,10 @@ use dkvs_proto::message::register::Effect;
 use dkvs_proto::page::{Child, Descriptor, PageId};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::attempt_pages::AttemptPages;
+use super::attempt_source::{AttemptSource, Delivery};
 use super::miss::{Miss, PREFETCH_COMMANDS_MAX, Prefetch, read_ahead};
 use super::page_commit::PageCommit;
-use super::run_pages::RunPages;
-use super::run_source::{Delivery, RunSource};
 use super::runner::paginate_if_long;
 use crate::command::Command;
 use crate::error::CommandError;
@@ -23,16 +23,16 @@ use crate::reply::Reply;
 use crate::slot::Slot;
 use crate::tree::{CHANGE_LEN_MAX, Fault, Pager, SizeLimits};
 
-/// A run drops the new pages that later commands have replaced, once they may have this many bytes.
+/// An attempt drops the new pages that later commands have replaced, once they may have this many bytes.
 const SCRATCH_LEN_MAX: usize = 1 << 20;
 const SCRATCH_LEN_PER_KEY: usize = 128;
 
-/// One run of a transaction.
+/// One attempt at a transaction.
 #[derive(Default)]
 pub(super) struct TreeTransaction<'a> {
-    /// `None` in a run without pages, whose collections stay within 1 MiB.
+    /// `None` in an attempt without pages, whose collections stay within 1 MiB.
     pager: Option<Pager<'a>>,
-    pages: Option<&'a RunPages>,
+    pages: Option<&'a AttemptPages>,
     /// The bytes of new pages that were left when they were last pruned.
     pruned_len: usize,
     /// The value that the first command has found, and the commands that have missed a page.
@@ -42,20 +42,19 @@ pub(super) struct TreeTransaction<'a> {
     since_miss: usize,
 }
 
-/// What a run has done to a large collection.
+/// What an attempt has done to a large collection.
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
     page_commit: Option<Box<PageCommit>>,
     /// Whether the owners have all pages already.
     is_uploaded: bool,
-    /// How the run's transactions change the use of disk space, by which a nearly full disk admits the commit: the
+    /// How the attempt's transactions change the use of disk space, by which a nearly full disk admits the commit: the
     /// greatest of their effects. If it is `None`, the disk decides by the collection's size.
-    #[doc(hidden)]
     pub effect: Option<Effect>,
 }
 
 impl<'a> TreeTransaction<'a> {
-    pub(super) fn on(pages: Option<&'a RunPages>, is_bundle: bool) -> Self {
+    pub(super) fn on(pages: Option<&'a AttemptPages>, is_bundle: bool) -> Self {
         let pager = pages.map(|pages| {
             let mut pager = Pager::new(pages.source(), pages.limits, pages.ids);
             pager.size_limits = pages.size_limits;
@@ -90,8 +89,8 @@ impl<'a> TreeTransaction<'a> {
         self.pager.as_ref().is_some_and(Pager::is_full)
     }
 
-    pub(super) fn source(&self) -> Option<&'a dyn RunSource> {
-        self.pages.map(RunPages::source)
+    pub(super) fn source(&self) -> Option<&'a dyn AttemptSource> {
+        self.pages.map(AttemptPages::source)
     }
 
     pub(super) fn stream_event(&self) -> Option<Event> {
@@ -137,7 +136,7 @@ impl<'a> TreeTransaction<'a> {
         self.since_miss = 0;
     }
 
-    /// A number that, with near certainty, no other run generates.
+    /// A number that, with near certainty, no other attempt generates.
     pub(super) fn unique_number(&self) -> u64 {
         self.pager.as_ref().map_or(0, |pager| xxh3_64(&pager.next_id(0).to_bytes()))
     }
@@ -169,7 +168,7 @@ impl<'a> TreeTransaction<'a> {
         self.pager.into_iter().flat_map(|pager| pager.missing.take()).collect()
     }
 
-    /// Fails if the source cannot [deliver](RunSource::deliver) the new pages.
+    /// Fails if the source cannot [deliver](AttemptSource::deliver) the new pages.
     pub(super) fn into_changes(
         self,
         snapshot: Option<&Value>,
@@ -213,7 +212,7 @@ impl<'a> TreeTransaction<'a> {
         SCRATCH_LEN_MAX + (2 * self.pruned_len).min(CHANGE_LEN_MAX.max(self.pruned_len))
     }
 
-    /// Records the misses of a command or other work. After the run's first miss, it reads ahead in the tree below
+    /// Records the misses of a command or other work. After the attempt's first miss, it reads ahead in the tree below
     /// `root`.
     fn note_misses(&mut self, missed_before: usize, root: impl FnOnce() -> Option<Child>) {
         if !self.has_missed() {
@@ -230,21 +229,20 @@ impl<'a> TreeTransaction<'a> {
         }
     }
 
-    /// How many pages the run has missed.
+    /// How many pages the attempt has missed.
     fn missed(&self) -> usize {
         self.pager.as_ref().map_or(0, |pager| pager.missing.borrow().len())
     }
 }
 
 impl Changes {
-    /// The changes of a run whose caller has uploaded the whole new tree.
-    #[doc(hidden)]
+    /// The changes of an attempt whose caller has uploaded the whole new tree.
     #[must_use]
     pub fn uploaded() -> Self {
         Self { is_uploaded: true, ..Self::default() }
     }
 
-    /// The command that commits a run which has ended with this slot.
+    /// The command that commits an attempt which has ended with this slot.
     #[must_use]
     pub fn into_commit(self, slot: &Slot) -> Command {
         if self.is_uploaded || Descriptor::root_of(slot.value.as_ref()).is_none() {

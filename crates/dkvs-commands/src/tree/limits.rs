@@ -1,7 +1,8 @@
 //! The sizes of trees, and the limits of one attempt at some commands.
 //!
-//! A short step keeps all its pages in memory, and a [long](super::long_run) one fetches and uploads them as it goes.
-//! Both execute the same code. They differ in their [`SizeLimits`], and in their [source of pages](super::PageSource).
+//! A short step keeps all its pages in memory, and a [long](super::long_attempt) one fetches and uploads them as it
+//! goes. Both execute the same code. They differ in their [`SizeLimits`], and in their [source of
+//! pages](super::PageSource).
 
 use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
 use dkvs_core::register::{COLLECTION_LEN_MAX, Kind, SHORT_STRING_LEN_MAX, VALUE_LEN_MAX, Value};

@@ -13,7 +13,7 @@
 //!
 //! A page that the [`PageSource`] does not have is a *page miss*: the `Pager` records its id, and it reads as empty.
 //! The work continues, to find further missing pages, but its result is discarded. The caller fetches the pages and
-//! runs it again. Only one source, the `LongRun`, waits for its pages instead.
+//! runs it again. Only one source, the `LongAttempt`, waits for its pages instead.
 
 mod source;
 
@@ -31,16 +31,15 @@ mod builder;
 
 mod cache;
 
-mod long_run;
+mod long_attempt;
 
 pub use self::builder::TreeBuilder;
 pub use self::cache::PageCache;
 pub use self::limits::PageLimits;
 pub(crate) use self::limits::{CHANGE_LEN_MAX, SOURCES_LEN_MAX, SizeLimits, UNPAGED_LEN_MAX};
-pub use self::long_run::{AskOwners, LongRun, PageRequest, StepLimits};
+pub use self::long_attempt::{AskOwners, LongAttempt, PageRequest, StepLimits};
 pub(crate) use self::pager::{Fault, Pager, fits_proposal};
 pub(crate) use self::pass::Route;
 pub(crate) use self::read::{FILL_MAX, Tree};
-pub use self::source::PageLookup;
-pub use self::source::{PageMap, PageSource};
+pub use self::source::{PageLookup, PageMap, PageSource};
 pub(crate) use self::splice::{Splice, append, build, build_from, copy};

@@ -176,4 +176,3 @@ pub fn nonsense(snapshot: &Snapshot, server: ServerIndex) -> Error {
         reason: "it answered another question".into(),
     }
 }
-

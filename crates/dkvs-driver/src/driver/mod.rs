@@ -6,7 +6,6 @@
 pub mod config;
 mod connect;
 
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
@@ -173,6 +172,7 @@ impl Driver {
         self.scope.unwrap_or_else(|| self.snapshot().scope)
     }
 
+    /// Sets the scope of all requests that name none.
     pub fn set_scope(&mut self, scope: Scope) {
         self.scope = Some(scope);
     }
@@ -300,14 +300,17 @@ impl Driver {
         &self.inner.asked
     }
 
+    /// The settings that it was connected with.
     pub fn config(&self) -> &ClientConfig {
         &self.inner.config
     }
 
+    /// Its socket.
     pub fn endpoint(&self) -> &Endpoint {
         &self.inner.endpoint
     }
 
+    /// The window that limits the reads or the writes in flight.
     pub fn window(&self, kind: QuorumKind) -> &Arc<Window> {
         if kind == QuorumKind::Write { &self.inner.write_window } else { &self.inner.read_window }
     }
@@ -326,7 +329,7 @@ impl Driver {
         names.filter_map(|name| snapshot.ring.servers().position(name)).collect()
     }
 
-    pub fn puts_locally(&self) -> &AtomicBool {
+    pub(crate) fn puts_locally(&self) -> &AtomicBool {
         &self.inner.puts_locally
     }
 
@@ -342,6 +345,7 @@ impl Driver {
         self.inner.progress_limits.get().is_some()
     }
 
+    /// How far a slow server may extend the deadline of an operation. `None` outside a front end.
     pub fn extension(&self, start: Instant, timeout: Duration) -> Option<Extension> {
         self.inner.progress_limits.get().map(|limits| limits.extension(start, timeout))
     }
@@ -363,6 +367,7 @@ impl Driver {
         &self.inner.waiting_gets
     }
 
+    /// What all its registers share.
     pub fn registers(&self) -> &Shared {
         &self.inner.registers
     }
@@ -377,6 +382,7 @@ impl Driver {
         self.inner.read_window.runtime.spawn(task.boxed());
     }
 
+    /// A new operation id.
     pub fn next_op(&self) -> OpId {
         let sequence = self.inner.operations.fetch_add(1, Ordering::Relaxed);
         OpId { client: self.inner.client_id, sequence }

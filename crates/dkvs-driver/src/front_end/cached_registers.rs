@@ -4,7 +4,7 @@
 //! read that misses becomes a transaction. So does a read of an expired key, because the key's deletion must be
 //! committed.
 
-use dkvs_commands::transaction::{CachedRun, find_cached, run_cached};
+use dkvs_commands::transaction::{CachedOutcome, find_cached, run_cached};
 use dkvs_commands::{Command, Reply};
 use dkvs_core::register::bundle::bundle_key;
 use smallvec::SmallVec;
@@ -28,8 +28,8 @@ impl Driver {
     #[must_use]
     pub fn run_on_hit(&self, hit: &Hit, command: &Command) -> Option<Reply> {
         match self.run_on(hit.register_state()?, command) {
-            CachedRun::Done(reply) => Some(reply),
-            CachedRun::PageMiss | CachedRun::OverBudget => None,
+            CachedOutcome::Done(reply) => Some(reply),
+            CachedOutcome::PageMiss | CachedOutcome::OverBudget => None,
         }
     }
 
@@ -49,8 +49,8 @@ impl Driver {
             hit.expire_at(expires);
         }
         match run_cached(command, value.as_ref(), Some(pages)) {
-            CachedRun::Done(reply) => Some((hit, reply)),
-            CachedRun::PageMiss | CachedRun::OverBudget => None,
+            CachedOutcome::Done(reply) => Some((hit, reply)),
+            CachedOutcome::PageMiss | CachedOutcome::OverBudget => None,
         }
     }
 }

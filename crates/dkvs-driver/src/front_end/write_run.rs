@@ -1,6 +1,6 @@
 //! Writes many keys with few messages, for restores, imports and `FLUSHDB`.
 //!
-//! A *run* is a batch of writes for one server, the first owner of all its keys. A run makes one attempt, and handles
+//! A run has the writes for one server, the first owner of all its keys. A run makes one attempt, and handles
 //! only the easy cases, such as a new value for a key that has none. The caller writes the remaining keys one by one,
 //! which also reveals what is wrong with them.
 

@@ -129,7 +129,12 @@ struct MergedLists {
 
 impl Driver {
     /// Lists the keys of partition `from` and of some that follow, with about `records` records from each server.
-    pub async fn one_page(&self, from: Partition, records: usize, listing: Listing) -> Result<KeyPage, Error> {
+    pub async fn one_page(
+        &self,
+        from: Partition,
+        records: usize,
+        listing: Listing,
+    ) -> Result<KeyPage, Error> {
         let mut pace = Pace::new(records, records, self.timeout());
         self.key_page(from, &mut Bytes::new(), &mut pace, listing).await
     }

@@ -27,6 +27,7 @@ pub struct Pace {
 }
 
 impl Pace {
+    /// Begins with pages of `records`, and lets them grow to `records_max`.
     pub fn new(records: usize, records_max: usize, timeout: Duration) -> Self {
         Self {
             records: records.min(records_max),

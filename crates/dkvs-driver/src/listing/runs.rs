@@ -4,7 +4,7 @@
 //!   one owner sends a page ──> the others of a quorum confirm it by a hash ──equal──> each key is settled
 //!                                └──differs──> they list their digests ──> each key with equal ones is settled
 //! ```
-//! Such a page of keys with values is a *run*. A *settled* key has the same digest at R owners, so its value is the one
+//! Such a page of keys with values is a run. A *settled* key has the same digest at R owners, so its value is the one
 //! that a direct read would find. The caller reads the unsettled keys one by one. Until the servers have met,
 //! all keys are unsettled.
 

@@ -21,6 +21,7 @@ const PAGE_RECORDS: usize = 1_000;
 /// How long a page is retried after its first failure, as a multiple of the client's timeout.
 const RETRY_TIMEOUTS: u32 = 10;
 
+/// The pause before a page that has failed is requested again.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// A listing from some partition to the last.

@@ -31,9 +31,13 @@ use crate::routing::snapshot::{AttemptFields, Chosen, Snapshot};
 pub struct Task {
     /// The partition of the operation's key.
     pub partition: Partition,
+    /// Whether it reads or writes.
     pub kind: QuorumKind,
+    /// The N, R and W that the caller has chosen.
     pub chosen: Chosen,
+    /// Whether stand-ins count. `None` leaves that to the cluster's default.
     pub sloppy: Option<bool>,
+    /// When the operation is given up.
     pub deadline: Instant,
     /// Set if signs of life from a slow server may extend the deadline.
     pub extension: Option<Extension>,
@@ -47,6 +51,7 @@ pub struct Task {
 
 /// The result of a coordinated operation.
 pub struct Done<A> {
+    /// The coordinator's answer.
     pub answer: A,
     /// Whether an earlier attempt may also have been applied, by another server or before this one restarted.
     pub is_repeated: bool,
@@ -78,6 +83,7 @@ struct Candidates {
 }
 
 impl Driver {
+    /// Sends a request to one coordinator after another, until `read` accepts an answer or the deadline passes.
     pub async fn coordinate<A>(
         &self,
         task: Task,
@@ -353,4 +359,3 @@ pub fn named(name: u128) -> OpId {
     let [client, sequence] = halves.map(|half| u64::try_from(half).expect("it has 64 bits"));
     OpId { client, sequence }
 }
-

@@ -6,27 +6,22 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::position::Partition;
 use dkvs_proto::message::client::{self as wire, ClientAnswer, ClientRequest};
 use futures::future::BoxFuture;
-use futures::{StreamExt, stream};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::driver::Driver;
 use crate::error::{Error, ErrorKind, QuorumKind};
-use crate::failure_reason::FailureReason;
-use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::context::Context;
 use crate::quorum_keys::coordinate::{Done, Task};
 use crate::quorum_keys::got::Got;
 use crate::read::batching::BATCH_KEY_LEN_MAX;
-use crate::read::coalesce::{BATCH_KEYS_MAX, Batch};
+use crate::read::coalesce::Batch;
 use crate::read::options::{ReadOptions, ReadOutcome, WaitingGet};
 use crate::routing::snapshot::{AttemptFields, Chosen};
 use crate::watch::key::WatchedKey;
-use crate::watch::{Cursor, Watch};
 
 /// A get with its settings. `None` takes the default.
 #[derive(Clone, Debug)]
@@ -89,8 +84,13 @@ impl Driver {
         sloppy: Option<bool>,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Got, Error>> {
-        let mut get =
-            GetRequest { n: chosen.n, r: chosen.r, sloppy, timeout, ..GetRequest::new(self.with_collections(), key) };
+        let mut get = GetRequest {
+            n: chosen.n,
+            r: chosen.r,
+            sloppy,
+            timeout,
+            ..GetRequest::new(self.with_collections(), key)
+        };
         if let Some(scope) = chosen.scope {
             get.driver.set_scope(scope);
         }
@@ -223,6 +223,7 @@ impl GetRequest {
 
 #[cfg(test)]
 mod tests {
+    use dkvs_core::ring::{Ring, servers};
     use dkvs_net::Port;
     use futures::FutureExt;
     use tokio::runtime::Builder;
@@ -230,7 +231,6 @@ mod tests {
 
     use super::*;
     use crate::ClientConfig;
-    use dkvs_core::ring::{Ring, servers};
 
     #[test]
     fn a_get_in_a_batch_fails_when_the_runtime_of_its_client_ends() {
@@ -247,7 +247,8 @@ mod tests {
             driver
         });
         let _entered = other.enter();
-        let mut gets = ["first", "batched"].map(|key| GetRequest::new(driver.clone(), key.into()).start(false));
+        let mut gets =
+            ["first", "batched"].map(|key| GetRequest::new(driver.clone(), key.into()).start(false));
         assert!(gets.iter_mut().all(|get| get.now_or_never().is_none()));
         drop(of_client);
         let [_, batched] = gets;

@@ -60,6 +60,7 @@ impl Got {
         Self::of(values, None, Arc::default(), Vec::new())
     }
 
+    /// Assembles the result of a get.
     pub fn of(
         values: Vec<Found>,
         context: Option<Token>,

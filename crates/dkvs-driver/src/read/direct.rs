@@ -79,7 +79,9 @@ pub(crate) type Copies<C> = SmallVec<[Option<C>; 1]>;
 /// What one owner is asked about a key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Question {
+    /// The owner to ask.
     pub owner: ServerIndex,
+    /// Whether it sends its values, and not only a digest.
     pub with_values: bool,
     /// Whether the read can do without this owner.
     pub(crate) has_failover: bool,

@@ -24,14 +24,17 @@ use crate::routing::snapshot::{Outcome, Snapshot};
 
 /// One request to a quorum of owners.
 pub struct QuorumScan<'a> {
+    /// The ring to which the server indices refer.
     pub snapshot: &'a Snapshot,
     /// Chooses the readers, best first, without the given owners. `None` if the others form no quorum.
     pub readers_without: &'a (dyn Fn(&[ServerIndex]) -> Option<Owners> + Sync),
     /// Whether one reader has to send values. The others send only digests.
     pub with_values: bool,
+    /// When another owner takes the place of one that has failed.
     pub replacement: OwnerReplacement,
     /// The size of the quorum, for the report of a failure.
     pub needed: usize,
+    /// When the scan is given up.
     pub deadline: Instant,
 }
 

@@ -4,7 +4,7 @@
 //! The command runs before the owners have confirmed the entry. If it lacks a page of a large collection, it can thus
 //! go to the owners at once, and the page is fetched for later reads.
 
-use dkvs_commands::transaction::{CachedRun, pages_to_cache, run_cached};
+use dkvs_commands::transaction::{CachedOutcome, pages_to_cache, run_cached};
 use dkvs_commands::{Command, Reply};
 use dkvs_proto::page::Descriptor;
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ use crate::read::cache::entry::{CacheKey, RegisterState};
 const FETCHED_TREE_LEN_MAX: usize = 32 << 20;
 
 impl Driver {
-    pub(crate) fn run_on(&self, state: &RegisterState, command: &Command) -> CachedRun {
+    pub(crate) fn run_on(&self, state: &RegisterState, command: &Command) -> CachedOutcome {
         let pages = self.registers().page_memory.get().map(|memory| &memory.cache);
         run_cached(command, state.value.as_ref(), pages)
     }
@@ -58,9 +58,9 @@ impl RegisterDriver {
 
     fn run_here(&self, state: &RegisterState, command: &Command) -> Option<Changed<Reply>> {
         match self.driver.run_on(state, command) {
-            CachedRun::Done(result) => return Some(Changed { version: state.version, result }),
-            CachedRun::PageMiss => self.fetch_for_later(state, command),
-            CachedRun::OverBudget => {}
+            CachedOutcome::Done(result) => return Some(Changed { version: state.version, result }),
+            CachedOutcome::PageMiss => self.fetch_for_later(state, command),
+            CachedOutcome::OverBudget => {}
         }
         None
     }

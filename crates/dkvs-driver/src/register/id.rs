@@ -89,7 +89,7 @@ impl Driver {
         self.id().wrapping_add(numbers.last)
     }
 
-    /// Ids for the new B-tree pages that one run of a transaction, or one upload, creates.
+    /// Ids for the new B-tree pages that one attempt at a transaction, or one upload, creates.
     pub fn page_ids(&self) -> PageIds {
         // Page ids count up from a start number, and after very many pages the count overflows into that number. So
         // start numbers are spaced apart, to keep the ids of different runs distinct.

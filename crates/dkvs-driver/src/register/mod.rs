@@ -69,6 +69,7 @@ pub struct Versioned {
 }
 
 impl Versioned {
+    /// A value as of a version.
     pub fn new(Value { kind, bytes, expires }: Value, version: u64) -> Self {
         Self { value: bytes, kind, version, expires }
     }
@@ -131,7 +132,9 @@ impl RegisterError {
 
 /// The encoded result of a command that was decided.
 pub struct Decided {
+    /// The register's version after the command.
     pub version: u64,
+    /// The encoded reply.
     pub reply: Bytes,
     /// The owner that has run the command.
     pub source: ProposerHint,
@@ -143,6 +146,7 @@ impl Decided {
         self.reply.is_empty()
     }
 
+    /// Decodes the reply.
     pub fn reply(&self) -> Result<Reply, Error> {
         Reply::decode(&self.reply).ok_or_else(nonsense)
     }
@@ -275,6 +279,7 @@ pub fn unexpected(reply: &Reply) -> Error {
     if let Reply::Error(error) = reply { Error::Rejected(*error) } else { nonsense() }
 }
 
+/// The error for an answer that does not fit its request.
 pub fn nonsense() -> Error {
     unexpected_answer("the register's owners".into())
 }

@@ -16,6 +16,7 @@ const BACKGROUND_FETCHES_MAX: usize = 4;
 /// A front end's page cache and budgets. Clones share them, so that the clients of all threads use the same memory.
 #[derive(Clone, Debug)]
 pub struct PageMemory {
+    /// The pages that recent transactions have read or written.
     pub cache: PageCache,
     pub(super) limits: PageLimits,
     /// A reader that needs more memory than `shared_budget` gives it must hold this permit. So only one reader at a

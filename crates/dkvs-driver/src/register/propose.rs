@@ -61,6 +61,7 @@ const DOES_NOT_PROPOSE: &str = "it leaves the command to another owner, because 
 /// A command that a proposer has carried out.
 #[derive(Clone)]
 pub struct Executed {
+    /// The proposer's answer.
     pub outcome: Outcome,
     proposer: Destination,
     passed_over: Vec<ServerIndex>,
@@ -88,12 +89,14 @@ struct Route {
 }
 
 impl Executed {
+    /// The result of a command. Any other outcome is an error.
     pub fn decided(self) -> Result<Decided, Error> {
         let source = self.hint();
         let Outcome::Done { version, reply } = self.outcome else { return Err(nonsense()) };
         Ok(Decided { version, reply, source })
     }
 
+    /// Directs the next request to the same proposer.
     pub fn hint(&self) -> ProposerHint {
         ProposerHint::Proposer(self.proposer.snapshot.ring.id(), self.proposer.owner)
     }

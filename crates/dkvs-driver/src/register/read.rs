@@ -38,7 +38,6 @@ use crate::read::direct::{Copies, DirectRead, KeyAnswer, Question, ReadAction, R
 use crate::read::order::Owners;
 use crate::routing::snapshot::Snapshot;
 
-static FETCH_TIMED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchTimed.encode());
 static FETCH_STORED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchStored.encode());
 static FETCH_CLOCKED: LazyLock<Bytes> = LazyLock::new(|| Command::FetchClocked.encode());
 
@@ -298,5 +297,5 @@ impl RegisterRules<'_> {
 
 /// Whether a transaction takes its time from this read.
 fn tells_time(command: &Bytes) -> bool {
-    *command == *FETCH_TIMED || *command == *FETCH_STORED || *command == *FETCH_CLOCKED
+    *command == *FETCH_STORED || *command == *FETCH_CLOCKED
 }

@@ -24,6 +24,7 @@ use crate::routing::snapshot::Snapshot;
 /// How many strings above 8 MiB a client reads at a time. The limit is lower if memory is scarce.
 const LONG_FETCHES_MAX: usize = 4;
 
+/// What all registers of one client share.
 pub struct Shared {
     /// Reads share a batch if their commands and timeouts are equal. Each has its deadline.
     pub(super) reads: Coalescer<(Bytes, Duration), WaitingRead>,
@@ -35,6 +36,7 @@ pub struct Shared {
     pub(super) numbers: Arc<Mutex<Numbers>>,
     pub(crate) wall_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
     pub(crate) earliest_clock: OnceLock<Arc<dyn Fn() -> WallMs + Send + Sync>>,
+    /// The page cache and its budgets. Only a front end has them.
     pub page_memory: OnceLock<PageMemory>,
     pub(super) long_fetches: Semaphore,
 }

@@ -1,11 +1,9 @@
-//! The copy of a register that a [transaction](super) gets.
+//! The copy of a register that a transaction gets.
 
-use dkvs_commands::transaction::{RunPages, WorkingCopy};
-use dkvs_commands::tree::PageLimits;
+use dkvs_commands::transaction::{AttemptPages, WorkingCopy};
 use dkvs_commands::{Reply, Slot};
+use dkvs_core::register::Value;
 use dkvs_core::register::state::Reading;
-use dkvs_core::register::{Kind, Value};
-use dkvs_proto::page::Descriptor;
 
 use crate::error::Error;
 use crate::register::unexpected;
@@ -18,7 +16,7 @@ pub struct RegisterSnapshot {
     /// The version of the value.
     pub version: u64,
     /// Whether the value was not read, but guessed from this client's last write. The time in `slot` is then only the
-    /// client's own, so the caller must discard a run that has used it.
+    /// client's own, so the caller must discard an attempt that has used it.
     pub is_guess: bool,
     /// The clock reading that the slot's time comes from. A bundle needs it, because its transactions expire its keys.
     pub clock: Reading,
@@ -27,14 +25,13 @@ pub struct RegisterSnapshot {
 }
 
 impl RegisterSnapshot {
-    /// Begins a run. `pages` is `None` in a cluster without pages, which has no bundles.
+    /// Begins an attempt on the snapshot.
     #[must_use]
-    pub fn working_copy<'a>(&self, pages: Option<&'a RunPages>) -> WorkingCopy<'a> {
-        match pages {
-            Some(pages) if self.is_bundle => {
-                WorkingCopy::of_bundle(self.slot.value.clone(), self.clock, pages)
-            }
-            Some(_) | None => WorkingCopy::of_register(self.slot.clone(), pages),
+    pub fn working_copy<'a>(&self, pages: &'a AttemptPages) -> WorkingCopy<'a> {
+        if self.is_bundle {
+            WorkingCopy::of_bundle(self.slot.value.clone(), self.clock, pages)
+        } else {
+            WorkingCopy::of_register(self.slot.clone(), Some(pages))
         }
     }
 }
@@ -47,4 +44,3 @@ pub fn with_clock(reply: Reply) -> Result<(Option<Value>, Reading), Error> {
     let Reply::Timed(value, now) = reply else { return Err(unexpected(&reply)) };
     Ok((value, Reading::anonymous(now)))
 }
-

@@ -58,6 +58,7 @@ impl RegisterDriver {
         Watch::of(RegisterWatcher { register: self.clone(), topic, decode, absent, shown })
     }
 
+    /// The topic of a watch on the reply to `command`.
     pub fn topic(&self, command: &Command, is_reply_only: bool) -> Topic {
         let interest =
             Interest::Register { name: self.name.clone(), command: command.encode(), is_reply_only };

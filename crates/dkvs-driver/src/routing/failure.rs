@@ -56,6 +56,7 @@ impl Snapshot {
         }
     }
 
+    /// Turns a coordinator's report of a missed quorum into an error.
     pub fn missed(&self, kind: QuorumKind, missed: QuorumMissed) -> Error {
         let owner = |(server, answer): (ServerIndex, OwnerAnswer)| {
             let report = match answer {

@@ -48,12 +48,17 @@ pub struct Chosen {
 /// The fields of a request that are computed anew for each attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AttemptFields {
+    /// The ring by which the client has chosen the server.
     pub ring: RingId,
     /// 0 means each layout's own default, as it does for `r` and `w`.
     pub n: u16,
+    /// The read quorum.
     pub r: u16,
+    /// The write quorum.
     pub w: u16,
+    /// Whether stand-ins count.
     pub is_sloppy: bool,
+    /// The time that is left.
     pub timeout_ms: u32,
     /// `None` without datacenters.
     pub scoped: Option<Scoped>,
@@ -67,6 +72,7 @@ pub(crate) struct Reported {
 
 /// The cluster at one moment.
 pub struct Snapshot {
+    /// The servers and their partitions.
     pub ring: Arc<Ring>,
     /// The view's epoch. 0 if the caller supplied the ring.
     pub epoch: u64,
@@ -278,10 +284,12 @@ impl Snapshot {
         self.ring.servers().get(server).is_some()
     }
 
+    /// The name of a server of this ring.
     pub fn name(&self, server: ServerIndex) -> ServerName {
         self.ring.servers()[server].name.clone()
     }
 
+    /// The names of those servers that this ring has.
     pub fn names(&self, mut servers: Vec<ServerIndex>) -> Vec<ServerName> {
         servers.retain(|&server| self.knows(server));
         servers.into_iter().map(|server| self.name(server)).collect()
@@ -293,6 +301,7 @@ impl Snapshot {
         Error::Unavailable(no_server(named.collect(), start))
     }
 
+    /// Names the stand-ins in an answer, without those that this ring lacks.
     pub fn stand_ins(&self, stand_ins: Vec<wire::StandIn>) -> Vec<StandIn> {
         let named = |wire::StandIn { server, owner }| {
             if !self.knows(server) || !self.knows(owner) {
@@ -303,6 +312,7 @@ impl Snapshot {
         stand_ins.into_iter().filter_map(named).collect()
     }
 
+    /// A server's address, or why its name does not resolve.
     pub fn address_of(&self, server: ServerIndex) -> Result<SocketAddr, Arc<std::io::Error>> {
         self.addresses.current(server)
     }
@@ -402,6 +412,7 @@ impl Snapshot {
         self.suspects_last(servers);
     }
 
+    /// Moves the servers that have recently failed to the end.
     pub fn suspects_last(&self, servers: &mut [ServerIndex]) {
         let mut suspects = lock(&self.suspects);
         if !suspects.is_empty() {

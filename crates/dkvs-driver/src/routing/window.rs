@@ -143,11 +143,7 @@ impl Window {
     }
 
     /// Acquires a slot for an operation that starts at `now`.
-    pub async fn enter(
-        self: &Arc<Self>,
-        now: Instant,
-        timeout: Duration,
-    ) -> Result<WindowPermit, Error> {
+    pub async fn enter(self: &Arc<Self>, now: Instant, timeout: Duration) -> Result<WindowPermit, Error> {
         let permit = match self.try_enter(now, timeout) {
             Entered::Window(permit) => Some(permit),
             Entered::Queue(admitted) => admitted.await.ok(),

@@ -26,7 +26,6 @@ use super::{Watch, Watcher};
 use crate::driver::{Driver, silent};
 use crate::error::{Error, OwnerReport};
 use crate::failure_reason::FailureReason;
-use crate::into_bytes::IntoBytes;
 use crate::quorum_keys::context::Context;
 use crate::quorum_keys::got::Got;
 use crate::routing::follow::hedged;
@@ -63,6 +62,7 @@ struct Seen {
 }
 
 impl WatchedKey {
+    /// Begins a watch, which skips the states up to `after`.
     pub fn watch(self, after: Option<Cursor>) -> Watch<Got> {
         Watch::of(KeyWatcher { watched: self, after, shown: None })
     }

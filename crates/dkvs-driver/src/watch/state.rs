@@ -11,18 +11,23 @@ use dkvs_proto::message::watch::Notice;
 use super::order::{Order, StateVersion};
 use crate::quorum_keys::got::Got;
 
+/// What a watch has read last.
 #[derive(Clone, Debug)]
 pub enum State {
+    /// The state of a quorum key.
     Key(Box<KeyState>),
+    /// The state of a register.
     Register(RegisterState),
 }
 
+/// The values of a quorum key, with their version.
 #[derive(Clone, Debug)]
 pub struct KeyState {
     pub(super) got: Got,
     pub(super) version: StateVersion,
 }
 
+/// The reply to a watched command, with the register's version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisterState {
     /// 0 if it was never written, or its tombstone was collected.
@@ -53,6 +58,7 @@ impl State {
         state
     }
 
+    /// The state in the feed of a register.
     pub fn register(&self) -> &RegisterState {
         let Self::Register(state) = self else { unreachable!("a register's feed has no quorum key") };
         state

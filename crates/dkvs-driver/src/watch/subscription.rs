@@ -12,6 +12,7 @@ use crate::driver::Driver;
 use crate::error::{Error, too_many_waiters};
 use crate::lock;
 
+/// One watcher's share of a feed.
 pub struct Subscription {
     feed: Arc<Feed>,
     /// The feed's *edition*, a count of its changes, when [`Subscription::next`] last returned.

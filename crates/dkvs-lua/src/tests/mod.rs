@@ -5,9 +5,8 @@ use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dkvs_resp::{Reply, Version};
-
 use dkvs_commands::transaction::STACK_LEN;
+use dkvs_resp::{Reply, Version};
 
 use super::{Host, Sandbox, Script};
 

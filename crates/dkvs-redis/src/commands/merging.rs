@@ -8,7 +8,7 @@
 //! 1. [`begin`](super::execute::begin) parses it into a plan with one `Command::Add`, which [`admitted`] lets pass.
 //! 2. [`run_operation`](super::execute::run_operation) queues that command for its key.
 //! 3. The commands in that queue go to an owner as one edit.
-//! 4. The owner reads a quorum, runs them with [`dkvs_commands::MergingRun`], and replicates the record like a put.
+//! 4. The owner reads a quorum, runs them with [`dkvs_commands::MergingRunner`], and replicates the record like a put.
 
 use bytes::Bytes;
 use dkvs_transaction::failure::Failure;

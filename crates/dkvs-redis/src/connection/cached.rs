@@ -12,9 +12,9 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 
 use bytes::Bytes;
-use dkvs_driver::read::cache::entry::Hit;
-use dkvs::{Client};
+use dkvs::Client;
 use dkvs_commands::{Class, Command, Reply as OperationReply, Slot};
+use dkvs_driver::read::cache::entry::Hit;
 use dkvs_transaction::keyspace::Keyspace;
 use dkvs_transaction::reply_budget::{Charged, charge};
 
@@ -131,7 +131,8 @@ impl Connection {
 }
 
 async fn await_barriers(cluster: &Client, commands: &mut VecDeque<UnderWay>) {
-    poll_fn(|cx| cluster.driver().poll_barriers(commands.iter_mut().filter_map(|command| command.hit()), cx)).await;
+    poll_fn(|cx| cluster.driver().poll_barriers(commands.iter_mut().filter_map(|command| command.hit()), cx))
+        .await;
 }
 
 /// Runs the only operation of a command's plan through `run`. `None` if the cache cannot serve the command.

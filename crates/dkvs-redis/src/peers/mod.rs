@@ -271,7 +271,8 @@ impl Peers {
             return Err(Nameless::Unreachable);
         }
         for server in self.cluster.driver().own_servers() {
-            let answer = self.cluster.driver().ask_front_end(&server, FrontEndAsk::Subscribers(Vec::new())).await;
+            let answer =
+                self.cluster.driver().ask_front_end(&server, FrontEndAsk::Subscribers(Vec::new())).await;
             if answer.ok_or(Nameless::Unknown)? != FrontEndAnswer::Absent {
                 return Ok(self.own_name.get_or_init(|| server.to_string()).clone());
             }

@@ -70,7 +70,7 @@ impl Byzantine {
                 return Request::Client(ClientRequest::ReadRegisters(read));
             }
             2 => Action::Read(command),
-            3 => Action::Reserve { op, hold_ms: u16::MAX },
+            3 => Action::ReserveStored { op, hold_ms: u16::MAX },
             4 => Action::Release(op),
             5 => Action::Settle,
             _ => Action::Change { command, condition: Condition::Always, stamp },

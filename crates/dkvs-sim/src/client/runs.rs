@@ -4,11 +4,11 @@
 //! unknown outcome, and one that it has left untouched as failed.
 
 use bytes::Bytes;
+use dkvs::Durability;
 use dkvs::register::Kind;
+use dkvs_core::causal::record::OpId;
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_proto::message::run::RunOutcome;
-use dkvs::{Durability};
-use dkvs_core::causal::record::OpId;
 
 use super::{Recorded, Worker, value};
 use crate::history::{Action, Outcome};
@@ -36,8 +36,13 @@ impl Recorded {
         bytes: Option<Bytes>,
         name: u64,
     ) -> RunOutcome {
-        let new =
-            |bytes| dkvs_proto::message::run::NewValue { kind: Kind::STRING, bytes, expires: None, written: None, above: 0 };
+        let new = |bytes| dkvs_proto::message::run::NewValue {
+            kind: Kind::STRING,
+            bytes,
+            expires: None,
+            written: None,
+            above: 0,
+        };
         let change = RunChange { key, value: bytes.map(new), name: Some(name.into()) };
         self.client.driver().write_run(db, vec![change], Durability::default()).await[0]
     }

@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dkvs_driver::register::PageMemory;
 use dkvs_cluster::{AskFrontEnd, Server};
 use dkvs_commands::tree::StepLimits;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_driver::register::PageMemory;
 use dkvs_redis::testing::{self, ByteStream, Machine};
 use dkvs_redis::{Config, Inbox};
 use dkvs_replica::WallClock;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_proto::message::run::RunOutcome;
 use dkvs::register::{Change, OperationId, Register, RegisterError};
+use dkvs_proto::message::run::RunOutcome;
 
 use crate::checkers::registers::{Condition, Operation, Outcome, Request, Value};
 use crate::client::{RUN_TIMEOUTS, Recorded, value, value_id};

@@ -400,7 +400,8 @@ impl<H: Host> Cluster<H> {
         if !self.plan.is_real {
             let skew_ms = self.client_skew_ms.clone();
             client
-                .driver().set_wall_clock(Arc::new(move || (WALL_MS + skew_ms.load(Ordering::Relaxed)).unsigned_abs()));
+                .driver()
+                .set_wall_clock(Arc::new(move || (WALL_MS + skew_ms.load(Ordering::Relaxed)).unsigned_abs()));
         }
         client
     }

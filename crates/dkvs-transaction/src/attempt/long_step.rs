@@ -8,21 +8,21 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::RunPages;
+use dkvs_commands::transaction::AttemptPages;
 use dkvs_commands::tree::PageRequest;
 use dkvs_core::causal::record::OpId;
+use dkvs_driver::error::Error;
+use dkvs_driver::register::pages::reader::PageReader;
+use dkvs_driver::register::pages::upload::Receivers;
+use dkvs_driver::register::propose::Executed;
+use dkvs_driver::register::{RegisterDriver, nonsense};
 use dkvs_proto::message::register::{Action, Effect, Outcome};
 use dkvs_proto::page::{Page, PageId};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
 use super::forecast::SnapshotSource;
-use super::{Reservation, RegisterTransaction, TransactionRun};
-use dkvs_driver::error::Error;
-use dkvs_driver::register::pages::reader::PageReader;
-use dkvs_driver::register::pages::upload::Receivers;
-use dkvs_driver::register::propose::Executed;
-use dkvs_driver::register::{RegisterDriver, nonsense};
+use super::{OpenAttempt, RegisterTransaction, Reservation};
 
 /// If this client dies, other writers wait this long. A proposer allows no more.
 const LONG_HOLD_MS: u16 = 2_000;
@@ -33,8 +33,8 @@ const RENEWAL_PAUSE: Duration = Duration::from_millis(250);
 /// The pause between renewals of pins. Owners keep a pin for ten seconds.
 const PIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// The state of one long run.
-pub(super) struct LongRunState {
+/// The state of one long attempt.
+pub(super) struct LongAttemptState {
     register: RegisterDriver,
     /// The owners that receive the uploads, and the id of their pin, which no page has. The first upload sets both.
     upload: Option<(Receivers, PageId)>,
@@ -45,15 +45,15 @@ pub(super) struct LongRunState {
 }
 
 impl RegisterTransaction {
-    /// The pages on which a long run begins.
+    /// The pages on which a long attempt begins.
     ///
     /// # Errors
     /// Fails unless this is a long step that has read its snapshot.
-    pub fn long_pages(&mut self) -> Result<RunPages, Error> {
-        Ok(self.long_step()?.1.run_pages())
+    pub fn long_pages(&mut self) -> Result<AttemptPages, Error> {
+        Ok(self.long_step()?.1.attempt_pages())
     }
 
-    /// Fetches or uploads pages for a long run.
+    /// Fetches or uploads pages for a long attempt.
     ///
     /// # Errors
     /// Fails if the owners are unavailable. Nothing was done.
@@ -62,7 +62,7 @@ impl RegisterTransaction {
         long_step.serve(request, reader).await
     }
 
-    /// Renews the pins of a long run. Returns `false` if the register has changed, so that the run needs a new
+    /// Renews the pins of a long attempt. Returns `false` if the register has changed, so that the attempt needs a new
     /// snapshot.
     ///
     /// # Errors
@@ -77,19 +77,19 @@ impl RegisterTransaction {
         long_step.renew_pins(reader).await.map(|()| true)
     }
 
-    fn long_step(&mut self) -> Result<(&mut LongRunState, &mut PageReader), Error> {
-        let run = self.run.as_mut().ok_or_else(nonsense)?;
-        run.long_step.as_deref_mut().zip(run.reader.as_deref_mut()).ok_or_else(nonsense)
+    fn long_step(&mut self) -> Result<(&mut LongAttemptState, &mut PageReader), Error> {
+        let attempt = self.attempt.as_mut().ok_or_else(nonsense)?;
+        Ok((attempt.long_step.as_deref_mut().ok_or_else(nonsense)?, &mut attempt.reader))
     }
 }
 
-impl LongRunState {
-    /// Begins to renew the run's reservation, if it has one.
-    pub(super) fn start(register: &RegisterDriver, run: &TransactionRun) -> Self {
+impl LongAttemptState {
+    /// Begins to renew the attempt's reservation, if it has one.
+    pub(super) fn start(register: &RegisterDriver, attempt: &OpenAttempt) -> Self {
         let mut step =
             Self { register: register.clone(), upload: None, pinned_at: Instant::now(), renewals: None };
-        if let Some(Reservation { reserved, stamp, .. }) = &run.reservation {
-            step.renew(stamp.op, run.version, reserved.clone());
+        if let Some(Reservation { reserved, stamp, .. }) = &attempt.reservation {
+            step.renew(stamp.op, attempt.version, reserved.clone());
         }
         step
     }
@@ -115,7 +115,7 @@ impl LongRunState {
         });
     }
 
-    /// Whether the register has changed, so that the run cannot commit.
+    /// Whether the register has changed, so that the attempt cannot commit.
     fn is_outdated(&self) -> bool {
         self.renewals.as_ref().is_some_and(oneshot::Sender::is_closed)
     }

@@ -1,13 +1,13 @@
-//! Transactions on one register: any code, run in the client on a copy of the value.
+//! The attempts at a transaction on one register: any code, run in the client on a copy of the value.
 //!
 //! ```text
 //!   read ──> run the code ─┬─ unchanged ──> done: it was a read
 //!     ^                    └─ changed ────> commit, if the register still has that version ──> done
 //!     └───────────────────────────────────────── otherwise ──┘
 //! ```
-//! Each execution of the code is a *run*. The result stays in the client until the commit is decided, so a transaction
-//! takes effect only once, however long its result. The copy, a [`RegisterSnapshot`](snapshot::RegisterSnapshot), comes
-//! from one of three sources:
+//! Each round is an *attempt*. The result stays in the client until the commit is decided, so a transaction
+//! takes effect only once, however long its result. The copy, a
+//! [`RegisterSnapshot`](dkvs_driver::register::RegisterSnapshot), comes from one of three sources:
 //!
 //! | source | costs | when |
 //! |---|---|---|
@@ -15,20 +15,20 @@
 //! | a reservation, which holds other commands back | a proposal | after a conflict, so that no transaction starves |
 //! | a guess: what this client wrote last | nothing | while no other client changes the register |
 //!
-//! The copy of a large collection is its descriptor. A run that lacks pages is repeated once they are fetched, and its
-//! commit carries its new pages. The fetched pages stay after a conflict, so the next run is quick.
+//! The copy of a large collection is its descriptor. An attempt that lacks pages begins again once they are fetched,
+//! and its commit carries its new pages. The fetched pages stay after a conflict, so the next attempt is quick.
 //!
-//! A transaction that is too large for that runs once, as a [long step](long_step).
+//! A transaction that is too large for that runs once, as a long step (`long_step.rs`).
 //!
-//! [`read`] takes the snapshot, and [`commit`] ends the run. Both follow the [`StepKind`].
+//! `read.rs` takes the snapshot, and `commit.rs` ends the attempt. Both follow the [`StepKind`].
 //!
 //! # Invariants
-//! - A snapshot has the value and the time of a moment after [`RegisterTransaction::read`] was called. A guess has only the
-//!   client's own time.
-//! - A run that changes nothing takes effect at that moment. So it is never valid on a guess.
-//! - A run that changes the value takes effect at its commit, which proves that the snapshot was still current.
-//! - The proposer adds a grace period to a new expiry, for clocks that differ, unless the run took its time from that
-//!   proposer.
+//! - A snapshot has the value and the time of a moment after [`RegisterTransaction::read`] was called. A guess has only
+//!   the client's own time.
+//! - An attempt that changes nothing takes effect at that moment. So it is never valid on a guess.
+//! - An attempt that changes the value takes effect at its commit, which proves that the snapshot was still current.
+//! - The proposer adds a grace period to a new expiry, for clocks that differ, unless the attempt took its time from
+//!   that proposer.
 
 mod command;
 mod commit;
@@ -36,24 +36,24 @@ pub mod forecast;
 mod long_step;
 mod read;
 
-use dkvs_commands::transaction::{Miss, RunPages, StepKind};
+use dkvs_commands::transaction::{AttemptPages, Miss, StepKind};
 use dkvs_core::register::state::Stamp;
+use dkvs_driver::error::{Error, QuorumKind};
+use dkvs_driver::register::id::PendingChange;
+use dkvs_driver::register::pages::reader::PageReader;
+use dkvs_driver::register::propose::Executed;
+use dkvs_driver::register::shared::ProposerHint;
+use dkvs_driver::register::{RegisterDriver, nonsense};
+use dkvs_driver::routing::window::WindowPermit;
 use dkvs_proto::message::register::Action;
 use tokio::time::Instant;
 
 pub use self::command::run_command;
 use self::commit::Commit;
 use self::forecast::{Forecast, SnapshotSource};
-use self::long_step::LongRunState;
-use dkvs_driver::register::id::PendingChange;
-use dkvs_driver::register::pages::reader::PageReader;
-use dkvs_driver::register::propose::Executed;
-use dkvs_driver::register::shared::ProposerHint;
-use dkvs_driver::register::{RegisterDriver, nonsense};
-use dkvs_driver::error::{Error, QuorumKind};
-use dkvs_driver::routing::window::WindowPermit;
+use self::long_step::LongAttemptState;
 
-/// How long the first reservation lasts. Each conflict doubles it, to at least twice the time of the run.
+/// How long the first reservation lasts. Each conflict doubles it, to at least twice the time of the attempt.
 const HOLD_MS: u16 = 100;
 
 /// A transaction under way. Call [`read`](Self::read), [`run`](Self::run) and [`end`](Self::end) in that order, and
@@ -61,7 +61,8 @@ const HOLD_MS: u16 = 100;
 pub struct RegisterTransaction {
     register: RegisterDriver,
     kind: StepKind,
-    /// Where the next run gets its snapshot. After the last run, this is advice for the register's next transaction.
+    /// Where the next attempt gets its snapshot. After the last attempt, this is advice for the register's next
+    /// transaction.
     forecast: Forecast,
     /// Whether other clients are known to write the register too.
     is_contended: bool,
@@ -69,29 +70,29 @@ pub struct RegisterTransaction {
     start: Instant,
     /// How long the next reservation lasts.
     hold_ms: u16,
-    /// How many runs have ended or were given up.
-    runs: usize,
+    /// How many attempts have ended or were given up.
+    attempts: usize,
     /// The slot in the write window, which limits the client's writes in flight. The first reservation or commit
     /// acquires it.
     permit: Option<WindowPermit>,
-    run: Option<TransactionRun>,
-    /// The reader of a run that met a conflict, kept for the pages that it has fetched.
+    attempt: Option<OpenAttempt>,
+    /// The reader of an attempt that met a conflict, kept for the pages that it has fetched.
     previous_reader: Option<Box<PageReader>>,
     /// The commit whose outcome is unknown, while it can still be learned.
     undecided: Option<Commit>,
 }
 
-/// A run between `read` and `end`.
-struct TransactionRun {
+/// An attempt between `read` and `end`.
+struct OpenAttempt {
     /// The version of the snapshot.
     version: u64,
     began: Instant,
     /// The owner that has supplied the value and the time. `None` for a guess.
     timekeeper: Option<ProposerHint>,
     reservation: Option<Reservation>,
-    /// Fetches the snapshot's pages. A cluster without pages needs none.
-    reader: Option<Box<PageReader>>,
-    long_step: Option<Box<LongRunState>>,
+    /// Fetches the snapshot's pages.
+    reader: Box<PageReader>,
+    long_step: Option<Box<LongAttemptState>>,
 }
 
 /// A reservation that the proposer has granted.
@@ -114,27 +115,21 @@ impl RegisterTransaction {
             forecast,
             start: Instant::now(),
             hold_ms: HOLD_MS,
-            runs: 0,
+            attempts: 0,
             permit: None,
-            run: None,
+            attempt: None,
             previous_reader: None,
             undecided: None,
         }
     }
 
-    /// Whether the outcome of the last run is unknown, and [`repeat`](Self::repeat) may yet learn it.
+    /// Whether the outcome of the last attempt is unknown, and [`repeat`](Self::repeat) may yet learn it.
     #[must_use]
     pub fn is_undecided(&self) -> bool {
         self.undecided.is_some()
     }
 
     /// What the register's next transaction should begin with, once this one is done.
-    #[must_use]
-    pub fn into_forecast(self) -> Forecast {
-        self.forecast
-    }
-
-    /// Like [`into_forecast`](Self::into_forecast), for a caller that cannot give the transaction up.
     pub fn take_forecast(&mut self) -> Forecast {
         std::mem::take(&mut self.forecast)
     }
@@ -145,19 +140,18 @@ impl RegisterTransaction {
     /// Fails if no owner can supply the pages. Nothing was done.
     pub async fn run<T, F: Future<Output = Result<T, Miss>>>(
         &mut self,
-        mut code: impl FnMut(Option<RunPages>) -> F,
+        mut code: impl FnMut(AttemptPages) -> F,
     ) -> Result<Option<T>, Error> {
-        let run = self.run.as_mut().ok_or_else(nonsense)?;
-        let (Some(reader), Some(_)) = (&mut run.reader, run.timekeeper) else {
+        let attempt = self.attempt.as_mut().ok_or_else(nonsense)?;
+        if attempt.timekeeper.is_none() {
             // The tree of a guess may be long gone, so nothing is fetched for it.
-            let pages = run.reader.as_ref().map(|reader| reader.run_pages());
-            return Ok(code(pages).await.ok());
-        };
-        match reader.run(|pages| code(Some(pages))).await {
+            return Ok(code(attempt.reader.attempt_pages()).await.ok());
+        }
+        match attempt.reader.run(code).await {
             // The owners may have deleted the snapshot's pages while this client was held up, so the transaction reads
             // again, once.
-            Err(Error::Unavailable(_)) if self.runs == 0 => {
-                self.runs += 1;
+            Err(Error::Unavailable(_)) if self.attempts == 0 => {
+                self.attempts += 1;
                 self.start = Instant::now();
                 Ok(None)
             }
@@ -165,18 +159,18 @@ impl RegisterTransaction {
         }
     }
 
-    /// Makes the runs fail once they have fetched `len_max` bytes of pages.
+    /// Makes the attempts fail once they have fetched `len_max` bytes of pages.
     pub fn set_fetched_len_max(&mut self, len_max: Option<usize>) {
-        if let Some(reader) = self.run.as_mut().and_then(|run| run.reader.as_mut()) {
-            reader.set_len_max(len_max);
+        if let Some(attempt) = &mut self.attempt {
+            attempt.reader.set_len_max(len_max);
         }
     }
 
     /// Makes the transaction a long step. If it may write, it reserves the register at once.
     ///
-    /// In place of [`run`](Self::run), the caller starts one run on [`long_pages`](Self::long_pages). Until that run
-    /// ends, the caller [serves](Self::serve) its requests, and calls [`keep_alive`](Self::keep_alive) a few times a
-    /// second.
+    /// In place of [`run`](Self::run), the caller starts one attempt on [`long_pages`](Self::long_pages). Until that
+    /// attempt ends, the caller [serves](Self::serve) its requests, and calls [`keep_alive`](Self::keep_alive) a few
+    /// times a second.
     pub fn make_long(&mut self, may_write: bool) {
         self.kind = StepKind::Long;
         self.forecast.source = if may_write { SnapshotSource::Reservation } else { SnapshotSource::Read };
@@ -202,12 +196,6 @@ impl RegisterTransaction {
         };
         self.start = self.start.max(permit.start);
         Ok(!self.permit.insert(permit).is_only())
-    }
-}
-
-impl TransactionRun {
-    fn new(version: u64, timekeeper: Option<ProposerHint>) -> Self {
-        Self { version, began: Instant::now(), timekeeper, reservation: None, reader: None, long_step: None }
     }
 }
 

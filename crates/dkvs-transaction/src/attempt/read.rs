@@ -1,28 +1,30 @@
-//! Begins a *run* of a [transaction](super), one execution of its code, by taking its snapshot. That comes from a
-//! direct read, from a *reservation*, which also makes other writers wait, or from a *guess* that the register still
-//! has what this client wrote last.
+//! Begins an [attempt](super) by taking its snapshot: from a direct read, a reservation or a guess.
 
 use dkvs_commands::transaction::StepKind;
 use dkvs_commands::{Command, Reply, Slot};
 use dkvs_core::register::Value;
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
-use dkvs_proto::message::register::{Action, Outcome};
-use futures::future::BoxFuture;
-
-use super::forecast::SnapshotSource;
-use super::long_step::{LongRunState, long_reservation};
-use dkvs_driver::register::snapshot::{RegisterSnapshot, with_clock};
-use super::{Reservation, RegisterTransaction, TransactionRun};
 use dkvs_driver::error::Error;
 use dkvs_driver::register::pages::reader::PageReader;
+use dkvs_driver::register::shared::ProposerHint;
+use dkvs_driver::register::snapshot::{RegisterSnapshot, with_clock};
 use dkvs_driver::register::{RegisterDriver, nonsense};
+use dkvs_proto::message::register::{Action, Outcome};
+use futures::future::BoxFuture;
+use tokio::time::Instant;
 
-/// A snapshot as its source returns it: the value, its time, and the run that begins on them.
+use super::forecast::SnapshotSource;
+use super::long_step::{LongAttemptState, long_reservation};
+use super::{OpenAttempt, RegisterTransaction, Reservation};
+
+/// A snapshot as its source returns it.
 struct Taken {
     value: Option<Value>,
     clock: Reading,
-    run: TransactionRun,
+    version: u64,
+    timekeeper: Option<ProposerHint>,
+    reservation: Option<Reservation>,
 }
 
 impl RegisterTransaction {
@@ -33,37 +35,40 @@ impl RegisterTransaction {
     pub fn read(&mut self) -> BoxFuture<'_, Result<RegisterSnapshot, Error>> {
         Box::pin(async move {
             self.register.check()?;
-            // This ends the renewals of a long run that was given up.
-            self.run = None;
+            // This ends the renewals of a long attempt that was given up.
+            self.attempt = None;
             let RegisterDriver { driver, name, timeout, .. } = &self.register;
             let is_bundle = is_bundle(name);
             let deadline = driver.allow_for_start(self.start + *timeout);
             driver.with_registers(deadline).await?;
             let source = std::mem::take(&mut self.forecast.source);
-            let Taken { value, clock, mut run } = match (source, self.forecast.written) {
-                (SnapshotSource::Guess(value), Some(version)) => self.guess(value, version),
-                (SnapshotSource::Read, _) => self.read_directly().await?,
-                (SnapshotSource::Reservation | SnapshotSource::Guess(_), _) => self.reserve().await?,
-            };
+            let Taken { value, clock, version, timekeeper, reservation } =
+                match (source, self.forecast.written) {
+                    (SnapshotSource::Guess(value), Some(version)) => self.guess(value, version),
+                    (SnapshotSource::Read, _) => self.read_directly().await?,
+                    (SnapshotSource::Reservation | SnapshotSource::Guess(_), _) => self.reserve().await?,
+                };
+            let began = Instant::now();
             let slot = Slot::new(value, clock.now);
             let new = || Box::new(PageReader::new(self.register.clone(), None));
-            let reader = run.reader.insert(self.previous_reader.take().unwrap_or_else(new));
+            let mut reader = self.previous_reader.take().unwrap_or_else(new);
             reader.move_to(slot.value.as_ref());
             reader.catch_up(slot.value.as_ref()).await;
+            let mut attempt =
+                OpenAttempt { version, began, timekeeper, reservation, reader, long_step: None };
             if self.kind == StepKind::Long {
-                run.long_step = Some(Box::new(LongRunState::start(&self.register, &run)));
+                attempt.long_step = Some(Box::new(LongAttemptState::start(&self.register, &attempt)));
             }
-            let is_guess = run.timekeeper.is_none();
-            let snapshot = RegisterSnapshot { slot, clock, version: run.version, is_guess, is_bundle };
-            self.run = Some(run);
-            Ok(snapshot)
+            let is_guess = attempt.timekeeper.is_none();
+            self.attempt = Some(attempt);
+            Ok(RegisterSnapshot { slot, clock, version, is_guess, is_bundle })
         })
     }
 
     fn guess(&self, value: Option<Value>, version: u64) -> Taken {
         let driver = &self.register.driver;
         let clock = Reading { earliest: driver.earliest_ms(), ..Reading::anonymous(driver.wall_ms()) };
-        Taken { value, clock, run: TransactionRun::new(version, None) }
+        Taken { value, clock, version, timekeeper: None, reservation: None }
     }
 
     async fn read_directly(&self) -> Result<Taken, Error> {
@@ -71,7 +76,13 @@ impl RegisterTransaction {
             if is_bundle(&self.register.name) { Command::FetchClocked } else { Command::FetchStored };
         let decided = self.register.read(&command).await?;
         let (value, clock) = with_clock(decided.reply()?)?;
-        Ok(Taken { value, clock, run: TransactionRun::new(decided.version, Some(decided.source)) })
+        Ok(Taken {
+            value,
+            clock,
+            version: decided.version,
+            timekeeper: Some(decided.source),
+            reservation: None,
+        })
     }
 
     async fn reserve(&mut self) -> Result<Taken, Error> {
@@ -86,8 +97,8 @@ impl RegisterTransaction {
         let reply = Reply::decode(reply).ok_or_else(nonsense)?;
         let reply = if let Reply::Whole(value) = reply { Reply::Timed(value, *now) } else { reply };
         let (value, clock) = with_clock(reply)?;
-        let mut run = TransactionRun::new(*version, Some(reserved.hint()));
-        run.reservation = Some(Reservation { reserved, stamp, waiting });
-        Ok(Taken { value, clock, run })
+        let (version, timekeeper) = (*version, Some(reserved.hint()));
+        let reservation = Some(Reservation { reserved, stamp, waiting });
+        Ok(Taken { value, clock, version, timekeeper, reservation })
     }
 }

@@ -13,8 +13,8 @@ pub struct KeyLookups {
     pub misses: u64,
 }
 
-/// The commands of one run of a script. A script may run several times, and all runs but the last are discarded. So
-/// each run keeps its own numbers, which are added to the totals with its reply.
+/// The commands of one attempt at a script. A script may run several times, and all attempts but the last are
+/// discarded. So each attempt keeps its own numbers, which are added to the totals with its reply.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ScriptCalls {
     /// The calls of each command, by its name in the command table.

@@ -45,7 +45,8 @@ pub(crate) struct QueuedTransaction {
     pub(crate) size: StepSize,
 }
 
-/// How a transaction runs. It begins as `Shared`, and the [decision table](crate::step::repeat) may move it to a later variant.
+/// How a transaction runs. It begins as `Shared`, and the [decision table](crate::step::repeat) may move it to a later
+/// variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StepSize {
     /// In a batch with others.
@@ -306,7 +307,7 @@ impl Transaction {
         matches!(self.jobs[..], [Job::Purge { .. }])
     }
 
-    /// What the client loses if a run with this outcome is committed and the commit's result stays unknown.
+    /// What the client loses if an attempt with this outcome is committed and the commit's result stays unknown.
     pub(crate) fn risk(&self, outcome: &Outcome) -> Risk {
         let Ok(Applied { results: Some(results), effect: Some(_), .. }) = outcome else {
             return Risk::Nothing;

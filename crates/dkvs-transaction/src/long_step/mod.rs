@@ -11,8 +11,8 @@
 //!   the proposer    reserved ── renewed ── renewed ── renewed ── renewed ──────────── decided
 //! ```
 //! Like a script in Redis, a long step blocks the other commands on its register or bundle, and no others. Unlike in
-//! Redis, it has no effect before its commit. So a script can be [killed](crate::long_step::kill_switch) until then, and a crash
-//! leaves nothing of it.
+//! Redis, it has no effect before its commit. So a script can be [killed](crate::long_step::kill_switch) until then,
+//! and a crash leaves nothing of it.
 
 pub(crate) mod kill_switch;
 
@@ -21,8 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use crate::attempt::RegisterTransaction;
-use dkvs_commands::tree::{LongRun, StepLimits};
+use dkvs_commands::tree::{LongAttempt, StepLimits};
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
@@ -30,15 +29,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
 
 use self::kill_switch::KillSwitch;
+use crate::attempt::RegisterTransaction;
 use crate::batch::{Batch, Ran};
 use crate::failure::{Failure, FailureKind};
-use crate::jobs;
-use crate::lock;
 use crate::machine::long_worker::{Event, LongWorker};
+use crate::{jobs, lock};
 
 const TIME_MAX: Duration = Duration::from_secs(600);
 
-/// How often the task checks on a run that requests no pages.
+/// How often the task checks on an attempt that requests no pages.
 pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 const TOO_LONG: Failure = Failure::of(
@@ -59,7 +58,7 @@ pub struct LongSteps {
     is_stopping: AtomicBool,
 }
 
-/// One transaction that has become long, through all its runs.
+/// One transaction that has become long, through all its attempts.
 pub(crate) struct LongStep<'a> {
     steps: &'a LongSteps,
     switch: &'a KillSwitch,
@@ -67,7 +66,7 @@ pub(crate) struct LongStep<'a> {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Cancels a run when its task stops waiting for it.
+/// Cancels an attempt when its task stops waiting for it.
 struct CancelOnDrop(Arc<AtomicBool>);
 
 impl LongSteps {
@@ -129,7 +128,7 @@ impl LongSteps {
 
 impl LongStep<'_> {
     /// Runs a batch of one transaction on the current snapshot. `None` if the snapshot is out of date. The result may
-    /// be committed, so kills are refused from then until the next run.
+    /// be committed, so kills are refused from then until the next attempt.
     pub(crate) async fn run(
         &self,
         transaction: &mut RegisterTransaction,
@@ -141,9 +140,9 @@ impl LongStep<'_> {
         let is_cancelled = Arc::<AtomicBool>::default();
         let _cancel = CancelOnDrop(is_cancelled.clone());
         let mut worker = LongWorker::start(move |ask| {
-            let run = LongRun::new(limits, ask, is_cancelled);
-            let pages = pages.with_long_run(run.with_value_len_max(memory::share(Share::StepValue)));
-            batch.run(Some(&pages)).expect("a long run fetches what it lacks, so it misses no page")
+            let attempt = LongAttempt::new(limits, ask, is_cancelled);
+            let pages = pages.with_long_attempt(attempt.with_value_len_max(memory::share(Share::StepValue)));
+            batch.run(&pages).expect("a long attempt fetches what it lacks, so it misses no page")
         })?;
         loop {
             match timeout(TICK, worker.next()).await {

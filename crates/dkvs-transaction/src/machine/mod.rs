@@ -13,9 +13,9 @@ use std::future::pending;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dkvs_commands::tree::StepLimits;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_driver::register::PageMemory;
-use dkvs_commands::tree::StepLimits;
 use dkvs_metrics::memory::{self, Share};
 use tokio::runtime::{Handle, Id};
 

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use dkvs_driver::Driver;
-use dkvs_core::limits::EXPIRES_MAX;
 use dkvs_core::causal::hlc::WallMs;
+use dkvs_core::limits::EXPIRES_MAX;
+use dkvs_driver::Driver;
 
 use crate::machine;
 

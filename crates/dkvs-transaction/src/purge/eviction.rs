@@ -12,10 +12,10 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use dkvs_core::register::bundle::BUNDLES;
-use dkvs_core::membership::view::Db0;
 use dkvs_commands::transaction::chunks_added;
 use dkvs_core::eviction::{Cache, Eviction, EvictionGoal};
+use dkvs_core::membership::view::Db0;
+use dkvs_core::register::bundle::BUNDLES;
 use dkvs_proto::page::Descriptor;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
@@ -114,7 +114,9 @@ impl Transactions {
         let BundleSizes { eviction, db0_setting, .. } = &*self.bundle_sizes;
         !eviction.caches.is_empty()
             && name.keyspace().shared_register().is_some()
-            && eviction.in_effect(self.cluster.ring().features().db0(), *db0_setting).contains(&Cache::Database(name.db))
+            && eviction
+                .in_effect(self.cluster.ring().features().db0(), *db0_setting)
+                .contains(&Cache::Database(name.db))
     }
 
     /// The goals of a register's next purge. It has none unless it is a cache.

@@ -21,10 +21,11 @@ pub(crate) mod eviction;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_core::register::bundle::BUNDLES;
 use dkvs_core::eviction::EvictionGoal;
+use dkvs_core::register::bundle::BUNDLES;
 use futures::future::{BoxFuture, join_all};
-use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::sync::oneshot::error::TryRecvError;
+use tokio::sync::oneshot::{self};
 use tokio::time::sleep;
 
 use crate::Transactions;

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::attempt::forecast::Forecast;
 use dkvs_commands::{Command, Reply};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::{PurgeBudget, Queue};
+use crate::attempt::forecast::Forecast;
 use crate::failure::Failure;
 use crate::jobs::{Done, Job, Outcome, QueuedTransaction, Results, StepSize, Transaction, Watched};
 use crate::keyspace::RegisterName;

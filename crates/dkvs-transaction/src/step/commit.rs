@@ -15,7 +15,7 @@ use crate::queue::Queue;
 use crate::{Transactions, lock};
 
 impl Step<'_> {
-    /// Stores the result of a run, if the snapshot is still current.
+    /// Stores the result of an attempt, if the snapshot is still current.
     pub(super) async fn commit(&mut self, queue: &mut Queue<'_>, batch: &Batch, ran: Ran) -> Ended {
         let mut outcomes = ran.outcomes;
         let cache = ran.slot.value.as_ref().filter(|_| batch.is_cache).and_then(Descriptor::of);

@@ -6,8 +6,8 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use crate::attempt::forecast::Forecast;
 
+use crate::attempt::forecast::Forecast;
 use crate::keyspace::RegisterName;
 
 const GENERATION_BYTES_MAX: usize = 8 << 20;

@@ -1,15 +1,15 @@
 //! Makes the attempts at the first transactions of a queue: it reads a snapshot, runs a batch, and commits the result.
 //!
-//! A *step* is a series of attempts that share one [transaction of the client library](RegisterTransaction), with its
+//! A *step* is a series of attempts that share one [`RegisterTransaction`], with its
 //! timeout, its fetched pages, and its *reservation*, during which the proposer holds back other changes. It ends when
-//! the [table](crate::step::repeat) decides anything but another read. Its [`StepRunner`] makes it either a short step, which
-//! runs in a batch, or a long one, which runs alone with higher limits.
+//! the [table](crate::step::repeat) decides anything but another read. Its [`StepRunner`] makes it either a short step,
+//! which runs in a batch, or a long one, which runs alone with higher limits.
 //!
 //! Two things repeat within an attempt, and never reach the table:
 //!
 //! | after | it repeats | in | until |
 //! |---|---|---|---|
-//! | a page miss | the run, on the same snapshot | [`dkvs_driver::register::PageReader::run`] | it has all its pages |
+//! | a page miss | the commands, on the same snapshot | [`dkvs_driver::register::PageReader::run`] | it has all its pages |
 //! | an unknown outcome | the same commit, which is applied once | [`undecided`] | nobody waits for it |
 
 mod commit;
@@ -20,14 +20,14 @@ mod undecided;
 
 use std::sync::Arc;
 
-use crate::attempt::RegisterTransaction;
-use dkvs_driver::register::RegisterSnapshot;
 use dkvs_commands::Reply;
 use dkvs_commands::transaction::Changes;
+use dkvs_driver::register::RegisterSnapshot;
 use tokio::time::Instant;
 
 use self::repeat::{Attempt, Ended, Next, is_oversized, next};
 use self::run::StepRunner;
+use crate::attempt::RegisterTransaction;
 use crate::backpressure::{FETCH_SHORT, LongPermit};
 use crate::batch::{Batch, JOBS_MAX, Ran};
 use crate::failure::Failure;
@@ -91,7 +91,10 @@ impl<'a> Step<'a> {
             queue.name.register(&transactions.cluster, permit.as_ref().map(|permit| permit.timeout));
         let forecast = lock(&transactions.forecasts).take(&queue.name);
         let (transaction, runner) = match switch {
-            None => (RegisterTransaction::new(register.unless_held(), forecast), StepRunner::Short { _permit: permit }),
+            None => (
+                RegisterTransaction::new(register.unless_held(), forecast),
+                StepRunner::Short { _permit: permit },
+            ),
             Some(switch) => {
                 // A long step has memory of its own, and the long values of other keys must not wait for it.
                 drop(permit);

@@ -2,7 +2,7 @@
 //! the [queue's task](crate::queue) acts on the decision.
 //!
 //! An *attempt* reads a snapshot of the register, runs a batch of transactions on it, and commits the result. Repeating
-//! an attempt cannot give a transaction its effect twice, because a run changes only a working copy, and no reply
+//! an attempt cannot give a transaction its effect twice, because an attempt changes only a working copy, and no reply
 //! leaves before the commit is decided. A transaction that is too large or too slow for a batch *becomes long*: it runs
 //! alone as a long step, which has higher limits and blocks other writers. A *purge* deletes expired keys of a bundle,
 //! in bounded groups called *chunks*.
@@ -66,7 +66,7 @@ pub(crate) enum Ended {
     /// Another writer has changed the register since the snapshot. Or the snapshot was only guessed from the previous
     /// commit, and its pages were not cached.
     Outdated { count: usize },
-    /// A run or a commit has failed at a limit, a lost page or a full disk. One transaction may be the cause.
+    /// An attempt or a commit has failed at a limit, a lost page or a full disk. One transaction may be the cause.
     Refused { count: usize, failure: Failure },
     /// The owners or the memory are not available, so each transaction would meet the same failure alone.
     Unavailable { count: usize, failure: Failure },
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
     use crate::jobs::Applied;
 
-    /// The first attempt of a batch on a register.
+    /// The first attempt at a batch on a register.
     const SHORT: Attempt = Attempt {
         kind: StepKind::Short,
         may_purge: false,

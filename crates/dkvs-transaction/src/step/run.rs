@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use crate::attempt::RegisterTransaction;
 use dkvs_commands::CommandError;
-use dkvs_commands::transaction::{Miss, ProcedureLimits, RunPages, StepKind};
+use dkvs_commands::transaction::{AttemptPages, Miss, ProcedureLimits, StepKind};
 
+use crate::attempt::RegisterTransaction;
 use crate::backpressure::LongPermit;
 use crate::batch::{Batch, Ran};
 use crate::failure::Failure;
@@ -19,7 +19,7 @@ const SHORT_FETCHED_LEN_MAX: usize = 64 << 20;
 
 /// Runs a batch on a snapshot.
 pub(crate) enum StepRunner<'a> {
-    /// A short step repeats the run after each page miss. The permit covers the memory of long values.
+    /// A short step repeats the attempt after each page miss. The permit covers the memory of long values.
     Short { _permit: Option<LongPermit> },
     /// A long step runs once, on a thread of its own that waits for its pages.
     Long(LongStep<'a>),
@@ -71,8 +71,8 @@ impl Transactions {
         transaction.set_fetched_len_max(Some(SHORT_FETCHED_LEN_MAX).filter(|_| may_become_long && is_single));
         let commands_max = self.long_steps.limits.short_commands_max;
         let limited =
-            |pages: RunPages| if may_become_long { pages.with_commands_max(commands_max) } else { pages };
-        let ran = transaction.run(|pages| self.run_batch(batch.clone(), pages.map(limited))).await?;
+            |pages: AttemptPages| if may_become_long { pages.with_commands_max(commands_max) } else { pages };
+        let ran = transaction.run(|pages| self.run_batch(batch.clone(), limited(pages))).await?;
         Ok(ran.transpose()?)
     }
 
@@ -80,19 +80,19 @@ impl Transactions {
     async fn run_batch(
         &self,
         batch: Arc<Batch>,
-        mut pages: Option<RunPages>,
+        mut pages: AttemptPages,
     ) -> Result<Result<Ran, CommandError>, Miss> {
         if let Some(work_left) = batch.inline_work_left() {
-            // The number of pages that a run touches is known only by running it, so the run gets a budget.
-            pages = pages.map(|pages| pages.with_work_max(work_left));
-            let ran = batch.run(pages.as_ref());
-            if !pages.as_ref().is_some_and(RunPages::is_over_budget) {
+            // The number of pages that an attempt touches is known only by running it, so the attempt gets a budget.
+            pages = pages.with_work_max(work_left);
+            let ran = batch.run(&pages);
+            if !pages.is_over_budget() {
                 return ran;
             }
-            pages = pages.map(|pages| pages.with_work_max(usize::MAX));
+            pages = pages.with_work_max(usize::MAX);
         }
         let shared = batch.clone();
-        let ran = self.work_queue.run(move || shared.run(pages.as_ref())).await;
+        let ran = self.work_queue.run(move || shared.run(&pages)).await;
         ran.unwrap_or_else(|failure| Ok(Ok(batch.failed(failure))))
     }
 }

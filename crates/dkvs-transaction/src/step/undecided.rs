@@ -8,12 +8,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::attempt::RegisterTransaction;
 use dkvs_driver::Error;
 use dkvs_driver::error::QuorumReport;
 use tokio::time::{Instant, sleep};
 
 use crate::RETRY_PAUSE;
+use crate::attempt::RegisterTransaction;
 use crate::failure::{Failure, FailureKind};
 use crate::jobs::{Outcome, QueuedTransaction, Risk};
 use crate::queue::Queue;

@@ -26,6 +26,12 @@ use dkvs_core::ring::Ring;
 use dkvs_core::ring::position::{PARTITIONS, Partition};
 pub use dkvs_core::ring::servers::{ServerEntry, Zone};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_driver::admin::request::call_admin_at;
+use dkvs_driver::driver::silent;
+use dkvs_driver::error::{Error, OwnerReport, no_server};
+use dkvs_driver::failure_reason::FailureReason;
+use dkvs_driver::routing::follow::first_answer;
+use dkvs_driver::routing::snapshot::Snapshot;
 use dkvs_net::{CallError, CallOptions};
 pub use dkvs_proto::message::admin::MemberState;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, Change, ClusterReport};
@@ -34,13 +40,7 @@ use dkvs_proto::message::{Answer, Refusal};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use dkvs_driver::admin::request::call_admin_at;
 use crate::client::Client;
-use dkvs_driver::driver::silent;
-use dkvs_driver::error::{Error, OwnerReport, no_server};
-use dkvs_driver::failure_reason::FailureReason;
-use dkvs_driver::routing::follow::first_answer;
-use dkvs_driver::routing::snapshot::Snapshot;
 
 /// The default number of virtual nodes per server.
 pub const NODES_DEFAULT: u32 = 64;

@@ -9,9 +9,9 @@ use dkvs_core::membership::view::Layout;
 pub use dkvs_core::ring::datacenters::Datacenter;
 pub use dkvs_core::ring::servers::OwnCopies;
 use dkvs_core::ring::servers::{ServerEntry, ServerName, ServersFault, Zone};
+use dkvs_driver::error::Error;
 
 use crate::cluster;
-use dkvs_driver::error::Error;
 
 /// Puts all servers in one datacenter. No key moves.
 ///

@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use dkvs_core::ring::Ring;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_driver::admin::request::has_met_another;
+use dkvs_driver::error::{Error, unexpected_answer};
+use dkvs_driver::failure_reason::FailureReason;
+use dkvs_driver::routing::snapshot::Snapshot;
 use dkvs_net::CallOptions;
 use dkvs_net::join::join_all;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
@@ -17,11 +21,7 @@ use futures::future::{join, join4};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::admin::inspect::{Lag, Status};
-use dkvs_driver::admin::request::has_met_another;
 use crate::client::Client;
-use dkvs_driver::error::{Error, unexpected_answer};
-use dkvs_driver::failure_reason::FailureReason;
-use dkvs_driver::routing::snapshot::Snapshot;
 
 /// How long a check waits for host names to resolve, and how often it polls meanwhile.
 const LOOKUP_TIME_MAX: Duration = Duration::from_millis(500);

@@ -5,11 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::ring::Ring;
-use dkvs_core::ring::servers::{ServerIndex, ServerName};
+use dkvs_core::ring::servers::ServerIndex;
+use dkvs_driver::admin::request::{ServerRef, nonsense};
+use dkvs_driver::error::Error;
+use dkvs_driver::into_bytes::IntoBytes;
+use dkvs_driver::routing::snapshot::Snapshot;
 use dkvs_net::join::join_all;
-use dkvs_proto::message::admin::MemoryReport;
 use dkvs_proto::message::admin::{
-    AdminAnswer, AdminRequest, LagReport, PeerReport, ScanEntry, ScanPage, StatusReport,
+    AdminAnswer, AdminRequest, LagReport, MemoryReport, PeerReport, ScanEntry, ScanPage, StatusReport,
 };
 pub use dkvs_proto::message::admin::{
     HintReport, KeyReport, Liveness, Operation, RequestsReport, SiblingReport, SiblingState,
@@ -17,11 +20,7 @@ pub use dkvs_proto::message::admin::{
 use dkvs_proto::message::client::Token;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use dkvs_driver::admin::request::{ServerRef, nonsense};
 use crate::client::Client;
-use dkvs_driver::error::Error;
-use dkvs_driver::into_bytes::IntoBytes;
-use dkvs_driver::routing::snapshot::Snapshot;
 
 /// The maximum bytes of keys and values in one page.
 const PAGE_LEN: u32 = 256 * 1024;
@@ -277,7 +276,6 @@ impl Client {
         let lag = |LagReport { datacenter, lag_ms }| Lag { datacenter, age: Duration::from_millis(lag_ms) };
         Ok(reports.into_iter().map(lag).collect())
     }
-
 }
 
 fn status(report: StatusReport) -> Status {

@@ -2,9 +2,9 @@
 
 use dkvs_core::membership::view::Layout;
 use dkvs_core::ring::servers::{Host, ServerName, Zone};
+use dkvs_driver::error::Error;
 
 use crate::cluster;
-use dkvs_driver::error::Error;
 
 /// The names of `count` servers with consecutive ports.
 ///

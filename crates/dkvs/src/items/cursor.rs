@@ -14,7 +14,6 @@ use std::str::FromStr;
 use bytes::Bytes;
 use dkvs_core::item::Direction;
 use dkvs_core::ring::position::Position;
-
 use dkvs_driver::quorum_keys::context::{Context, write_hex};
 
 const CHECKSUM_LEN: usize = 8;

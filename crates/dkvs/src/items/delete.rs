@@ -2,13 +2,13 @@
 //!
 //! So a concurrent put survives, and owners need no range tombstones. The cost is one write for each item.
 
+use dkvs_driver::error::Error;
 use dkvs_proto::message::Durability;
 use futures::future::join_all;
 
 use super::cursor::RangeCursor;
 use super::page::{Item, ItemPage};
 use super::range::Range;
-use dkvs_driver::error::Error;
 use crate::quorum_keys::put::{Put, Written};
 
 /// The delete of a range has stopped. Repeating it is safe, but also deletes what was written since.

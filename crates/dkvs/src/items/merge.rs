@@ -7,10 +7,9 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use dkvs_core::item::Direction;
 use dkvs_core::merkle::EntryHash;
+use dkvs_driver::read::quorum::hides_value;
 use dkvs_proto::message::client::OwnCopy;
 use dkvs_proto::message::range::{OwnItem, OwnRange};
-
-use dkvs_driver::read::quorum::hides_value;
 
 /// The answers of a quorum, side by side.
 #[derive(Debug, PartialEq, Eq)]

@@ -32,6 +32,8 @@ mod range;
 use bytes::Bytes;
 use dkvs_core::item::ItemName;
 pub use dkvs_core::item::{PARTITION_KEY_LEN_MAX, SORT_KEY_LEN_MAX};
+use dkvs_driver::error::Error;
+use dkvs_driver::into_bytes::IntoBytes;
 use futures::{StreamExt, stream};
 
 pub use self::cursor::{RangeCursor, RangeCursorParseError};
@@ -39,8 +41,6 @@ pub use self::delete::{DeleteError, DeletedPage};
 pub use self::page::{Item, ItemPage};
 pub use self::range::Range;
 use crate::client::Client;
-use dkvs_driver::error::Error;
-use dkvs_driver::into_bytes::IntoBytes;
 use crate::quorum_keys::get::Get;
 use crate::quorum_keys::put::{Put, Written};
 
@@ -72,7 +72,6 @@ impl Client {
     pub fn items<K>(&self, partition_key: impl IntoBytes<K>) -> Items {
         Items { client: self.driver.with_item_names().into(), partition_key: partition_key.into_bytes() }
     }
-
 }
 
 impl Items {

@@ -17,6 +17,12 @@ use bytes::Bytes;
 use dkvs_core::item::{Direction, ItemName, SortRange};
 use dkvs_core::quorum::Quorum;
 use dkvs_core::ring::servers::ServerName;
+use dkvs_driver::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
+use dkvs_driver::failure_reason::FailureReason;
+use dkvs_driver::quorum_keys::got::Got;
+use dkvs_driver::read::direct::Question;
+use dkvs_driver::read::scan::{OwnerReplacement, QuorumScan};
+use dkvs_driver::routing::snapshot::{Chosen, Snapshot};
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Token};
 use dkvs_proto::message::range::{OwnRange, ReadRange};
 use futures::future::BoxFuture;
@@ -26,12 +32,6 @@ use tokio::time::Instant;
 use super::cursor::RangeCursor;
 use super::merge::{ItemVerdict, MergedRanges, merge};
 use crate::client::Client;
-use dkvs_driver::error::{Error, OwnerReport, QuorumKind, no_read_quorum};
-use dkvs_driver::failure_reason::FailureReason;
-use dkvs_driver::quorum_keys::got::Got;
-use dkvs_driver::read::direct::Question;
-use dkvs_driver::read::scan::{OwnerReplacement, QuorumScan};
-use dkvs_driver::routing::snapshot::{Chosen, Snapshot};
 
 /// The maximum of concurrent gets for items on which the owners differ.
 const GETS_MAX: usize = 32;
@@ -155,8 +155,12 @@ impl PageRead {
     /// Asks a quorum for the next `items_max` items. Follows a membership change.
     async fn ask(&self, items_max: usize, deadline: Instant) -> Result<RangeAnswers, Error> {
         let now = Instant::now();
-        let _permit =
-            self.client.driver.window(QuorumKind::Read).enter(now, deadline.saturating_duration_since(now)).await?;
+        let _permit = self
+            .client
+            .driver
+            .window(QuorumKind::Read)
+            .enter(now, deadline.saturating_duration_since(now))
+            .await?;
         loop {
             let snapshot = self.client.driver.snapshot();
             match self.ask_in(&snapshot, items_max, deadline).await {

@@ -5,6 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_core::item::{Direction, ItemError, SORT_KEY_LEN_MAX, SortRange, check_partition_key};
 use dkvs_core::quorum::scope::Scope;
+use dkvs_driver::error::Error;
+use dkvs_driver::into_bytes::IntoBytes;
 use dkvs_proto::message::Durability;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
@@ -13,8 +15,6 @@ use super::Items;
 use super::cursor::RangeCursor;
 use super::page::{Item, ItemPage, PageRead};
 use crate::client::Client;
-use dkvs_driver::error::Error;
-use dkvs_driver::into_bytes::IntoBytes;
 
 /// The most items on a page.
 const PAGE_ITEMS_MAX: usize = 1_000;

@@ -1,17 +1,21 @@
 //! Puts and deletes. A builder collects the settings, and `await` sends the request.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::{Hlc, WallMs};
-use dkvs_core::causal::record::OpId;
 use dkvs_core::item::has_mark;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerName;
+use dkvs_driver::Driver;
+use dkvs_driver::error::{Error, QuorumKind, StandIn};
+use dkvs_driver::into_bytes::IntoBytes;
+use dkvs_driver::quorum_keys::context::Context;
+use dkvs_driver::quorum_keys::coordinate::{Done, Task, named};
+use dkvs_driver::routing::snapshot::AttemptFields;
 use dkvs_proto::message::Durability;
 use dkvs_proto::message::client::{
     self as wire, ClientAnswer, ClientRequest, Expiry, PutBody, PutDone, Token,
@@ -20,12 +24,6 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use dkvs_driver::Driver;
-use dkvs_driver::error::{Error, QuorumKind, StandIn};
-use dkvs_driver::into_bytes::IntoBytes;
-use dkvs_driver::quorum_keys::context::Context;
-use dkvs_driver::quorum_keys::coordinate::{Done, Task, named};
-use dkvs_driver::routing::snapshot::AttemptFields;
 
 /// The longest time to live of a value: 100 years.
 pub const TTL_MAX: Duration = Duration::from_millis(TTL_MS_MAX);
@@ -181,7 +179,7 @@ impl Put {
     /// such writes become siblings more often.
     pub fn prefer_local(mut self) -> Self {
         self.prefers_local = true;
-        self.driver.puts_locally().store(true, Ordering::Relaxed);
+        self.driver.expect_local_puts();
         self
     }
 
@@ -288,4 +286,3 @@ impl IntoFuture for Put {
         Box::pin(self.send())
     }
 }
-

@@ -1,18 +1,18 @@
 //! Status and repair of registers, for operators: what a cluster and its servers report about them.
 
 use dkvs_core::membership::view::{Db0, Features};
-use dkvs_core::register::bundle::{BUNDLES, bundle_key};
+use dkvs_core::register::bundle::BUNDLES;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_driver::admin::request::{ServerRef, nonsense};
+use dkvs_driver::error::Error;
+use dkvs_driver::into_bytes::IntoBytes;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_proto::message::register::{RefusedCommand, RegisterReport, RegistersReport, Voting};
 use tokio::time::Instant;
 
-use dkvs_driver::admin::request::{ServerRef, nonsense};
 use crate::client::Client;
-use dkvs_driver::error::Error;
-use dkvs_driver::into_bytes::IntoBytes;
 
 /// The registers of one server. The counts of commands cover those that it has proposed since its start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,7 +143,8 @@ impl Client {
         db: u8,
         key: impl IntoBytes<K>,
     ) -> Result<RegisterReport, Error> {
-        let register = if BUNDLES.contains(&db) { self.driver.bundle(db) } else { self.driver.any_register(db, key) };
+        let register =
+            if BUNDLES.contains(&db) { self.driver.bundle(db) } else { self.driver.any_register(db, key) };
         let deadline = Instant::now() + self.timeout();
         register.check()?;
         let (mut snapshot, mut server) = self.driver.find(server.into()).await?;
@@ -167,7 +168,8 @@ impl Client {
     /// # Errors
     /// The same as for [`Client::change`].
     pub async fn recover_registers(&self, epoch: u64) -> Result<u64, Error> {
-        let before = self.driver.with_registers(Instant::now() + self.timeout()).await?.ring.features().recoveries();
+        let before =
+            self.driver.with_registers(Instant::now() + self.timeout()).await?.ring.features().recoveries();
         self.command(AdminRequest::RecoverRegisters { epoch }, epoch, |view| {
             view.features().recoveries() > before
         })

@@ -6,17 +6,15 @@ use bytes::Bytes;
 use dkvs_commands::{Collection, Command, CommandError, Reply};
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::limits::{EXPIRES_MAX, TTL_MS_MAX};
-use dkvs_core::register::state::{Condition, Stamp};
+use dkvs_core::register::state::Condition;
 use dkvs_core::register::{Kind, STRING_LEN_MAX, Value};
-use dkvs_proto::message::register::Action;
-use futures::future::BoxFuture;
-use tokio::time::Instant;
-
 use dkvs_driver::RegisterDriver;
-use super::{Changed, OperationId, Register, RegisterError};
-use dkvs_driver::register::nonsense;
-use dkvs_driver::error::{Error, QuorumKind};
+use dkvs_driver::error::Error;
 use dkvs_driver::into_bytes::IntoBytes;
+use dkvs_driver::register::nonsense;
+use futures::future::BoxFuture;
+
+use super::{Changed, OperationId, Register, RegisterError};
 
 /// A change of a register. It begins when it is awaited, and gives a [`Changed`].
 #[must_use = "a change begins when it is awaited"]
@@ -86,7 +84,6 @@ impl Register {
             result,
         }
     }
-
 }
 
 impl<T> Change<T> {

@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use dkvs_core::register::Kind;
 use dkvs_core::ring::servers::ServerName;
+use dkvs_driver::error::{Error, OwnerReport, no_server};
+use dkvs_driver::failure_reason::FailureReason;
 use dkvs_net::join::join_all;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::pages::{CollectionSize, LARGEST_MAX};
@@ -13,8 +15,6 @@ use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::client::Client;
-use dkvs_driver::error::{Error, OwnerReport, no_server};
-use dkvs_driver::failure_reason::FailureReason;
 
 /// The largest collections of the servers that have answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,8 +51,9 @@ impl Client {
             let snapshot = self.driver.with_registers(start + self.driver.register_timeout()).await?;
             let servers = snapshot.ring.servers();
             let deadline = Instant::now() + self.driver.register_timeout();
-            let ask =
-                |server| self.driver.ask_owner(&snapshot, server, ClientRequest::LargestCollections, deadline, true);
+            let ask = |server| {
+                self.driver.ask_owner(&snapshot, server, ClientRequest::LargestCollections, deadline, true)
+            };
             let mut sizes = Vec::new();
             let mut reports = Vec::new();
             let answers = join_all(servers.indices().map(ask)).await;
@@ -72,7 +73,6 @@ impl Client {
             Ok(LargestCollections { collections: merged(sizes), unanswered })
         })
     }
-
 }
 
 /// Merges the servers' lists. If the owners of a collection differ, the largest size wins.

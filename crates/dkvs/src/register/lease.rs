@@ -9,13 +9,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
+use dkvs_driver::error::Error;
+use dkvs_driver::{RegisterDriver, lock};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use dkvs_driver::RegisterDriver;
 use super::RegisterError;
-use dkvs_driver::error::Error;
-use dkvs_driver::lock;
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 

@@ -9,16 +9,16 @@ use std::pin::pin;
 use std::time::Duration;
 
 use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
+use dkvs_driver::RegisterDriver;
+use dkvs_driver::error::{Error, too_many_waiters};
+use dkvs_driver::register::nonsense;
+use dkvs_driver::watch::Watch;
+use dkvs_driver::watch::state::{RegisterState, State};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use dkvs_driver::RegisterDriver;
 use super::lease::{Contender, LockAnswer, LockGuard, RETRY_PAUSE, not_a_lock, standing};
 use super::{Register, RegisterError};
-use dkvs_driver::register::nonsense;
-use dkvs_driver::error::{Error, too_many_waiters};
-use dkvs_driver::watch::Watch;
-use dkvs_driver::watch::state::{RegisterState, State};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
 const TTL_MIN: Duration = Duration::from_millis(100);

@@ -27,8 +27,8 @@ mod update;
 use std::time::Duration;
 
 use dkvs_commands::transaction::flatten;
-use dkvs_commands::{Command, Reply};
 pub use dkvs_commands::{Collection, CommandError};
+use dkvs_commands::{Command, Reply};
 pub use dkvs_core::membership::view::{Db0, Features};
 pub use dkvs_core::register::bundle::{BUNDLE_LEN_MAX, BUNDLES};
 pub use dkvs_core::register::{
@@ -67,7 +67,6 @@ impl Client {
     pub fn operation_id(&self) -> OperationId {
         self.driver.operation_id()
     }
-
 }
 
 impl Register {

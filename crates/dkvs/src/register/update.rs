@@ -3,15 +3,13 @@
 use std::future::ready;
 
 use bytes::Bytes;
-use dkvs_commands::transaction::{Changes, RunPages};
+use dkvs_commands::transaction::{AttemptPages, Changes};
 use dkvs_commands::{Command, CommandError, Reply, Slot, StringCommand};
-use dkvs_core::register::STRING_LEN_MAX;
-use dkvs_core::register::{SHORT_STRING_LEN_MAX, Value};
-
+use dkvs_core::register::{SHORT_STRING_LEN_MAX, STRING_LEN_MAX, Value};
 use dkvs_transaction::attempt::RegisterTransaction;
 use dkvs_transaction::attempt::forecast::Forecast;
+
 use super::{Changed, Register, RegisterError};
-use dkvs_driver::error::Error;
 
 impl Register {
     /// Replaces the value with the result of `change`; `None` is no value. The expiry stays. `change` runs again if
@@ -40,8 +38,8 @@ impl Register {
         let mut transaction = RegisterTransaction::new(self.driver.clone(), Forecast::CONTENDED);
         loop {
             let snapshot = transaction.read().await?;
-            let get = |pages: Option<RunPages>| {
-                let mut copy = snapshot.working_copy(pages.as_ref());
+            let get = |pages: AttemptPages| {
+                let mut copy = snapshot.working_copy(&pages);
                 let found = copy.run(&self.driver.name, &Command::String(StringCommand::Get));
                 ready(copy.discard().map(|()| found))
             };
@@ -60,5 +58,4 @@ impl Register {
             }
         }
     }
-
 }

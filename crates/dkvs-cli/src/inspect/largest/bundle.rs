@@ -4,12 +4,11 @@ use std::cmp::Reverse;
 use std::io::Write;
 
 use dkvs::Client;
-use dkvs_driver::register::pages::key_sizes::KeySize;
-use dkvs_driver::register::pages::key_sizes::KeySizes;
 use dkvs::register::{BUNDLES, Db0};
 use dkvs_bulk::terminal::{Progress, aligned, grouped, note, shell_word};
 use dkvs_commands::ReadableBytes;
 use dkvs_core::register::bundle::BUNDLE_LEN_MAX;
+use dkvs_driver::register::pages::key_sizes::{KeySize, KeySizes};
 use serde_json::json;
 
 use super::percent;

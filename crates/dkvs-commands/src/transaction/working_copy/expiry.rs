@@ -17,7 +17,7 @@ use crate::tree::PageLimits;
 /// is behind, and the lag of a server that follows the cluster's time.
 const FRESH_MS: u64 = 3 * EXPIRY_GRACE_MS;
 
-/// A run that writes keys with an expiry must be followed by a purge of this many times as much, so that a backlog
+/// An attempt that writes keys with an expiry must be followed by a purge of this many times as much, so that a backlog
 /// shrinks.
 const DEBT_FACTOR: usize = 2;
 
@@ -30,12 +30,12 @@ pub struct Evicted {
     pub has_more: bool,
 }
 
-/// What a run has written with an expiry, and so leaves for later purges.
+/// What an attempt has written with an expiry, and so leaves for later purges.
 pub(super) struct PurgeDebt {
     limits: PageLimits,
     count: usize,
     len: usize,
-    /// Whether a purge in this run has left nothing that could be purged now.
+    /// Whether a purge in this attempt has left nothing that could be purged now.
     is_caught_up: bool,
 }
 
@@ -90,7 +90,7 @@ impl WorkingCopy<'_> {
     }
 
     /// Deletes the keys that expire first, until the bundle meets all `goals`, but at most the given number of
-    /// `chunks`. It reads only the directory, so nothing but a purge may precede it in a run.
+    /// `chunks`. It reads only the directory, so nothing but a purge may precede it in an attempt.
     pub fn evict(&mut self, goals: &[EvictionGoal], chunks: usize) -> Result<Evicted, CommandError> {
         let len = self.contents.root.map_or(0, |root| root.len) as u64;
         if goals.iter().all(|goal| len <= goal.len_max) {
@@ -108,7 +108,7 @@ impl WorkingCopy<'_> {
         Ok(Evicted { count, has_more: due.has_more && self.is_changed() })
     }
 
-    /// The number of chunks of expired keys to purge after this run, beside its own, to keep pace with its writes.
+    /// The number of chunks of expired keys to purge after this attempt, beside its own, to keep pace with its writes.
     #[must_use]
     pub fn chunks_owed(&self) -> usize {
         let PurgeDebt { limits, count, len, is_caught_up } = self.purge_debt;
@@ -118,13 +118,13 @@ impl WorkingCopy<'_> {
         chunks_of(DEBT_FACTOR * count, DEBT_FACTOR * len, limits).saturating_sub(1)
     }
 
-    /// How many keys the run has deleted because they had expired.
+    /// How many keys the attempt has deleted because they had expired.
     #[must_use]
     pub fn expired_count(&self) -> u64 {
         self.totals.expired_count
     }
 
-    /// Whether the run has found an expired key that another server may still consider live.
+    /// Whether the attempt has found an expired key that another server may still consider live.
     #[must_use]
     pub fn has_fresh_expiry(&self) -> bool {
         self.has_fresh_expiry

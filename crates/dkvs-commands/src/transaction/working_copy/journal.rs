@@ -1,7 +1,7 @@
-//! Records, as *notes*, what clients must be notified of once a batch of transactions (a *run*) on a bundle is
+//! Records, as *notes*, what clients must be notified of once a batch of transactions on a bundle is
 //! committed: its keyspace events, and its reads and writes of *tracked* keys, which clients cache.
 //!
-//! A run that nobody listens to notes nothing. A rollback drops the notes of its transaction.
+//! An attempt that nobody listens to notes nothing. A rollback drops the notes of its transaction.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::collections::bundle::entry::{ABSENT_REVISION, KeyRecord};
 use crate::error::CommandError;
 use crate::events::{Event, EventFlags};
 
-/// Something that a run has done. A run's notes are in the order of its actions.
+/// Something that an attempt has done. An attempt's notes are in the order of its actions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Note {
     /// The transaction with this index in its batch has read a key for a client that caches.
@@ -92,7 +92,7 @@ impl Journal {
 }
 
 impl WorkingCopy<'_> {
-    /// Makes the run record its writes, because some keys are tracked.
+    /// Makes the attempt record its writes, because some keys are tracked.
     pub fn note_writes(&mut self) {
         self.journal.has_writes = self.is_bundle;
     }
@@ -117,7 +117,7 @@ impl WorkingCopy<'_> {
     /// Notes that the reply of the last command depends on a key.
     ///
     /// # Errors
-    /// If the run has noted too much.
+    /// If the attempt has noted too much.
     pub fn note_read(&mut self, name: &Bytes) -> Result<(), CommandError> {
         let Some(index) = self.journal.reader else { return Ok(()) };
         let sighting = self.sight(name)?;
@@ -143,13 +143,13 @@ impl WorkingCopy<'_> {
         }
     }
 
-    /// Whether the run has had more events than fit its memory.
+    /// Whether the attempt has had more events than fit its memory.
     #[must_use]
     pub fn has_lost_events(&self) -> bool {
         self.journal.size.has_lost_events
     }
 
-    /// Takes the notes of the whole run.
+    /// Takes the notes of the whole attempt.
     pub fn take_notes(&mut self) -> Vec<Note> {
         let Journal { mut notes, size, .. } = std::mem::take(&mut self.journal);
         if size.has_overflowed {

@@ -1,4 +1,4 @@
-//! Enforces the limits of a run on its transactions, and defines the limits of procedures such as scripts.
+//! Enforces the limits of an attempt on its transactions, and defines the limits of procedures such as scripts.
 //!
 //! A limit that is exceeded is only reported. The front end decides whether the transaction then runs again as a *long
 //! step*, which has higher limits.
@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 
 use super::WorkingCopy;
 use crate::error::CommandError;
-use crate::transaction::run_source::RunSource;
+use crate::transaction::attempt_source::AttemptSource;
 use crate::tree::SizeLimits;
 
 /// The limits of the front end's own work on a working copy, such as a script. The front end sets and applies them.
@@ -20,7 +20,7 @@ pub struct ProcedureLimits {
     pub bitop_len_max: usize,
     /// The bytes of all messages that a script publishes.
     pub messages_len_max: usize,
-    /// The bytes of a run's events and other notes.
+    /// The bytes of an attempt's events and other notes.
     pub journal_len_max: usize,
     /// The memory of a script, in bytes.
     pub script_memory_max: usize,
@@ -40,7 +40,7 @@ impl ProcedureLimits {
 }
 
 impl<'a> WorkingCopy<'a> {
-    /// The flag with which another thread ends the run, if one can.
+    /// The flag with which another thread ends the attempt, if one can.
     #[must_use]
     pub fn cancellation(&self) -> Option<Arc<AtomicBool>> {
         self.tree.source()?.cancellation().cloned()
@@ -59,11 +59,11 @@ impl<'a> WorkingCopy<'a> {
         if self.command_count > limits.commands_max {
             return Err(CommandError::ChangeTooLarge);
         }
-        if source.is_some_and(RunSource::has_ended) {
+        if source.is_some_and(AttemptSource::has_ended) {
             return Err(CommandError::TooMuchWork);
         }
         if self.growth.has_set
-            && let Some(upload_effect) = source.and_then(RunSource::upload_effect)
+            && let Some(upload_effect) = source.and_then(AttemptSource::upload_effect)
         {
             upload_effect.set(self.growth.effect());
         }

@@ -1,5 +1,4 @@
-//! The keys of one register, as a batch of transactions has changed them so far. One execution of that batch is a
-//! *run*.
+//! The keys of one register, as a batch of transactions has changed them so far.
 //!
 //! A bundle has many keys, in a directory. Any other register is the case with one key, whose value is the register's
 //! own. Both keep the keys that commands have touched in a map, and an undo log back to the last savepoint.
@@ -8,9 +7,9 @@
 //! counts them.
 //!
 //! # Invariants in a bundle
-//! - A run that finds a key expired deletes it, so no client sees it again. On a full disk a read succeeds without that
-//!   deletion, unless the expiry is so [fresh](WorkingCopy::has_fresh_expiry) that another server may consider the key
-//!   live.
+//! - An attempt that finds a key expired deletes it, so no client sees it again. On a full disk a read succeeds without
+//!   that deletion, unless the expiry is so [fresh](WorkingCopy::has_fresh_expiry) that another server may consider the
+//!   key live.
 //! - Touching a key with an expiry counts as [using the time](WorkingCopy::use_time), so the result is valid only for
 //!   the moment of the snapshot.
 //! - Each write gives its key a new *revision*, the random number that `WATCH` compares, and nothing else does.
@@ -46,10 +45,10 @@ use self::expiry::PurgeDebt;
 use self::journal::{Journal, JournalSize};
 pub use self::journal::{Note, Rewrite, Sighting};
 pub use self::limits::ProcedureLimits;
+use super::attempt_pages::AttemptPages;
+use super::attempt_source::AttemptSource;
 use super::bundle_prefetch::BundlePrefetch;
 use super::miss::Miss;
-use super::run_pages::RunPages;
-use super::run_source::RunSource;
 use super::tree_transaction::{Changes, TreeTransaction};
 use crate::collections::bundle::describe_bundle;
 use crate::collections::bundle::directory::{TouchedKey, TouchedKeys};
@@ -64,12 +63,12 @@ use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager};
 /// The name under which the map holds the only key of a register that is not a bundle.
 static ONLY_KEY: Bytes = Bytes::new();
 
-/// One run of a batch. A key whose pages are missing seems absent, and the run then ends in a [`Miss`].
+/// One attempt at a batch. A key whose pages are missing seems absent, and the attempt then ends in a [`Miss`].
 pub struct WorkingCopy<'a> {
     /// The limits of scripts and of the front end's other work on this copy.
     pub procedure_limits: ProcedureLimits,
     is_bundle: bool,
-    /// The register's value before the run.
+    /// The register's value before the attempt.
     snapshot: Option<Value>,
     clock: Reading,
     /// Runs the commands of all keys, and has their new and their missing pages.
@@ -122,7 +121,7 @@ struct Undo {
 impl<'a> WorkingCopy<'a> {
     /// A working copy of a register with one key. `pages` is `None` in a cluster without pages.
     #[must_use]
-    pub fn of_register(slot: Slot, pages: Option<&'a RunPages>) -> Self {
+    pub fn of_register(slot: Slot, pages: Option<&'a AttemptPages>) -> Self {
         let mut key = TouchedKey::default();
         key.record = slot.value.clone().map(|value| KeyRecord { value, revision: 0, timekeeper: 0 });
         let mut copy = Self::new(false, slot.value, Reading::anonymous(slot.now), pages);
@@ -132,11 +131,16 @@ impl<'a> WorkingCopy<'a> {
 
     /// `snapshot` is the value of the bundle's register.
     #[must_use]
-    pub fn of_bundle(snapshot: Option<Value>, clock: Reading, pages: &'a RunPages) -> Self {
+    pub fn of_bundle(snapshot: Option<Value>, clock: Reading, pages: &'a AttemptPages) -> Self {
         Self::new(true, snapshot, clock, Some(pages))
     }
 
-    fn new(is_bundle: bool, snapshot: Option<Value>, clock: Reading, pages: Option<&'a RunPages>) -> Self {
+    fn new(
+        is_bundle: bool,
+        snapshot: Option<Value>,
+        clock: Reading,
+        pages: Option<&'a AttemptPages>,
+    ) -> Self {
         let directory = snapshot.as_ref().filter(|_| is_bundle).and_then(Descriptor::of);
         let root = directory.map(|directory| directory.root);
         let totals = Totals {
@@ -198,7 +202,7 @@ impl<'a> WorkingCopy<'a> {
         self.savepoint();
     }
 
-    /// The time at which the snapshot was read. The call records that the run depends on that time.
+    /// The time at which the snapshot was read. The call records that the attempt depends on that time.
     pub fn use_time(&mut self) -> WallMs {
         self.uses_time = true;
         self.clock.now
@@ -215,7 +219,7 @@ impl<'a> WorkingCopy<'a> {
         self.is_bundle
     }
 
-    /// Whether the run needs a commit.
+    /// Whether the attempt needs a commit.
     #[must_use]
     pub fn is_changed(&self) -> bool {
         self.totals.is_changed
@@ -228,13 +232,13 @@ impl<'a> WorkingCopy<'a> {
         self.tree.is_full() || self.totals.written_len > CHANGE_LEN_MAX / 4
     }
 
-    /// About how many bytes the run has changed so far.
+    /// About how many bytes the attempt has changed so far.
     #[must_use]
     pub fn changed_len(&self) -> usize {
         self.tree.made_len() + self.totals.written_len
     }
 
-    /// Whether any command has missed a page. The run then goes on only to find the others that it needs.
+    /// Whether any command has missed a page. The attempt then goes on only to find the others that it needs.
     #[must_use]
     pub fn has_missed(&self) -> bool {
         self.tree.has_missed()
@@ -247,12 +251,13 @@ impl<'a> WorkingCopy<'a> {
         self.tree.is_over_budget_after_miss()
     }
 
-    /// Ends the run, and returns the register's new value. The inner error is a limit that the changes exceed together.
+    /// Ends the attempt, and returns the register's new value. The inner error is a limit that the changes exceed
+    /// together.
     ///
     /// # Errors
-    /// If the run has missed a page.
+    /// If the attempt has missed a page.
     pub fn finish(mut self) -> Result<Result<(Slot, Changes), CommandError>, Miss> {
-        if let Some(upload_effect) = self.tree.source().and_then(RunSource::upload_effect) {
+        if let Some(upload_effect) = self.tree.source().and_then(AttemptSource::upload_effect) {
             upload_effect.set(self.effect().unwrap_or(Effect::Removal));
         }
         let written = self.write_last_directory();
@@ -262,10 +267,10 @@ impl<'a> WorkingCopy<'a> {
         Ok(written.and_then(|()| self.into_changes()))
     }
 
-    /// Ends a run that only reads. Nothing commits the deletion of the expired keys that it has met.
+    /// Ends an attempt that only reads. Nothing commits the deletion of the expired keys that it has met.
     ///
     /// # Errors
-    /// If the run has missed a page.
+    /// If the attempt has missed a page.
     pub fn discard(self) -> Result<(), Miss> {
         if self.has_missed() { Err(self.into_miss()) } else { Ok(()) }
     }
@@ -332,7 +337,7 @@ impl<'a> WorkingCopy<'a> {
 
     fn write(&mut self, name: &Bytes, record: Option<KeyRecord>) -> Result<(), CommandError> {
         self.note_write(name, record.as_ref());
-        // Only a run with a page miss writes a key that it could not look up.
+        // Only an attempt with a page miss writes a key that it could not look up.
         let Some(key) = self.contents.touched.get_mut(name) else { return Ok(()) };
         let len = |record: &Option<KeyRecord>| record.as_ref().map_or(0, |record| record.len_max(name));
         let count =

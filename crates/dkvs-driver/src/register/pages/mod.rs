@@ -18,7 +18,6 @@ mod pin_keeper;
 pub mod reader;
 pub mod upload;
 
-use dkvs_commands::transaction::flatten;
 use dkvs_commands::{Command, CommandError, Reply, Slot};
 use dkvs_core::register::bundle::is_bundle;
 use dkvs_core::register::state::Reading;
@@ -31,7 +30,7 @@ use tokio::time::Instant;
 use self::download::Download;
 use self::reader::PageReader;
 use super::snapshot::with_clock;
-use super::{Changed, RegisterDriver, RegisterError, RegisterSnapshot, Versioned};
+use super::{Changed, RegisterDriver, RegisterSnapshot, Versioned};
 use crate::error::Error;
 
 /// A register's value as it is stored, with a reader for its pages.

@@ -1,7 +1,6 @@
 //! Fetches the pages of one version of a collection, from any of its owners.
 //!
-//! A *run* is one execution of a command or script on the pages fetched so far. If it misses a page, it is repeated
-//! after a fetch. A *pin* keeps an owner from deleting this version of the tree after a change has replaced it.
+//! A *pin* keeps an owner from deleting this version of the tree after a change has replaced it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::CommandError;
-use dkvs_commands::transaction::{FetchedPages, Miss, RunPages, younger_pages};
+use dkvs_commands::transaction::{AttemptPages, FetchedPages, Miss, younger_pages};
 use dkvs_commands::tree::{PageLimits, PageMap};
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value, partition_of};
 use dkvs_core::ring::servers::{ServerIndex, ServerName};
@@ -70,6 +69,7 @@ pub struct PageReader {
 }
 
 impl PageReader {
+    /// A reader of the tree that `value` names.
     pub fn new(register: RegisterDriver, value: Option<&Value>) -> Self {
         Self {
             register,
@@ -91,22 +91,22 @@ impl PageReader {
         self.began = Instant::now();
     }
 
-    /// Runs `code` until it misses no page, and fetches what each run has missed. This terminates, because the tree
+    /// Runs `code` until it misses no page, and fetches what each attempt has missed. This terminates, because the tree
     /// never changes and each fetch adds to its pages.
     ///
     /// # Errors
     /// As for [`fetch`](Self::fetch).
     pub async fn run<T, F: Future<Output = Result<T, Miss>>>(
         &mut self,
-        mut code: impl FnMut(RunPages) -> F,
+        mut code: impl FnMut(AttemptPages) -> F,
     ) -> Result<T, Error> {
-        self.fetched.missed_runs = 0;
+        self.fetched.missed_attempts = 0;
         loop {
-            let miss = match code(self.run_pages()).await {
+            let miss = match code(self.attempt_pages()).await {
                 Ok(result) => return Ok(result),
                 Err(miss) => miss,
             };
-            self.fetched.missed_runs += 1;
+            self.fetched.missed_attempts += 1;
             self.fetch(miss).await?;
         }
     }
@@ -118,13 +118,14 @@ impl PageReader {
     }
 
     /// Like [`pages`](Self::pages), but adds the client's cache and ids for new pages. Each commit needs fresh ids.
-    pub fn run_pages(&self) -> RunPages {
+    pub fn attempt_pages(&self) -> AttemptPages {
         let driver = &self.register.driver;
         let cache = self.memory().map(|memory| memory.cache.clone());
         let limits = self.memory().map_or_else(PageLimits::default, |memory| memory.limits);
-        RunPages::new(self.fetched.clone(), cache, driver.page_ids(), limits)
+        AttemptPages::new(self.fetched.clone(), cache, driver.page_ids(), limits)
     }
 
+    /// Whether it keeps any fetched page.
     pub fn has_fetched(&self) -> bool {
         self.fetched.len > 0
     }
@@ -140,6 +141,7 @@ impl PageReader {
         self.len_max = len_max.unwrap_or(usize::MAX).min(memory::share(Share::LargeReader));
     }
 
+    /// The bytes of the fetched pages that it keeps.
     pub fn fetched_len(&self) -> usize {
         self.fetched.len
     }
@@ -149,7 +151,7 @@ impl PageReader {
         self.fetched = FetchedPages::default();
     }
 
-    /// Fetches what a run has missed.
+    /// Fetches what an attempt has missed.
     ///
     /// # Errors
     /// Fails if no owner can supply a page, or the pages exceed the reader's limit.
@@ -185,8 +187,8 @@ impl PageReader {
         self.await_memory(self.fetched.len, added_len.saturating_sub(advance_len)).await
     }
 
-    /// If this is a busy bundle, fetches the pages that other front ends have just written. The run will probably need
-    /// them, and so need not miss them first.
+    /// If this is a busy bundle, fetches the pages that other front ends have just written. The attempt will probably
+    /// need them, and so need not miss them first.
     pub async fn catch_up(&mut self, value: Option<&Value>) {
         if let Some(known) = self.note_bundle(value)
             && let Some((value, root)) = value.zip(self.root)
@@ -222,11 +224,7 @@ impl PageReader {
 
     /// Requests these pages from one owner after another, and returns at least one of them. Without ids, it only renews
     /// the pin.
-    pub async fn ask(
-        &mut self,
-        ids: &[PageId],
-        prefetch: Bytes,
-    ) -> Result<Vec<Page>, Error> {
+    pub async fn ask(&mut self, ids: &[PageId], prefetch: Bytes) -> Result<Vec<Page>, Error> {
         let start = Instant::now();
         let needs_pin = prefetch.is_empty() || self.began.elapsed() > PIN_AFTER;
         let pin = if needs_pin { self.root } else { None };
@@ -260,6 +258,7 @@ impl PageReader {
         Err(Error::Unavailable(no_server(reports, start)))
     }
 
+    /// Keeps the owner from deleting this version of the tree.
     pub async fn renew_pin(&mut self) -> Result<(), Error> {
         let Some(root) = self.root else { return Ok(()) };
         // A root that is a leaf is not requested, because it may be one long element.

@@ -53,6 +53,7 @@ pub struct Receivers {
 
 /// Where the pages of an upload come from.
 pub enum UploadSource<'a> {
+    /// Pages that this client has built.
     Memory(PageMap),
     /// The owners of another register.
     Owners(&'a mut PageReader),
@@ -95,6 +96,7 @@ impl Upload {
 }
 
 impl Receivers {
+    /// The register's present owners.
     pub async fn of(register: &RegisterDriver) -> Result<Self, Error> {
         // Requests for pages name no ring, so this read brings the client's ring up to date.
         register.version().await?;
@@ -110,11 +112,8 @@ impl Receivers {
         })
     }
 
-    pub async fn write_tree(
-        &mut self,
-        root: PageId,
-        mut source: UploadSource<'_>,
-    ) -> Result<(), Error> {
+    /// Uploads the tree below `root`.
+    pub async fn write_tree(&mut self, root: PageId, mut source: UploadSource<'_>) -> Result<(), Error> {
         let mut walk = Walk::new(root);
         while let Some(pages) = source.next(&mut walk).await? {
             self.write(root, pages).await?;
@@ -138,11 +137,7 @@ impl Receivers {
     }
 
     /// Stores pages under the pin of `root`. Fails if no majority is left.
-    pub fn write(
-        &mut self,
-        root: PageId,
-        pages: Vec<Page>,
-    ) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn write(&mut self, root: PageId, pages: Vec<Page>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let write = WritePages { name: self.register.name.clone(), root, pages };
             let request = match self.effect {

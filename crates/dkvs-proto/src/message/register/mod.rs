@@ -22,8 +22,7 @@ use serde::{Deserialize, Serialize};
 pub use self::reports::{
     RefusedCommand, RegisterCounts, RegisterReport, RegistersReport, StateReport, Voting,
 };
-pub use self::votes::CopiedState;
-pub use self::votes::{Phase, Purpose, RegisterAsk, Tombstone, Vote, VoteCount, Voted};
+pub use self::votes::{CopiedState, Phase, Purpose, RegisterAsk, Tombstone, Vote, VoteCount, Voted};
 use super::Refusal;
 use crate::wire;
 
@@ -116,8 +115,7 @@ pub enum Action {
         /// Identifies the change across retries, so that it takes effect once.
         stamp: Stamp,
     },
-    /// Begin a transaction on a contended register: read the value, and hold other orders back until the change or
-    /// release with this id.
+    /// Only clients before 0.5.0 send it, and servers refuse it. It keeps the numbers of the others.
     Reserve {
         /// The transaction.
         op: OpId,
@@ -141,7 +139,8 @@ pub enum Action {
         /// expiry.
         has_your_time: bool,
     },
-    /// Like `Reserve`, for a client that reads pages: it gets the descriptor of a large collection.
+    /// Begin a transaction on a contended register: read the value, or the descriptor of a large collection, and hold
+    /// other orders back until the change or release with this id.
     ReserveStored {
         /// The transaction.
         op: OpId,

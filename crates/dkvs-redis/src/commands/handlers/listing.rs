@@ -4,10 +4,10 @@
 //! key, so a scan can resume at any server and stays correct while keys come and go.
 
 use bytes::Bytes;
-use dkvs_driver::listing::walk::KeyWalk;
-use dkvs_driver::listing::Listing;
-use dkvs::{Partition};
+use dkvs::Partition;
 use dkvs_commands::{Command, KeyCommand, Reply as OperationReply, cursor, glob, integer, is};
+use dkvs_driver::listing::Listing;
+use dkvs_driver::listing::walk::KeyWalk;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::keyspace::Keyspace;

@@ -9,9 +9,9 @@ use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::keyspace::RegisterName;
 use dkvs_transaction::reply_budget;
 
-use crate::keyspace::atomic::rename::{self, Renamed};
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
+use crate::keyspace::atomic::rename::{self, Renamed};
 use crate::session::Caller;
 
 const NO_KEY: Failure = Failure::fixed("ERR no such key");

@@ -87,15 +87,16 @@ fn keep_likeliest(scripts: &mut Vec<Found>, db: u8) {
 async fn kill_one(front_end: &FrontEnd, (server, step): &Found) -> Answer {
     let is_killed = match server {
         None => front_end.registers.transactions.long_steps.kill(step.id),
-        Some(server) => match front_end.cluster.driver().ask_front_end(server, FrontEndAsk::KillScript(step.id)).await
-        {
-            Some(FrontEndAnswer::Killed(is_killed)) => is_killed,
-            Some(_) | None => {
-                return Err(Failure::other(format_args!(
-                    "{server} runs the script, and has not answered: send SCRIPT KILL again"
-                )));
+        Some(server) => {
+            match front_end.cluster.driver().ask_front_end(server, FrontEndAsk::KillScript(step.id)).await {
+                Some(FrontEndAnswer::Killed(is_killed)) => is_killed,
+                Some(_) | None => {
+                    return Err(Failure::other(format_args!(
+                        "{server} runs the script, and has not answered: send SCRIPT KILL again"
+                    )));
+                }
             }
-        },
+        }
     };
     if is_killed { Ok(Reply::OK) } else { Err(TOO_LATE) }
 }

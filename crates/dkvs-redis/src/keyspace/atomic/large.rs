@@ -1,7 +1,7 @@
 //! Work on large collections that is too much for one request: long replies, and copies.
 
 use dkvs::register::{Changed, Value};
-use dkvs_commands::transaction::RunPages;
+use dkvs_commands::transaction::AttemptPages;
 use dkvs_commands::{Command, Reply};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::keyspace::RegisterName;
@@ -24,12 +24,12 @@ impl Registers {
         reply_budget::admit(&self.budget).await?;
         let mut opened = name.register(&self.cluster, None).open().await?;
         let snapshot = opened.snapshot();
-        let run = |pages: RunPages| {
+        let run = |pages: AttemptPages| {
             let snapshot = snapshot.clone();
             let key = name.key.clone();
             let command = command.clone();
             let ran = self.transactions.work_queue.run(move || {
-                let mut copy = snapshot.working_copy(Some(&pages));
+                let mut copy = snapshot.working_copy(&pages);
                 let reply = copy.run(&key, &command);
                 copy.discard().map(|()| reply)
             });

@@ -1,9 +1,9 @@
 //! Runs commands on registers, within the front end's memory limits.
 //!
 //! Reads and short changes go straight to the cluster, where the proposer coalesces them. Other changes are
-//! [transactions](dkvs_transaction), and so are pipelined changes of one key, which then share a sync. Long values wait for the same
-//! [`Backpressure`] as those of quorum keys. A read learns from its first request whether its value is long, so short
-//! values never queue behind long ones.
+//! [transactions](dkvs_transaction), and so are pipelined changes of one key, which then share a sync. Long values wait
+//! for the same [`Backpressure`] as those of quorum keys. A read learns from its first request whether its value is
+//! long, so short values never queue behind long ones.
 //!
 //! A *bundle* is a database whose keys all share one register. There, each command that the read cache does not answer
 //! is a transaction.
@@ -17,10 +17,10 @@ mod wake_up;
 
 use std::sync::Arc;
 
-use dkvs_driver::Driver;
-use dkvs_core::register::SHORT_STRING_LEN_MAX;
 use dkvs::register::{Changed, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
+use dkvs_core::register::SHORT_STRING_LEN_MAX;
+use dkvs_driver::Driver;
 use dkvs_metrics::Budget;
 use dkvs_transaction::Transactions;
 use dkvs_transaction::backpressure::{Backpressure, FETCH_SHORT};

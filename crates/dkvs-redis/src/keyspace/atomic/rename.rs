@@ -21,14 +21,13 @@ use std::time::Duration;
 use dkvs_commands::{Command, Reply};
 use dkvs_core::register::Value;
 use dkvs_core::register::state::{Condition, Stamp};
-use dkvs_proto::message::register::{Action, Outcome};
-use dkvs_proto::page::{Descriptor, PageId};
-use tokio::time::Instant;
-
 use dkvs_driver::error::{Error, QuorumKind};
 use dkvs_driver::register::pages::reader::PageReader;
 use dkvs_driver::register::pages::upload::{Receivers, UploadSource};
 use dkvs_driver::register::{Decided, RegisterDriver, nonsense, unexpected};
+use dkvs_proto::message::register::{Action, Outcome};
+use dkvs_proto::page::{Descriptor, PageId};
+use tokio::time::Instant;
 
 /// A *pass* copies the B-tree pages that the target's owners lack. The copy has caught up with the writers once a pass
 /// takes at most this long.
@@ -88,10 +87,22 @@ enum Next {
 /// Moves the value to another register, with its expiry. `seen` is what [`RegisterDriver::open`] has just found.
 ///
 /// After [`Error::Unknown`] the target may have got a copy. After other errors nothing was done.
-pub(crate) async fn rename(source: &RegisterDriver, seen: &Value, target: &RegisterDriver, replaces: bool) -> Result<Renamed, Error> {
+pub(crate) async fn rename(
+    source: &RegisterDriver,
+    seen: &Value,
+    target: &RegisterDriver,
+    replaces: bool,
+) -> Result<Renamed, Error> {
     target.check()?;
-    let mut rename =
-        Rename { source, target, replaces, copied: BTreeSet::new(), copied_root: None, receivers: None, written: None };
+    let mut rename = Rename {
+        source,
+        target,
+        replaces,
+        copied: BTreeSet::new(),
+        copied_root: None,
+        receivers: None,
+        written: None,
+    };
     match Box::pin(rename.run(seen)).await {
         Err(error) if rename.written.is_some() => Ok(Renamed::Interrupted(error)),
         ended => ended,

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs::register::Kind;
-use dkvs_driver::read::coalesce::Batch;
-use dkvs_driver::read::coalesce::Coalescer;
 use dkvs::{Got, Version};
 use dkvs_commands::CommandError;
+use dkvs_driver::read::coalesce::{Batch, Coalescer};
 use dkvs_metrics::{Budget, Permit};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::reply_budget::{FREE_LEN_MAX, charge};

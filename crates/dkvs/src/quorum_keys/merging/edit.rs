@@ -2,16 +2,16 @@
 
 use dkvs_commands::{Command, Reply};
 use dkvs_core::ring::position::Partition;
+use dkvs_driver::error::{Error, QuorumKind};
+use dkvs_driver::key_rules::check_key;
+use dkvs_driver::quorum_keys::coordinate::{Done, Task};
+use dkvs_driver::routing::snapshot::AttemptFields;
 use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::edit::{Edit, EditDone};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::MergingKey;
-use dkvs_driver::error::{Error, QuorumKind};
-use dkvs_driver::key_rules::check_key;
-use dkvs_driver::quorum_keys::coordinate::{Done, Task};
-use dkvs_driver::routing::snapshot::AttemptFields;
 
 /// The result of an edit.
 #[derive(Clone, Debug)]

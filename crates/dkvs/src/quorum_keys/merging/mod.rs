@@ -9,13 +9,13 @@ use bytes::Bytes;
 use dkvs_commands::{Collection, Command, CommandError, ParseError, Reply};
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::register::{Kind, VALUE_LEN_MAX, Value};
+use dkvs_driver::Driver;
+use dkvs_driver::error::Error;
+use dkvs_driver::into_bytes::IntoBytes;
 use dkvs_proto::message::Durability;
 
 pub use self::edit::Edited;
 use crate::client::Client;
-use dkvs_driver::Driver;
-use dkvs_driver::error::Error;
-use dkvs_driver::into_bytes::IntoBytes;
 use crate::quorum_keys::put::TTL_MAX;
 
 /// A quorum key used as a counter, a set or a hash. Concurrent changes merge, even across a network partition between

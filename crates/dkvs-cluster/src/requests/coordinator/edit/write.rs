@@ -4,7 +4,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dkvs_commands::{Class, Command, CommandError, MergingRun, Reply};
+use dkvs_commands::{Class, Command, CommandError, MergingRunner, Reply};
 use dkvs_core::causal::record::Record;
 use dkvs_core::limits::RECORD_LEN_MAX;
 use dkvs_core::merging::Editor;
@@ -58,7 +58,7 @@ impl Coordinator {
         let run_all = |editor: Editor<'_>| {
             let ended_before = if self.finds_all_extensions(&quorums) { extended_before } else { 0 };
             let editor = editor.with_ended_before(ended_before).with_shares_max(self.shares_max());
-            let mut run = MergingRun::new(editor).with_ttls_from(self.owners.clock.latest());
+            let mut run = MergingRunner::new(editor).with_ttls_from(self.owners.clock.latest());
             let replies: Vec<_> = round.edits.iter().map(|edit| run_edit(&mut run, edit)).collect();
             (replies, Chores::of(run.editor(), extended_before))
         };
@@ -124,7 +124,7 @@ impl Coordinator {
     }
 }
 
-fn run_edit(run: &mut MergingRun<'_>, edit: &WaitingEdit) -> Replies {
+fn run_edit(run: &mut MergingRunner<'_>, edit: &WaitingEdit) -> Replies {
     let mut replies_len = 0;
     // The commands may be a transaction, so check the size limit up front instead of failing halfway.
     let overfills = edit.commands.len() > 1 && run.would_overfill(&edit.commands);

@@ -25,10 +25,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_driver::RegisterDriver;
 use dkvs::register::Value;
-use dkvs_commands::transaction::{BundleComparer, RunPages};
+use dkvs_commands::transaction::{AttemptPages, BundleComparer};
 use dkvs_commands::{Command, Reply};
+use dkvs_driver::RegisterDriver;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::keyspace::RegisterName;
 use futures::stream::{self, BoxStream};
@@ -95,7 +95,12 @@ impl Registers {
 }
 
 impl Followed {
-    fn add(self: &Arc<Self>, register: RegisterDriver, name: RegisterName, command: Command) -> CountReceiver {
+    fn add(
+        self: &Arc<Self>,
+        register: RegisterDriver,
+        name: RegisterName,
+        command: Command,
+    ) -> CountReceiver {
         let home = name.clone().home();
         let mut followed = lock(&self.0);
         let (counts, _) = followed.entry(home.clone()).or_insert_with(|| {
@@ -167,7 +172,7 @@ impl Follower {
     async fn changed_keys(&mut self, before: Option<&Value>, after: Option<&Value>) -> Option<BTreeSet<u64>> {
         let comparer = self.comparer.as_mut()?;
         let mut opened = self.register.open_known(after.cloned());
-        let compare = |pages: RunPages| {
+        let compare = |pages: AttemptPages| {
             let awaited = lock(&self.counts.awaited);
             ready(comparer.changed_keys(before, after, |orders| awaited.has_key_in(orders), &pages))
         };
@@ -195,8 +200,8 @@ impl Follower {
     async fn count(&self, state: Option<&Value>, key: &Bytes, command: &Command) -> Result<Reply, Failure> {
         let mut opened = self.register.open_known(state.cloned());
         let snapshot = opened.snapshot();
-        let run = |pages: RunPages| {
-            let mut copy = snapshot.working_copy(Some(&pages));
+        let run = |pages: AttemptPages| {
+            let mut copy = snapshot.working_copy(&pages);
             let reply = copy.run(key, command);
             ready(copy.discard().map(|()| reply))
         };

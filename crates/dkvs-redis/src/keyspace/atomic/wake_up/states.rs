@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use dkvs::register::Value;
-use dkvs_driver::{Error, RegisterDriver};
 use dkvs_commands::{Command, Reply};
+use dkvs_driver::{Error, RegisterDriver};
 use dkvs_transaction::failure::Failure;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};

@@ -19,9 +19,9 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs_driver::RegisterDriver;
 use dkvs::register::{BUNDLES, Value};
-use dkvs_commands::transaction::{BundleComparer, RunPages};
+use dkvs_commands::transaction::{AttemptPages, BundleComparer};
+use dkvs_driver::RegisterDriver;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::keyspace::RegisterName;
 use futures::future::join_all;
@@ -38,7 +38,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(2);
 /// A follower without keys keeps its watch this long. The next read of a hot key would need it again.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// The keys that one run looks up.
+/// The keys that one attempt looks up.
 const LOOKUPS_MAX: usize = 128;
 
 struct TrackedKeys<'a> {
@@ -137,7 +137,7 @@ impl TrackedKeys<'_> {
         }
         let is_tracked = |orders| tracking.has_key_among(*db, orders);
         let compare =
-            |pages: RunPages| ready(comparer.changed_keys(state.as_ref(), after, is_tracked, &pages));
+            |pages: AttemptPages| ready(comparer.changed_keys(state.as_ref(), after, is_tracked, &pages));
         // After an outage, the owners may have deleted the pages of the earlier state. Any key may differ then.
         register.open_known(after.cloned()).reader.run(compare).await.ok()?
     }
@@ -147,8 +147,8 @@ impl TrackedKeys<'_> {
         let keys = self.tracking.keys_with(self.db, orders);
         let mut opened = self.register.open_known(self.state.clone());
         let snapshot = opened.snapshot();
-        let look_up = |pages: RunPages| {
-            let mut copy = snapshot.working_copy(Some(&pages));
+        let look_up = |pages: AttemptPages| {
+            let mut copy = snapshot.working_copy(&pages);
             let sightings = Vec::from_iter(keys.iter().map(|key| copy.sight(key)));
             ready(copy.discard().map(|()| sightings))
         };

@@ -58,7 +58,7 @@ pub enum PageRequest {
 pub type AskOwners = Box<dyn Fn(PageRequest) -> Option<Vec<Page>> + Send>;
 
 /// The source of a long step's stored pages, which also uploads its new pages.
-pub struct LongRun {
+pub struct LongAttempt {
     pub(crate) limits: StepLimits,
     /// The most bytes that a command holds in one piece: its sources, its result or its reply.
     value_len_max: usize,
@@ -113,7 +113,7 @@ impl StepLimits {
     }
 }
 
-impl LongRun {
+impl LongAttempt {
     /// Another thread may end the attempt with `is_cancelled`. Its result then means nothing.
     #[must_use]
     pub fn new(limits: StepLimits, ask_owners: AskOwners, is_cancelled: Arc<AtomicBool>) -> Self {
@@ -246,7 +246,7 @@ impl LongRun {
     }
 }
 
-impl PageSource for LongRun {
+impl PageSource for LongAttempt {
     fn page(&self, id: PageId) -> Option<Page> {
         self.kept.page(id).or_else(|| self.shared.as_ref()?.page(id))
     }
@@ -275,8 +275,8 @@ impl PageSource for LongRun {
     }
 }
 
-impl std::fmt::Debug for LongRun {
+impl std::fmt::Debug for LongAttempt {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "LongRun within {:?}", self.limits)
+        write!(f, "LongAttempt within {:?}", self.limits)
     }
 }

@@ -1,4 +1,4 @@
-//! The stored pages that a client has available for one *run*, or attempt, of a transaction. A run that lacks a page is
+//! The stored pages that a client has available for one attempt at a transaction. An attempt that lacks a page is
 //! repeated once that page is fetched.
 
 use std::cell::{Cell, RefCell};
@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use dkvs_proto::page::{Page, PageId, PageIds, total_len};
 
-use super::run_source::{Delivery, RunSource};
+use super::attempt_source::{AttemptSource, Delivery};
 use crate::error::CommandError;
-use crate::tree::{LongRun, PageCache, PageLimits, PageMap, PageSource, Pager, SizeLimits};
+use crate::tree::{LongAttempt, PageCache, PageLimits, PageMap, PageSource, Pager, SizeLimits};
 
-/// Even commands that do not depend on each other may need this many runs with a page miss. Read-ahead begins after
+/// Even commands that do not depend on each other may need this many attempts with a page miss. Read-ahead begins after
 /// them.
 const MISSED_RUNS_USUAL: u32 = 2;
 
-/// The least and the most bytes that a run wants to read ahead.
+/// The least and the most bytes that an attempt wants to read ahead.
 const READ_AHEAD_MIN: usize = 16 << 10;
 const READ_AHEAD_MAX: usize = 4 << 20;
 
@@ -25,8 +25,8 @@ const WASTE_MAX: usize = 128 << 20;
 /// A tree up to this size has no limit on waste, because fetching all of it costs less than repeating a slow script.
 const SMALL_TREE_LEN_MAX: usize = 1 << 20;
 
-/// After this many runs with a page miss, each further run allows more waste: `REPEATED_PAGE_LEN` bytes for each page
-/// that it has to read again.
+/// After this many attempts with a page miss, each further attempt allows more waste: `REPEATED_PAGE_LEN` bytes for
+/// each page that it has to read again.
 const MISSED_RUNS_MANY: u32 = 64;
 const REPEATED_PAGE_LEN: usize = 4 << 10;
 
@@ -38,29 +38,29 @@ pub struct FetchedPages {
     pub pages: Arc<PageMap>,
     /// The total bytes of the pages.
     pub len: usize,
-    /// How many runs on the present snapshot have missed a page.
-    pub missed_runs: u32,
+    /// How many attempts on the present snapshot have missed a page.
+    pub missed_attempts: u32,
 }
 
-/// The source of a [`WorkingCopy`](super::WorkingCopy). At most one run on it may be committed.
+/// The source of a [`WorkingCopy`](super::WorkingCopy). At most one attempt on it may be committed.
 #[derive(Debug)]
-pub struct RunPages {
+pub struct AttemptPages {
     fetched: FetchedPages,
     cache: Option<PageCache>,
     /// The ids for new pages.
     pub(super) ids: PageIds,
     pub(super) limits: PageLimits,
-    /// The pages that the run has read. Its page commit needs them again, whatever the cache evicts.
+    /// The pages that the attempt has read. Its page commit needs them again, whatever the cache evicts.
     read: RefCell<PageMap>,
-    /// The rest of the budget, in bytes of pages. `None` once the run is over budget.
+    /// The rest of the budget, in bytes of pages. `None` once the attempt is over budget.
     work_left: Cell<Option<usize>>,
     pub(super) size_limits: SizeLimits,
-    /// The source that takes the place of the fetched pages in a *long run*, which has its own thread and waits for
+    /// The source that takes the place of the fetched pages in a *long attempt*, which has its own thread and waits for
     /// missing pages.
-    long_run: Option<LongRun>,
+    long_attempt: Option<LongAttempt>,
 }
 
-impl RunPages {
+impl AttemptPages {
     /// `ids` must be unique to this commit.
     #[must_use]
     pub fn new(fetched: FetchedPages, cache: Option<PageCache>, ids: PageIds, limits: PageLimits) -> Self {
@@ -72,60 +72,60 @@ impl RunPages {
             read: RefCell::default(),
             work_left: Cell::new(Some(usize::MAX)),
             size_limits: SizeLimits::SHORT,
-            long_run: None,
+            long_attempt: None,
         }
     }
 
-    /// Gives a run on an event loop a budget of work, in bytes of pages.
+    /// Gives an attempt on an event loop a budget of work, in bytes of pages.
     #[must_use]
     pub fn with_work_max(self, len: usize) -> Self {
         Self { work_left: Cell::new(Some(len)), ..self }
     }
 
-    /// Fails a transaction as too large once all its runs together have had about `count` commands. Its caller then
+    /// Fails a transaction as too large once all its attempts together have had about `count` commands. Its caller then
     /// runs it again as a long step, without that limit.
     #[must_use]
     pub fn with_commands_max(self, count: usize) -> Self {
-        let commands_max = count / (self.fetched.missed_runs as usize + 1);
+        let commands_max = count / (self.fetched.missed_attempts as usize + 1);
         Self { size_limits: SizeLimits { commands_max, ..self.size_limits }, ..self }
     }
 
-    /// Makes this a long run, with the limits and the page source of `long_run`.
+    /// Makes this a long attempt, with the limits and the page source of `long_attempt`.
     #[must_use]
-    pub fn with_long_run(self, mut long_run: LongRun) -> Self {
-        long_run.shared.clone_from(&self.cache);
-        Self { size_limits: long_run.size_limits(), long_run: Some(long_run), ..self }
+    pub fn with_long_attempt(self, mut long_attempt: LongAttempt) -> Self {
+        long_attempt.shared.clone_from(&self.cache);
+        Self { size_limits: long_attempt.size_limits(), long_attempt: Some(long_attempt), ..self }
     }
 
-    /// Whether the run has exceeded its work budget. Its result must then be discarded.
+    /// Whether the attempt has exceeded its work budget. Its result must then be discarded.
     #[must_use]
     pub fn is_over_budget(&self) -> bool {
         self.work_left.get().is_none()
     }
 
-    pub(super) fn source(&self) -> &dyn RunSource {
-        match &self.long_run {
-            Some(long_run) => long_run,
+    pub(super) fn source(&self) -> &dyn AttemptSource {
+        match &self.long_attempt {
+            Some(long_attempt) => long_attempt,
             None => self,
         }
     }
 
     /// How many bytes around a missing leaf are worth fetching with it.
     ///
-    /// A script that pops until it gets nil would otherwise need a run for each leaf. The amount doubles with each run,
-    /// as long as the script uses what it gets, or its runs cost more than the pages would.
+    /// A script that pops until it gets nil would otherwise need an attempt for each leaf. The amount doubles with each
+    /// attempt, as long as the script uses what it gets, or its attempts cost more than the pages would.
     pub(super) fn read_ahead_len(&self, tree_len: usize) -> usize {
-        let Some(doublings) = self.fetched.missed_runs.checked_sub(MISSED_RUNS_USUAL) else { return 0 };
+        let Some(doublings) = self.fetched.missed_attempts.checked_sub(MISSED_RUNS_USUAL) else { return 0 };
         let wanted = READ_AHEAD_MIN.saturating_mul(2_usize.saturating_pow(doublings));
         if tree_len <= SMALL_TREE_LEN_MAX {
             return wanted.min(READ_AHEAD_MAX);
         }
         let read = self.read.borrow();
         let needed = total_len(read.values());
-        // A script that makes scattered lookups, and stops at the first nil, finds only one missing leaf in each run.
-        // Its time would be quadratic, so the allowed waste grows with the pages that its runs read again.
+        // A script that makes scattered lookups, and stops at the first nil, finds only one missing leaf in each
+        // attempt. Its time would be quadratic, so the allowed waste grows with the pages that its attempts read again.
         let repeated_pages =
-            read.len().saturating_mul(self.fetched.missed_runs.saturating_sub(MISSED_RUNS_MANY) as usize);
+            read.len().saturating_mul(self.fetched.missed_attempts.saturating_sub(MISSED_RUNS_MANY) as usize);
         let waste = (WASTE_RATIO_MAX * needed).max(repeated_pages.saturating_mul(REPEATED_PAGE_LEN));
         let allowed = needed + waste.min(WASTE_MAX);
         wanted.min(allowed.saturating_sub(self.fetched.len)).min(READ_AHEAD_MAX)
@@ -142,7 +142,7 @@ impl RunPages {
     }
 }
 
-impl PageSource for RunPages {
+impl PageSource for AttemptPages {
     fn page(&self, id: PageId) -> Option<Page> {
         let page = self.find(id)?;
         if self.try_spend(page.bytes().len()) { Some(page) } else { None }
@@ -154,7 +154,7 @@ impl PageSource for RunPages {
     }
 }
 
-impl RunSource for RunPages {
+impl AttemptSource for AttemptPages {
     fn deliver(&self, _: PageId, _: &Pager<'_>) -> Result<Delivery, CommandError> {
         Ok(Delivery::InCommit { read: self.read.take() })
     }

@@ -29,7 +29,7 @@ const CACHED_WHOLE_LEN_MAX: usize = 4 << 20;
 
 /// How a read on cached pages has ended.
 #[derive(Debug)]
-pub enum CachedRun {
+pub enum CachedOutcome {
     /// The read has the reply that an owner would give.
     Done(Reply),
     /// The read needs the pages that [`pages_to_cache`] names.
@@ -45,22 +45,22 @@ struct LimitedCache<'a> {
 
 /// Runs a command that changes nothing and [needs no time](Command::needs_time), on a short value or a descriptor.
 #[must_use]
-pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageCache>) -> CachedRun {
+pub fn run_cached(command: &Command, value: Option<&Value>, pages: Option<&PageCache>) -> CachedOutcome {
     let mut slot = Slot::new(value.cloned(), 0);
     // Only commands on collections and bits can do much work. Any other read of a value without pages at most copies
     // it, and needs no budget.
     if !matches!(command, Command::Collection(_) | Command::Bits(_)) && Descriptor::root_of(value).is_none() {
-        return CachedRun::Done(command.run(&mut slot));
+        return CachedOutcome::Done(command.run(&mut slot));
     }
     let source = LimitedCache { pages, work: Cell::new(0) };
     let pager = Pager::new(&source, PageLimits::default(), PageIds::default());
     let reply = pager.guard(&mut slot, WORK_MAX, |slot| command.run_with(slot, Some(&pager)));
     let missing = pager.missing.take();
     if !missing.is_empty() && pages.is_some() && source.try_spend(missing.len() * USUAL_PAGE_LEN) {
-        return CachedRun::PageMiss;
+        return CachedOutcome::PageMiss;
     }
     // An error may be caused by these narrow limits, so only an owner may report one.
-    if matches!(reply, Reply::Error(_)) { CachedRun::OverBudget } else { CachedRun::Done(reply) }
+    if matches!(reply, Reply::Error(_)) { CachedOutcome::OverBudget } else { CachedOutcome::Done(reply) }
 }
 
 /// Looks a key up in a bundle, whose register has this value. `None` if a transaction has to do that. The key's value
@@ -93,7 +93,7 @@ pub fn find_cached(name: &[u8], bundle: Option<&Value>, pages: &PageCache) -> Op
     }
 }
 
-/// What to fetch for a command that has [missed](CachedRun::PageMiss) pages, and for later ones like it.
+/// What to fetch for a command that has [missed](CachedOutcome::PageMiss) pages, and for later ones like it.
 #[must_use]
 pub fn pages_to_cache(command: &Command, value: &Value, pages: &PageCache) -> Miss {
     let pager = Pager::new(pages, PageLimits::default(), PageIds::default());
