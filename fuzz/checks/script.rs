@@ -9,6 +9,7 @@ use std::thread;
 use bytes::{Bytes, BytesMut};
 use dkvs_commands::{Collection, Slot};
 use dkvs_core::register::Kind;
+use dkvs_proto::page::Descriptor;
 use dkvs_redis::testing::{STACK_LEN, run_script};
 use dkvs_resp::{Reply, Version};
 
@@ -71,7 +72,9 @@ fn run(mut parts: Vec<Bytes>) {
         reply.encode(version, &mut BytesMut::new());
     }
     assert!(slot.is_changed || slot.value.is_none(), "a change is reported");
-    if let Some(value) = slot.value.filter(|value| value.kind != Kind::STRING) {
+    if let Some(value) =
+        slot.value.filter(|value| value.kind != Kind::STRING && Descriptor::of(value).is_none())
+    {
         assert!(Collection::decode(value.kind, &value.bytes).is_some(), "a collection is well-formed");
     }
     let next = run_script(NEXT.into(), &KEY, Vec::new(), &mut Slot::new(None, NOW));

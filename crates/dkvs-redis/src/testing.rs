@@ -7,9 +7,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs::Client;
 use dkvs_commands::Slot;
-use dkvs_commands::transaction::WorkingCopy;
+use dkvs_commands::transaction::{AttemptPages, FetchedPages, WorkingCopy};
+use dkvs_commands::tree::PageLimits;
+use dkvs_core::register::VALUE_LEN_MAX;
 use dkvs_lua::Script;
 use dkvs_metrics::Budget;
+use dkvs_proto::page::PageIds;
 use dkvs_resp::{Reply, Version};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::Procedure;
@@ -50,7 +53,8 @@ pub async fn serve(
     serve_all(accepted.boxed(), Some(local), front_end, Vec::new(), stop).await;
 }
 
-/// Runs a script on this thread, with `slot` as the value of its only key.
+/// Runs a script on this thread, with `slot` as the value of its only key. That value must have no pages. If it grows
+/// beyond 1 MiB, only its descriptor is kept.
 ///
 /// # Errors
 /// The script exceeded a limit or touched another key, so its changes must be rolled back.
@@ -73,9 +77,11 @@ pub fn run_script(
         seed: 0,
         subscriptions: Arc::new(Subscriptions::new(Budget::new(0), String::new())),
     };
-    let mut copy = WorkingCopy::of_register(slot.clone(), None);
+    let limits = PageLimits { flat_len_max: VALUE_LEN_MAX, ..PageLimits::default() };
+    let pages = AttemptPages::new(FetchedPages::default(), None, PageIds::default(), limits);
+    let mut copy = WorkingCopy::of_register(slot.clone(), &pages);
     copy.procedure_limits = procedure_limits::short();
     let returned = invocation.run(key, &mut copy);
-    (*slot, _) = copy.finish().expect("a copy without pages misses none").map_err(Failure::from)?;
+    (*slot, _) = copy.finish().expect("the attempt has made all pages itself").map_err(Failure::from)?;
     Ok(returned?.answer.unwrap_or_else(Into::into))
 }

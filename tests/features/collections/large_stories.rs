@@ -265,7 +265,7 @@ fn a_slow_reader_keeps_its_version_of_a_deleted_collection() {
             let attempt = |pages| {
                 let fetched = FetchedPages { pages, ..FetchedPages::default() };
                 let pages = AttemptPages::new(fetched, None, PageIds::default(), PageLimits::default());
-                let mut copy = WorkingCopy::of_register(slot.clone(), Some(&pages));
+                let mut copy = WorkingCopy::of_register(slot.clone(), &pages);
                 let reply = copy.run(&Bytes::new(), &read);
                 copy.discard().map(|()| reply)
             };

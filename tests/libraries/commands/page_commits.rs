@@ -111,7 +111,7 @@ fn a_run_on_an_event_loop_gives_up_a_search_but_not_a_push() {
         let pages =
             AttemptPages::new(fetched, None, dkvs_proto::page::PageIds::default(), PageLimits::default())
                 .with_work_max(100_000);
-        run(&mut WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), Some(&pages)), line);
+        run(&mut WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), &pages), line);
         assert_eq!(pages.is_over_budget(), is_over_budget, "{line}");
     }
 }

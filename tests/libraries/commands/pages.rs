@@ -80,7 +80,7 @@ pub(super) fn prepare<T>(owner: &Owner, code: impl Fn(&mut WorkingCopy<'_>) -> T
     let mut fetched = FetchedPages::default();
     loop {
         let pages = AttemptPages::new(fetched.clone(), None, PageIds::new(owner.proposals, 1), owner.limits);
-        let mut copy = WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), Some(&pages));
+        let mut copy = WorkingCopy::of_register(Slot::new(owner.value.clone(), 0), &pages);
         let result = code(&mut copy);
         let miss = match copy.finish() {
             Ok(finished) => {

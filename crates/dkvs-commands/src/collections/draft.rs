@@ -118,8 +118,8 @@ impl Draft<'_> {
             // A removal has no size limit, because merges may leave a quorum key beyond it, and that key must be able
             // to shrink.
             Table::Flat(flat) if edit.added.is_empty() => edit.apply(flat, usize::MAX),
-            // In a cluster with pages, a flat result may exceed the limit of a stored value, because it becomes a tree
-            // before it is stored.
+            // With a pager, a flat result may exceed the limit of a stored value, because it becomes a tree before it
+            // is stored.
             Table::Flat(flat) => match edit.apply(flat, flat_len_max.unwrap_or(VALUE_LEN_MAX)) {
                 Err(CommandError::CollectionTooLong) if flat_len_max.is_some() => {
                     Err(CommandError::ChangeTooLarge)

@@ -28,11 +28,9 @@ const SCRATCH_LEN_MAX: usize = 1 << 20;
 const SCRATCH_LEN_PER_KEY: usize = 128;
 
 /// One attempt at a transaction.
-#[derive(Default)]
 pub(super) struct TreeTransaction<'a> {
-    /// `None` in an attempt without pages, whose collections stay within 1 MiB.
-    pager: Option<Pager<'a>>,
-    pages: Option<&'a AttemptPages>,
+    pager: Pager<'a>,
+    pages: &'a AttemptPages,
     /// The bytes of new pages that were left when they were last pruned.
     pruned_len: usize,
     /// The value that the first command has found, and the commands that have missed a page.
@@ -54,14 +52,11 @@ pub struct Changes {
 }
 
 impl<'a> TreeTransaction<'a> {
-    pub(super) fn on(pages: Option<&'a AttemptPages>, is_bundle: bool) -> Self {
-        let pager = pages.map(|pages| {
-            let mut pager = Pager::new(pages.source(), pages.limits, pages.ids);
-            pager.size_limits = pages.size_limits;
-            pager.flat_string_len_max = pages.limits.flat_string_len_max(is_bundle);
-            pager
-        });
-        Self { pager, pages, ..Self::default() }
+    pub(super) fn on(pages: &'a AttemptPages, is_bundle: bool) -> Self {
+        let mut pager = Pager::new(pages.source(), pages.limits, pages.ids);
+        pager.size_limits = pages.size_limits;
+        pager.flat_string_len_max = pages.limits.flat_string_len_max(is_bundle);
+        Self { pager, pages, pruned_len: 0, prefetch: None, has_last_missed: false, since_miss: 0 }
     }
 
     /// Like [`Command::run`], for any collection. After a page miss it replies as if the key were absent.
@@ -86,19 +81,19 @@ impl<'a> TreeTransaction<'a> {
 
     /// Whether further transactions should wait for the next commit.
     pub(super) fn is_full(&self) -> bool {
-        self.pager.as_ref().is_some_and(Pager::is_full)
+        self.pager.is_full()
     }
 
-    pub(super) fn source(&self) -> Option<&'a dyn AttemptSource> {
-        self.pages.map(AttemptPages::source)
+    pub(super) fn source(&self) -> &'a dyn AttemptSource {
+        self.pages.source()
     }
 
     pub(super) fn stream_event(&self) -> Option<Event> {
-        self.pager.as_ref()?.stream_event.get()
+        self.pager.stream_event.get()
     }
 
     pub(super) fn limits(&self) -> &'a SizeLimits {
-        self.pages.map_or(&SizeLimits::SHORT, |pages| &pages.size_limits)
+        &self.pages.size_limits
     }
 
     /// Runs `work`, which is not a command, within the limits of a command. `None` if it misses a page of the tree
@@ -109,7 +104,7 @@ impl<'a> TreeTransaction<'a> {
         work: impl FnOnce(&Pager<'_>) -> Result<A, CommandError>,
     ) -> Result<Option<A>, CommandError> {
         let missed_before = self.missed();
-        let pager = self.pager.as_ref().ok_or(CommandError::Malformed)?;
+        let pager = &self.pager;
         pager.begin_command(pager.size_limits.reply_len_max);
         let result = work(pager);
         let checked = pager.check();
@@ -138,7 +133,7 @@ impl<'a> TreeTransaction<'a> {
 
     /// A number that, with near certainty, no other attempt generates.
     pub(super) fn unique_number(&self) -> u64 {
-        self.pager.as_ref().map_or(0, |pager| xxh3_64(&pager.next_id(0).to_bytes()))
+        xxh3_64(&self.pager.next_id(0).to_bytes())
     }
 
     /// Whether [`keep_only`](Self::keep_only) is due. It has to scan `key_count` keys, so more keys make it due later.
@@ -148,15 +143,13 @@ impl<'a> TreeTransaction<'a> {
 
     /// The bytes of the new pages.
     pub(super) fn made_len(&self) -> usize {
-        self.pager.as_ref().map_or(0, |pager| pager.made_len.get())
+        self.pager.made_len.get()
     }
 
     /// Drops the new pages that none of `roots` reaches. Returns the bytes of the others.
     pub(super) fn keep_only(&mut self, roots: impl Iterator<Item = PageId>) -> usize {
-        if let Some(pager) = &self.pager {
-            pager.keep_only(roots);
-            self.pruned_len = pager.made_len.get();
-        }
+        self.pager.keep_only(roots);
+        self.pruned_len = self.made_len();
         self.pruned_len
     }
 
@@ -165,7 +158,7 @@ impl<'a> TreeTransaction<'a> {
     }
 
     pub(super) fn into_missing(self) -> Vec<PageId> {
-        self.pager.into_iter().flat_map(|pager| pager.missing.take()).collect()
+        self.pager.missing.take().into_iter().collect()
     }
 
     /// Fails if the source cannot [deliver](AttemptSource::deliver) the new pages.
@@ -174,13 +167,11 @@ impl<'a> TreeTransaction<'a> {
         snapshot: Option<&Value>,
         value: Option<Value>,
     ) -> Result<Changes, CommandError> {
-        let (Some(pages), Some(pager), Some(value)) = (self.pages, self.pager, value) else {
-            return Ok(Changes::default());
-        };
+        let Some(value) = value else { return Ok(Changes::default()) };
         let Some(root) = Descriptor::root_of(Some(&value)) else { return Ok(Changes::default()) };
-        Ok(match pages.source().deliver(root, &pager)? {
+        Ok(match self.source().deliver(root, &self.pager)? {
             Delivery::InCommit { read } => {
-                let page_commit = PageCommit::of(snapshot, value, pager.made.take(), &read);
+                let page_commit = PageCommit::of(snapshot, value, self.pager.made.take(), &read);
                 Changes { page_commit: page_commit.map(Box::new), ..Changes::default() }
             }
             Delivery::Uploaded => Changes::uploaded(),
@@ -189,7 +180,7 @@ impl<'a> TreeTransaction<'a> {
 
     /// Runs a command, and prepares the commit of its change. After an error the slot is as it was.
     fn apply(&self, command: &Command, slot: &mut Slot) -> Reply {
-        let Some(pager) = &self.pager else { return command.run_with(slot, None) };
+        let pager = &self.pager;
         let was_changed = std::mem::take(&mut slot.is_changed);
         let reply = pager.guard(slot, pager.size_limits.reply_len_max, |slot| {
             let reply = command.run_with(slot, Some(pager));
@@ -220,18 +211,17 @@ impl<'a> TreeTransaction<'a> {
         }
         self.since_miss = if self.missed() > missed_before { 0 } else { self.since_miss + 1 };
         // After a miss, commands work on dummy replies, so their errors mean nothing either.
-        self.has_last_missed = self.pager.as_ref().is_some_and(Pager::has_fault);
+        self.has_last_missed = self.pager.has_fault();
         if missed_before == 0
-            && let Some((pager, pages)) = self.pager.as_ref().zip(self.pages)
             && let Some(root) = root()
         {
-            read_ahead(pager, root, pages.read_ahead_len(root.len));
+            read_ahead(&self.pager, root, self.pages.read_ahead_len(root.len));
         }
     }
 
     /// How many pages the attempt has missed.
     fn missed(&self) -> usize {
-        self.pager.as_ref().map_or(0, |pager| pager.missing.borrow().len())
+        self.pager.missing.borrow().len()
     }
 }
 

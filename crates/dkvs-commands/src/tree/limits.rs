@@ -18,7 +18,7 @@ pub(crate) const CHANGE_LEN_MAX: usize = 16 << 20;
 /// proposals in flight to one owner.
 pub(crate) const SHRINKING_LEN_MAX: usize = 48 << 20;
 
-/// Limit on the bytes that a transaction commits without pages: as a collection in one value, or as commands.
+/// Limit on the bytes that a transaction commits as a collection in one value, without pages.
 pub(crate) const UNPAGED_LEN_MAX: usize = 4 << 20;
 
 /// Limit on the bytes of pages that one command reads.

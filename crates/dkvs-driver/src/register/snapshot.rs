@@ -31,7 +31,7 @@ impl RegisterSnapshot {
         if self.is_bundle {
             WorkingCopy::of_bundle(self.slot.value.clone(), self.clock, pages)
         } else {
-            WorkingCopy::of_register(self.slot.clone(), Some(pages))
+            WorkingCopy::of_register(self.slot.clone(), pages)
         }
     }
 }

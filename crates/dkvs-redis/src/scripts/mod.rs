@@ -22,8 +22,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_auth::Role;
 use dkvs_commands::Slot;
-use dkvs_commands::transaction::WorkingCopy;
+use dkvs_commands::transaction::{AttemptPages, FetchedPages, WorkingCopy};
+use dkvs_commands::tree::PageLimits;
 use dkvs_lua::{Sandbox, Script};
+use dkvs_proto::page::PageIds;
 use dkvs_resp::Version;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::{Procedure, Returned};
@@ -73,13 +75,15 @@ impl Invocation {
 
     /// Runs the script until it touches a key. Call this only on a worker.
     pub(crate) fn run_keyless(&self) -> Result<Keyless, Failure> {
-        let mut copy = WorkingCopy::of_register(Slot::new(None, time::now().unsigned_abs()), None);
+        let pages =
+            AttemptPages::new(FetchedPages::default(), None, PageIds::default(), PageLimits::default());
+        let mut copy = WorkingCopy::of_register(Slot::new(None, time::now().unsigned_abs()), &pages);
         copy.procedure_limits = procedure_limits::short();
         match self.run_within(Reach::OneOf(&self.keys), &mut copy) {
             Ok(returned) => Ok(Keyless::Returned(returned)),
             Err(Abort::Refused(failure)) => Err(failure),
             Err(Abort::NeedsKey(key)) => Ok(Keyless::Touched(key)),
-            Err(Abort::NeedsPages) => unreachable!("a copy without pages misses none"),
+            Err(Abort::NeedsPages) => unreachable!("a copy without a value misses no page"),
         }
     }
 

@@ -8,7 +8,6 @@ use std::sync::atomic::AtomicBool;
 
 use super::WorkingCopy;
 use crate::error::CommandError;
-use crate::transaction::attempt_source::AttemptSource;
 use crate::tree::SizeLimits;
 
 /// The limits of the front end's own work on a working copy, such as a script. The front end sets and applies them.
@@ -43,7 +42,7 @@ impl<'a> WorkingCopy<'a> {
     /// The flag with which another thread ends the attempt, if one can.
     #[must_use]
     pub fn cancellation(&self) -> Option<Arc<AtomicBool>> {
-        self.tree.source()?.cancellation().cloned()
+        self.tree.source().cancellation().cloned()
     }
 
     pub(in crate::transaction) fn limits(&self) -> &'a SizeLimits {
@@ -59,11 +58,11 @@ impl<'a> WorkingCopy<'a> {
         if self.command_count > limits.commands_max {
             return Err(CommandError::ChangeTooLarge);
         }
-        if source.is_some_and(AttemptSource::has_ended) {
+        if source.has_ended() {
             return Err(CommandError::TooMuchWork);
         }
         if self.growth.has_set
-            && let Some(upload_effect) = source.and_then(AttemptSource::upload_effect)
+            && let Some(upload_effect) = source.upload_effect()
         {
             upload_effect.set(self.growth.effect());
         }

@@ -46,7 +46,6 @@ use self::journal::{Journal, JournalSize};
 pub use self::journal::{Note, Rewrite, Sighting};
 pub use self::limits::ProcedureLimits;
 use super::attempt_pages::AttemptPages;
-use super::attempt_source::AttemptSource;
 use super::bundle_prefetch::BundlePrefetch;
 use super::miss::Miss;
 use super::tree_transaction::{Changes, TreeTransaction};
@@ -58,7 +57,7 @@ use crate::error::CommandError;
 use crate::events::{Event, EventFlags};
 use crate::reply::Reply;
 use crate::slot::Slot;
-use crate::tree::{CHANGE_LEN_MAX, PageLimits, Pager};
+use crate::tree::{CHANGE_LEN_MAX, Pager};
 
 /// The name under which the map holds the only key of a register that is not a bundle.
 static ONLY_KEY: Bytes = Bytes::new();
@@ -119,9 +118,9 @@ struct Undo {
 }
 
 impl<'a> WorkingCopy<'a> {
-    /// A working copy of a register with one key. `pages` is `None` in a cluster without pages.
+    /// A working copy of a register with one key.
     #[must_use]
-    pub fn of_register(slot: Slot, pages: Option<&'a AttemptPages>) -> Self {
+    pub fn of_register(slot: Slot, pages: &'a AttemptPages) -> Self {
         let mut key = TouchedKey::default();
         key.record = slot.value.clone().map(|value| KeyRecord { value, revision: 0, timekeeper: 0 });
         let mut copy = Self::new(false, slot.value, Reading::anonymous(slot.now), pages);
@@ -132,15 +131,10 @@ impl<'a> WorkingCopy<'a> {
     /// `snapshot` is the value of the bundle's register.
     #[must_use]
     pub fn of_bundle(snapshot: Option<Value>, clock: Reading, pages: &'a AttemptPages) -> Self {
-        Self::new(true, snapshot, clock, Some(pages))
+        Self::new(true, snapshot, clock, pages)
     }
 
-    fn new(
-        is_bundle: bool,
-        snapshot: Option<Value>,
-        clock: Reading,
-        pages: Option<&'a AttemptPages>,
-    ) -> Self {
+    fn new(is_bundle: bool, snapshot: Option<Value>, clock: Reading, pages: &'a AttemptPages) -> Self {
         let directory = snapshot.as_ref().filter(|_| is_bundle).and_then(Descriptor::of);
         let root = directory.map(|directory| directory.root);
         let totals = Totals {
@@ -148,7 +142,7 @@ impl<'a> WorkingCopy<'a> {
             event_flags: EventFlags::from_bits(directory.map_or(0, |directory| directory.event_bits())),
             ..Totals::default()
         };
-        let limits = pages.map_or_else(PageLimits::default, |pages| pages.limits);
+        let limits = pages.limits;
         let len_max = limits.bundle_len_max();
         Self {
             procedure_limits: ProcedureLimits::NONE,
@@ -257,7 +251,7 @@ impl<'a> WorkingCopy<'a> {
     /// # Errors
     /// If the attempt has missed a page.
     pub fn finish(mut self) -> Result<Result<(Slot, Changes), CommandError>, Miss> {
-        if let Some(upload_effect) = self.tree.source().and_then(AttemptSource::upload_effect) {
+        if let Some(upload_effect) = self.tree.source().upload_effect() {
             upload_effect.set(self.effect().unwrap_or(Effect::Removal));
         }
         let written = self.write_last_directory();
