@@ -52,22 +52,12 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// The commands that database 0 has refused because it has quorum keys, each with how often.
-    #[must_use]
-    pub fn refused_commands(&self) -> Vec<(String, u64)> {
-        self.refusals_for(|reason| reason == RefusalReason::QuorumKeys)
-    }
-
     /// The number of refusals of commands that Redis would have run, by [label](RefusalReason::label).
     #[must_use]
     pub fn refusals(&self) -> Vec<(String, u64)> {
-        self.refusals_for(|_| true)
-    }
-
-    fn refusals_for(&self, is_wanted: impl Fn(RefusalReason) -> bool) -> Vec<(String, u64)> {
         let refused = lock(&self.refused);
-        let wanted = refused.iter().filter(|((reason, _), count)| **count > 0 && is_wanted(*reason));
-        wanted.map(|((reason, command), count)| (reason.label(command), *count)).collect()
+        let counted = refused.iter().filter(|(_, count)| **count > 0);
+        counted.map(|((reason, command), count)| (reason.label(command), *count)).collect()
     }
 
     /// Adds `count` refusals of a command, and returns the new total. Adding 0 creates the series, so that a monitor

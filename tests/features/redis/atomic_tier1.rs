@@ -239,7 +239,7 @@ async fn quorum_keys_count_what_they_refuse() {
     ];
     front_end.connect().await.check(&table).await;
     let counts = [("INCR", 2), ("RENAME", 1), ("SET NX", 1), ("WATCH", 1)];
-    assert_eq!(metrics.refused_commands(), counts.map(|(name, count)| (name.to_owned(), count)));
+    assert_eq!(metrics.refusals(), counts.map(|(name, count)| (name.to_owned(), count)));
 }
 
 #[tokio::test]
