@@ -85,16 +85,8 @@ impl BlockingPop {
         Command::parse(self.choose([["llen"; 2], ["zcard"; 2]]), &[]).expect("it takes no argument")
     }
 
-    /// The command that puts the elements of a pop back. A member that was added again keeps its new score.
-    ///
-    /// # Errors
-    /// If the elements are not the result of such a pop, or are too long for one command.
-    pub fn undo(&self, popped: &Items) -> Result<Command, ParseError> {
-        self.add(&last_first(popped))
-    }
-
-    /// Like [`undo`](Self::undo) for any number of elements, with commands that must run in their order. An element
-    /// that is too long for a command yields an error, and the others are not affected.
+    /// The commands that put the elements of a pop back, which must run in their order. A member that was added again
+    /// keeps its new score. An element that is too long for a command yields an error, and the others are not affected.
     #[must_use]
     pub fn undo_in_parts(&self, popped: &Items) -> Vec<Result<Command, ParseError>> {
         let words_per_element = if self.is_sorted { 2 } else { 1 };
