@@ -91,7 +91,7 @@ fn execute(args: &Args, is_at_prompt: bool) -> Exit {
     let mut out = Output::new(io::stdout().lock(), &args.common);
     match run(args, is_at_prompt, &mut out).and_then(|()| out.finish()) {
         Ok(()) => Exit::Success,
-        Err(failure) => out.failed(&failure, args.op.name()),
+        Err(failure) => out.failed(&failure, &args.op_name),
     }
 }
 

@@ -65,6 +65,9 @@ pub(crate) struct Args {
     pub(crate) common: Common,
     #[command(subcommand)]
     pub(crate) op: Op,
+    /// The name of the operation, as users type it.
+    #[arg(skip)]
+    pub(crate) op_name: String,
 }
 
 /// Options of all operations. Help lists them after the operation's own options.
@@ -319,7 +322,9 @@ impl Args {
         let words = cluster::split_names(words, &command());
         let mut matches =
             command().try_get_matches_from(words).map_err(escape_arguments).map_err(explain_db)?;
-        Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))
+        let op_name = matches.subcommand_name().unwrap_or_default().to_owned();
+        let args = Self::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))?;
+        Ok(Self { op_name, ..args })
     }
 
     /// Makes the checks that clap cannot make and that need no ring.
@@ -342,7 +347,7 @@ impl Args {
                 | Op::Bulk(BulkOp::Keys(_))
         );
         if raw && !has_raw {
-            return usage(format!("--raw does not apply to {}", self.op.name()));
+            return usage(format!("--raw does not apply to {}", self.op_name));
         }
         let shows_siblings = matches!(
             &self.op,
@@ -397,41 +402,6 @@ impl Op {
                 )
                 | Self::Inspect(InspectOp::Top)
         )
-    }
-
-    /// The name of the operation, as users type it.
-    pub(crate) fn name(&self) -> &'static str {
-        match self {
-            Self::Data(DataOp::Put { .. }) => "put",
-            Self::Data(DataOp::Get { .. }) => "get",
-            Self::Data(DataOp::Delete { .. }) => "delete",
-            Self::Data(DataOp::Cat { .. }) => "cat",
-            Self::Data(DataOp::Substr { .. }) => "substr",
-            Self::Data(DataOp::Find { .. }) => "find",
-            Self::Inspect(InspectOp::DumpRing) => "dump-ring",
-            Self::Inspect(InspectOp::Ring { .. }) => "ring",
-            Self::Inspect(InspectOp::Status { .. }) => "status",
-            Self::Inspect(InspectOp::Top) => "top",
-            Self::Inspect(InspectOp::Largest { .. }) => "largest",
-            Self::Inspect(InspectOp::Explain { .. }) => "explain",
-            Self::Bulk(BulkOp::Keys(_)) => "keys",
-            Self::Bulk(BulkOp::Export { .. }) => "export",
-            Self::Bulk(BulkOp::Import { .. }) => "import",
-            Self::Bulk(BulkOp::Backup { .. }) => "backup",
-            Self::Bulk(BulkOp::Verify { .. }) => "verify",
-            Self::Bulk(BulkOp::Restore(_)) => "restore",
-            Self::Item(_) => "item",
-            Self::Merging(MergingOp::Counter(_)) => "counter",
-            Self::Merging(MergingOp::Members(_)) => "members",
-            Self::Merging(MergingOp::Hash(_)) => "hash",
-            Self::Register(_) => "register",
-            Self::Watch(_) => "watch",
-            Self::Lock(_) => "lock",
-            Self::Bench(_) => "bench",
-            Self::Cluster(_) => "cluster",
-            Self::Manual(ManualOp::Completions { .. }) => "completions",
-            Self::Manual(ManualOp::Man { .. }) => "man",
-        }
     }
 }
 
@@ -531,7 +501,7 @@ mod tests {
             let common = &args.common;
             assert_eq!((common.n, common.w, common.r), (Some(4), Some(3), Some(2)), "{line}");
             assert_eq!((common.timeout, common.json), (Duration::from_secs(2), true), "{line}");
-            assert_eq!(args.op.name(), "put");
+            assert_eq!(args.op_name, "put");
         }
     }
 
@@ -633,7 +603,7 @@ mod tests {
             ("cluster zone 10.0.0.4 4000 a/b/c", "it must have 1 to 32 letters"),
             ("cluster status --dry-run", "--dry-run does not apply to status"),
         ] {
-            let error = parse(line).map(|args| args.op.name()).expect_err(line);
+            let error = parse(line).map(|args| args.op_name).expect_err(line);
             assert!(error.contains(part), "{line}: {error}");
         }
     }
