@@ -190,24 +190,12 @@ impl FrontEnd {
 }
 
 /// Serves HTTP clients on `listener` until `stop` is cancelled. Then it answers the requests that are in flight.
-pub async fn serve(listener: TcpListener, config: Config, stop: CancellationToken) {
-    serve_on(listener, Vec::new(), config, stop).await;
-}
-
-/// Like [`serve`], but shares the connections with other `threads`. Each has a runtime, which must run until this
-/// returns, and a client that was made on it.
-pub async fn serve_on(
-    listener: TcpListener,
-    threads: Vec<(Handle, Client)>,
-    config: Config,
-    stop: CancellationToken,
-) {
-    start(listener, threads, config, stop).await;
-}
-
-/// Builds the front end. The future is boxed, so that the front end is compiled here, and not in each crate that awaits
-/// it.
-fn start(
+///
+/// It shares the connections with other `threads`. Each has a runtime, which must run until the future ends, and a
+/// client that was made on it.
+///
+/// The future is boxed, so that the front end is compiled here, and not in each crate that awaits it.
+pub fn serve_on(
     listener: TcpListener,
     threads: Vec<(Handle, Client)>,
     config: Config,
