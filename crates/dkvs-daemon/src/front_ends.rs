@@ -11,13 +11,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use dkvs::register::Db0;
 use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
-use dkvs_auth::Keys;
 use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs_driver::register::PageMemory;
 use dkvs_metrics::Source;
 use dkvs_net::{Addresses, LocalServer};
 use dkvs_replica::WallClock;
-use dkvs_tls::Tls;
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -64,46 +62,32 @@ impl Protocol {
 }
 
 /// A server of this process.
+#[derive(Clone)]
 pub(crate) struct OwnServer {
     pub(crate) name: ServerName,
     pub(crate) address: SocketAddr,
     pub(crate) local: LocalServer,
     pub(crate) metrics: Arc<dyn Source>,
-    pub(crate) clocks: Clocks,
+    /// The cluster's time, as this server knows it. The two ends differ while two clocks disagree, and no third one
+    /// answers.
+    pub(crate) earliest_clock: WallClock,
+    pub(crate) latest_clock: WallClock,
     /// The addresses of the other servers, as this server knows them.
     pub(crate) addresses: Addresses,
-}
-
-/// The cluster's time, as a server knows it. The two ends differ while two clocks disagree, and no third one answers.
-#[derive(Clone)]
-pub(crate) struct Clocks {
-    pub(crate) earliest: WallClock,
-    pub(crate) latest: WallClock,
 }
 
 /// What a front end needs to start.
 #[derive(Clone)]
 struct Setup {
-    /// The addresses of the servers in this process.
-    servers: Vec<(ServerName, SocketAddr)>,
-    addresses: Option<Addresses>,
+    /// The servers in this process. There is at least one.
+    servers: Vec<OwnServer>,
+    settings: Arc<Settings>,
     client: ClientConfig,
-    /// The keys that verify clients' credentials.
-    credentials: Keys,
-    tls: Option<Tls>,
-    local: Vec<(ServerName, LocalServer)>,
-    /// The cluster's clock, for the timestamps of changes to registers. Servers would refuse changes dated by a machine
-    /// whose own clock is far ahead.
-    clocks: Option<Clocks>,
-    metrics: Vec<(ServerName, Arc<dyn Source>)>,
     /// The metrics of the Redis front end, and of the queue in front of stderr.
     other_metrics: Vec<Arc<dyn Source>>,
     redis: dkvs_redis::Config,
-    page_cache_bytes: usize,
     /// The configuration of each thread's read cache.
     read_cache: ReadCacheConfig,
-    http_hosts: Vec<String>,
-    http_connections_max: usize,
 }
 
 impl Setup {
@@ -115,21 +99,24 @@ impl Setup {
         others: Vec<(Handle, Client)>,
         stop: CancellationToken,
     ) {
+        let settings = self.settings;
         match protocol {
             Protocol::Redis => {
-                client.driver().set_page_memory(PageMemory::with_cache_of(self.page_cache_bytes));
+                client
+                    .driver()
+                    .set_page_memory(PageMemory::with_cache_of(settings.shares.front_end_page_bytes));
                 dkvs_redis::serve_on(listener, client, others, self.redis, stop).await;
             }
             Protocol::Http => {
                 let config = dkvs_http::Config {
                     client,
-                    servers: self.metrics,
+                    servers: self.servers.into_iter().map(|server| (server.name, server.metrics)).collect(),
                     front_ends: self.other_metrics,
-                    hosts: self.http_hosts,
+                    hosts: settings.config.http_hosts.clone(),
                     value_len_max: self.client.value_len_max,
-                    credentials: self.credentials,
-                    tls: self.tls,
-                    connections_max: self.http_connections_max,
+                    credentials: settings.keys().clone(),
+                    tls: settings.tls.clone(),
+                    connections_max: settings.connections.http,
                 };
                 dkvs_http::serve_on(listener, others, config, stop).await;
             }
@@ -139,15 +126,16 @@ impl Setup {
     /// A client for the current thread.
     async fn client(self) -> anyhow::Result<Client> {
         let client = self.connect().await?;
-        if let Some(addresses) = &self.addresses {
-            client.driver().share_addresses(addresses, &self.servers);
-        }
+        let first = self.servers[0].clone();
+        let own = Vec::from_iter(self.servers.iter().map(|it| (it.name.clone(), reachable(it.address))));
+        client.driver().share_addresses(&first.addresses, &own);
         client.driver().enable_read_cache(self.read_cache);
-        client.driver().link_locally(self.local).await;
-        if let Some(Clocks { earliest, latest }) = self.clocks {
-            client.driver().set_wall_clock(latest);
-            client.driver().set_earliest_clock(earliest);
-        }
+        let local = self.servers.into_iter().map(|server| (server.name, server.local)).collect();
+        client.driver().link_locally(local).await;
+        // Changes to registers get their timestamps from the cluster's clock. Servers would refuse changes dated by a
+        // machine whose own clock is far ahead.
+        client.driver().set_wall_clock(first.latest_clock);
+        client.driver().set_earliest_clock(first.earliest_clock);
         Ok(client)
     }
 
@@ -155,13 +143,13 @@ impl Setup {
     /// longer than a request's timeout.
     async fn connect(&self) -> anyhow::Result<Client> {
         let start = Instant::now();
-        let seeds: Vec<_> = self.servers.iter().map(|(_, address)| address.to_string()).collect();
+        let seeds: Vec<_> = self.servers.iter().map(|server| reachable(server.address).to_string()).collect();
         loop {
             match Client::connect_with(&seeds.join(","), self.client.clone()).await {
                 // A server whose disk is not the one that its cluster expects reports no ring. Its front ends must
                 // still start, to report its health and refuse requests with its reason.
                 Err(dkvs::Error::Unavailable(_)) if self.has_only_wrong_disks() => {
-                    let (name, _) = self.local.first().context("a process has a server")?;
+                    let name = &self.servers[0].name;
                     return Ok(Client::with_servers(alone(name)?, self.client.clone()).await?);
                 }
                 Err(dkvs::Error::Unavailable(_)) if start.elapsed() < CONNECT_TIME_MAX => {
@@ -174,20 +162,20 @@ impl Setup {
 
     fn has_only_wrong_disks(&self) -> bool {
         let wrong = [HealthState::OlderCopy, HealthState::OtherDisk, HealthState::OtherCluster];
-        self.metrics
+        self.servers
             .iter()
-            .all(|(_, server)| server.health().is_some_and(|health| wrong.contains(&health.state)))
+            .all(|server| server.metrics.health().is_some_and(|health| wrong.contains(&health.state)))
     }
 
     fn hint(&self, protocol: Protocol, address: SocketAddr) -> String {
         let ip = address.ip();
         let port = address.port();
-        let is_encrypted = self.tls.is_some();
+        let is_encrypted = self.settings.tls.is_some();
         match protocol {
             Protocol::Redis => {
                 let (scheme, tls) =
                     if is_encrypted { ("rediss", " --tls --cacert ca.crt") } else { ("redis", "") };
-                let password = if self.credentials.is_open() { "" } else { " -a CREDENTIAL" };
+                let password = if self.settings.keys().is_open() { "" } else { " -a CREDENTIAL" };
                 // The banner recommends a bundle, because most applications count, lock or run scripts, which a bundle
                 // handles as Redis does.
                 let (path, flag, advice) = match self.redis.db0 {
@@ -250,12 +238,7 @@ impl Ports {
     ) -> anyhow::Result<FrontEnds> {
         let has_redis = self.has(Protocol::Redis);
         let Self { listeners, is_local } = self;
-        let local = servers.iter().map(|server| (server.name.clone(), server.local.clone())).collect();
-        let metrics = servers.iter().map(|server| (server.name.clone(), server.metrics.clone())).collect();
-        let clocks = servers.first().map(|server| server.clocks.clone());
-        let addresses = servers.first().map(|server| server.addresses.clone());
         settings.redis_inbox.watch(servers.iter().map(|server| server.metrics.clone()).collect());
-        let servers = servers.iter().map(|server| (server.name.clone(), reachable(server.address))).collect();
         let endpoint = EndpointConfig {
             keys: settings.front_end_keys(),
             outgoing_streams_max: (settings.connections.outgoing / threads).max(1),
@@ -271,20 +254,12 @@ impl Ports {
         let read_cache_count = (threads * listeners.len()).max(1);
         read_cache.len_max = read_cache.len_max.min(settings.shares.read_cache_bytes / read_cache_count);
         let setup = Setup {
-            servers,
-            addresses,
+            servers: servers.to_vec(),
+            settings: Arc::new(settings.clone()),
             client: ClientConfig { value_len_max, endpoint, ..ClientConfig::default() },
-            credentials: settings.keys().clone(),
-            tls: settings.tls.clone(),
-            local,
-            clocks,
-            metrics,
             other_metrics,
             redis,
-            page_cache_bytes: settings.shares.front_end_page_bytes,
             read_cache,
-            http_hosts: settings.config.http_hosts.clone(),
-            http_connections_max: settings.connections.http,
         };
         let mut front_ends = FrontEnds(Vec::new());
         for (protocol, listener) in listeners {

@@ -19,7 +19,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use crate::advice::{store_advice, with_advice, with_migration_advice, with_store_advice};
 use crate::banner::Banner;
 use crate::config::millis;
-use crate::front_ends::{Clocks, FrontEnds, OwnServer};
+use crate::front_ends::{FrontEnds, OwnServer};
 use crate::notify;
 use crate::reload::Reload;
 use crate::signals::{Asked, Signals};
@@ -178,7 +178,8 @@ impl Running {
             address: self.local_addr(),
             local: self.server.local().clone(),
             metrics: self.server.metrics().clone(),
-            clocks: Clocks { latest: self.server.cluster_clock(), earliest: self.server.earliest_clock() },
+            earliest_clock: self.server.earliest_clock(),
+            latest_clock: self.server.cluster_clock(),
             addresses: self.addresses.clone(),
         }
     }
