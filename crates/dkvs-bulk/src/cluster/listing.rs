@@ -81,7 +81,7 @@ impl Cluster {
 
     /// The bundles that have a key.
     pub(crate) async fn bundles_in_use(&self) -> Result<Vec<u8>, Error> {
-        if !self.supports_bundles() {
+        if !self.client.has_registers() {
             return Ok(Vec::new());
         }
         let counts = try_join_all(BUNDLES.map(|db| self.bundle_key_count(db))).await?;

@@ -81,14 +81,9 @@ impl Cluster {
         self.retry(|| Client::from(self.client.driver().with_collections()).get(key.clone())).await
     }
 
-    /// Whether the cluster can have bundles. The view must be fresh.
-    pub(crate) fn supports_bundles(&self) -> bool {
-        self.client.has_registers()
-    }
-
     /// Fails if the cluster cannot have bundles. A cluster that has just started gets a moment to enable them.
     pub(crate) async fn require_bundles(&self) -> Result<(), Error> {
-        if !self.supports_bundles() {
+        if !self.client.has_registers() {
             self.client.driver().bundle(BUNDLES.start).open().await?;
         }
         Ok(())

@@ -151,7 +151,7 @@ impl Export {
             registers_left_out: self.registers_left_out,
             may_lack_keys: self.is_of_server || quorum.is_ok_and(|it| it.r() + it.w() <= it.n()),
             with_items: self.cluster.client.has_registers(),
-            with_bundles: !self.registers_left_out && self.cluster.supports_bundles(),
+            with_bundles: !self.registers_left_out && self.cluster.client.has_registers(),
             ..header
         }
     }
