@@ -13,7 +13,7 @@ use dkvs_cluster::{HostError, Hosted, ReplicaError, ServerConfig};
 use dkvs_core::membership::view::View;
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{Addresses, Bound};
-use dkvs_storage::{AnyStore, DataDir, DataDirError, DiskConfig, DiskStore, MemoryStore, Start, Store};
+use dkvs_storage::{DataDir, DataDirError, DiskConfig, DiskStore, DynStore, MemoryStore, Start, Store};
 use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::advice::{store_advice, with_advice, with_migration_advice, with_store_advice};
@@ -134,8 +134,8 @@ impl Running {
             anyhow!("cannot start on {}: {error}{advice}", config.data_dir)
         };
         let (dir, store, start) = match data {
-            Data::Disk { dir, store, start } => (Some(dir), AnyStore::Disk(store), start),
-            Data::Memory => (None, AnyStore::Memory(MemoryStore::new()), Start::New),
+            Data::Disk { dir, store, start } => (Some(dir), DynStore::from(store), start),
+            Data::Memory => (None, DynStore::from(MemoryStore::new()), Start::New),
         };
         // `mark_running` records that this directory is the original, and not a copy that may lack Paxos votes. A copy
         // gets that mark only after the server has stored that it started from a copy, so a crash in between cannot

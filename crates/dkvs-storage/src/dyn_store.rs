@@ -3,6 +3,7 @@
 //! The type erasure costs an allocation for each commit, and three for each read that leaves the server's thread.
 
 use std::any::Any;
+use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use bytes::Bytes;
 
 use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage};
 
-/// A [`Store`] whose type is chosen at run time.
+/// A [`Store`] whose type is chosen at run time. It has the same methods.
 pub struct DynStore(Box<dyn BoxedStore>);
 
 type Pending<'a, A> = Pin<Box<dyn Future<Output = Result<A, StoreError>> + Send + 'a>>;
@@ -20,7 +21,7 @@ type ErasedRead = Box<dyn FnOnce(&dyn Contents) -> Result<ErasedResult, StoreErr
 type ErasedResult = Box<dyn Any + Send>;
 
 /// [`Store`] with boxed futures and closures, as a trait object needs them.
-trait BoxedStore: Send + Sync {
+pub trait BoxedStore: Send + Sync {
     fn read(&self, reading: ErasedRead) -> Pending<'_, ErasedResult>;
     fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>>;
     fn commit(&self, batch: Batch, durability: Durability) -> Pending<'_, ()>;
@@ -33,9 +34,8 @@ trait BoxedStore: Send + Sync {
     fn close(&self) -> Pending<'_, ()>;
 }
 
-impl DynStore {
-    /// Boxes `store`.
-    pub fn new(store: impl Store) -> Self {
+impl<T: Store> From<T> for DynStore {
+    fn from(store: T) -> Self {
         Self(Box::new(store))
     }
 }
@@ -46,8 +46,12 @@ impl std::fmt::Debug for DynStore {
     }
 }
 
-impl Store for DynStore {
-    async fn read<A, F>(&self, reading: F) -> Result<A, StoreError>
+impl DynStore {
+    /// See [`Store::read`].
+    ///
+    /// # Errors
+    /// When the store or `reading` fails.
+    pub async fn read<A, F>(&self, reading: F) -> Result<A, StoreError>
     where
         A: Send + 'static,
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
@@ -56,45 +60,13 @@ impl Store for DynStore {
         let found = self.0.read(reading).await?;
         Ok(*found.downcast().expect("a read returns what its closure has returned"))
     }
+}
 
-    fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>> {
-        self.0.get_now(keyspace, key)
-    }
+impl Deref for DynStore {
+    type Target = dyn BoxedStore;
 
-    fn commit(
-        &self,
-        batch: Batch,
-        durability: Durability,
-    ) -> impl Future<Output = Result<(), StoreError>> + Send {
-        self.0.commit(batch, durability)
-    }
-
-    fn poisoned(&self) -> Option<Arc<str>> {
-        self.0.poisoned()
-    }
-
-    fn stalled_by(&self) -> Option<StoreError> {
-        self.0.stalled_by()
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        self.0.free_bytes()
-    }
-
-    fn capacity_bytes(&self) -> Option<u64> {
-        self.0.capacity_bytes()
-    }
-
-    fn gets_per_disk_read(&self) -> usize {
-        self.0.gets_per_disk_read()
-    }
-
-    fn usage(&self) -> Option<&Arc<Usage>> {
-        self.0.usage()
-    }
-
-    fn close(&self) -> impl Future<Output = Result<(), StoreError>> + Send {
-        self.0.close()
+    fn deref(&self) -> &Self::Target {
+        &*self.0
     }
 }
 

@@ -37,8 +37,6 @@ mod key_range;
 
 mod memory;
 
-mod any;
-
 mod dyn_store;
 
 mod usage;
@@ -97,7 +95,6 @@ mod crash_tests;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;
 
-pub use any::AnyStore;
 pub use batch::{Batch, KEY_LEN_MAX, VALUE_LEN_MAX};
 pub use contents::DiskContents;
 pub use data_dir::{DataDir, DataDirError, FORMAT_VERSION, Start, make_private};

@@ -31,7 +31,7 @@ async fn open(store: &Arc<DiskStore>, is_original: bool) -> Rc<Replica> {
         is_original,
     };
     let clock = Rc::new(Clock::new(Arc::new(|| 1_000), 1_000));
-    Replica::open(DynStore::new(store.clone()), Start::Unclean, config, clock, StdRng::seed_from_u64(1))
+    Replica::open(DynStore::from(store.clone()), Start::Unclean, config, clock, StdRng::seed_from_u64(1))
         .await
         .unwrap()
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_net::{LocalServer, Socket};
 use dkvs_replica::{ReplicaError, WallClock};
-use dkvs_storage::{Start, Store, StoreError};
+use dkvs_storage::{DynStore, Start, StoreError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local};
 
@@ -55,7 +55,7 @@ impl Hosted {
     /// When the thread or the socket cannot be created, or the server cannot start on its data.
     pub async fn start<S: Socket>(
         open: impl FnOnce() -> io::Result<S> + Send + 'static,
-        store: impl Store,
+        store: impl Into<DynStore> + Send + 'static,
         start: Start,
         initial: Vec<(Bytes, Bytes)>,
         config: ServerConfig,

@@ -14,7 +14,7 @@ use dkvs_net::{DynSocket, Socket};
 use dkvs_proto::message::register::Voting;
 use dkvs_replica::membership::{Notes, Views};
 use dkvs_replica::{Replica, ReplicaError, WallClock};
-use dkvs_storage::{DynStore, Start, Store, StoreError};
+use dkvs_storage::{DynStore, Start, StoreError};
 use futures::FutureExt;
 use futures::future::LocalBoxFuture;
 use rand::rngs::StdRng;
@@ -75,12 +75,12 @@ impl Server {
     /// When the store cannot be read or written, or its view is invalid or needs a newer protocol.
     pub fn start(
         socket: impl Socket,
-        store: impl Store,
+        store: impl Into<DynStore>,
         start: Start,
         initial: Vec<(Bytes, Bytes)>,
         config: ServerConfig,
     ) -> LocalBoxFuture<'static, Result<Self, ReplicaError>> {
-        Box::pin(Self::assemble(DynSocket::new(socket), DynStore::new(store), start, initial, config))
+        Box::pin(Self::assemble(DynSocket::new(socket), store.into(), start, initial, config))
     }
 
     async fn assemble(

@@ -11,7 +11,7 @@ use std::time::Duration;
 use dkvs_core::causal::entry::Entry;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::replica::Cause;
-use dkvs_storage::{Store, Usage};
+use dkvs_storage::Usage;
 use tokio::time::Instant;
 
 use super::{Replica, ReplicaError, ReplicaState};

@@ -85,7 +85,7 @@ use dkvs_core::merkle::{EntryHash, Node, PartitionSet};
 use dkvs_core::ring::position::Partition;
 use dkvs_core::tombstone_gc::Watches;
 use dkvs_metrics::{Budget, Gauge, Level};
-use dkvs_storage::{Batch, Contents, Durability, DynStore, Keyspace, ScanLimit, Start, Store, StoreError};
+use dkvs_storage::{Batch, Contents, Durability, DynStore, Keyspace, ScanLimit, Start, StoreError};
 use rand::RngExt;
 use rand::rngs::StdRng;
 use tokio::sync::{Notify, Semaphore};

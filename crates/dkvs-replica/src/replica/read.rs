@@ -12,7 +12,7 @@ use dkvs_core::causal::record::Record;
 use dkvs_metrics::Permit;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::barrier::{ChangeCursor, KeyHash};
-use dkvs_storage::{Contents, Store, StoreError};
+use dkvs_storage::{Contents, StoreError};
 use tokio::sync::oneshot;
 
 use super::cache::CacheKey;

@@ -4,7 +4,6 @@
 //! read](super::loading), as does one that finds corruption.
 
 use bytes::Bytes;
-use dkvs_storage::Store;
 
 use super::Replica;
 use crate::disk::entry::Stored;

@@ -3,7 +3,7 @@
 use std::rc::{Rc, Weak};
 
 use dkvs_net::others_first;
-use dkvs_storage::{Batch, Durability, Keyspace, Store, StoreError};
+use dkvs_storage::{Batch, Durability, Keyspace, StoreError};
 use tokio::sync::oneshot;
 use tokio::task::yield_now;
 

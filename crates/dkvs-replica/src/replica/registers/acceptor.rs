@@ -26,7 +26,6 @@ use dkvs_proto::message::register::{Purpose, RegisterReport, Voted, Voting};
 use dkvs_proto::message::{Durability, Refusal};
 use dkvs_proto::page::total_len;
 use dkvs_proto::register::{Accepted, Head};
-use dkvs_storage::Store;
 
 use super::Registers;
 use crate::kind::RecordKind;

@@ -132,7 +132,7 @@ pub(crate) async fn open_with(disk: &Disk, change: impl FnOnce(&mut ReplicaConfi
     let clock = Rc::new(Clock::new(Arc::new(|| 1_000), 1_000));
     let random = StdRng::seed_from_u64(SEED.replace(SEED.get() + 1));
     let replica =
-        Replica::open(DynStore::new(store), start, config, clock, random).await.expect("a disk in order");
+        Replica::open(DynStore::from(store), start, config, clock, random).await.expect("a disk in order");
     let commits = spawn_local(replica.clone().commit_changes()).abort_handle();
     Life { replica, start, commits }
 }

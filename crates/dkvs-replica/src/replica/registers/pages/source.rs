@@ -6,7 +6,7 @@ use std::cell::{Cell, LazyCell, RefCell};
 use bytes::Bytes;
 use dkvs_commands::tree::{PageCache, PageSource};
 use dkvs_proto::page::{Page, PageId};
-use dkvs_storage::{Keyspace, Store};
+use dkvs_storage::Keyspace;
 
 use super::permits::PagePermit;
 use crate::disk::collection::{PageKeys, verified};
