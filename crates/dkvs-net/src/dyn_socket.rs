@@ -2,7 +2,6 @@
 //!
 //! The type erasure costs a virtual call for each system call, and an allocation for each wait and each TCP connection.
 
-use std::any::Any;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,18 +11,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use crate::socket::{EachDatagram, Socket};
 
 /// A [`Socket`] whose type is chosen at run time.
-pub struct DynSocket(Box<dyn BoxedSocket>);
+pub struct DynSocket(pub(crate) Box<dyn BoxedSocket>);
 
 /// A TCP connection of a [`DynSocket`].
 pub(crate) type DynStream = Box<dyn Connection>;
 
 /// What [`Socket::Stream`] requires, as one trait.
-pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
 /// [`Socket`] with boxed futures and connections, as a trait object needs them.
-trait BoxedSocket: Send + Sync {
+pub(crate) trait BoxedSocket: Send + Sync {
     fn local_addr(&self) -> SocketAddr;
     fn send_from(
         &self,
@@ -38,62 +37,15 @@ trait BoxedSocket: Send + Sync {
     fn accept(&self) -> BoxFuture<'_, io::Result<(DynStream, SocketAddr)>>;
 }
 
-impl DynSocket {
-    /// Boxes `socket`, unless it is a `DynSocket` already.
-    pub fn new<S: Socket>(socket: S) -> Self {
-        let socket: Box<dyn Any> = Box::new(socket);
-        match socket.downcast::<Self>() {
-            Ok(boxed) => *boxed,
-            Err(socket) => Self(socket.downcast::<S>().expect("it was an S when it was boxed")),
-        }
+impl<S: Socket> From<S> for DynSocket {
+    fn from(socket: S) -> Self {
+        Self(Box::new(socket))
     }
 }
 
 impl std::fmt::Debug for DynSocket {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "DynSocket({})", self.0.local_addr())
-    }
-}
-
-impl Socket for DynSocket {
-    type Stream = DynStream;
-
-    fn local_addr(&self) -> SocketAddr {
-        self.0.local_addr()
-    }
-
-    fn send(&self, to: SocketAddr, bytes: &[u8], segment_len: usize) -> io::Result<()> {
-        self.0.send_from(None, to, bytes, segment_len)
-    }
-
-    fn send_from(
-        &self,
-        local: Option<IpAddr>,
-        to: SocketAddr,
-        bytes: &[u8],
-        segment_len: usize,
-    ) -> io::Result<()> {
-        self.0.send_from(local, to, bytes, segment_len)
-    }
-
-    fn readable(&self) -> impl Future<Output = io::Result<()>> + Send {
-        self.0.readable()
-    }
-
-    fn try_recv(&self, each: &mut dyn FnMut(SocketAddr, &mut [u8])) -> io::Result<()> {
-        self.0.try_recv_at(&mut |from, _, datagram| each(from, datagram))
-    }
-
-    fn try_recv_at(&self, each: &mut EachDatagram<'_>) -> io::Result<()> {
-        self.0.try_recv_at(each)
-    }
-
-    fn connect(&self, to: SocketAddr) -> impl Future<Output = io::Result<DynStream>> + Send {
-        self.0.connect(to)
-    }
-
-    fn accept(&self) -> impl Future<Output = io::Result<(DynStream, SocketAddr)>> + Send {
-        self.0.accept()
     }
 }
 

@@ -26,10 +26,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::EndpointConfig;
 use crate::counters::Counters;
-use crate::dyn_socket::{DynSocket, DynStream};
+use crate::dyn_socket::{BoxedSocket, DynStream};
 use crate::lock;
 use crate::seal::stream::SealedStream;
-use crate::socket::Socket;
 use crate::tcp::pool::{IdleStreams, StreamPermits};
 use crate::udp::datagrams::{Datagrams, Leaving, Requests, Taken};
 use crate::udp::path_mtu::exceeds_mtu;
@@ -52,7 +51,7 @@ const BUFFERS_MAX: usize = 128;
 
 /// The state of a port, shared by all its handles.
 pub(crate) struct Shared {
-    pub(crate) socket: DynSocket,
+    pub(crate) socket: Box<dyn BoxedSocket>,
     pub(crate) config: EndpointConfig,
     pub(crate) counters: Arc<Counters>,
     pub(crate) datagrams: Mutex<Datagrams>,

@@ -80,7 +80,7 @@ impl Server {
         initial: Vec<(Bytes, Bytes)>,
         config: ServerConfig,
     ) -> LocalBoxFuture<'static, Result<Self, ReplicaError>> {
-        Box::pin(Self::assemble(DynSocket::new(socket), store.into(), start, initial, config))
+        Box::pin(Self::assemble(socket.into(), store.into(), start, initial, config))
     }
 
     async fn assemble(

@@ -35,7 +35,7 @@ impl Driver {
             let ring = Ring::of(&view).map_err(|error| unusable(error.to_string()))?;
             let (addresses, port) = reach(ring.servers()).await?;
             let driver =
-                Self::new(DynSocket::new(port), Snapshot::from_report(ring, addresses, &report), config)?;
+                Self::new(DynSocket::from(port), Snapshot::from_report(ring, addresses, &report), config)?;
             if may_be_far {
                 driver.measure_distances().await;
             }
@@ -96,6 +96,6 @@ async fn ask(server: &ServerName, config: &ClientConfig, deadline: Instant) -> R
     let failed = |reason: &dyn ToString| OwnerReport::Failed(reason.to_string().into());
     let to = resolve(&server.host().to_string(), server.port()).await.map_err(|error| failed(&error))?;
     let port = Port::for_calls(&[to]).map_err(|error| failed(&error))?;
-    let (endpoint, _) = endpoint(DynSocket::new(port), config).map_err(|error| failed(&error))?;
+    let (endpoint, _) = endpoint(DynSocket::from(port), config).map_err(|error| failed(&error))?;
     ring_in(call_admin_at(&endpoint, to, AdminRequest::Ring, false, CallOptions::until(deadline)).await)
 }

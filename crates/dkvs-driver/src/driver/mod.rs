@@ -124,7 +124,7 @@ impl Driver {
             return Err(Error::Usage(format!("{given} addresses for a ring of {servers} servers")));
         }
         let snapshot = Snapshot::new(ring, addresses, defaults);
-        Self::new(DynSocket::new(socket), snapshot, config)
+        Self::new(DynSocket::from(socket), snapshot, config)
     }
 
     /// A clone with another default scope.

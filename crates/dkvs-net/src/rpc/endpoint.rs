@@ -22,25 +22,24 @@ use crate::packer::Capacity;
 use crate::rpc::client::in_flight::Peers;
 use crate::rpc::lease::ExpiryClock;
 use crate::seal::channels::Channels;
-use crate::socket::Socket;
 use crate::tcp::pool::{IdleStreams, StreamPermits};
 use crate::udp::datagrams::Datagrams;
 use crate::udp::outbox::Outbox;
 
 /// One port. Clones share it; it closes when the last is dropped, or by [`Endpoint::abort`].
-pub struct Endpoint<S: Socket = DynSocket> {
+pub struct Endpoint<S = DynSocket> {
     pub(crate) shared: Arc<Shared>,
     _open: Arc<Open>,
     socket: PhantomData<fn() -> S>,
 }
 
-impl<S: Socket> Clone for Endpoint<S> {
+impl<S> Clone for Endpoint<S> {
     fn clone(&self) -> Self {
         Self { shared: self.shared.clone(), _open: self._open.clone(), socket: PhantomData }
     }
 }
 
-impl<S: Socket> std::fmt::Debug for Endpoint<S> {
+impl<S> std::fmt::Debug for Endpoint<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Endpoint({})", self.local_addr())
     }
@@ -55,18 +54,18 @@ impl Drop for Open {
     }
 }
 
-impl<S: Socket> Endpoint<S> {
+impl<S: Into<DynSocket>> Endpoint<S> {
     /// A client-only endpoint. Its event loop is a task on the current runtime; if that shuts down, all calls end as
     /// [closed](crate::CallError::Closed). `seed` determines the random id by which servers know this endpoint, and the
     /// jitter, and must be unpredictable.
     ///
     /// Must be called within a Tokio runtime.
     pub fn start(socket: S, config: EndpointConfig, seed: u64) -> Self {
-        Endpoint::for_calls(DynSocket::new(socket), config, seed).retype()
+        Endpoint::for_calls(socket.into(), config, seed).retype()
     }
 
     /// Changes the endpoint's type parameter, which only names a type of socket.
-    pub(crate) fn retype<T: Socket>(self) -> Endpoint<T> {
+    pub(crate) fn retype<T>(self) -> Endpoint<T> {
         Endpoint { shared: self.shared, _open: self._open, socket: PhantomData }
     }
 
@@ -130,7 +129,7 @@ impl<S: Socket> Endpoint<S> {
     /// Opens a TCP connection to `to`, and closes it. A pooled connection would not reveal a new firewall rule.
     ///
     /// # Errors
-    /// Fails like [`Socket::connect`].
+    /// Fails like [`Socket::connect`](crate::Socket::connect).
     pub async fn probe_tcp(&self, to: SocketAddr) -> std::io::Result<()> {
         self.shared.socket.connect(to).await.map(drop)
     }
@@ -203,7 +202,7 @@ impl Endpoint {
             closed: CancellationToken::new(),
             local: std::sync::OnceLock::new(),
             runtime: Handle::current(),
-            socket,
+            socket: socket.0,
             config,
         });
         Self { _open: Arc::new(Open(shared.clone())), shared, socket: PhantomData }

@@ -49,7 +49,6 @@ use crate::dyn_socket::DynSocket;
 use crate::event_loop::Shared;
 use crate::link::local::Said;
 use crate::rpc::endpoint::Endpoint;
-use crate::socket::Socket;
 use crate::udp::datagrams::Datagrams;
 
 /// Initial capacity for a request's body in bytes, so that most need no reallocation.
@@ -114,7 +113,7 @@ impl Copies {
     }
 }
 
-impl<S: Socket> Endpoint<S> {
+impl<S> Endpoint<S> {
     /// Sends a request by UDP if it fits a datagram and by TCP otherwise, and waits for the answer.
     ///
     /// # Errors
@@ -243,7 +242,7 @@ impl Body {
 ///
 /// Most calls take one datagram each way, so this future holds only that state. The slow path is boxed.
 #[must_use = "a call begins when it is awaited"]
-pub struct Calling<S: Socket = DynSocket> {
+pub struct Calling<S = DynSocket> {
     question: Question,
     stage: Stage,
     socket: PhantomData<fn() -> S>,
@@ -254,7 +253,7 @@ enum Stage {
     Long(BoxFuture<'static, Result<Answered, CallError>>),
 }
 
-impl<S: Socket> Calling<S> {
+impl<S> Calling<S> {
     /// Says whether the caller could ask another server. If so, [`CallOptions::silence`] also applies after a sign of
     /// life, and while the call is on TCP. For a put it applies only until the whole request is sent, because the
     /// server may then start it at any time up to the deadline.
@@ -293,13 +292,13 @@ impl<S: Socket> Calling<S> {
     }
 }
 
-impl<S: Socket> std::fmt::Debug for Calling<S> {
+impl<S> std::fmt::Debug for Calling<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Calling({:?})", self.question.kind)
     }
 }
 
-impl<S: Socket> Future for Calling<S> {
+impl<S> Future for Calling<S> {
     type Output = Result<Answered, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

@@ -23,7 +23,6 @@ use crate::dyn_socket::DynStream;
 use crate::event_loop::Shared;
 use crate::seal::channels::ChannelInfo;
 use crate::seal::stream::{self, SealedStream};
-use crate::socket::Socket;
 use crate::tcp::connections::SHIELD_MAX;
 use crate::tcp::framing::{FramePrefix, malformed, read_answer_body, read_head, write_request_head};
 use crate::tcp::pool::Purpose;

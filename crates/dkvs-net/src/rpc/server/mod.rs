@@ -48,7 +48,6 @@ use crate::link::local::{LocalCaller, LocalServer};
 use crate::rpc::endpoint::Endpoint;
 use crate::rpc::lease::{ExpiryClock, Lease};
 use crate::seal::channels::Sender;
-use crate::socket::Socket;
 use crate::tcp::connections::StreamPermits;
 use crate::udp::datagrams::Requests;
 
@@ -109,7 +108,7 @@ struct Taken {
 }
 
 /// Serves requests on a port, and calls from it.
-pub struct Server<S: Socket, V> {
+pub struct Server<S, V> {
     endpoint: Endpoint<S>,
     service: Rc<V>,
     serving: Rc<Serving>,
@@ -135,19 +134,19 @@ struct Serving {
     all_served: Notify,
 }
 
-impl<S: Socket, V> Clone for Server<S, V> {
+impl<S, V> Clone for Server<S, V> {
     fn clone(&self) -> Self {
         Self { endpoint: self.endpoint.clone(), service: self.service.clone(), serving: self.serving.clone() }
     }
 }
 
-impl<S: Socket, V> std::fmt::Debug for Server<S, V> {
+impl<S, V> std::fmt::Debug for Server<S, V> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Server({})", self.endpoint.local_addr())
     }
 }
 
-impl<S: Socket, V: Service> Server<S, V> {
+impl<S: Into<DynSocket>, V: Service> Server<S, V> {
     /// A server that is idle until [`Server::run`]. `service` gets the endpoint for calls to other servers. `seed`
     /// determines the session, the lease clock and the jitter, and must be unpredictable.
     pub fn new(
@@ -158,7 +157,7 @@ impl<S: Socket, V: Service> Server<S, V> {
     ) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let clock = ExpiryClock::new(random.next_u64());
-        let endpoint = Endpoint::new(DynSocket::new(socket), config, random.next_u64(), Some(clock)).retype();
+        let endpoint = Endpoint::new(socket.into(), config, random.next_u64(), Some(clock)).retype();
         let config = &endpoint.shared.config;
         let (local, callers) = mpsc::unbounded_channel();
         let serving = Serving {

@@ -23,7 +23,6 @@ use crate::link::wire::{LINK_INDEX, Wire};
 use crate::rpc::client::tcp::WORKING_PAUSE;
 use crate::seal::channels::{Greeted, Sender};
 use crate::seal::stream::{SealedStream, read_hello};
-use crate::socket::Socket;
 use crate::tcp::connections::{Awaited, StreamPermit};
 use crate::tcp::framing::{BODY_CHUNK_LEN, FramePrefix, malformed, read_head, write_answer};
 use crate::udp::datagrams::Datagrams;

@@ -11,10 +11,9 @@ use super::{Body, Gone, Leaving, LinkId};
 use crate::event_loop::Shared;
 use crate::link::local::{LocalCaller, LocalRequest, LocalServer, Reply};
 use crate::rpc::endpoint::Endpoint;
-use crate::socket::Socket;
 use crate::udp::datagrams::Datagrams;
 
-impl<S: Socket> Endpoint<S> {
+impl<S> Endpoint<S> {
     /// Routes the calls to each given address to a server of this process, without the network. Such calls have the
     /// same leases, limits and errors as others, and the role of this endpoint's credential.
     ///

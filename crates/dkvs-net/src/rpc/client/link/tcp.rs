@@ -21,7 +21,6 @@ use crate::link::wire::{LINK_INDEX, PROGRESS_LEN_MIN, Wire};
 use crate::rpc::lease::{KnownClock, expires};
 use crate::seal::channels::ChannelInfo;
 use crate::seal::stream;
-use crate::socket::Socket;
 use crate::tcp::framing::malformed;
 use crate::udp::datagrams::Datagrams;
 

@@ -12,7 +12,6 @@ use super::{OnLink, Served};
 use crate::link::local::{LocalCaller, LocalRequest};
 use crate::rpc::server::responder::Caller;
 use crate::rpc::server::{Service, Serving, Taken};
-use crate::socket::Socket;
 
 /// Serves callers until the port is closed.
 pub(in crate::rpc::server) async fn accept<V: Service>(
