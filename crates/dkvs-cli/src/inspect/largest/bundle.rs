@@ -20,7 +20,6 @@ use crate::output::{Format, Output};
 struct Contents {
     db: u8,
     len: u64,
-    len_max: u64,
     key_count: u64,
     /// The part of `len` that belongs to no live key.
     expired_len: u64,
@@ -69,8 +68,7 @@ impl Contents {
             progress.update(live_len, || keys_text(key_count));
         }
         let expired_len = len.saturating_sub(live_len);
-        let len_max = BUNDLE_LEN_MAX;
-        Ok(Self { db, len, len_max, key_count, expired_len, keys, prefixes: prefixes.largest(count) })
+        Ok(Self { db, len, key_count, expired_len, keys, prefixes: prefixes.largest(count) })
     }
 
     fn json(&self) -> serde_json::Value {
@@ -86,7 +84,7 @@ impl Contents {
             "ok": true,
             "db": self.db,
             "bytes": self.len,
-            "bytes_max": self.len_max,
+            "bytes_max": BUNDLE_LEN_MAX,
             "expired_bytes": self.expired_len,
             "key_count": self.key_count,
             "keys": Vec::from_iter(self.keys.iter().map(key)),
@@ -97,7 +95,7 @@ impl Contents {
     fn write(&self, out: &mut Output<impl Write>) -> Result<(), Failure> {
         let Self { db, len, .. } = *self;
         let keys = keys_text(self.key_count);
-        let full = percent(len, self.len_max);
+        let full = percent(len, BUNDLE_LEN_MAX);
         out.text(format_args!("Database {db} has {keys} in {} bytes, and is {full} full.\n", grouped(len)))?;
 
         let key_row = |KeySize { key, kind, len, value_len }: &KeySize| {
