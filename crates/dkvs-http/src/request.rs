@@ -24,10 +24,6 @@ pub(crate) fn rest_of<'p>(path: &'p str, route: &str) -> Option<&'p str> {
 }
 
 /// Percent-decodes the key in the path. It may hold any bytes, including unescaped slashes.
-pub(crate) fn key_in(uri: &Uri, route: &str) -> Result<Bytes, Early> {
-    key(rest_of(uri.path(), route).unwrap_or_default())
-}
-
 pub(crate) fn key(escaped: &str) -> Result<Bytes, Early> {
     let key = unescaped(escaped);
     check_key(&key).map(|()| key).map_err(|wrong| error(&wrong))
@@ -37,7 +33,7 @@ pub(crate) fn key(escaped: &str) -> Result<Bytes, Early> {
 pub(crate) fn quorum_key_in(uri: &Uri) -> Result<Bytes, Early> {
     match rest_of(uri.path(), "/items/").and_then(|rest| rest.split_once('/')) {
         Some((partition_key, sort_key)) => item_name(&unescaped(partition_key), &unescaped(sort_key)),
-        None => key_in(uri, "/keys/"),
+        None => key(rest_of(uri.path(), "/keys/").unwrap_or_default()),
     }
 }
 
