@@ -93,9 +93,8 @@ impl RegisterTransaction {
             StepKind::Long => long_reservation(stamp.op),
         };
         let reserved = self.submit(action, false, None).await?;
-        let Outcome::Reserved { version, reply, now } = &reserved.outcome else { return Err(nonsense()) };
+        let Outcome::Reserved { version, reply, .. } = &reserved.outcome else { return Err(nonsense()) };
         let reply = Reply::decode(reply).ok_or_else(nonsense)?;
-        let reply = if let Reply::Whole(value) = reply { Reply::Timed(value, *now) } else { reply };
         let (value, clock) = with_clock(reply)?;
         let (version, timekeeper) = (*version, Some(reserved.hint()));
         let reservation = Some(Reservation { reserved, stamp, waiting });

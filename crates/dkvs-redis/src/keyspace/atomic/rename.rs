@@ -249,6 +249,6 @@ impl Rename<'_> {
 }
 
 fn value_of(reply: Reply) -> Result<Option<Value>, Error> {
-    let (Reply::Whole(value) | Reply::Timed(value, _)) = reply else { return Err(unexpected(&reply)) };
+    let Reply::Timed(value, _) = reply else { return Err(unexpected(&reply)) };
     Ok(value)
 }
