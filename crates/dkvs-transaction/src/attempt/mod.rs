@@ -198,9 +198,3 @@ impl RegisterTransaction {
         Ok(!self.permit.insert(permit).is_only())
     }
 }
-
-impl std::fmt::Debug for RegisterTransaction {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Transaction on {:?}", self.register)
-    }
-}
