@@ -46,7 +46,7 @@ use std::time::Duration;
 
 use dkvs_driver::Driver;
 use dkvs_driver::register::PageMemory;
-use dkvs_metrics::{Budget, LenEstimate};
+use dkvs_metrics::LenEstimate;
 
 use self::backpressure::Backpressure;
 use self::hooks::Hooks;
@@ -64,8 +64,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub struct Transactions {
     cluster: Driver,
     backpressure: Backpressure,
-    /// The budget of replies.
-    budget: Budget,
     /// The work that waits for a worker.
     pub work_queue: Arc<WorkQueue>,
     /// The long steps of all threads.
@@ -94,7 +92,6 @@ impl Transactions {
         cluster.set_page_memory(page_memory.clone());
         Self {
             cluster,
-            budget: backpressure.replies.clone(),
             backpressure,
             work_queue: WorkQueue::new(workers),
             long_steps: Arc::new(LongSteps::new(machine::step_limits())),

@@ -152,8 +152,9 @@ impl Transactions {
     fn answer(&self, queue: &mut Queue<'_>, outcomes: Vec<Outcome>) {
         for (QueuedTransaction { caller, .. }, outcome) in queue.waiting.drain(..outcomes.len()).zip(outcomes)
         {
-            let charged = outcome
-                .map(|applied| (applied.results, reply_budget::charge(&self.budget, applied.replies_len)));
+            let charged = outcome.map(|applied| {
+                (applied.results, reply_budget::charge(&self.backpressure.replies, applied.replies_len))
+            });
             // A connection may have ended meanwhile.
             drop(caller.send(charged));
             queue.purge_budget = PurgeBudget::FRESH;

@@ -66,10 +66,10 @@ impl Transactions {
     /// Waits for the memory that a step with long values needs. Returns `None` if its values are probably short.
     async fn wait_for_memory(&self, queue: &Queue<'_>) -> Result<Option<LongPermit>, Failure> {
         // Only long values wait for the reply budget. For those, this read returns the length instead of the value.
-        if self.budget.is_overdrawn() {
+        if self.backpressure.replies.is_overdrawn() {
             let read = queue.name.register(&self.cluster, None).run(&FETCH_SHORT).await?;
             if matches!(read.result, Reply::Integer(_)) {
-                reply_budget::admit(&self.budget).await?;
+                reply_budget::admit(&self.backpressure.replies).await?;
             }
         }
         let jobs = queue.waiting.iter().flat_map(|queued| &queued.transaction.jobs);

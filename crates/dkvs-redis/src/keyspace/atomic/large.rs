@@ -21,7 +21,7 @@ impl Registers {
         command: &Command,
     ) -> Result<Changed<Reply>, Failure> {
         let _permit = self.long_reads.acquire().await;
-        reply_budget::admit(&self.budget).await?;
+        reply_budget::admit(&self.backpressure.replies).await?;
         let mut opened = name.register(&self.cluster, None).open().await?;
         let snapshot = opened.snapshot();
         let run = |pages: AttemptPages| {
@@ -46,11 +46,14 @@ impl Registers {
         from: &RegisterName,
         to: &RegisterName,
     ) -> Result<Charged<Option<Value>>, Failure> {
-        reply_budget::admit(&self.budget).await?;
+        reply_budget::admit(&self.backpressure.replies).await?;
         let mut opened = from.register(&self.cluster, None).open().await?;
         to.register(&self.cluster, None).copy_pages(&mut opened).await?;
         let value = opened.slot.value;
-        let charge = reply_budget::charge(&self.budget, value.as_ref().map_or(0, |value| value.bytes.len()));
+        let charge = reply_budget::charge(
+            &self.backpressure.replies,
+            value.as_ref().map_or(0, |value| value.bytes.len()),
+        );
         Ok((value, charge))
     }
 }

@@ -21,7 +21,6 @@ use dkvs::register::{Changed, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
 use dkvs_core::register::SHORT_STRING_LEN_MAX;
 use dkvs_driver::Driver;
-use dkvs_metrics::Budget;
 use dkvs_transaction::Transactions;
 use dkvs_transaction::backpressure::{Backpressure, FETCH_SHORT};
 use dkvs_transaction::failure::{Failure, FailureKind};
@@ -41,8 +40,6 @@ pub(crate) const FETCH_VERSION: Command = Command::FetchShort(0);
 pub(crate) struct Registers {
     cluster: Driver,
     backpressure: Backpressure,
-    /// The budget of replies.
-    budget: Budget,
     /// Limits the concurrent reads whose replies are too long for a server to build. Each may hold many pages in
     /// memory.
     long_reads: Semaphore,
@@ -60,7 +57,6 @@ impl Registers {
     ) -> Self {
         Self {
             cluster,
-            budget: backpressure.replies.clone(),
             backpressure,
             long_reads: Semaphore::new(large::LONG_READS_MAX),
             transactions,
@@ -117,7 +113,7 @@ impl Registers {
         let is_too_long = matches!(ran.result, Reply::Error(CommandError::ReplyTooLong));
         // Boxed, so that this rare path does not enlarge every command's future.
         let ran = if is_too_long { Box::pin(self.read_long(name, command)).await? } else { ran };
-        let charge = reply_budget::charge(&self.budget, ran.result.carried_len());
+        let charge = reply_budget::charge(&self.backpressure.replies, ran.result.carried_len());
         Ok((ran, charge))
     }
 
