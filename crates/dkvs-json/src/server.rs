@@ -1,6 +1,6 @@
 //! The JSON for one server in `status`.
 
-use dkvs::register::{Db0, RedisRefusal, RegisterStatus};
+use dkvs::register::{Db0, RefusedCommand, RegisterStatus};
 use dkvs::{HealthState, Liveness, Peer, RequestsReport, Ring, ServerHealth, ServerName, Status};
 use serde::Serialize;
 
@@ -213,10 +213,9 @@ fn peer_json(ring: &Ring, peer: Peer) -> Option<PeerJson> {
 }
 
 fn registers_json(status: &RegisterStatus) -> RegistersJson {
-    let refused = |refusal: &RedisRefusal| RefusedJson {
-        command: refusal.command.clone(),
-        reason: refusal.reason.name(),
-        count: refusal.count,
+    let refused = |refused: &RefusedCommand| {
+        let (command, reason) = refused.command_and_reason();
+        RefusedJson { command: command.into(), reason: reason.name(), count: refused.count }
     };
     RegistersJson {
         voting: status.voting.name(),
@@ -229,6 +228,6 @@ fn registers_json(status: &RegisterStatus) -> RegistersJson {
         conflicts: status.conflicts,
         refused_rounds: status.refused_rounds,
         redis_db0: status.redis_db0.map(Db0::name),
-        refused_commands: status.refusals.iter().map(refused).collect(),
+        refused_commands: status.refused_commands.iter().map(refused).collect(),
     }
 }

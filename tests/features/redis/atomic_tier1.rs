@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::{Db0, VALUE_LEN_MAX};
+use dkvs::register::{Db0, RefusalReason, VALUE_LEN_MAX};
 use dkvs::{Client, ClientConfig};
 use dkvs_redis::Config;
 use dkvs_tests::processes::{Process, binary};
@@ -339,7 +339,11 @@ async fn a_new_cluster_has_the_database_0_of_its_flag_from_the_first_command() {
             let mut reported = 0;
             for server in library.ring().servers().indices() {
                 let status = library.register_status(server).await.ok()??;
-                reported += status.refused_commands.iter().map(|(_, count)| count).sum::<u64>();
+                let of_db0 = status
+                    .refused_commands
+                    .iter()
+                    .filter(|it| it.command_and_reason().1 == RefusalReason::QuorumKeys);
+                reported += of_db0.map(|it| it.count).sum::<u64>();
             }
             Some(reported)
         });

@@ -99,8 +99,9 @@ pub(super) fn unconfirmed(ring: &Ring, statuses: &[Option<RegisterStatus>]) -> O
 /// elsewhere.
 pub(super) fn refusals(statuses: &[Option<RegisterStatus>], db0: Db0) -> Vec<String> {
     let mut counts = BTreeMap::<RefusalReason, BTreeMap<&str, u64>>::new();
-    for refusal in statuses.iter().flatten().flat_map(|status| &status.refusals) {
-        *counts.entry(refusal.reason).or_default().entry(&refusal.command).or_default() += refusal.count;
+    for refusal in statuses.iter().flatten().flat_map(|status| &status.refused_commands) {
+        let (command, reason) = refusal.command_and_reason();
+        *counts.entry(reason).or_default().entry(command).or_default() += refusal.count;
     }
     counts.retain(|reason, _| *reason != RefusalReason::QuorumKeys || db0 == Db0::Quorum);
     let remark = |(reason, commands): (RefusalReason, BTreeMap<&str, u64>)| {

@@ -8,82 +8,11 @@ use dkvs_driver::admin::request::{ServerRef, nonsense};
 use dkvs_driver::error::Error;
 use dkvs_driver::into_bytes::IntoBytes;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
-use dkvs_proto::message::refused::RefusalReason;
-use dkvs_proto::message::register::{RefusedCommand, RegisterReport, RegistersReport, Voting};
+use dkvs_proto::message::register::RegisterReport;
 use tokio::time::Instant;
 
+use super::RegisterStatus;
 use crate::client::Client;
-
-/// The registers of one server. The counts of commands cover those that it has proposed since its start.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RegisterStatus {
-    /// Whether the server votes as an acceptor.
-    pub voting: Voting,
-    /// The number of registers with a value that the server stores.
-    pub registers: u64,
-    /// The number of deleted registers that the server stores.
-    pub tombstones: u64,
-    /// The bytes of values and tombstones together.
-    pub bytes: u64,
-    /// Commands that were decided.
-    pub done: u64,
-    /// Commands that had no effect.
-    pub not_done: u64,
-    /// Commands with an unknown outcome. Their clients may have learned it from another proposer.
-    pub unknown: u64,
-    /// Decided commands whose condition did not hold.
-    pub conflicts: u64,
-    /// Paxos rounds that were preempted by a higher one. They are rare, unless two servers propose for the same keys.
-    pub refused_rounds: u64,
-    /// The server's setting for Redis database 0, if that is `quorum` or `atomic`. [`Client::redis_db0`] returns the
-    /// mode in force.
-    pub redis_db0: Option<Db0>,
-    /// The commands that its Redis front end has refused in database 0, because they need registers, and how often.
-    pub refused_commands: Vec<(String, u64)>,
-    /// All commands that its Redis front end has refused although Redis would have run them.
-    pub refusals: Vec<RedisRefusal>,
-}
-
-/// The refusals of one Redis command for one reason.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RedisRefusal {
-    /// The command, in upper case.
-    pub command: String,
-    /// Why it was refused.
-    pub reason: RefusalReason,
-    /// How often, since the server's start.
-    pub count: u64,
-}
-
-impl RegisterStatus {
-    fn of(report: RegistersReport) -> Self {
-        let RegistersReport { voting, registers, tombstones, bytes, done, not_done, unknown, .. } = report;
-        let RegistersReport { conflicts, refused_rounds, redis_db0, refused_commands, .. } = report;
-        let refusal = |refused: &RefusedCommand| {
-            let (command, reason) = refused.command_and_reason();
-            RedisRefusal { command: command.into(), reason, count: refused.count }
-        };
-        let refusals: Vec<_> = refused_commands.iter().map(refusal).collect();
-        let of_db0 = refusals.iter().filter(|refusal| refusal.reason == RefusalReason::QuorumKeys);
-        let refused_commands = of_db0.map(|refusal| (refusal.command.clone(), refusal.count)).collect();
-        Self {
-            voting,
-            registers,
-            tombstones,
-            bytes,
-            done,
-            not_done,
-            unknown,
-            conflicts,
-            refused_rounds,
-            redis_db0,
-            refused_commands,
-            refusals,
-        }
-    }
-}
 
 impl Client {
     /// Whether the cluster is known to have registers, which requires that all servers have been in contact once.
@@ -128,7 +57,7 @@ impl Client {
         }
         let answer = self.driver.ask_admin(&known, server, AdminRequest::Registers).await?;
         let AdminAnswer::Registers(report) = answer else { return Err(nonsense(&known, server)) };
-        Ok(Some(RegisterStatus::of(report)))
+        Ok(Some(report))
     }
 
     /// One server's promise and state for a register. It changes nothing. Needs the role admin.

@@ -39,10 +39,11 @@ use dkvs_driver::register::Opened;
 pub use dkvs_driver::register::id::OperationId;
 pub use dkvs_driver::register::{Changed, RegisterError, Versioned};
 pub use dkvs_proto::message::refused::RefusalReason;
-pub use dkvs_proto::message::register::{RegisterReport, StateReport, Voting};
+pub use dkvs_proto::message::register::{
+    RefusedCommand, RegisterReport, RegistersReport as RegisterStatus, StateReport, Voting,
+};
 use futures::future::BoxFuture;
 
-pub use self::admin::{RedisRefusal, RegisterStatus};
 pub use self::change::Change;
 pub use self::largest::{LargeCollection, LargestCollections};
 pub use self::lease::LockGuard;
