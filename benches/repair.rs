@@ -200,7 +200,7 @@ async fn agreed(client: &Client, servers: &[ServerIndex]) {
             let status = client.status(server).await.unwrap();
             is_agreed &= status.partitions_unread == 0;
             for peer in status.peers.iter().filter(|peer| servers.contains(&peer.server)) {
-                is_agreed &= peer.agreed.is_some_and(|ago| ago < began.elapsed());
+                is_agreed &= peer.agreed_ms.is_some_and(|ago| Duration::from_millis(ago) < began.elapsed());
             }
         }
         if is_agreed {
@@ -219,7 +219,11 @@ async fn peer(client: &Client, server: ServerIndex, of: ServerIndex) -> Peer {
 /// Waits until the first server has just found the other equal. Its next comparison is then a full interval
 /// away.
 async fn just_agreed(client: &Client, first: ServerIndex, other: ServerIndex) {
-    while peer(client, first, other).await.agreed.is_none_or(|ago| ago > INTERVAL / 10) {
+    while peer(client, first, other)
+        .await
+        .agreed_ms
+        .is_none_or(|ago| Duration::from_millis(ago) > INTERVAL / 10)
+    {
         tokio::time::sleep(INTERVAL / 50).await;
     }
 }

@@ -103,7 +103,7 @@ fn has_quorum(front_end: &FrontEnd, status: &Status) -> Result<(), String> {
     let is_near = |server: &ServerIndex| ring.datacenter_of(*server) == home;
     let down = status.peers.iter().filter(|peer| peer.liveness == Liveness::Down);
     let down: Vec<_> = down.map(|peer| peer.server).filter(is_near).collect();
-    let is_placed = !down.is_empty() && !ring.is_changing() && status.ring == ring.id().to_string();
+    let is_placed = !down.is_empty() && !ring.is_changing() && status.ring == ring.id();
     // If the placement of the down servers is unknown, the worst is assumed: that all of them own one key.
     let missing = if is_placed { ring.most_copies_on(|server| down.contains(&server)) } else { down.len() };
     // `missing` is the most copies that any key has lost, and the rest must suffice for both R and W.

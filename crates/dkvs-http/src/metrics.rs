@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -139,7 +140,7 @@ fn health_gauges(present: HealthState) -> impl Iterator<Item = Metric> {
 /// The metrics derived from a server's status.
 fn gauges(front_end: &FrontEnd, status: &Status) -> Vec<Metric> {
     let mut metrics = vec![
-        gauge("uptime_seconds", "Time since the start of the server.", status.uptime.as_secs_f64()),
+        gauge("uptime_seconds", "Time since the start of the server.", seconds(status.uptime_ms)),
         gauge("keys", "Keys with a value.", to_f64(status.keys)),
         gauge("tombstones", "Deleted keys that the server still remembers.", to_f64(status.tombstones)),
         counter("reaped", "Deleted keys that the server has removed from its disk.", status.reaped),
@@ -168,18 +169,18 @@ fn gauges(front_end: &FrontEnd, status: &Status) -> Vec<Metric> {
         gauge(
             "clock_skew_seconds",
             "The most that the clock of another server was ahead.",
-            status.clock_skew.as_secs_f64(),
+            seconds(status.clock_skew_ms),
         ),
     ];
     let disk_free = status.disk_free.map(to_f64);
     metrics.extend(disk_free.map(|free| gauge("disk_free_bytes", "Free bytes on the disk.", free)));
     // With anti-entropy off there is no convergence bound, and so no alert on it.
-    metrics.extend(status.converges.map(|time| {
+    metrics.extend(status.converges_ms.map(|ms| {
         let help = "Longest time after the end of all faults until all servers hold the same records.";
-        gauge("converges_seconds", help, time.as_secs_f64())
+        gauge("converges_seconds", help, seconds(ms))
     }));
     let ring = front_end.client.ring();
-    if status.ring != ring.id().to_string() {
+    if status.ring != ring.id() {
         return metrics; // On another ring a peer's index means another server.
     }
     for peer in &status.peers {
@@ -190,9 +191,13 @@ fn gauges(front_end: &FrontEnd, status: &Status) -> Vec<Metric> {
     metrics
 }
 
+fn seconds(ms: u64) -> f64 {
+    Duration::from_millis(ms).as_secs_f64()
+}
+
 fn peer_gauges(peer: &Peer, status: &Status) -> [Metric; 6] {
     let is_up = peer.liveness == Liveness::Up;
-    let agreed = peer.agreed.unwrap_or(status.uptime);
+    let agreed_ms = peer.agreed_ms.unwrap_or(status.uptime_ms);
     [
         flag("peer_up", "Whether the other server answers this one: 1 or 0.", is_up),
         gauge("hints", "Missed writes that wait for the other server.", to_f64(peer.hints)),
@@ -200,7 +205,7 @@ fn peer_gauges(peer: &Peer, status: &Status) -> [Metric; 6] {
         gauge(
             "agreed_age_seconds",
             "Time since anti-entropy found the two servers equal, or else since the start.",
-            agreed.as_secs_f64(),
+            seconds(agreed_ms),
         ),
         gauge(
             "differing_partitions",

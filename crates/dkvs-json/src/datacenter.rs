@@ -5,8 +5,6 @@ use dkvs::types::Placed;
 use dkvs::{Ring, ServerHealth};
 use serde::Serialize;
 
-use crate::ms;
-
 /// One datacenter, summed up from the reports of all servers.
 #[derive(Serialize)]
 #[non_exhaustive]
@@ -50,7 +48,7 @@ fn lag_ms(datacenter: &str, ring: &Ring, reports: &[ServerHealth]) -> Option<u64
     for (entry, report) in ring.servers().iter().zip(reports) {
         if entry.datacenter() != Some(datacenter) {
             let lag = report.lags.iter().find(|lag| lag.datacenter == datacenter)?;
-            longest = longest.max(Some(ms(lag.age)));
+            longest = longest.max(Some(lag.lag_ms));
         }
     }
     longest

@@ -18,7 +18,7 @@ pub use datacenter::DatacenterJson;
 pub use key::{Copies, CopiesJson, KeyCopy};
 pub use register::AcceptorJson;
 use serde::Serialize;
-pub use server::{ServerJson, liveness};
+pub use server::{ServerJson, liveness, secret_in_use};
 
 /// A server's answer, or why there is none.
 #[derive(Serialize)]

@@ -4,7 +4,7 @@ use dkvs::register::{Db0, RefusedCommand, RegisterStatus};
 use dkvs::{HealthState, Liveness, Peer, RequestsReport, Ring, ServerHealth, ServerName, Status};
 use serde::Serialize;
 
-use crate::{Answered, ms};
+use crate::Answered;
 
 /// A server's status, health and registers.
 #[derive(Serialize)]
@@ -149,19 +149,28 @@ pub fn liveness(liveness: Liveness) -> &'static str {
     }
 }
 
+/// The number of the cluster key's secret that a server uses. `None` if it has no secrets, and 0 if it has some but
+/// uses none.
+#[must_use]
+pub fn secret_in_use(status: &Status) -> Option<u16> {
+    (status.secret > 0 || !status.secrets_shown.is_empty()).then_some(status.secret)
+}
+
 fn status_json(ring: &Ring, status: Status, report: &ServerHealth) -> StatusJson {
+    let secret = secret_in_use(&status);
+    let mut build = status.version.splitn(2, '+').map(String::from);
     StatusJson {
-        version: status.version,
-        commit: report.commit.clone(),
-        ring: status.ring,
-        uptime_ms: ms(status.uptime),
+        version: build.next().unwrap_or_default(),
+        commit: build.next(),
+        ring: status.ring.to_string(),
+        uptime_ms: status.uptime_ms,
         keys: status.keys,
         tombstones: status.tombstones,
         bytes: status.bytes,
         data_dir: status.data_dir,
-        clock_skew_ms: ms(status.clock_skew),
+        clock_skew_ms: status.clock_skew_ms,
         junk_datagrams: status.junk_datagrams,
-        poisoned: status.poisoned,
+        poisoned: Some(status.poisoned).filter(|reason| !reason.is_empty()),
         disk_capacity: report.disk_capacity,
         disk_free: status.disk_free,
         disk_free_min: status.disk_free_min,
@@ -174,9 +183,9 @@ fn status_json(ring: &Ring, status: Status, report: &ServerHealth) -> StatusJson
         siblings_warned: status.siblings_warned,
         partitions_unread: status.partitions_unread,
         reaped: status.reaped,
-        longest_turn_us: u64::try_from(status.longest_turn.as_micros()).unwrap_or(u64::MAX),
-        converges_ms: status.converges.map(ms),
-        secret: status.secret,
+        longest_turn_us: status.longest_turn_us,
+        converges_ms: status.converges_ms,
+        secret,
         secrets_shown: status.secrets_shown,
         requests: status.requests.into_iter().map(requests_json).collect(),
         peers: status.peers.into_iter().filter_map(|peer| peer_json(ring, peer)).collect(),
@@ -202,11 +211,11 @@ fn peer_json(ring: &Ring, peer: Peer) -> Option<PeerJson> {
     Some(PeerJson {
         server: ring.servers().get(peer.server)?.name.to_string(),
         liveness: liveness(peer.liveness),
-        since_ms: ms(peer.since),
+        since_ms: peer.since_ms,
         reason: peer.reason,
         hints: peer.hints,
         hint_bytes: peer.hint_bytes,
-        agreed_ms: peer.agreed.map(ms),
+        agreed_ms: peer.agreed_ms,
         differing_partitions: peer.differing_partitions,
         records_moved: peer.records_moved,
     })

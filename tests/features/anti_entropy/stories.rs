@@ -43,7 +43,7 @@ async fn a_write_is_brought_to_a_server_that_missed_it_though_the_copy_to_be_sen
     assert!(cluster.stored(lacks, &key(0)).await.siblings().is_empty());
     let status = client.status(holder).await.unwrap();
     let peer = status.peers.iter().find(|peer| peer.server == lacks).unwrap();
-    assert_eq!(peer.agreed, None, "{peer:?}");
+    assert_eq!(peer.agreed_ms, None, "{peer:?}");
     cluster.restart(other).await;
     converged(&cluster, 20).await;
     assert_eq!(cluster.stored(lacks, &key(0)).await.siblings().len(), 1);
@@ -91,7 +91,7 @@ async fn servers_agree_after_any_restart_and_status_says_since_when() {
         eventually("all pairs to agree", async || {
             let status = client.status(server).await.ok()?;
             let agree =
-                status.peers.iter().all(|peer| peer.agreed.is_some() && peer.differing_partitions == 0);
+                status.peers.iter().all(|peer| peer.agreed_ms.is_some() && peer.differing_partitions == 0);
             (agree && status.partitions_unread == 0).then_some(())
         })
         .await;
@@ -116,7 +116,7 @@ async fn a_damaged_record_is_repaired_and_the_servers_agree_again() {
     converged(&cluster, 50).await;
     eventually("all pairs to agree", async || {
         let status = client.status(damaged).await.ok()?;
-        let agree = |peer: &dkvs::Peer| peer.agreed.is_some_and(|ago| ago < Duration::from_secs(1));
+        let agree = |peer: &dkvs::Peer| peer.agreed_ms.is_some_and(|ago| ago < 1_000);
         status.peers.iter().all(agree).then_some(())
     })
     .await;

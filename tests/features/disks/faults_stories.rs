@@ -357,7 +357,8 @@ async fn on_full_disks_puts_are_refused_and_deletes_reads_and_repairs_go_on() {
         text.contains("disk full") && text.contains("268435455 bytes free, but needs 268435456"),
         "{text}"
     );
-    assert!(client.status(first).await.unwrap().is_full());
+    let status = client.status(first).await.unwrap();
+    assert!(status.disk_free.is_some_and(|free| free < status.disk_free_min));
     assert_eq!(value(&client, "k", 3).await, Some("v".into()));
     assert_eq!(cluster.stored(third, "k").await, cluster.stored(second, "k").await, "repaired by the read");
     client.delete("other").w(3).await.unwrap();
@@ -413,7 +414,7 @@ async fn a_server_whose_store_failed_says_so_and_is_read_and_the_others_go_on_wi
         }
         for server in cluster.servers() {
             let status = client.status(server).await.unwrap();
-            assert_eq!(status.poisoned.as_deref(), (server == failed).then_some(REASON));
+            assert_eq!(status.poisoned, if server == failed { REASON } else { "" });
         }
 
         for text in ["without it", "and once more"] {
@@ -427,7 +428,7 @@ async fn a_server_whose_store_failed_says_so_and_is_read_and_the_others_go_on_wi
 
         cluster.kill(failed);
         cluster.restart(failed).await;
-        assert_eq!(client.status(failed).await.unwrap().poisoned, None);
+        assert_eq!(client.status(failed).await.unwrap().poisoned, "");
         assert_eq!(value(&client, "k", 3).await, Some("and once more".into()));
         client.put("k", "by all again").w(3).await.unwrap();
     }

@@ -11,7 +11,7 @@ use dkvs_testkit::network::Link;
 async fn told(stage: &Stage, server: char) -> (Health, bool) {
     let (ring, mut reports) = stage.client().health(LONG).await;
     let report = reports.remove(ring.servers().position(&name(server)).unwrap().as_usize());
-    (report.health.unwrap(), report.status.unwrap().poisoned.is_some())
+    (report.health.unwrap(), !report.status.unwrap().poisoned.is_empty())
 }
 
 /// Checks both the state that a server publishes on its own and the one that it reports when asked.

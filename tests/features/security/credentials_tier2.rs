@@ -487,7 +487,7 @@ async fn the_secret_is_replaced_without_a_failed_request() {
     let new = client(&fleet, &secrets, "new").await;
     for status in new.statuses(PATIENCE).await.1 {
         let status = status.unwrap();
-        assert_eq!((status.secret, &status.secrets_shown[..]), (Some(2), &[1, 2][..]));
+        assert_eq!((status.secret, &status.secrets_shown[..]), (2, &[1, 2][..]));
     }
     let mut status = Command::new(binary("dkvs-client"));
     status.args(["--connect", &fleet.address(0).to_string(), "status"]);

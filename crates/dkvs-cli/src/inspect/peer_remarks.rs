@@ -1,6 +1,7 @@
 //! What servers report about each other. Many reports of one kind about one server are collapsed into a single line.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use dkvs::{Liveness, Peer, Ring, ServerName, Status};
 use dkvs_bulk::terminal::counted;
@@ -26,7 +27,7 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
     let mut note = |kind, text| remarks.push(Remark { kind, by: name, about: other, text });
     if peer.liveness != Liveness::Up {
         let liveness = liveness(peer.liveness);
-        let since = uptime(peer.since);
+        let since = uptime(Duration::from_millis(peer.since_ms));
         note("liveness", format!("{name} sees {other} {liveness} for {since}: it {}", peer.reason));
     }
     if peer.hints > 0 {
@@ -46,13 +47,13 @@ pub(super) fn of<'a>(ring: &'a Ring, name: &'a ServerName, status: &Status, peer
     // datacenter's lag, the age of the oldest write that it may lack, is reported instead.
     let is_far = ring.servers().position(name).is_some_and(|me| ring.is_far(me, peer.server));
     if !is_far
-        && let Some(within) = status.converges
+        && let Some(within) = status.converges_ms
         && peer.liveness == Liveness::Up
-        && let disagree = peer.agreed.unwrap_or(status.uptime).min(peer.since)
+        && let disagree = peer.agreed_ms.unwrap_or(status.uptime_ms).min(peer.since_ms)
         && disagree > within
     {
-        let disagree = uptime(disagree);
-        let within = uptime(within);
+        let disagree = uptime(Duration::from_millis(disagree));
+        let within = uptime(Duration::from_millis(within));
         note(
             "overdue",
             format!(

@@ -11,7 +11,7 @@ use dkvs::{
     Client, Health, HealthState, Liveness, MemoryReport, MemorySource, Ring, ServerHealth, ServerName, Status,
 };
 use dkvs_bulk::terminal::{counted, grouped, note, one_line};
-use dkvs_json::{DatacenterJson, ServerJson};
+use dkvs_json::{DatacenterJson, ServerJson, secret_in_use};
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -186,7 +186,8 @@ pub(super) async fn await_health(common: &Common) {
 fn unsettled(Answers { ring, reports, registers, change }: &Answers) -> Option<String> {
     // Registers, items and keys that merge work only once the servers have decided their first view (epoch 1). A
     // cluster of old releases may never decide one, so it is not waited for.
-    let is_this_release = |status: &Status| status.version == env!("CARGO_PKG_VERSION");
+    let is_this_release =
+        |status: &Status| status.version.split('+').next() == Some(env!("CARGO_PKG_VERSION"));
     // A cluster of one server needs no view.
     let lacks_view = ring.epoch() == 0
         && ring.servers().len() > 1
@@ -220,7 +221,10 @@ fn write_servers(
     if ring.servers().datacenters().is_empty() {
         remove_column(&mut table, "DATACENTER");
     }
-    if !rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|status| status.secret.is_some())) {
+    if !rows
+        .iter()
+        .any(|(_, report)| report.status.as_ref().is_ok_and(|status| secret_in_use(status).is_some()))
+    {
         remove_column(&mut table, "SECRET");
     }
     if !rows.iter().any(|(_, report)| report.status.as_ref().is_ok_and(|status| status.disk_free.is_some())) {
@@ -299,8 +303,8 @@ fn status_row(entry: &ServerEntry, report: &ServerHealth) -> Vec<String> {
     let mut row = vec![entry.name.to_string(), state(report.health.as_ref().ok()), datacenter];
     if let Ok(status) = &report.status {
         row.extend([
-            version(status, report.commit.as_deref()),
-            uptime(status.uptime),
+            one_line(&status.version),
+            uptime(Duration::from_millis(status.uptime_ms)),
             equal_since(status),
             grouped(status.keys),
             grouped(status.bytes),
@@ -311,13 +315,6 @@ fn status_row(entry: &ServerEntry, report: &ServerHealth) -> Vec<String> {
     }
     row.resize(HEADING.len(), "-".into());
     row
-}
-
-fn version(status: &Status, commit: Option<&str>) -> String {
-    match commit {
-        Some(commit) => one_line(&format!("{}+{commit}", status.version)),
-        None => one_line(&status.version),
-    }
 }
 
 /// The memory in use and its limit, as in `80/512 MiB`.
@@ -345,7 +342,7 @@ fn part_of(part: u64, whole: Option<u64>) -> String {
 /// The column SECRET: the id of the cluster key's secret that the server uses, and the ids of other secrets whose
 /// credentials callers still present. A key has several secrets while it is rotated.
 fn secret(status: &Status) -> String {
-    let Some(used) = status.secret else { return "-".into() };
+    let Some(used) = secret_in_use(status) else { return "-".into() };
     let others = status.secrets_shown.iter().filter(|shown| **shown != used);
     let others: Vec<String> = others.map(ToString::to_string).collect();
     if others.is_empty() { used.to_string() } else { format!("{used} (also {})", others.join(", ")) }
@@ -363,13 +360,13 @@ pub(super) fn state(health: Option<&Health>) -> String {
 /// The column EQUAL: the longest time, over all peers, since anti-entropy last found this server's copies equal to the
 /// peer's.
 pub(super) fn equal_since(status: &Status) -> String {
-    // `converges` is the time within which anti-entropy should find the copies equal. It is `None` if anti-entropy is
-    // off.
-    if status.converges.is_none() || status.peers.is_empty() {
+    // `converges_ms` is the time within which anti-entropy should find the copies equal. It is `None` if anti-entropy
+    // is off.
+    if status.converges_ms.is_none() || status.peers.is_empty() {
         return "-".into();
     }
-    let all: Option<Vec<Duration>> = status.peers.iter().map(|peer| peer.agreed).collect();
-    let longest = all.and_then(|all| all.into_iter().max());
+    let all: Option<Vec<u64>> = status.peers.iter().map(|peer| peer.agreed_ms).collect();
+    let longest = all.and_then(|all| all.into_iter().max()).map(Duration::from_millis);
     longest.map_or_else(|| "not yet".into(), |longest| format!("{} ago", uptime(longest)))
 }
 

@@ -191,9 +191,7 @@ impl View {
             SortColumn::Keys => rows.sort_by_key(|row| number(row, |status| status.keys)),
             SortColumn::Bytes => rows.sort_by_key(|row| number(row, |status| status.bytes)),
             SortColumn::Hints => rows.sort_by_key(|row| number(row, hints)),
-            SortColumn::Tick => rows.sort_by_key(|row| {
-                number(row, |status| u64::try_from(status.longest_turn.as_micros()).unwrap_or(u64::MAX))
-            }),
+            SortColumn::Tick => rows.sort_by_key(|row| number(row, |status| status.longest_turn_us)),
         }
         if self.is_reversed {
             rows.reverse();
@@ -348,7 +346,7 @@ impl Row {
         let differing = status.peers.iter().map(|peer| peer.differing_partitions).sum();
         let copied = status.peers.iter().map(|peer| peer.records_moved).sum();
         cells.extend([
-            uptime(status.uptime),
+            uptime(Duration::from_millis(status.uptime_ms)),
             self.requests_per_s.map_or_else(|| "-".into(), |rate| format!("{rate:.0}")),
             grouped(status.keys),
             self.registers.as_ref().map_or_else(|| "-".into(), |status| grouped(status.registers)),
@@ -357,7 +355,7 @@ impl Row {
             equal_since(status),
             grouped(differing),
             grouped(copied),
-            format!("{:.1} ms", status.longest_turn.as_secs_f64() * 1e3),
+            format!("{:.1} ms", Duration::from_micros(status.longest_turn_us).as_secs_f64() * 1e3),
         ]);
         cells
     }

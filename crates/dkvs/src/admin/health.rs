@@ -40,8 +40,6 @@ pub struct ServerHealth {
     pub status: Result<Status, Error>,
     /// How far the other datacenters may be behind the server. Empty if the server does not report it.
     pub lags: Vec<Lag>,
-    /// The first digits of the commit that the server was built from, if it reports them.
-    pub commit: Option<String>,
     /// The size in bytes of the file system with the server's data. `None` if the data is in memory, or the server does
     /// not report it.
     pub disk_capacity: Option<u64>,
@@ -93,19 +91,16 @@ impl Client {
             join(capacity, timeout_at(deadline, self.memory_on(snapshot, server)))
         };
         let resources = join_all(snapshot.ring.servers().indices().map(resources));
-        let statuses = self.statuses_with_commits(snapshot, timeout);
+        let statuses = self.statuses_on(snapshot, timeout);
         let (answers, statuses, lags, resources) = join4(answers, statuses, lags, resources).await;
         let mut servers = Vec::new();
         for (((answer, status), lags), (capacity, memory)) in
             answers.into_iter().zip(statuses).zip(lags).zip(resources)
         {
-            let commit = status.as_ref().ok().and_then(|(_, commit)| commit.clone());
-            let status = status.map(|(status, _)| status);
             servers.push(ServerHealth {
                 health: judge(&snapshot.ring, answer, &status),
                 status,
                 lags: lags.unwrap_or_default(),
-                commit,
                 disk_capacity: capacity.ok().flatten(),
                 memory: memory.ok().flatten(),
             });
@@ -151,7 +146,7 @@ fn judge(
         (Ok(Err(_)) | Err(_), Err(error)) => return Err(error.clone()),
         (Err(error), Ok(_)) => return Err(error),
     };
-    let ours = ring.id().to_string();
+    let ours = ring.id();
     Ok(match status {
         // A server that is excluded from its cluster follows no ring. Its own state says why, so that state is kept.
         Ok(Status { ring: theirs, .. }) if *theirs != ours && !health.state.is_excluded() => {

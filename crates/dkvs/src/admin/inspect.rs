@@ -11,11 +11,10 @@ use dkvs_driver::error::Error;
 use dkvs_driver::into_bytes::IntoBytes;
 use dkvs_driver::routing::snapshot::Snapshot;
 use dkvs_net::join::join_all;
-use dkvs_proto::message::admin::{
-    AdminAnswer, AdminRequest, LagReport, MemoryReport, PeerReport, ScanEntry, ScanPage, StatusReport,
-};
+use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, MemoryReport};
 pub use dkvs_proto::message::admin::{
-    HintReport, KeyReport, Liveness, Operation, RequestsReport, SiblingReport, SiblingState,
+    HintReport, KeyReport, LagReport as Lag, Liveness, Operation, PeerReport as Peer, RequestsReport,
+    ScanEntry as Entry, SiblingReport, SiblingState, StatusReport as Status,
 };
 use dkvs_proto::message::client::Token;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -24,116 +23,6 @@ use crate::client::Client;
 
 /// The maximum bytes of keys and values in one page.
 const PAGE_LEN: u32 = 256 * 1024;
-
-/// A server's status, and the commit that it was built from if it reports that.
-type StatusWithCommit = (Status, Option<String>);
-
-/// The status of one server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
-    /// The server's version of DKVS.
-    pub version: String,
-    /// The id of its ring: a digest of 16 hexadecimal digits.
-    pub ring: String,
-    /// The time since the server started.
-    pub uptime: Duration,
-    /// Keys with a value. An expired value counts until its bytes are dropped.
-    pub keys: u64,
-    /// Tombstones of deleted and expired keys.
-    pub tombstones: u64,
-    /// Bytes of keys and values stored.
-    pub bytes: u64,
-    /// The server's data directory; empty if the data is in memory.
-    pub data_dir: String,
-    /// The largest lead of another server's clock that this server has ignored.
-    pub clock_skew: Duration,
-    /// Datagrams that it dropped as foreign, corrupt or malformed.
-    pub junk_datagrams: u64,
-    /// Why it refuses writes, unless its disk is merely [full](Status::is_full). See also [`Client::health`].
-    pub poisoned: Option<String>,
-    /// Free bytes on its disk; `None` if the data is in memory, or the kernel does not report them.
-    pub disk_free: Option<u64>,
-    /// Free bytes that it needs to accept puts.
-    pub disk_free_min: u64,
-    /// Corrupt records found since its start.
-    pub damaged_found: u64,
-    /// Corrupt records that await repair.
-    pub damaged_waiting: u64,
-    /// Scrubs (full scans for corruption) completed since its start.
-    pub scrubs: u64,
-    /// Puts since its start that left a key with many siblings (`siblings_warn`).
-    pub siblings_warned: u64,
-    /// Partitions that it must still read into its Merkle tree before anti-entropy can cover them.
-    pub partitions_unread: u64,
-    /// Tombstones that it has garbage-collected since its start.
-    pub reaped: u64,
-    /// The longest tick of its event loop since its start. All requests wait during a tick.
-    pub longest_turn: Duration,
-    /// An upper bound on the time from the last fault until all replicas agree. It is computed from the configuration
-    /// and the amount of data, and assumes that requests leave time for anti-entropy. `None` if anti-entropy is off.
-    pub converges: Option<Duration>,
-    /// The number of the cluster key's secret that the server uses. `None` if the server has no secrets, and 0 if it
-    /// has some but uses none.
-    pub secret: Option<u16>,
-    /// The numbers of the secrets behind the credentials that callers presented in the last minute.
-    pub secrets_shown: Vec<u16>,
-    /// Clients' requests since its start, by operation.
-    pub requests: Vec<RequestsReport>,
-    /// What the server knows of each other server.
-    pub peers: Vec<Peer>,
-}
-
-/// What one server knows of another.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peer {
-    /// The other server.
-    pub server: ServerIndex,
-    /// Whether the other server answers.
-    pub liveness: Liveness,
-    /// Time since the last change of `liveness`.
-    pub since: Duration,
-    /// The reason for `liveness`.
-    pub reason: String,
-    /// Hints that wait for the other server: writes that it has missed.
-    pub hints: u64,
-    /// Bytes of these hints.
-    pub hint_bytes: u64,
-    /// The time since anti-entropy last found the two servers in sync; `None` if it has not since the start.
-    pub agreed: Option<Duration>,
-    /// Partitions that differ, and wait for repair.
-    pub differing_partitions: u64,
-    /// Records that anti-entropy has copied between the two since the start.
-    pub records_moved: u64,
-}
-
-impl Status {
-    /// Whether the server refuses puts because its disk is full.
-    #[must_use]
-    pub fn is_full(&self) -> bool {
-        self.disk_free.is_some_and(|free| free < self.disk_free_min)
-    }
-}
-
-/// How far another datacenter may be behind a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Lag {
-    /// The other datacenter.
-    pub datacenter: String,
-    /// The age of the server's oldest write that the datacenter may lack.
-    pub age: Duration,
-}
-
-/// A key on a server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// The key.
-    pub key: Bytes,
-    /// The value that a get would show.
-    pub value: Bytes,
-    /// The number of siblings.
-    pub siblings: u32,
-}
 
 /// One page of a server's keys, with the cursor of the next page.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,8 +41,8 @@ impl Client {
     /// [`Error::Connect`] when it does not answer, or is not in the cluster.
     pub async fn status(&self, server: impl Into<ServerRef>) -> Result<Status, Error> {
         let (snapshot, server) = self.driver.find(server.into()).await?;
-        let (status, _) = self.status_on(&snapshot, server).await?;
-        if status.ring != snapshot.ring.id().to_string() {
+        let status = self.status_on(&snapshot, server).await?;
+        if status.ring != snapshot.ring.id() {
             let deadline = Instant::now() + self.driver.config().silence_max;
             let _ = timeout_at(deadline, self.driver.outcome(&snapshot, server, deadline)).await;
         }
@@ -165,7 +54,7 @@ impl Client {
     pub async fn statuses(&self, time_max: Duration) -> (Arc<Ring>, Vec<Result<Status, Error>>) {
         let snapshot = self.driver.snapshot();
         let statuses = self.statuses_on(&snapshot, time_max).await;
-        let id = snapshot.ring.id().to_string();
+        let id = snapshot.ring.id();
         let is_elsewhere = |status: &Result<Status, _>| status.as_ref().is_ok_and(|status| status.ring != id);
         if statuses.iter().any(is_elsewhere)
             && let Some(newer) = self.newer_than(&snapshot, time_max).await
@@ -194,7 +83,7 @@ impl Client {
         let (snapshot, server) = self.driver.find(server.into()).await?;
         let answer = self.driver.ask_admin(&snapshot, server, request).await?;
         let AdminAnswer::Page(page) = answer else { return Err(nonsense(&snapshot, server)) };
-        Ok(read_page(page))
+        Ok(Page { entries: page.entries, next: page.next.map(|token| token.0) })
     }
 
     /// Describes one server's replica of a key, without the values. Ask every owner to compare the replicas.
@@ -228,16 +117,11 @@ impl Client {
         Some(self.driver.snapshot()).filter(|newer| newer.ring.id() != snapshot.ring.id())
     }
 
-    async fn statuses_on(&self, snapshot: &Snapshot, time_max: Duration) -> Vec<Result<Status, Error>> {
-        let answers = self.statuses_with_commits(snapshot, time_max).await;
-        answers.into_iter().map(|answer| answer.map(|(status, _)| status)).collect()
-    }
-
-    pub(crate) async fn statuses_with_commits(
+    pub(crate) async fn statuses_on(
         &self,
         snapshot: &Snapshot,
         time_max: Duration,
-    ) -> Vec<Result<StatusWithCommit, Error>> {
+    ) -> Vec<Result<Status, Error>> {
         let ask = |server| async move {
             timeout(time_max, self.status_on(snapshot, server)).await.unwrap_or_else(|_| {
                 let reason = format!("it did not answer in {} ms", time_max.as_millis()).into();
@@ -247,14 +131,10 @@ impl Client {
         join_all(snapshot.ring.servers().indices().map(ask)).await
     }
 
-    async fn status_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<StatusWithCommit, Error> {
+    async fn status_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<Status, Error> {
         let answer = self.driver.ask_admin(snapshot, server, AdminRequest::Status).await?;
         let AdminAnswer::Status(report) = answer else { return Err(nonsense(snapshot, server)) };
-        let (version, commit) = match report.version.split_once('+') {
-            Some((version, commit)) => (version.to_owned(), Some(commit.to_owned())),
-            None => (report.version.clone(), None),
-        };
-        Ok((Status { version, ..status(*report) }, commit))
+        Ok(*report)
     }
 
     pub(crate) async fn disk_capacity_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Option<u64> {
@@ -273,55 +153,6 @@ impl Client {
         }
         let answer = self.driver.ask_admin(snapshot, server, AdminRequest::Lag).await?;
         let AdminAnswer::Lag(reports) = answer else { return Err(nonsense(snapshot, server)) };
-        let lag = |LagReport { datacenter, lag_ms }| Lag { datacenter, age: Duration::from_millis(lag_ms) };
-        Ok(reports.into_iter().map(lag).collect())
+        Ok(reports)
     }
-}
-
-fn status(report: StatusReport) -> Status {
-    Status {
-        version: report.version,
-        ring: report.ring.to_string(),
-        uptime: Duration::from_millis(report.uptime_ms),
-        keys: report.keys,
-        tombstones: report.tombstones,
-        bytes: report.bytes,
-        data_dir: report.data_dir,
-        clock_skew: Duration::from_millis(report.clock_skew_ms),
-        junk_datagrams: report.junk_datagrams,
-        poisoned: Some(report.poisoned).filter(|reason| !reason.is_empty()),
-        disk_free: report.disk_free,
-        disk_free_min: report.disk_free_min,
-        damaged_found: report.damaged_found,
-        damaged_waiting: report.damaged_waiting,
-        scrubs: report.scrubs,
-        siblings_warned: report.siblings_warned,
-        partitions_unread: report.partitions_unread,
-        reaped: report.reaped,
-        longest_turn: Duration::from_micros(report.longest_turn_us),
-        converges: report.converges_ms.map(Duration::from_millis),
-        secret: (report.secret > 0 || !report.secrets_shown.is_empty()).then_some(report.secret),
-        secrets_shown: report.secrets_shown,
-        requests: report.requests,
-        peers: report.peers.into_iter().map(peer).collect(),
-    }
-}
-
-fn peer(report: PeerReport) -> Peer {
-    Peer {
-        server: report.server,
-        liveness: report.liveness,
-        since: Duration::from_millis(report.since_ms),
-        reason: report.reason,
-        hints: report.hints,
-        hint_bytes: report.hint_bytes,
-        agreed: report.agreed_ms.map(Duration::from_millis),
-        differing_partitions: report.differing_partitions,
-        records_moved: report.records_moved,
-    }
-}
-
-fn read_page(page: ScanPage) -> Page {
-    let entry = |ScanEntry { key, value, siblings }| Entry { key, value, siblings };
-    Page { entries: page.entries.into_iter().map(entry).collect(), next: page.next.map(|token| token.0) }
 }

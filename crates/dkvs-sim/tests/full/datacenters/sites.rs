@@ -87,7 +87,7 @@ pub(crate) async fn crossings(
 pub(crate) async fn lag(fleet: &Fleet) -> Result<Duration> {
     let mut most = Duration::ZERO;
     for server in EU..US {
-        most = most.max(fleet.client(server).lags(&name(server)).await?[0].age);
+        most = most.max(Duration::from_millis(fleet.client(server).lags(&name(server)).await?[0].lag_ms));
     }
     Ok(most)
 }
