@@ -1,6 +1,6 @@
 //! Health checks.
 //!
-//! Each server computes its own state. The request is an `Explain` of the empty key. Early releases refuse that.
+//! Each server computes its own state. The request is an `Explain` of the empty key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use dkvs_net::join::join_all;
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest};
 pub use dkvs_proto::message::admin::{MemoryReport, MemorySource};
 pub use dkvs_proto::message::health::{Health, HealthState};
-use dkvs_proto::message::{Answer, Refusal, Request};
+use dkvs_proto::message::{Answer, Request};
 use futures::future::{join, join4};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -113,14 +113,14 @@ impl Client {
         snapshot: &Snapshot,
         server: ServerIndex,
         deadline: Instant,
-    ) -> Result<Result<Health, Refusal>, Error> {
+    ) -> Result<Health, Error> {
         let failed =
             |reason: FailureReason| Error::Connect { server: snapshot.name(server).to_string(), reason };
         let to = snapshot.address_of(server).map_err(|error| failed(error.to_string().into()))?;
         let request = Request::Admin(AdminRequest::health(snapshot.ring.id()));
         match self.driver.endpoint().call(to, &request, CallOptions::until(deadline)).await {
-            Ok(Answer::Admin(AdminAnswer::Health(health))) => Ok(Ok(health)),
-            Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => Ok(Err(refusal)),
+            Ok(Answer::Admin(AdminAnswer::Health(health))) => Ok(health),
+            Ok(Answer::Admin(AdminAnswer::Refused(refusal))) => Err(failed(FailureReason::from(&refusal))),
             Ok(Answer::Admin(_) | Answer::Client(_) | Answer::Replica(_)) => {
                 Err(unexpected_answer(snapshot.name(server).to_string()))
             }
@@ -132,19 +132,13 @@ impl Client {
 /// A server's health as seen from the client's ring.
 fn judge(
     ring: &Ring,
-    answer: Result<Result<Health, Refusal>, Error>,
+    answer: Result<Health, Error>,
     status: &Result<Status, Error>,
 ) -> Result<Health, Error> {
     let health = match (answer, status) {
         (_, Err(error)) if has_met_another(error) => return Err(error.clone()),
-        (Ok(Ok(health)), _) => health,
-        (Ok(Err(_)), Ok(Status { version, .. })) => {
-            return Err(Error::Usage(format!(
-                "release {version} does not report its health: stop all servers, and start them on the new programs"
-            )));
-        }
-        (Ok(Err(_)) | Err(_), Err(error)) => return Err(error.clone()),
-        (Err(error), Ok(_)) => return Err(error),
+        (Err(_), Err(error)) => return Err(error.clone()),
+        (answer, _) => answer?,
     };
     let ours = ring.id();
     Ok(match status {
