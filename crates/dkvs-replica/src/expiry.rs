@@ -36,29 +36,11 @@ const PIECE_BYTES_MAX: usize = 4 << 20;
 /// a write of their own, and wait for tombstone GC.
 const REMOVED_LEN_MIN: usize = 1 << 10;
 
-/// Like [`run_with`], but for a server that leaves all expired parts to tombstone GC.
-pub async fn run<F: Future<Output = Option<WallMs>>>(
-    replica: Rc<Replica>,
-    clock: Rc<Clock>,
-    witness: impl Fn() -> F,
-) {
-    run_with(replica, clock, witness, async |_| {}).await;
-}
-
 /// Drops expired values, until this future is dropped. `witness` asks a peer for its time. `remove_parts` is called for
 /// each long, expired key that merges, because no server may drop the bytes of such a key on its own.
-pub async fn run_with<F: Future<Output = Option<WallMs>>>(
-    replica: Rc<Replica>,
-    clock: Rc<Clock>,
-    witness: impl Fn() -> F,
-    remove_parts: impl AsyncFn(&Bytes),
-) {
-    run_counting(replica, clock, witness, remove_parts, |_| true).await;
-}
-
-/// Like [`run_with`], but avoids counting a key twice. Each owner drops its own copy, so a key is counted as expired
-/// only where `is_first_owner` holds.
-pub async fn run_counting<F: Future<Output = Option<WallMs>>>(
+///
+/// Each owner drops its own copy, so a key is counted as expired only where `is_first_owner` holds.
+pub async fn run<F: Future<Output = Option<WallMs>>>(
     replica: Rc<Replica>,
     clock: Rc<Clock>,
     witness: impl Fn() -> F,

@@ -196,7 +196,7 @@ impl ServerParts {
         let remove_parts = async move |key: &Bytes| coordinator.remove_expired_parts(key).await;
         let coordinator = dispatcher.coordinator.clone();
         let is_first_owner = move |key: &[u8]| coordinator.is_first_owner(key);
-        tasks.spawn(expiry::run_counting(
+        tasks.spawn(expiry::run(
             replica.clone(),
             clock.clone(),
             time_elsewhere,
