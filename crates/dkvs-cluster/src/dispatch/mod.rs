@@ -41,9 +41,7 @@ use dkvs_core::ring::servers::ServerIndex;
 use dkvs_net::{Arrived, Lease, Responder};
 use dkvs_proto::message::admin::{AdminAnswer, AdminRequest, NEEDS_DATACENTERS};
 use dkvs_proto::message::barrier::Barrier;
-use dkvs_proto::message::client::{
-    ClientAnswer, ClientRequest, Failure, Get, List, Listed, Put, Read, ReadMany,
-};
+use dkvs_proto::message::client::{ClientAnswer, ClientRequest, Get, List, Listed, Put, Read, ReadMany};
 use dkvs_proto::message::range::ReadRange;
 use dkvs_proto::message::register::{Effect, Propose, ReadRegisters};
 use dkvs_proto::message::replica::{Ask, Cause, Entry, ReplicaAnswer, ReplicaRequest};
@@ -245,11 +243,8 @@ impl Dispatcher {
         list: impl AsyncFnOnce(Rc<Replica>) -> Result<Listed, ReplicaError> + 'static,
     ) {
         let replica = self.owners.replica.clone();
-        self.spawn(async move {
-            reply.send(match list(replica).await {
-                Ok(listed) => ClientAnswer::List(listed),
-                Err(error) => ClientAnswer::Failed(Failure::Refused(error.refusal())),
-            });
+        self.answer_client(reply, async move {
+            list(replica).await.map(ClientAnswer::List).map_err(ReplicaError::refusal)
         });
     }
 

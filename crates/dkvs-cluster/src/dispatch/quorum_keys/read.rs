@@ -67,13 +67,10 @@ impl Dispatcher {
 
     pub(in crate::dispatch) fn range(&self, range: ReadRange, reply: ClientReply) {
         let owners = self.owners.clone();
-        self.spawn(async move {
+        self.answer_client(reply, async move {
             let read = owners.replica.range(range).await.map_err(ReplicaError::refusal);
             // Check the ring again: if it changed during the read, this server may have removed its copies.
-            reply.send(match owners.peers.check().and(read) {
-                Ok(range) => ClientAnswer::Range(range),
-                Err(refusal) => ClientAnswer::Failed(Failure::Refused(refusal)),
-            });
+            owners.peers.check().and(read).map(ClientAnswer::Range)
         });
     }
 
