@@ -132,7 +132,7 @@ impl Membership {
             }
             self.views.learn(theirs).await.map_err(|error| error.to_string())
         } else if theirs.epoch < ours.epoch && (is_new || is_other_disk || theirs.is_alone()) {
-            let began = peers.begin();
+            let began = peers.now();
             let join = Ask::Join(Box::new(ViewReport::from(&*ours)));
             let joined = peers.ask(server, join, Instant::now() + ANSWER_MAX).await;
             // A peer that has adopted the view, and is on its proper disk, counts as up for the failure detector.

@@ -54,7 +54,7 @@ impl Coordinator {
             let request = ClientRequest::put(Put { timeout_ms, forwarded: true, ..put.clone() }, scoped);
             let within = Some(lease.clone());
             let options = CallOptions { silence, within, ..CallOptions::until(times.deadline.regular) };
-            let began = peers.begin();
+            let began = peers.now();
             peers.expect_answer(owner, began);
             let answer = match peers.addresses.current(owner) {
                 Ok(to) => {

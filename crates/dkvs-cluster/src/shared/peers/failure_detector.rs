@@ -121,11 +121,6 @@ impl Peers {
         }
     }
 
-    /// The start time of a call, for [`Peers::learn`].
-    pub(crate) fn begin(&self) -> Duration {
-        self.now()
-    }
-
     /// The reason for a peer's state, phrased to follow its name.
     pub(crate) fn in_words(&self, server: ServerIndex, reason: Reason) -> String {
         match self.addresses.current(server) {
