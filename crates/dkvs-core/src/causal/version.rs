@@ -205,6 +205,7 @@ impl fmt::Debug for VersionVector {
 #[derive(Clone, Debug)]
 pub struct Dots {
     incarnation: u64,
+    /// The first epoch that no dot has used.
     next_epoch: u32,
 }
 
@@ -219,12 +220,6 @@ impl Dots {
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.incarnation
-    }
-
-    /// The first epoch that no dot has used.
-    #[must_use]
-    pub fn next_epoch(&self) -> u32 {
-        self.next_epoch
     }
 
     /// The dot of this server's next event on a key. `known` is the record's vector merged with the request's context,
@@ -263,7 +258,7 @@ mod tests {
         assert_eq!(first, dot(9, 4, 1));
         let known = VersionVector::from_iter([first, dot(1, 1, 7)]);
         assert_eq!(dots.next(&known, Some(first)), Some(dot(9, 4, 2)));
-        assert_eq!(dots.next_epoch(), 5);
+        assert_eq!(dots.next_epoch, 5);
     }
 
     #[test]
