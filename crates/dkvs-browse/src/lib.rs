@@ -106,18 +106,7 @@ impl Browser {
         }
     }
 
-    /// Reads up to `limit` elements of a key. `cursor` is the `next` of the page before. `None` if it has no value.
-    pub fn open<'a>(
-        &'a self,
-        key: Bytes,
-        cursor: Option<&'a str>,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<Option<ContentsPage>, Error>> {
-        self.open_page(key, Paging { cursor, limit, reverse: false, element: None })
-    }
-
-    /// Like [`Browser::open`], but `paging` may also reverse the order, or select elements by name. The summary is
-    /// still that of the whole key.
+    /// Reads one page of a key's elements. `None` if the key has no value. The summary is that of the whole key.
     pub fn open_page<'a>(
         &'a self,
         key: Bytes,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs::{Error, Partition};
-use dkvs_browse::{Browser, Contents, KeyKind, Space};
+use dkvs_browse::{Browser, Contents, KeyKind, Paging, Space};
 use dkvs_testkit::network::Link;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
@@ -33,7 +33,8 @@ async fn pages(browser: &Browser, key: &'static str, limit: usize) -> Vec<Vec<By
     let mut pages = Vec::new();
     let mut cursor = None;
     loop {
-        let page = browser.open(key.into(), cursor.as_deref(), limit).await.unwrap().unwrap();
+        let paging = Paging { cursor: cursor.as_deref(), limit, reverse: false, element: None };
+        let page = browser.open_page(key.into(), paging).await.unwrap().unwrap();
         pages.push(match page.contents {
             Contents::Elements(rows) => rows.iter().map(|row| row[0].clone()).collect(),
             Contents::Items(items) => items.into_iter().map(|(sort_key, _)| sort_key).collect(),
@@ -148,7 +149,8 @@ fn the_pages_of_a_collection_have_each_element_once() {
                         assert_eq!(pages.concat(), numbers(200), "{key} in {db}");
                     }
                 }
-                assert!(matches!(browser.open(key.into(), Some("x"), 50).await, Err(Error::Usage(_))));
+                let paging = Paging { cursor: Some("x"), limit: 50, reverse: false, element: None };
+                assert!(matches!(browser.open_page(key.into(), paging).await, Err(Error::Usage(_))));
             }
         }
     });

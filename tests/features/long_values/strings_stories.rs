@@ -41,7 +41,10 @@ fn redis_clients_and_browsers_see_a_string_and_its_pages_go_with_it() {
             let scanned = redis.ask("SCAN 0 MATCH c TYPE string COUNT 99").await;
             assert!(scanned.ends_with("*1 $1 c"), "{scanned}");
             let page = dkvs_browse::Browser::new(&client, Space::Database(db))
-                .open("c".into(), None, 1)
+                .open_page(
+                    "c".into(),
+                    dkvs_browse::Paging { cursor: None, limit: 1, reverse: false, element: None },
+                )
                 .await
                 .unwrap()
                 .unwrap();
