@@ -97,11 +97,7 @@ impl Items {
         &self,
         items: impl IntoIterator<Item = (impl IntoBytes<K>, impl IntoBytes<V>)>,
     ) -> Vec<Result<Written, Error>> {
-        self.send_all(items.into_iter().map(|(sort_key, value)| self.put(sort_key, value)).collect()).await
-    }
-
-    /// Like [`Items::put_many`], for puts and deletes with settings of their own, such as a TTL or a context.
-    pub async fn send_all(&self, puts: Vec<Put>) -> Vec<Result<Written, Error>> {
+        let puts: Vec<_> = items.into_iter().map(|(sort_key, value)| self.put(sort_key, value)).collect();
         stream::iter(puts).map(Put::into_future).buffered(self.writes_at_once()).collect().await
     }
 
