@@ -214,7 +214,7 @@ impl Service for Counting {
 }
 
 /// A server that closes its port when it is dropped.
-struct Serving(Server<PlayedPort, Counting>);
+struct Serving(Server<Counting>);
 
 impl Serving {
     fn start(port: PlayedPort) -> Self {

@@ -61,7 +61,7 @@ pub(crate) struct End {
 
 /// Sends requests to a certain server, even if it does not own the key.
 pub(crate) struct Reader {
-    endpoint: Endpoint<AddressedSocket>,
+    endpoint: Endpoint,
     ring: RingId,
     record: Arc<Record>,
     client: u64,

@@ -1,8 +1,7 @@
 //! The transport's interface to the network: UDP and TCP on one port number.
 //!
 //! The transport takes any [`Socket`], so the same code runs on real sockets, under fault injection, and in the
-//! simulator. Internally the socket is a [`DynSocket`](crate::DynSocket): the type parameter of a public type only
-//! records which socket it was made with.
+//! simulator. Internally the socket is a [`DynSocket`](crate::DynSocket).
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

@@ -78,7 +78,7 @@ const UNDECIDED: f64 = 0.05;
 
 struct Byzantine {
     shared: Arc<Shared>,
-    endpoint: Endpoint<SimSocket>,
+    endpoint: Endpoint,
     /// A socket for messages that the endpoint would refuse to send.
     raw: SimSocket,
     /// The scripted senders of these messages, one for each server and session.

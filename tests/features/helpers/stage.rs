@@ -30,7 +30,7 @@ use tokio::task::LocalSet;
 use tokio::time::{Instant, sleep};
 
 use crate::helpers::register_stage::wall_ms;
-use dkvs_testkit::network::{Link, Network, Port};
+use dkvs_testkit::network::{Link, Network};
 
 /// Enough time for a few messages, and too little for anti-entropy to copy anything.
 pub(crate) const A_MOMENT: Duration = Duration::from_millis(100);
@@ -50,7 +50,7 @@ pub(crate) struct Stage {
     settings: fn(&mut ServerConfig),
     disks: RefCell<BTreeMap<char, Arc<TestDisk>>>,
     servers: RefCell<BTreeMap<char, Running>>,
-    caller: Endpoint<Port>,
+    caller: Endpoint,
     /// Each start and each put needs a number of its own.
     number: Cell<u64>,
 }

@@ -117,8 +117,8 @@ fn get(len: u32) -> Request {
 /// A caller with an open link to a server, whose service now has no permits and has started nothing.
 struct Linked {
     service: Arc<Counting>,
-    server: Hosted<Port>,
-    caller: Endpoint<OnPath<Port>>,
+    server: Hosted,
+    caller: Endpoint,
     path: Arc<Path>,
 }
 
@@ -322,7 +322,7 @@ async fn a_call_for_short_answers_only_gets_no_long_one_on_a_link() {
     }
 }
 
-async fn local_caller(server: &Hosted<Port>) -> Endpoint<Port> {
+async fn local_caller(server: &Hosted) -> Endpoint {
     let caller = caller_without_repetitions().await;
     caller
         .link_locally(vec![(server.local_addr(), server.with(|server| async move { server.local() }).await)]);

@@ -160,21 +160,21 @@ impl Service for Counter {
 }
 
 /// Work for a hosted server, done on its thread.
-type Work<S> = Box<dyn FnOnce(Server<S, Counter>) -> LocalBoxFuture<'static, ()> + Send>;
+type Work = Box<dyn FnOnce(Server<Counter>) -> LocalBoxFuture<'static, ()> + Send>;
 
 /// A server on a thread of its own. Dropping it is like a crash.
-struct Hosted<S: Socket> {
-    endpoint: Endpoint<S>,
-    work: mpsc::UnboundedSender<Work<S>>,
+struct Hosted {
+    endpoint: Endpoint,
+    work: mpsc::UnboundedSender<Work>,
 }
 
-impl<S: Socket> Hosted<S> {
+impl Hosted {
     async fn start(
-        open: impl Future<Output = S> + Send + 'static,
+        open: impl Future<Output = impl Socket> + Send + 'static,
         config: EndpointConfig,
         service: Arc<Counting>,
     ) -> Self {
-        let (work, mut to_do) = mpsc::unbounded_channel::<Work<S>>();
+        let (work, mut to_do) = mpsc::unbounded_channel::<Work>();
         let (started, starting) = oneshot::channel();
         thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -200,10 +200,10 @@ impl<S: Socket> Hosted<S> {
     /// Runs `work` on the server's thread.
     async fn with<A: Send + 'static, F: Future<Output = A> + 'static>(
         &self,
-        work: impl FnOnce(Server<S, Counter>) -> F + Send + 'static,
+        work: impl FnOnce(Server<Counter>) -> F + Send + 'static,
     ) -> A {
         let (done, result) = oneshot::channel();
-        let work: Work<S> = Box::new(|server| Box::pin(async { drop(done.send(work(server).await)) }));
+        let work: Work = Box::new(|server| Box::pin(async { drop(done.send(work(server).await)) }));
         assert!(self.work.send(work).is_ok(), "the server's thread has ended");
         timeout(PATIENCE, result).await.unwrap().unwrap()
     }
@@ -218,11 +218,11 @@ async fn port() -> Port {
     Port::bind("127.0.0.1:0".parse().unwrap()).unwrap()
 }
 
-async fn server(service: Arc<Counting>, config: EndpointConfig) -> Hosted<Port> {
+async fn server(service: Arc<Counting>, config: EndpointConfig) -> Hosted {
     Hosted::start(port(), config, service).await
 }
 
-async fn caller() -> Endpoint<Port> {
+async fn caller() -> Endpoint {
     let port = Port::for_calls(&["127.0.0.1:1".parse().unwrap()]).unwrap();
     Endpoint::start(port, EndpointConfig::default(), rand::random())
 }
@@ -233,7 +233,7 @@ fn without_repetitions() -> EndpointConfig {
 }
 
 /// A caller that never retransmits, however slow the machine is.
-async fn caller_without_repetitions() -> Endpoint<Port> {
+async fn caller_without_repetitions() -> Endpoint {
     let port = Port::for_calls(&["127.0.0.1:1".parse().unwrap()]).unwrap();
     Endpoint::start(port, without_repetitions(), rand::random())
 }
@@ -605,7 +605,7 @@ struct Raw {
 }
 
 impl Raw {
-    async fn connected(server: &Hosted<Port>, sessions: impl IntoIterator<Item = u64>) -> Self {
+    async fn connected(server: &Hosted, sessions: impl IntoIterator<Item = u64>) -> Self {
         let (socket, to) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), server.local_addr());
         socket.connect(to).await.unwrap();
         let mut raw = Self { socket, to, sessions: BTreeMap::new() };
@@ -784,7 +784,7 @@ async fn a_recorded_conversation_does_nothing_twice_now_or_after_a_restart() {
     socket.send_to(&request, to).await.unwrap();
     assert!(matches!(hears(&mut caller).await, Heard::Messages(_)));
 
-    let repeat = async |server: &Hosted<Port>| {
+    let repeat = async |server: &Hosted| {
         for datagram in [&request, &hello, &request] {
             socket.send_to(datagram, to).await.unwrap();
         }
@@ -1027,7 +1027,7 @@ fn answer_put((request, reply): (Request, Responder)) {
 }
 
 /// A server on the test's own thread, within a `LocalSet`.
-async fn keeping() -> Server<Port, Keeping> {
+async fn keeping() -> Server<Keeping> {
     let config = EndpointConfig::default();
     let server = Server::new(port().await, config, rand::random(), |_| Rc::default());
     let ticks = server.clone();

@@ -42,7 +42,7 @@ const SETTLE_POLL: Duration = Duration::from_millis(5);
 
 /// A running server. Dropping it without [`Server::stop`] is equivalent to a crash.
 pub struct Server {
-    net: dkvs_net::Server<DynSocket, CurrentDispatcher>,
+    net: dkvs_net::Server<CurrentDispatcher>,
     parts: Rc<ServerParts>,
     tasks: LifelongTasks,
     background: Rc<Background>,
@@ -140,7 +140,7 @@ impl Server {
 
     /// Starts the tasks that serve requests. Requests are held until rollback detection has opened the dispatcher.
     fn run(
-        net: dkvs_net::Server<DynSocket, CurrentDispatcher>,
+        net: dkvs_net::Server<CurrentDispatcher>,
         parts: Rc<ServerParts>,
         group_commit: AbortHandle,
         start: Start,

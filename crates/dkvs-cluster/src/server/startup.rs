@@ -8,7 +8,7 @@ use dkvs_core::causal::record::Record;
 use dkvs_core::membership::view::{Layout, View};
 use dkvs_core::ring::Ring;
 use dkvs_core::tombstone_gc::message_life;
-use dkvs_net::{DynSocket, Endpoint, Lease};
+use dkvs_net::{Endpoint, Lease};
 use dkvs_proto::message::Refusal;
 use dkvs_replica::membership::Seat;
 use dkvs_replica::{Replica, ReplicaConfig, ReplicaError, Target, Totals, WriteOptions};
@@ -124,7 +124,7 @@ pub(super) fn ring_of(config: &ServerConfig, view: &View) -> Ring {
 pub(super) fn first_dispatcher(
     parts: &ServerParts,
     ring: Ring,
-    endpoint: Endpoint<DynSocket>,
+    endpoint: Endpoint,
     start: Start,
 ) -> Rc<Dispatcher> {
     let config = &parts.config;

@@ -1,6 +1,5 @@
 //! The handle to one port: its calls and its event loop.
 
-use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -27,19 +26,13 @@ use crate::udp::datagrams::Datagrams;
 use crate::udp::outbox::Outbox;
 
 /// One port. Clones share it; it closes when the last is dropped, or by [`Endpoint::abort`].
-pub struct Endpoint<S = DynSocket> {
+#[derive(Clone)]
+pub struct Endpoint {
     pub(crate) shared: Arc<Shared>,
     _open: Arc<Open>,
-    socket: PhantomData<fn() -> S>,
 }
 
-impl<S> Clone for Endpoint<S> {
-    fn clone(&self) -> Self {
-        Self { shared: self.shared.clone(), _open: self._open.clone(), socket: PhantomData }
-    }
-}
-
-impl<S> std::fmt::Debug for Endpoint<S> {
+impl std::fmt::Debug for Endpoint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Endpoint({})", self.local_addr())
     }
@@ -54,19 +47,14 @@ impl Drop for Open {
     }
 }
 
-impl<S: Into<DynSocket>> Endpoint<S> {
+impl Endpoint {
     /// A client-only endpoint. Its event loop is a task on the current runtime; if that shuts down, all calls end as
     /// [closed](crate::CallError::Closed). `seed` determines the random id by which servers know this endpoint, and the
     /// jitter, and must be unpredictable.
     ///
     /// Must be called within a Tokio runtime.
-    pub fn start(socket: S, config: EndpointConfig, seed: u64) -> Self {
-        Endpoint::for_calls(socket.into(), config, seed).retype()
-    }
-
-    /// Changes the endpoint's type parameter, which only names a type of socket.
-    pub(crate) fn retype<T>(self) -> Endpoint<T> {
-        Endpoint { shared: self.shared, _open: self._open, socket: PhantomData }
+    pub fn start(socket: impl Into<DynSocket>, config: EndpointConfig, seed: u64) -> Self {
+        Self::for_calls(socket.into(), config, seed)
     }
 
     /// The address of the port.
@@ -155,9 +143,7 @@ impl<S: Into<DynSocket>> Endpoint<S> {
     pub fn abort(&self) {
         self.shared.abort();
     }
-}
 
-impl Endpoint {
     fn for_calls(socket: DynSocket, config: EndpointConfig, seed: u64) -> Self {
         let endpoint = Self::new(socket, config, seed, None);
         let shared = endpoint.shared.clone();
@@ -205,6 +191,6 @@ impl Endpoint {
             socket: socket.0,
             config,
         });
-        Self { _open: Arc::new(Open(shared.clone())), shared, socket: PhantomData }
+        Self { _open: Arc::new(Open(shared.clone())), shared }
     }
 }

@@ -26,7 +26,6 @@ pub(crate) mod tcp;
 
 use std::borrow::Cow;
 use std::io;
-use std::marker::PhantomData;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -45,7 +44,6 @@ use self::call::{End, Ended, Heard, Lane};
 pub use self::error::CallError;
 pub use self::options::{CallOptions, Extension};
 use self::tcp::OnStream;
-use crate::dyn_socket::DynSocket;
 use crate::event_loop::Shared;
 use crate::link::local::Said;
 use crate::rpc::endpoint::Endpoint;
@@ -113,7 +111,7 @@ impl Copies {
     }
 }
 
-impl<S> Endpoint<S> {
+impl Endpoint {
     /// Sends a request by UDP if it fits a datagram and by TCP otherwise, and waits for the answer.
     ///
     /// # Errors
@@ -128,12 +126,12 @@ impl<S> Endpoint<S> {
     }
 
     /// Like [`Endpoint::call`], but also reports backpressure and whether the request may have been executed before.
-    pub fn ask(&self, to: SocketAddr, request: &Request, options: CallOptions) -> Calling<S> {
+    pub fn ask(&self, to: SocketAddr, request: &Request, options: CallOptions) -> Calling {
         self.begin(to, self.shared.question(to, Cow::Borrowed(request), options))
     }
 
     /// Like [`Endpoint::ask`], but saves a clone if the request is long, or goes to a server of this process.
-    pub fn ask_owned(&self, to: SocketAddr, request: Request, options: CallOptions) -> Calling<S> {
+    pub fn ask_owned(&self, to: SocketAddr, request: Request, options: CallOptions) -> Calling {
         self.begin(to, self.shared.question(to, Cow::Owned(request), options))
     }
 
@@ -152,9 +150,9 @@ impl<S> Endpoint<S> {
         self.begin(to, question).await.map(|answered| answered.answer)
     }
 
-    fn begin(&self, to: SocketAddr, question: Question) -> Calling<S> {
+    fn begin(&self, to: SocketAddr, question: Question) -> Calling {
         let call = InFlight { shared: self.shared.clone(), to, id: None };
-        Calling { question, stage: Stage::Short(call), socket: PhantomData }
+        Calling { question, stage: Stage::Short(call) }
     }
 }
 
@@ -242,10 +240,9 @@ impl Body {
 ///
 /// Most calls take one datagram each way, so this future holds only that state. The slow path is boxed.
 #[must_use = "a call begins when it is awaited"]
-pub struct Calling<S = DynSocket> {
+pub struct Calling {
     question: Question,
     stage: Stage,
-    socket: PhantomData<fn() -> S>,
 }
 
 enum Stage {
@@ -253,7 +250,7 @@ enum Stage {
     Long(BoxFuture<'static, Result<Answered, CallError>>),
 }
 
-impl<S> Calling<S> {
+impl Calling {
     /// Says whether the caller could ask another server. If so, [`CallOptions::silence`] also applies after a sign of
     /// life, and while the call is on TCP. For a put it applies only until the whole request is sent, because the
     /// server may then start it at any time up to the deadline.
@@ -292,13 +289,13 @@ impl<S> Calling<S> {
     }
 }
 
-impl<S> std::fmt::Debug for Calling<S> {
+impl std::fmt::Debug for Calling {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Calling({:?})", self.question.kind)
     }
 }
 
-impl<S> Future for Calling<S> {
+impl Future for Calling {
     type Output = Result<Answered, CallError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {

@@ -108,8 +108,8 @@ struct Taken {
 }
 
 /// Serves requests on a port, and calls from it.
-pub struct Server<S, V> {
-    endpoint: Endpoint<S>,
+pub struct Server<V> {
+    endpoint: Endpoint,
     service: Rc<V>,
     serving: Rc<Serving>,
 }
@@ -134,30 +134,30 @@ struct Serving {
     all_served: Notify,
 }
 
-impl<S, V> Clone for Server<S, V> {
+impl<V> Clone for Server<V> {
     fn clone(&self) -> Self {
         Self { endpoint: self.endpoint.clone(), service: self.service.clone(), serving: self.serving.clone() }
     }
 }
 
-impl<S, V> std::fmt::Debug for Server<S, V> {
+impl<V> std::fmt::Debug for Server<V> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Server({})", self.endpoint.local_addr())
     }
 }
 
-impl<S: Into<DynSocket>, V: Service> Server<S, V> {
+impl<V: Service> Server<V> {
     /// A server that is idle until [`Server::run`]. `service` gets the endpoint for calls to other servers. `seed`
     /// determines the session, the lease clock and the jitter, and must be unpredictable.
     pub fn new(
-        socket: S,
+        socket: impl Into<DynSocket>,
         config: EndpointConfig,
         seed: u64,
-        service: impl FnOnce(Endpoint<S>) -> Rc<V>,
+        service: impl FnOnce(Endpoint) -> Rc<V>,
     ) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let clock = ExpiryClock::new(random.next_u64());
-        let endpoint = Endpoint::new(socket.into(), config, random.next_u64(), Some(clock)).retype();
+        let endpoint = Endpoint::new(socket.into(), config, random.next_u64(), Some(clock));
         let config = &endpoint.shared.config;
         let (local, callers) = mpsc::unbounded_channel();
         let serving = Serving {

@@ -13,7 +13,7 @@ use crate::link::local::{LocalCaller, LocalRequest, LocalServer, Reply};
 use crate::rpc::endpoint::Endpoint;
 use crate::udp::datagrams::Datagrams;
 
-impl<S> Endpoint<S> {
+impl Endpoint {
     /// Routes the calls to each given address to a server of this process, without the network. Such calls have the
     /// same leases, limits and errors as others, and the role of this endpoint's credential.
     ///
