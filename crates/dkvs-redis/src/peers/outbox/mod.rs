@@ -313,19 +313,7 @@ impl Outbox {
         };
         let (host, port) = match join(ask, has_stopped).await {
             (Some(FrontEndAnswer::Address { host, port }), _) => (host, port),
-            (
-                Some(
-                    FrontEndAnswer::Absent
-                    | FrontEndAnswer::Counts(_)
-                    | FrontEndAnswer::Topics(_)
-                    | FrontEndAnswer::Activity(_)
-                    | FrontEndAnswer::LongSteps(_)
-                    | FrontEndAnswer::Killed(_),
-                ),
-                _,
-            ) => {
-                return Reach::Unfit;
-            }
+            (Some(_), _) => return Reach::Unfit,
             (None, true) => return Reach::Stopped,
             (None, false) => return Reach::Silent,
         };

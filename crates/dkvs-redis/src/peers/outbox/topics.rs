@@ -108,14 +108,10 @@ impl Outbox {
 
     async fn topics(&self, cluster: &Client, peers: &Weak<Peers>) -> Option<Vec<Topic>> {
         let own = peers.upgrade()?.own_name().await.ok()?;
-        match cluster.driver().ask_front_end(&self.server, FrontEndAsk::Interest(own)).await? {
-            FrontEndAnswer::Topics(topics) => Some(topics),
-            FrontEndAnswer::Absent => Some(Vec::new()),
-            FrontEndAnswer::Address { .. }
-            | FrontEndAnswer::Counts(_)
-            | FrontEndAnswer::Activity(_)
-            | FrontEndAnswer::LongSteps(_)
-            | FrontEndAnswer::Killed(_) => None,
+        match cluster.driver().ask_front_end(&self.server, FrontEndAsk::Interest(own)).await {
+            Some(FrontEndAnswer::Topics(topics)) => Some(topics),
+            Some(FrontEndAnswer::Absent) => Some(Vec::new()),
+            Some(_) | None => None,
         }
     }
 }
