@@ -20,6 +20,7 @@ const LEASE: Duration = Duration::from_secs(3);
 /// A notice counts as no older than this, so that no age is out of range for the clock.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
+#[derive(Default)]
 pub(crate) struct HeldUp {
     /// Tells the notices of this front end from those of the others, and from those before its restart.
     id: u64,
@@ -54,13 +55,7 @@ pub(crate) struct LeftBehind {
 
 impl HeldUp {
     pub(super) fn new(id: u64) -> Arc<Self> {
-        Arc::new(Self {
-            id,
-            table: Mutex::default(),
-            has_any: AtomicBool::new(false),
-            is_notice_due: Notify::new(),
-            has_changed: Notify::new(),
-        })
+        Arc::new(Self { id, ..Self::default() })
     }
 
     /// When the first of the clients has left whose writes still wait in this database.

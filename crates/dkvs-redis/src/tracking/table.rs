@@ -17,6 +17,7 @@ const ENTRY_LEN: usize = 384;
 /// Numbers the entries in the order in which they were made.
 pub(crate) type Serial = u64;
 
+#[derive(Default)]
 pub(super) struct Table {
     entries: BTreeMap<Serial, (Place, Entry)>,
     by_place: BTreeMap<Place, Serial>,
@@ -70,15 +71,7 @@ impl Entry {
 
 impl Table {
     pub(super) fn new(len_max: usize) -> Self {
-        Self {
-            entries: BTreeMap::new(),
-            by_place: BTreeMap::new(),
-            by_reader: BTreeSet::new(),
-            by_deadline: BTreeSet::new(),
-            last_serial: 0,
-            len: 0,
-            len_max,
-        }
+        Self { len_max, ..Self::default() }
     }
 
     /// Adds an entry. Returns the reader's earlier entry for the key if that has another revision, and the caller must
