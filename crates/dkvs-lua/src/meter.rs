@@ -85,12 +85,8 @@ impl Meter {
 
     /// Begins an execution. A stopped meter stays stopped.
     pub(crate) fn restart(&self) {
-        self.units.set(0);
-        self.units_max.set(UNITS_MAX);
+        self.renew(0);
         self.next_check_units.set(0);
-        self.next_cpu_check.set(Instant::now() + UNTIMED);
-        self.cpu_deadline.set(None);
-        self.allowances.set(1);
         self.cancellation.take();
     }
 
