@@ -65,7 +65,7 @@ impl Generations {
             self.old = std::mem::take(&mut self.young);
             self.young_len = 0;
         }
-        self.young_len += ENTRY_LEN + script.source_len();
+        self.young_len += ENTRY_LEN + script.source().len();
         self.young.insert(script.sha().into(), script);
     }
 }

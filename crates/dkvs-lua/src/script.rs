@@ -38,11 +38,6 @@ impl Script {
         &self.source
     }
 
-    /// The length of the source in bytes.
-    pub(crate) fn source_len(&self) -> usize {
-        self.source.len()
-    }
-
     /// Whether the shebang has the flag `no-writes`.
     pub fn is_read_only(&self) -> bool {
         self.shebang.as_ref().is_ok_and(|shebang| shebang.is_read_only)

@@ -161,7 +161,7 @@ fn a_run_with_a_page_miss_ends_early_only_if_it_calls_no_more_commands() {
 #[test]
 fn a_script_knows_its_digest_and_flags_and_compiles_without_running() {
     let script = Script::new("return 1+1".into());
-    assert_eq!((script.sha(), script.source_len()), ("a27e7e8a43702b7046d4f6a7ccf5b60cef6b9bd9", 10));
+    assert_eq!((script.sha(), script.source().len()), ("a27e7e8a43702b7046d4f6a7ccf5b60cef6b9bd9", 10));
     assert!(!script.is_read_only());
     assert!(Script::new("#!lua flags=allow-oom,no-writes\n".into()).is_read_only());
 
