@@ -66,13 +66,8 @@ impl Sandbox {
     }
 
     /// Checks the syntax and the shebang. The error text starts with a Redis error code, such as `ERR`.
-    pub fn compile(&mut self, script: &Script) -> Result<(), String> {
-        self.try_compile(script)?
-    }
-
-    /// Like [`compile`](Self::compile). The outer error is a limit of the sandbox, and the inner one a mistake in the
-    /// script.
-    pub fn try_compile(&mut self, script: &Script) -> Result<Result<(), String>, String> {
+    /// The outer error is a limit of the sandbox, and the inner one a mistake in the script.
+    pub fn compile(&mut self, script: &Script) -> Result<Result<(), String>, String> {
         self.with_vm(|vm| vm.compile(script))
     }
 

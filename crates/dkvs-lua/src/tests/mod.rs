@@ -165,7 +165,7 @@ fn a_script_knows_its_digest_and_flags_and_compiles_without_running() {
     assert!(!script.is_read_only());
     assert!(Script::new("#!lua flags=allow-oom,no-writes\n".into()).is_read_only());
 
-    let compile = |source: &'static str| Sandbox::default().compile(&Script::new(source.into()));
+    let compile = |source: &'static str| Sandbox::default().compile(&Script::new(source.into()))?;
     assert_eq!(compile("while true do end"), Ok(()));
     assert_eq!(compile("#!lua").unwrap_err(), "ERR Invalid script shebang");
     for source in ["x x", "\x1bLuaQ"] {

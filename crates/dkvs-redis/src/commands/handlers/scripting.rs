@@ -27,7 +27,7 @@ pub(crate) async fn load_script(front_end: &FrontEnd, source: &Bytes) -> Result<
     if let Some(cached) = front_end.scripts.get(script.sha().as_bytes()) {
         return Ok(cached);
     }
-    let compile = move || match Sandbox::of_this_thread(|sandbox| sandbox.try_compile(&script)) {
+    let compile = move || match Sandbox::of_this_thread(|sandbox| sandbox.compile(&script)) {
         Ok(Ok(())) => Ok(script),
         Ok(Err(mistake)) => Err(Failure::new(FailureKind::Invalid, mistake)),
         Err(limit) => Err(Failure::new(FailureKind::Refused(RefusalReason::Limit), limit)),
