@@ -78,15 +78,9 @@ impl Plan {
         !self.needs_transaction() && self.operations.iter().all(|operation| operation.command.merges())
     }
 
-    /// The key, if all operations have the same one.
-    pub(crate) fn only_key(&self) -> Option<&Bytes> {
-        let key = &self.operations.first()?.key;
-        self.operations.iter().all(|operation| operation.key == key).then_some(key)
-    }
-
     /// Whether the plan has several operations on one key. They run as one transaction.
     pub(crate) fn needs_transaction(&self) -> bool {
-        self.operations.len() > 1 && self.only_key().is_some()
+        self.operations.len() > 1 && self.operations.windows(2).all(|pair| pair[0].key == pair[1].key)
     }
 
     pub(crate) fn is_read(&self) -> bool {
