@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage};
 
 /// A [`Store`] whose type is chosen at run time. It has the same methods.
-pub struct DynStore(Box<dyn BoxedStore>);
+pub struct DynStore(Arc<dyn BoxedStore>);
 
 type Pending<'a, A> = Pin<Box<dyn Future<Output = Result<A, StoreError>> + Send + 'a>>;
 
@@ -36,7 +36,13 @@ pub trait BoxedStore: Send + Sync {
 
 impl<T: Store> From<T> for DynStore {
     fn from(store: T) -> Self {
-        Self(Box::new(store))
+        Self(Arc::new(store))
+    }
+}
+
+impl<T: Store> From<Arc<T>> for DynStore {
+    fn from(store: Arc<T>) -> Self {
+        Self(store)
     }
 }
 

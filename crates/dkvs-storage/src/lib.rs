@@ -366,56 +366,6 @@ pub trait Store: Send + Sync + 'static {
     fn close(&self) -> impl Future<Output = Result<(), StoreError>> + Send;
 }
 
-impl<S: Store> Store for Arc<S> {
-    fn read<A, F>(&self, reading: F) -> impl Future<Output = Result<A, StoreError>> + Send
-    where
-        A: Send + 'static,
-        F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
-    {
-        S::read(self, reading)
-    }
-
-    fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>> {
-        S::get_now(self, keyspace, key)
-    }
-
-    fn commit(
-        &self,
-        batch: Batch,
-        durability: Durability,
-    ) -> impl Future<Output = Result<(), StoreError>> + Send {
-        S::commit(self, batch, durability)
-    }
-
-    fn poisoned(&self) -> Option<Arc<str>> {
-        S::poisoned(self)
-    }
-
-    fn stalled_by(&self) -> Option<StoreError> {
-        S::stalled_by(self)
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        S::free_bytes(self)
-    }
-
-    fn capacity_bytes(&self) -> Option<u64> {
-        S::capacity_bytes(self)
-    }
-
-    fn gets_per_disk_read(&self) -> usize {
-        S::gets_per_disk_read(self)
-    }
-
-    fn usage(&self) -> Option<&Arc<Usage>> {
-        S::usage(self)
-    }
-
-    fn close(&self) -> impl Future<Output = Result<(), StoreError>> + Send {
-        S::close(self)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

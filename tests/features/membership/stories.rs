@@ -110,7 +110,7 @@ fn a_change_ends_when_the_copies_are_on_the_new_disks() {
             stage.disk('B').hold(None);
             // B syncs for the next view anyway, so check its disk as it was before A decided.
             let mut left = TestDisk::default();
-            while dkvs_cluster::view_in(&stage.disk('A')).await.unwrap().unwrap().new.is_some() {
+            while dkvs_cluster::view_in(&*stage.disk('A')).await.unwrap().unwrap().new.is_some() {
                 left = stage.disk('B').after_power_cut().await;
                 sleep(Duration::from_millis(1)).await;
             }

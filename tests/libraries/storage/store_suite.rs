@@ -54,17 +54,17 @@ fn keys(entries: &[(Bytes, Bytes)]) -> Vec<&str> {
     entries.iter().map(|(key, _)| std::str::from_utf8(key).unwrap()).collect()
 }
 
-async fn commit(store: &impl Store, batch: Batch) {
+async fn commit(store: &Arc<impl Store>, batch: Batch) {
     store.commit(batch, Durability::Memory).await.unwrap();
 }
 
-async fn get(store: &impl Store, keyspace: Keyspace, key: &[u8]) -> Option<Bytes> {
+async fn get(store: &Arc<impl Store>, keyspace: Keyspace, key: &[u8]) -> Option<Bytes> {
     let key = key.to_owned();
     store.read(move |contents| contents.get(keyspace, &key)).await.unwrap()
 }
 
 async fn scan(
-    store: &impl Store,
+    store: &Arc<impl Store>,
     keyspace: Keyspace,
     after: Option<&[u8]>,
     limit: ScanLimit,
@@ -73,7 +73,7 @@ async fn scan(
     store.read(move |contents| contents.scan(keyspace, after.as_deref(), limit)).await.unwrap()
 }
 
-async fn scan_all(store: &impl Store, keyspace: Keyspace) -> Vec<(Bytes, Bytes)> {
+async fn scan_all(store: &Arc<impl Store>, keyspace: Keyspace) -> Vec<(Bytes, Bytes)> {
     scan(store, keyspace, None, NO_LIMIT).await
 }
 
