@@ -7,9 +7,7 @@ use std::ops::Deref;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use crate::{Batch, Contents, Durability, Keyspace, Store, StoreError, Usage};
+use crate::{Batch, Contents, Durability, Store, StoreError};
 
 /// A [`Store`] whose type is chosen at run time. It has the same methods.
 pub struct DynStore(Arc<dyn BoxedStore>);
@@ -20,18 +18,11 @@ type Pending<'a, A> = Pin<Box<dyn Future<Output = Result<A, StoreError>> + Send 
 type ErasedRead = Box<dyn FnOnce(&dyn Contents) -> Result<ErasedResult, StoreError> + Send>;
 type ErasedResult = Box<dyn Any + Send>;
 
-/// [`Store`] with boxed futures and closures, as a trait object needs them.
-pub trait BoxedStore: Send + Sync {
-    fn read(&self, reading: ErasedRead) -> Pending<'_, ErasedResult>;
-    fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>>;
-    fn commit(&self, batch: Batch, durability: Durability) -> Pending<'_, ()>;
-    fn poisoned(&self) -> Option<Arc<str>>;
-    fn stalled_by(&self) -> Option<StoreError>;
-    fn free_bytes(&self) -> Option<u64>;
-    fn capacity_bytes(&self) -> Option<u64>;
-    fn gets_per_disk_read(&self) -> usize;
-    fn usage(&self) -> Option<&Arc<Usage>>;
-    fn close(&self) -> Pending<'_, ()>;
+/// The asynchronous methods of [`Store`] with boxed futures and closures, as a trait object needs them.
+pub trait BoxedStore: Store {
+    fn read_boxed(&self, reading: ErasedRead) -> Pending<'_, ErasedResult>;
+    fn commit_boxed(&self, batch: Batch, durability: Durability) -> Pending<'_, ()>;
+    fn close_boxed(&self) -> Pending<'_, ()>;
 }
 
 impl<T: Store> From<T> for DynStore {
@@ -63,8 +54,18 @@ impl DynStore {
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static,
     {
         let reading: ErasedRead = Box::new(move |contents| Ok(Box::new(reading(contents)?)));
-        let found = self.0.read(reading).await?;
+        let found = self.0.read_boxed(reading).await?;
         Ok(*found.downcast().expect("a read returns what its closure has returned"))
+    }
+
+    /// See [`Store::commit`].
+    pub fn commit(&self, batch: Batch, durability: Durability) -> Pending<'_, ()> {
+        self.0.commit_boxed(batch, durability)
+    }
+
+    /// See [`Store::close`].
+    pub fn close(&self) -> Pending<'_, ()> {
+        self.0.close_boxed()
     }
 }
 
@@ -77,43 +78,15 @@ impl Deref for DynStore {
 }
 
 impl<T: Store> BoxedStore for T {
-    fn read(&self, reading: ErasedRead) -> Pending<'_, ErasedResult> {
-        Box::pin(Store::read(self, reading))
+    fn read_boxed(&self, reading: ErasedRead) -> Pending<'_, ErasedResult> {
+        Box::pin(self.read(reading))
     }
 
-    fn get_now(&self, keyspace: Keyspace, key: &[u8]) -> Option<Option<Bytes>> {
-        Store::get_now(self, keyspace, key)
+    fn commit_boxed(&self, batch: Batch, durability: Durability) -> Pending<'_, ()> {
+        Box::pin(self.commit(batch, durability))
     }
 
-    fn commit(&self, batch: Batch, durability: Durability) -> Pending<'_, ()> {
-        Box::pin(Store::commit(self, batch, durability))
-    }
-
-    fn poisoned(&self) -> Option<Arc<str>> {
-        Store::poisoned(self)
-    }
-
-    fn stalled_by(&self) -> Option<StoreError> {
-        Store::stalled_by(self)
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        Store::free_bytes(self)
-    }
-
-    fn capacity_bytes(&self) -> Option<u64> {
-        Store::capacity_bytes(self)
-    }
-
-    fn gets_per_disk_read(&self) -> usize {
-        Store::gets_per_disk_read(self)
-    }
-
-    fn usage(&self) -> Option<&Arc<Usage>> {
-        Store::usage(self)
-    }
-
-    fn close(&self) -> Pending<'_, ()> {
-        Box::pin(Store::close(self))
+    fn close_boxed(&self) -> Pending<'_, ()> {
+        Box::pin(self.close())
     }
 }

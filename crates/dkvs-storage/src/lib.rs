@@ -311,6 +311,7 @@ pub trait Store: Send + Sync + 'static {
     /// process.
     fn read<A, F>(&self, reading: F) -> impl Future<Output = Result<A, StoreError>> + Send
     where
+        Self: Sized,
         A: Send + 'static,
         F: FnOnce(&dyn Contents) -> Result<A, StoreError> + Send + 'static;
 
@@ -330,7 +331,9 @@ pub trait Store: Send + Sync + 'static {
         &self,
         batch: Batch,
         durability: Durability,
-    ) -> impl Future<Output = Result<(), StoreError>> + Send;
+    ) -> impl Future<Output = Result<(), StoreError>> + Send
+    where
+        Self: Sized;
 
     /// The first failure, if there was one. The store has refused all writes since.
     fn poisoned(&self) -> Option<Arc<str>>;
@@ -363,7 +366,9 @@ pub trait Store: Send + Sync + 'static {
     /// Finishes the reads and commits in flight, syncs everything, and stops the store's threads.
     ///
     /// Closing is idempotent. After an error, accepted writes may not be on disk: the shutdown was unclean.
-    fn close(&self) -> impl Future<Output = Result<(), StoreError>> + Send;
+    fn close(&self) -> impl Future<Output = Result<(), StoreError>> + Send
+    where
+        Self: Sized;
 }
 
 #[cfg(test)]
