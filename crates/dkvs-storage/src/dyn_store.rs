@@ -37,12 +37,6 @@ impl<T: Store> From<Arc<T>> for DynStore {
     }
 }
 
-impl std::fmt::Debug for DynStore {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("DynStore")
-    }
-}
-
 impl DynStore {
     /// See [`Store::read`].
     ///

@@ -35,12 +35,6 @@ pub(crate) struct Commits {
     failure: Option<StoreError>,
 }
 
-impl std::fmt::Debug for Commits {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Commits({} held for {})", self.held.len(), self.next)
-    }
-}
-
 impl Commits {
     pub(crate) fn new(level: Durability) -> Self {
         Self { next: 1, is_under_way: false, durability: level, level, held: Vec::new(), failure: None }
