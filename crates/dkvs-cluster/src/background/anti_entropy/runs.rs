@@ -112,11 +112,10 @@ impl AntiEntropyRound<'_> {
         let Some(run) = self.owners.replica.register_run_after(after.clone(), until, len).await? else {
             return Ok(Pushed::Nothing);
         };
-        let decided = self.registers.find_decided(&after, &run.registers, self.server).await;
+        let decided = self.registers.find_decided(&after, &run.entries, self.server).await;
         let mut copies = Vec::new();
         let mut others = Vec::new();
-        for (ScannedRegister { name, digest, state, .. }, is_decided) in
-            run.registers.into_iter().zip(decided)
+        for (ScannedRegister { name, digest, state, .. }, is_decided) in run.entries.into_iter().zip(decided)
         {
             match state {
                 _ if at_peer.contains(&digest) => {}

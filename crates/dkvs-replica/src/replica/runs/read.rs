@@ -30,15 +30,6 @@ pub struct Run {
     _in_use: Vec<UnderWay>,
 }
 
-/// Registers in storage key order.
-#[derive(Debug)]
-pub struct RegisterRun {
-    /// Each register of the range.
-    pub registers: Vec<ScannedRegister>,
-    /// The cursor for the next run; `None` at the end.
-    pub end: Option<Bytes>,
-}
-
 /// One register of a run.
 #[derive(Debug)]
 pub struct ScannedRegister {
@@ -52,9 +43,13 @@ pub struct ScannedRegister {
     pub state: Option<Bytes>,
 }
 
-struct Scanned<E> {
-    entries: Vec<E>,
-    end: Option<Bytes>,
+/// What a scan has read for a run.
+#[derive(Debug)]
+pub struct Scanned<E> {
+    /// The entries, in storage key order.
+    pub entries: Vec<E>,
+    /// The cursor for the next run; `None` at the end.
+    pub end: Option<Bytes>,
 }
 
 impl Replica {
@@ -86,14 +81,10 @@ impl Replica {
         after: Bytes,
         until: Partition,
         len: usize,
-    ) -> Result<Option<RegisterRun>, StoreError> {
+    ) -> Result<Option<Scanned<ScannedRegister>>, StoreError> {
         let read =
             self.read(move |contents| scan_run(contents, RecordKind::Register, after, until, len, state));
-        Ok(self
-            .pieces
-            .next(read)
-            .await?
-            .map(|Scanned { entries, end }| RegisterRun { registers: entries, end }))
+        self.pieces.next(read).await
     }
 
     /// Returns the indices of the `digests` of a peer's run that this server does not find on its disk. It reads only a
