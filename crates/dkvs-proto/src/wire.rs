@@ -5,11 +5,8 @@
 
 /// Byte strings.
 pub mod bytes {
-    use std::fmt;
-
     use bytes::Bytes;
-    use serde::de::{Error, Visitor};
-    use serde::{Deserializer, Serializer};
+    use serde::{Deserialize, Deserializer, Serializer};
 
     /// Writes the field.
     pub fn serialize<S: Serializer>(bytes: &Bytes, to: S) -> Result<S::Ok, S::Error> {
@@ -18,21 +15,7 @@ pub mod bytes {
 
     /// Reads the field.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Bytes, D::Error> {
-        from.deserialize_bytes(BytesVisitor)
-    }
-
-    struct BytesVisitor;
-
-    impl Visitor<'_> for BytesVisitor {
-        type Value = Bytes;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("bytes")
-        }
-
-        fn visit_bytes<E: Error>(self, arrived: &[u8]) -> Result<Bytes, E> {
-            Ok(Bytes::copy_from_slice(arrived))
-        }
+        <&[u8]>::deserialize(from).map(Bytes::copy_from_slice)
     }
 }
 
@@ -55,10 +38,7 @@ pub(crate) mod digest {
 
 /// Text.
 pub mod text {
-    use std::fmt;
-
-    use serde::de::{Error, Visitor};
-    use serde::{Deserializer, Serializer};
+    use serde::{Deserialize, Deserializer, Serializer};
 
     /// Writes the field.
     pub fn serialize<S: Serializer>(text: &str, to: S) -> Result<S::Ok, S::Error> {
@@ -67,21 +47,7 @@ pub mod text {
 
     /// Reads the field.
     pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
-        from.deserialize_str(TextVisitor)
-    }
-
-    struct TextVisitor;
-
-    impl Visitor<'_> for TextVisitor {
-        type Value = String;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a text")
-        }
-
-        fn visit_str<E: Error>(self, arrived: &str) -> Result<String, E> {
-            Ok(arrived.to_owned())
-        }
+        <&str>::deserialize(from).map(str::to_owned)
     }
 }
 
