@@ -70,8 +70,7 @@ pub fn encode(record: &Record, into: &mut Vec<u8>) {
             part::write(one, into);
         }
     }
-    let crc = crc32fast::hash(&into[start..]);
-    into.extend_from_slice(&crc.to_be_bytes());
+    seal(into, start);
 }
 
 /// The record's bytes.
@@ -134,7 +133,7 @@ pub fn without_value(start: &[u8]) -> Option<Vec<u8>> {
         _ => return None,
     }
     let mut bytes = [&start[..start.len() - reader.0.len()], &0_u32.to_be_bytes()].concat();
-    bytes.extend_from_slice(&crc32fast::hash(&bytes).to_be_bytes());
+    seal(&mut bytes, 0);
     Some(bytes)
 }
 
@@ -161,10 +160,7 @@ fn write_sibling(sibling: &Sibling, into: &mut Vec<u8>) {
 /// # Errors
 /// [`RecordError`] for anything that [`encode`] does not write.
 pub fn decode(bytes: &Bytes) -> Result<Record, RecordError> {
-    let (body, crc) = bytes.split_last_chunk().ok_or(RecordError::Malformed)?;
-    if *crc != crc32fast::hash(body).to_be_bytes() {
-        return Err(RecordError::Checksum);
-    }
+    checked(bytes)?;
     decode_trusted(bytes)
 }
 
@@ -181,6 +177,18 @@ pub fn decode_trusted(bytes: &Bytes) -> Result<Record, RecordError> {
         }
         other => Err(RecordError::Version(other)),
     }
+}
+
+/// Appends the checksum of the bytes from `start` on.
+pub(crate) fn seal(bytes: &mut Vec<u8>, start: usize) {
+    let crc = crc32fast::hash(&bytes[start..]);
+    bytes.extend_from_slice(&crc.to_be_bytes());
+}
+
+/// Verifies the checksum at the end of `bytes`, and returns the bytes before it.
+pub(crate) fn checked(bytes: &[u8]) -> Result<&[u8], RecordError> {
+    let (bytes, crc) = bytes.split_last_chunk().ok_or(RecordError::Malformed)?;
+    if *crc == crc32fast::hash(bytes).to_be_bytes() { Ok(bytes) } else { Err(RecordError::Checksum) }
 }
 
 fn read_record(reader: &mut Reader<'_>, layout: u8, owner: &Bytes) -> Option<Record> {

@@ -21,7 +21,7 @@ use dkvs_core::register::{Ballot, Kind, Round, Value};
 
 use crate::page::Descriptor;
 use crate::read::Reader;
-use crate::record::RecordError;
+use crate::record::{RecordError, checked, seal};
 
 const LAYOUT_VERSION: u8 = 1;
 const HAS_VALUE: u8 = 1;
@@ -203,17 +203,6 @@ impl Accepted {
 
 fn write<const N: usize>(into: &mut Vec<u8>, numbers: [u64; N]) {
     into.extend_from_slice(numbers.map(u64::to_be_bytes).as_flattened());
-}
-
-fn seal(bytes: &mut Vec<u8>, start: usize) {
-    let crc = crc32fast::hash(&bytes[start..]);
-    bytes.extend_from_slice(&crc.to_be_bytes());
-}
-
-/// Verifies the checksum at the end of `bytes`, and returns the bytes before it.
-fn checked(bytes: &[u8]) -> Result<&[u8], RecordError> {
-    let (bytes, crc) = bytes.split_last_chunk().ok_or(RecordError::Malformed)?;
-    if *crc == crc32fast::hash(bytes).to_be_bytes() { Ok(bytes) } else { Err(RecordError::Checksum) }
 }
 
 /// The value in a state's body, which follows the list of changes.

@@ -28,6 +28,7 @@ use self::descriptor::DESCRIPTOR_LEN;
 pub use self::descriptor::Descriptor;
 pub use self::walk::{Walk, WalkStep, reachable};
 use crate::read::Reader;
+use crate::record::{checked, seal};
 use crate::wire;
 
 const ID_LEN: usize = 16;
@@ -149,18 +150,14 @@ impl Page {
         for entry in entries {
             bytes.extend_from_slice(entry.as_ref());
         }
-        let crc = crc32fast::hash(&bytes);
-        bytes.extend_from_slice(&crc.to_be_bytes());
+        seal(&mut bytes, 0);
         Self(bytes.into())
     }
 
     /// Verifies bytes from a disk or a network. `None` if they are corrupt.
     #[must_use]
     pub fn read(bytes: Bytes) -> Option<Self> {
-        let (body, crc) = bytes.split_last_chunk()?;
-        if *crc != crc32fast::hash(body).to_be_bytes() {
-            return None;
-        }
+        let body = checked(&bytes).ok()?;
         let mut reader = Reader(body);
         let level = PageId::from_bytes(reader.array()?).level();
         let count = usize::from(reader.u16()?);
