@@ -130,15 +130,10 @@ impl<'a> Frame<'a> {
 
     /// Bytes of the whole frame.
     #[must_use]
+    #[expect(clippy::len_without_is_empty, reason = "a frame always has a header")]
     pub fn len(&self) -> usize {
         let expiry = if self.kind.is_request() { EXPIRY_LEN } else { 0 };
         FRAME_HEADER_LEN + expiry + self.body.len()
-    }
-
-    /// Always false, because a frame has a header. Clippy requires this method beside `len`.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        false
     }
 
     /// Appends the frame's bytes.
