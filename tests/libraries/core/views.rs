@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dkvs_core::membership::view::{DiskId, Layout, View};
+use dkvs_core::quorum::scope::Quorums;
 use dkvs_core::quorum::slots::{Needed, Slots};
 use dkvs_core::quorum::{Answer, Progress};
 use dkvs_core::ring::Ring;
@@ -110,8 +111,9 @@ fn are_enough(
     numbers: (usize, usize),
 ) -> bool {
     let quorums = quorums(ring, Some(3), Some(numbers.0), Some(numbers.1)).expect("possible numbers");
-    let needed = Needed::of(&quorums, |quorum| if r { quorum.r() } else { quorum.w() });
-    let slots = Slots::on(ring, at, &quorums, None);
+    let quorums = Quorums::of_layouts(ring, &quorums);
+    let needed = Needed::in_counts(&quorums, |quorum| if r { quorum.r() } else { quorum.w() });
+    let slots = Slots::of(ring, at, &quorums, None);
     let answer = |owner| if answered.contains(&owner) { Answer::Ok } else { Answer::Failed(()) };
     slots.progress(needed, answer) == Progress::Reached
 }
@@ -169,10 +171,10 @@ fn a_server_that_lost_its_disk_counts_only_in_the_new_layout() {
 fn owners_of_both_layouts_share_partitions_and_only_those_of_both_stand_in() {
     let ring = Ring::of(&change("ABCDE", "ABCDF", "")).expect("a ring");
     let [leaves, comes] = [4, 5].map(ServerIndex::new);
-    let quorums = quorums(&ring, None, None, None).expect("defaults");
+    let quorums = Quorums::of_layouts(&ring, &quorums(&ring, None, None, None).expect("defaults"));
     for at in Partition::all().step_by(31) {
         let owners = ring.all_owners(at);
-        let mut slots = Slots::on(&ring, at, &quorums, Some(ServerIndex::new(0)));
+        let mut slots = Slots::of(&ring, at, &quorums, Some(ServerIndex::new(0)));
         assert!(owners.iter().all(|owner| slots.has(*owner)));
         while let Some((_, stand_in)) = slots.next_stand_in(|_| true, |_| true) {
             assert!(stand_in != leaves && stand_in != comes && !owners.contains(&stand_in));

@@ -46,13 +46,7 @@ impl From<usize> for Needed {
 }
 
 impl Needed {
-    /// Takes R or W, as `number` selects, from the quorum of each layout.
-    #[must_use]
-    pub fn of(quorums: &[Quorum], number: impl Fn(Quorum) -> usize) -> Self {
-        Self::of_numbers(quorums.iter().copied().map(number))
-    }
-
-    /// Takes R or W from each count.
+    /// Takes R or W, as `number` selects, from each count.
     #[must_use]
     pub fn in_counts(quorums: &Quorums, number: impl Fn(Quorum) -> usize) -> Self {
         Self::of_numbers(quorums.counts().iter().map(|count| number(count.quorum)))
@@ -133,13 +127,7 @@ impl Slots {
         Self { slots: owners.iter().map(slot).collect(), spare, near: None }
     }
 
-    /// The slots of a request with one quorum per layout. `sloppy` is the coordinator, or `None` for a strict request.
-    #[must_use]
-    pub fn on(ring: &Ring, partition: Partition, quorums: &[Quorum], sloppy: Option<ServerIndex>) -> Self {
-        Self::of(ring, partition, &Quorums::of_layouts(ring, quorums), sloppy)
-    }
-
-    /// Like [`Slots::on`], but for a request in any scope.
+    /// The slots of a request in any scope. `sloppy` is the coordinator, or `None` for a strict request.
     #[must_use]
     pub fn of(ring: &Ring, partition: Partition, quorums: &Quorums, sloppy: Option<ServerIndex>) -> Self {
         let stand_in = if sloppy.is_some() { StandIn::Possible } else { StandIn::Nobody };
