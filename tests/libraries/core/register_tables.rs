@@ -357,7 +357,7 @@ fn a_bundle_in_database_0_is_a_cache_under_both_its_numbers() {
 fn the_mode_of_database_0_needs_registers_and_all_servers() {
     let wish = |protocol, db0| Wish::from_bits(Wish { protocol, db0 }.bits());
     let (atomic, quorum) = (Some(Db0::Atomic), Some(Db0::Quorum));
-    let met = View::first(layout(3)).upgraded(1).unwrap();
+    let met = View::first(layout(3)).granted(Wish { protocol: 1, db0: None }).unwrap();
     assert_eq!(met.granted(wish(2, atomic).and(wish(1, atomic))), None);
     let mut view = met;
     for (wishes, mode) in [
@@ -372,6 +372,9 @@ fn the_mode_of_database_0_needs_registers_and_all_servers() {
         assert!(view.is_first_layout() && Ring::of(&view).unwrap().first_id().is_some());
     }
     let grown = view.changed(layout(4), &BTreeSet::new(), [].into()).unwrap().finished().unwrap();
-    assert!(!grown.is_first_layout() && !grown.upgraded(3).unwrap().is_first_layout());
+    assert!(
+        !grown.is_first_layout()
+            && !grown.granted(Wish { protocol: 3, db0: None }).unwrap().is_first_layout()
+    );
     assert_eq!(grown.with_registers_recovered().unwrap().features().recoveries(), 1);
 }

@@ -387,14 +387,8 @@ impl View {
         }
     }
 
-    /// The view that records `protocol` as spoken by all servers. `None` during a membership change, or if the view
-    /// already has that protocol and the disks.
-    #[must_use]
-    pub fn upgraded(&self, protocol: u16) -> Option<Self> {
-        self.granted(Wish { protocol, db0: None })
-    }
-
-    /// Like [`View::upgraded`], but also records the mode of database 0 that all servers agree on.
+    /// The view that records the protocol that all servers speak, and the mode of database 0 that they agree on. `None`
+    /// during a membership change, or if the view already has both and the disks.
     #[must_use]
     pub fn granted(&self, wish: Wish) -> Option<Self> {
         let before = self.settings();
