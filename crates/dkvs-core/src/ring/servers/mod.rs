@@ -394,18 +394,13 @@ fn digits<T: FromStr>(text: &str) -> Option<T> {
 /// A list under construction. It checks the limits, and finds duplicates.
 #[derive(Default)]
 struct Draft {
-    servers: BTreeMap<ServerName, Listed>,
+    /// Each server, with the number of its line.
+    servers: BTreeMap<ServerName, (usize, ServerEntry)>,
     nodes_total: u32,
     first: Option<ServerEntry>,
     datacenters: BTreeSet<String>,
     /// Whether the draft joins two lists. Each has passed the datacenter checks already, so those are skipped.
     is_union: bool,
-}
-
-struct Listed {
-    line: usize,
-    nodes: u32,
-    zone: Option<Zone>,
 }
 
 impl Draft {
@@ -426,12 +421,12 @@ impl Draft {
             let first = self.first.get_or_insert_with(|| entry.clone());
             datacenters::check_next(&entry, first, &mut self.datacenters)?;
         }
-        let ServerEntry { name, nodes, zone } = entry;
+        let nodes = entry.nodes;
         if !(1..=NODES_PER_SERVER_MAX).contains(&nodes) {
             return Err(ServersFault::Count { value: nodes.to_string() });
         }
-        if let Some(first) = self.servers.get(&name) {
-            return Err(ServersFault::Duplicate { name, first_line: first.line });
+        if let Some(&(first_line, _)) = self.servers.get(&entry.name) {
+            return Err(ServersFault::Duplicate { name: entry.name, first_line });
         }
         if self.servers.len() == SERVERS_MAX {
             return Err(ServersFault::TooManyServers);
@@ -441,14 +436,13 @@ impl Draft {
             return Err(ServersFault::TooManyNodes { nodes, total });
         }
         self.nodes_total = total;
-        self.servers.insert(name, Listed { line, nodes, zone });
+        self.servers.insert(entry.name.clone(), (line, entry));
         Ok(())
     }
 
     /// The list, in the map's order; `None` if it would be empty.
     fn finish(self) -> Option<ServerList> {
-        let entry = |(name, Listed { nodes, zone, .. })| ServerEntry { name, nodes, zone };
-        let entries = self.servers.into_iter().map(entry);
+        let entries = self.servers.into_values().map(|(_, entry)| entry);
         Some(ServerList { entries: entries.collect(), copies: OwnCopies::new() })
             .filter(|list| list.len() > 0)
     }
