@@ -29,12 +29,13 @@ const SERVER_NAME: &str = "server";
 const IN_USE_FOR: Duration = Duration::from_secs(60);
 
 /// The keys of one endpoint: the credential that it calls with, and the credentials that it accepts.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Keys(KeyHolder);
 
-#[derive(Clone)]
+#[derive(Clone, Default)]
 enum KeyHolder {
     /// No authentication.
+    #[default]
     Open,
     /// A client, which accepts no calls.
     Client(Credential),
@@ -321,12 +322,6 @@ impl Keys {
         let mut shown = shared.shown.lock().unwrap_or_else(PoisonError::into_inner);
         shown.retain(|number, last| accepted.contains(number) && last.elapsed() < IN_USE_FOR);
         shown.keys().copied().collect()
-    }
-}
-
-impl Default for Keys {
-    fn default() -> Self {
-        Self::open()
     }
 }
 
