@@ -35,15 +35,4 @@ impl Client {
     pub fn key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
         self.driver.stream(Listing::Keys)
     }
-
-    /// Like [`Client::key_stream`], but for the registers of a database.
-    pub fn register_key_stream(&self, db: u8) -> BoxStream<'static, Result<Bytes, Error>> {
-        self.driver.stream(Listing::Registers(db))
-    }
-
-    /// Like [`Client::key_stream`], but for the partition keys that have [items](crate::items). It skips most items of
-    /// a large partition.
-    pub fn partition_key_stream(&self) -> BoxStream<'static, Result<Bytes, Error>> {
-        self.driver.stream(Listing::PartitionKeys)
-    }
 }

@@ -114,7 +114,7 @@ fn a_list_of_partition_keys_skips_their_items_and_those_that_are_deleted() {
         stage.restart('A').await;
 
         let before = records_read(stage);
-        let keys = client.partition_key_stream().try_collect().await.unwrap();
+        let keys = Browser::new(&client, Space::Items).names().try_collect().await.unwrap();
         assert_eq!(sorted(keys), ["large", "small"]);
         assert!(records_read(stage) - before < 2_000, "{}", records_read(stage) - before);
         let large =

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_cluster::ServerConfig;
+use dkvs_driver::listing::Listing;
 use dkvs_storage::Keyspace;
 use futures::future::join;
 use futures::{StreamExt, TryStreamExt};
@@ -59,7 +60,7 @@ fn a_flush_repeats_deletes_that_are_late() {
 fn a_listing_resumes_after_an_outage() {
     play(layout(3, "ABCD"), async |stage, client| {
         set_all(&client, 1, &keys(30)).await;
-        let mut stream = client.register_key_stream(1);
+        let mut stream = client.driver().stream(Listing::Registers(1));
         let mut listed: Vec<Bytes> = stream.by_ref().take(10).try_collect().await.unwrap();
         let cut = |server: char, is_on| {
             stage.link(CLIENT, &server.to_string(), if is_on { Link::Cut } else { Link::Whole });

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use dkvs::{Client, HealthState};
 use dkvs_core::register::{Ballot, name_of};
+use dkvs_driver::listing::Listing;
 use dkvs_proto::message::Refusal;
 use dkvs_proto::message::register::{Phase, Voted};
 use dkvs_replica::registers::storage_key_of;
@@ -51,9 +52,9 @@ fn anti_entropy_brings_missed_and_abandoned_states_under_a_new_ballot() {
             let held = Vec::from_iter("ABC".chars().map(|server| stage.held(server, key).unwrap()));
             assert!(held.iter().all(|state| *state == held[0]) && held[0].head().ballot > before);
         }
-        let listed: Vec<Bytes> = client.register_key_stream(1).try_collect().await.unwrap();
+        let listed: Vec<Bytes> = client.driver().stream(Listing::Registers(1)).try_collect().await.unwrap();
         assert!(listed.contains(&missed), "{listed:?}");
-        assert_eq!(client.register_key_stream(2).try_next().await.unwrap(), None);
+        assert_eq!(client.driver().stream(Listing::Registers(2)).try_next().await.unwrap(), None);
     });
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use dkvs::cluster::Layout;
 use dkvs_core::ring::servers::{ServerEntry, ServerList};
+use dkvs_driver::listing::Listing;
 use dkvs_sim::fleet::{Fleet, name, run_in};
 use dkvs_testkit::network::Link;
 use futures::TryStreamExt;
@@ -92,7 +93,10 @@ fn registers_and_listings_work_across_400_ms_with_default_settings() -> Result<(
             client.put("long", vec![7; 500_000]).await?;
             assert_eq!(client.get("long").await?.value()?.map(bytes::Bytes::len), Some(500_000));
             assert_eq!(client.key_stream().try_collect::<Vec<_>>().await?, ["long"]);
-            assert_eq!(client.register_key_stream(1).try_collect::<Vec<_>>().await?.len(), 20);
+            assert_eq!(
+                client.driver().stream(Listing::Registers(1)).try_collect::<Vec<_>>().await?.len(),
+                20
+            );
         }
         Ok(())
     })
