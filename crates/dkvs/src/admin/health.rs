@@ -84,8 +84,8 @@ impl Client {
         let deadline = Instant::now() + timeout.min(self.timeout());
         let ask = |server| self.ask_for_health(snapshot, server, deadline);
         let answers = join_all(snapshot.ring.servers().indices().map(ask));
-        let lags = async |server| timeout_at(deadline, self.lags_on(snapshot, server)).await.ok()?.ok();
-        let lags = join_all(snapshot.ring.servers().indices().map(&lags));
+        let lags = |server| timeout_at(deadline, self.lags_on(snapshot, server));
+        let lags = join_all(snapshot.ring.servers().indices().map(lags));
         let resources = |server| {
             let capacity = timeout_at(deadline, self.disk_capacity_on(snapshot, server));
             join(capacity, timeout_at(deadline, self.memory_on(snapshot, server)))

@@ -64,15 +64,6 @@ impl Client {
         (snapshot.ring.clone(), statuses)
     }
 
-    /// How far each other datacenter may be behind a server. Empty unless the cluster has several.
-    ///
-    /// # Errors
-    /// [`Error::Connect`] when the server does not answer, or is not in the cluster.
-    pub async fn lags(&self, server: impl Into<ServerRef>) -> Result<Vec<Lag>, Error> {
-        let (snapshot, server) = self.driver.find(server.into()).await?;
-        self.lags_on(&snapshot, server).await
-    }
-
     /// Reads one page of the keys that a server stores, including keys that it does not own. Start with `None`, and
     /// continue with the page's `next`.
     ///
@@ -147,12 +138,11 @@ impl Client {
         if let Ok(AdminAnswer::Memory(report)) = answer { report } else { None }
     }
 
-    pub(crate) async fn lags_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Result<Vec<Lag>, Error> {
+    pub(crate) async fn lags_on(&self, snapshot: &Snapshot, server: ServerIndex) -> Vec<Lag> {
         if snapshot.ring.datacenters().len() < 2 {
-            return Ok(Vec::new());
+            return Vec::new();
         }
-        let answer = self.driver.ask_admin(snapshot, server, AdminRequest::Lag).await?;
-        let AdminAnswer::Lag(reports) = answer else { return Err(nonsense(snapshot, server)) };
-        Ok(reports)
+        let answer = self.driver.ask_admin(snapshot, server, AdminRequest::Lag).await;
+        if let Ok(AdminAnswer::Lag(reports)) = answer { reports } else { Vec::new() }
     }
 }

@@ -92,7 +92,9 @@ fn a_server_on_an_empty_disk_tells_no_lag_until_it_is_filled() -> Result<()> {
         fleet.kill(EU).await;
         fleet.start(EU, None).await?;
         sleep(10 * SECOND).await;
-        assert!(fleet.client(EU + 1).lags(&name(EU)).await?.is_empty());
+        let (ring, reports) = fleet.client(EU + 1).health(SECOND).await;
+        let report = &reports[ring.servers().position(&name(EU)).expect("it is a member").as_usize()];
+        assert!(report.status.is_ok() && report.lags.is_empty(), "{report:?}");
         fleet.link_sites(FAR);
         sleep(60 * SECOND).await;
         assert_eq!(value(fleet.client(US), "key").await?, Some("v".into()));

@@ -85,9 +85,13 @@ pub(crate) async fn crossings(
 
 /// The most that `us` may be behind a server of `eu`.
 pub(crate) async fn lag(fleet: &Fleet) -> Result<Duration> {
+    let (ring, reports) = fleet.client(EU).health(SECOND).await;
     let mut most = Duration::ZERO;
     for server in EU..US {
-        most = most.max(Duration::from_millis(fleet.client(server).lags(&name(server)).await?[0].lag_ms));
+        let index = ring.servers().position(&name(server)).expect("it is a member");
+        let lags = &reports[index.as_usize()].lags;
+        ensure!(!lags.is_empty(), "server {server} tells no lag");
+        most = most.max(Duration::from_millis(lags[0].lag_ms));
     }
     Ok(most)
 }
