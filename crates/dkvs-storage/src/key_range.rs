@@ -2,12 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::{Contents, Head, Keyspace, ScanLimit, StoreError};
-
-/// The size of each forward scan with which a range is read from a store that has no range scans.
-const PAGE: ScanLimit = ScanLimit { entries_max: 256, bytes_max: 1 << 20 };
-
-/// The keys of a [`Contents::scan_range`].
+/// The keys of a [`Contents::scan_range`](crate::Contents::scan_range).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRange {
     /// The lowest key in the range.
@@ -37,25 +32,5 @@ impl KeyRange {
         ascending: impl DoubleEndedIterator<Item = T> + 'a,
     ) -> Box<dyn Iterator<Item = T> + 'a> {
         if self.is_reverse { Box::new(ascending.rev()) } else { Box::new(ascending) }
-    }
-
-    /// Reads a page by forward scans. For a reverse scan, that means reading the whole range.
-    pub(crate) fn scan_forward_only(
-        &self,
-        contents: &(impl Contents + ?Sized),
-        keyspace: Keyspace,
-        limit: ScanLimit,
-    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
-        let mut entries = Vec::new();
-        // A scan starts strictly after a key, but `start` must be included. So it starts after `start` without its last
-        // byte, which sorts earlier.
-        let mut after = self.start.slice(..self.start.len().saturating_sub(1));
-        while after < self.end && (self.is_reverse || entries.len() < limit.entries_max) {
-            let page = contents.scan_heads(keyspace, Some(&after), PAGE)?;
-            let Some((last, _)) = page.last() else { break };
-            after = last.clone();
-            entries.extend(page.into_iter().filter(|(key, _)| self.contains(key)));
-        }
-        limit.page(self.in_order(entries.into_iter()).map(Ok), |head| head.bytes.len())
     }
 }

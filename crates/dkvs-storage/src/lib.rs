@@ -291,9 +291,7 @@ pub trait Contents {
         keyspace: Keyspace,
         range: &KeyRange,
         limit: ScanLimit,
-    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
-        range.scan_forward_only(self, keyspace, limit)
-    }
+    ) -> Result<Vec<(Bytes, Head)>, StoreError>;
 }
 
 /// An ordered, durable map per [`Keyspace`], written in atomic batches.

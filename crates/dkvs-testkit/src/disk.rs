@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use dkvs_fake_disk::{Disk, DiskConditions, Entries, FakeStore, Script, Tree};
-use dkvs_storage::{Batch, Contents, Durability, Keyspace, ScanLimit, Store, StoreError};
+use dkvs_storage::{Batch, Contents, Durability, Head, KeyRange, Keyspace, ScanLimit, Store, StoreError};
 
 /// A store in memory that fails on request. After a failed commit it refuses all writes until it is opened again, like
 /// a store on a disk.
@@ -104,6 +104,15 @@ impl Contents for TestDisk {
         limit: ScanLimit,
     ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
         self.store().scan(keyspace, after, limit)
+    }
+
+    fn scan_range(
+        &self,
+        keyspace: Keyspace,
+        range: &KeyRange,
+        limit: ScanLimit,
+    ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+        self.store().scan_range(keyspace, range, limit)
     }
 }
 

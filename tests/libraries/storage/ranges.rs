@@ -6,28 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_storage::{
     Batch, Contents, DiskConfig, DiskStore, Durability, KeyRange, Keyspace, MemoryStore, ScanLimit, Store,
-    StoreError,
 };
 
 use crate::storage::kit::{NO_LIMIT, eventually, temporary};
-
-/// A store of another crate, which has only the required methods.
-struct ForwardOnly<'a>(&'a MemoryStore);
-
-impl Contents for ForwardOnly<'_> {
-    fn get(&self, keyspace: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.0.get(keyspace, key)
-    }
-
-    fn scan(
-        &self,
-        keyspace: Keyspace,
-        after: Option<&[u8]>,
-        limit: ScanLimit,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        self.0.scan(keyspace, after, limit)
-    }
-}
 
 fn key(number: u32) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes()[2..])
@@ -59,7 +40,7 @@ async fn a_range_has_the_entries_of_a_sorted_map_in_both_directions() {
     eventually("a flush", manifest_has_tables);
 
     let on_disk = disk.contents().unwrap();
-    let stores: [&dyn Contents; 3] = [&on_disk, &memory, &ForwardOnly(&memory)];
+    let stores: [&dyn Contents; 2] = [&on_disk, &memory];
     for (start, end) in [(0, 65_535), (5, 5), (9, 5), (5, 6), (4_001, 4_999), (8_191, 8_193), (303, 20_200)] {
         for (is_reverse, entries_max) in [(false, 10), (true, 10), (false, usize::MAX), (true, usize::MAX)] {
             let range = KeyRange { start: key(start), end: key(end), is_reverse };

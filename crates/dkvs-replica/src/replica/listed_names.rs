@@ -133,7 +133,7 @@ mod tests {
     use std::cell::Cell;
 
     use dkvs_fake_disk::{Entries, Tree};
-    use dkvs_storage::{HEAD_LEN, Head, Keyspace, ScanLimit};
+    use dkvs_storage::{HEAD_LEN, Head, KeyRange, Keyspace, ScanLimit};
 
     use super::*;
     use crate::kind::{ListingTimes, RecordKind};
@@ -169,6 +169,15 @@ mod tests {
             let mut page = self.0.scan_heads(keyspace, after, limit)?;
             page.iter_mut().for_each(|(_, head)| head.bytes.truncate(HEAD_LEN));
             Ok(page)
+        }
+
+        fn scan_range(
+            &self,
+            keyspace: Keyspace,
+            range: &KeyRange,
+            limit: ScanLimit,
+        ) -> Result<Vec<(Bytes, Head)>, StoreError> {
+            self.0.scan_range(keyspace, range, limit)
         }
     }
 
