@@ -180,7 +180,7 @@ impl Dispatcher {
             ClientRequest::CheckContext { key, context } => self.check_context(&key, &context, reply),
             ClientRequest::ReadRange(range) => self.range(range, reply),
             ClientRequest::List(list) => {
-                self.list(reply, async move |replica| replica.list(list, None).await);
+                self.list(reply, async move |replica| replica.list(list).await);
             }
             ClientRequest::ListItems(list) => {
                 self.list(reply, async move |replica| replica.list_items(list).await);

@@ -29,15 +29,11 @@ const PAGE_ENTRIES_MAX: usize = 4_096;
 const PAGE_LEN_MAX: usize = 1 << 20;
 
 impl Replica {
-    /// Lists one page of the quorum keys, without items, in a range of partitions. With `db`, it lists the registers of
-    /// that database.
+    /// Lists one page of the quorum keys, without items, in a range of partitions.
     ///
     /// # Errors
     /// When the next records cannot be read: another owner has to be asked.
-    pub async fn list(self: &Rc<Self>, request: List, db: Option<u8>) -> Result<Listed, ReplicaError> {
-        if let Some(db) = db {
-            return self.list_registers(request, db, 0).await;
-        }
+    pub async fn list(self: &Rc<Self>, request: List) -> Result<Listed, ReplicaError> {
         Ok(self.list_names(request, Names::PlainKeys, Detail::Digests).await?.listed)
     }
 
