@@ -188,7 +188,7 @@ impl Registers {
         while attempts.next().await.is_some() && replica.voting() == Voting::Checking {
             let all: Vec<_> = peers.others().map(|server| testimonies.borrow()[server.as_usize()]).collect();
             if is_confirmed(&all, replica.may_be_copy()) && self.has_close_one_confirmed() {
-                return replica.confirm_counter(0);
+                return replica.confirm_counter();
             }
         }
     }

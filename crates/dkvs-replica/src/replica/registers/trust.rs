@@ -126,13 +126,9 @@ impl Replica {
         registers.counter_found.is_none() || registers.witnesses.contains(&witness)
     }
 
-    /// Ends the check. `heard` is the highest counter that the other servers know for this disk.
-    pub fn confirm_counter(&self, heard: u64) {
-        if heard <= self.vote_counter_due() {
-            self.set_trust(Trust::Proven, Voting::Yes);
-        } else {
-            self.lose_vote();
-        }
+    /// Ends the check, once enough witnesses have confirmed the counter.
+    pub fn confirm_counter(&self) {
+        self.set_trust(Trust::Proven, Voting::Yes);
     }
 
     /// Ends the check of a server that has no witnesses. It raises a counter of 0, so that later starts can tell that
