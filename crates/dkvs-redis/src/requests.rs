@@ -4,79 +4,69 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::{Client, Context, Error, Get, Hlc, KeyPage, MergingKey, Put, Quorum, Scope, TTL_MAX, WallMs};
+use dkvs::{Client, Context, Error, Get, Hlc, KeyPage, MergingKey, Put, Quorum, TTL_MAX, WallMs};
+use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_transaction::machine::time;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
-/// A connection's N, R, W and scope. `None` means the cluster's default.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct QuorumChoice {
-    pub(crate) n: Option<usize>,
-    pub(crate) r: Option<usize>,
-    pub(crate) w: Option<usize>,
-    pub(crate) scope: Option<Scope>,
+/// The client, in the chosen scope.
+pub(crate) fn scoped(choice: Chosen, cluster: &Client) -> Cow<'_, Client> {
+    match choice.scope {
+        Some(scope) => Cow::Owned(cluster.in_scope(scope)),
+        None => Cow::Borrowed(cluster),
+    }
 }
 
-impl QuorumChoice {
-    /// The client, in the chosen scope.
-    pub(crate) fn scoped(self, cluster: &Client) -> Cow<'_, Client> {
-        match self.scope {
-            Some(scope) => Cow::Owned(cluster.in_scope(scope)),
-            None => Cow::Borrowed(cluster),
-        }
-    }
+/// The chosen numbers, with the defaults for the others.
+pub(crate) fn quorum_of(choice: Chosen, cluster: &Client) -> Result<Quorum, Error> {
+    scoped(choice, cluster).quorum(choice.n, choice.r, choice.w)
+}
 
-    /// The chosen numbers, with the defaults for the others.
-    pub(crate) fn quorum(self, cluster: &Client) -> Result<Quorum, Error> {
-        self.scoped(cluster).quorum(self.n, self.r, self.w)
+pub(crate) fn get_with(choice: Chosen, cluster: &Client, key: Bytes) -> Get {
+    let mut get = scoped(choice, cluster).get(key);
+    if let Some(n) = choice.n {
+        get = get.n(n);
     }
+    if let Some(r) = choice.r {
+        get = get.r(r);
+    }
+    get
+}
 
-    pub(crate) fn get(self, cluster: &Client, key: Bytes) -> Get {
-        let mut get = self.scoped(cluster).get(key);
-        if let Some(n) = self.n {
-            get = get.n(n);
-        }
-        if let Some(r) = self.r {
-            get = get.r(r);
-        }
-        get
-    }
+pub(crate) fn merging_with(choice: Chosen, cluster: &Client, key: Bytes) -> MergingKey {
+    scoped(choice, cluster).merging(key).n(choice.n).r(choice.r).w(choice.w)
+}
 
-    pub(crate) fn merging(self, cluster: &Client, key: Bytes) -> MergingKey {
-        self.scoped(cluster).merging(key).n(self.n).r(self.r).w(self.w)
+pub(crate) fn put_with(choice: Chosen, cluster: &Client, change: Change) -> Put {
+    let cluster = scoped(choice, cluster);
+    let mut put = match change.value {
+        Some(value) => cluster.put(change.key, value),
+        None => cluster.delete(change.key),
+    };
+    put = match change.expires {
+        None => put,
+        Some(Expiry::After(ttl)) if ttl <= TTL_MAX => put.ttl(ttl),
+        Some(long @ Expiry::After(_)) => {
+            put.expires_at(time::wall(long.time(time::of_cluster(cluster.driver()))))
+        }
+        Some(Expiry::At(time)) => put.expires_at(time),
+    };
+    if let Some(context) = &change.context {
+        put = put.context(context);
     }
-
-    pub(crate) fn put(self, cluster: &Client, change: Change) -> Put {
-        let cluster = self.scoped(cluster);
-        let mut put = match change.value {
-            Some(value) => cluster.put(change.key, value),
-            None => cluster.delete(change.key),
-        };
-        put = match change.expires {
-            None => put,
-            Some(Expiry::After(ttl)) if ttl <= TTL_MAX => put.ttl(ttl),
-            Some(long @ Expiry::After(_)) => {
-                put.expires_at(time::wall(long.time(time::of_cluster(cluster.driver()))))
-            }
-            Some(Expiry::At(time)) => put.expires_at(time),
-        };
-        if let Some(context) = &change.context {
-            put = put.context(context);
-        }
-        if let Some(written) = change.written {
-            put = put.written(written);
-        }
-        if let Some(n) = self.n {
-            put = put.n(n);
-        }
-        if let Some(w) = self.w {
-            put = put.w(w);
-        }
-        // Prefer this process's server as the coordinator. Different front ends then use different coordinators for a
-        // key, which may create more siblings, but Redis clients see only one sibling in any case.
-        put.prefer_local()
+    if let Some(written) = change.written {
+        put = put.written(written);
     }
+    if let Some(n) = choice.n {
+        put = put.n(n);
+    }
+    if let Some(w) = choice.w {
+        put = put.w(w);
+    }
+    // Prefer this process's server as the coordinator. Different front ends then use different coordinators for a
+    // key, which may create more siblings, but Redis clients see only one sibling in any case.
+    put.prefer_local()
 }
 
 /// A write of one key.

@@ -4,11 +4,11 @@
 //! confirms each hit. A *barrier* is a request that asks an owner which keys it has changed since the result was
 //! cached.
 
-use dkvs_core::quorum::scope::Scope;
 use dkvs_core::register::Value;
 
 use crate::driver::Driver;
 use crate::read::cache::entry::Hit;
+use crate::routing::snapshot::Chosen;
 
 impl Driver {
     /// How many reads the cache has answered.
@@ -20,15 +20,9 @@ impl Driver {
     /// Finds the key's [last write](crate::Got::last_write) in the cache. It is valid only once the hit is
     /// [confirmed](Self::confirm).
     #[must_use]
-    pub fn find_last_write(
-        &self,
-        key: &[u8],
-        n: Option<usize>,
-        r: Option<usize>,
-        scope: Option<Scope>,
-    ) -> Option<(Hit, Option<Value>)> {
-        let mut chosen = self.chosen(n, r, None);
-        chosen.scope = scope.or(chosen.scope);
+    pub fn find_last_write(&self, key: &[u8], asked: Chosen) -> Option<(Hit, Option<Value>)> {
+        let mut chosen = self.chosen(asked.n, asked.r, None);
+        chosen.scope = asked.scope.or(chosen.scope);
         let hit = self.find_get(key, &chosen)?;
         self.check_key(key).ok()?;
         let last_write = hit.got()?.last_write();

@@ -36,13 +36,17 @@ const SUSPICION: Duration = Duration::from_secs(5);
 /// How long a server with a stale view is asked last. It usually catches up within milliseconds.
 const SUSPICION_BEHIND: Duration = Duration::from_millis(100);
 
-/// N, R, W and scope as set by the request or the client's configuration.
+/// N, R, W and scope as set by the request or the client's configuration. `None` means the cluster's default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Chosen {
-    pub(crate) n: Option<usize>,
-    pub(crate) r: Option<usize>,
-    pub(crate) w: Option<usize>,
-    pub(crate) scope: Option<Scope>,
+    /// The number of copies.
+    pub n: Option<usize>,
+    /// The read quorum.
+    pub r: Option<usize>,
+    /// The write quorum.
+    pub w: Option<usize>,
+    /// The datacenters that count.
+    pub scope: Option<Scope>,
 }
 
 /// The fields of a request that are computed anew for each attempt.

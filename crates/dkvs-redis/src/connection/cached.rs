@@ -23,7 +23,6 @@ use super::footprint::Footprint;
 use super::under_way::{CachedRead, Held, Stage, UnderWay};
 use crate::commands::plan::Plan;
 use crate::commands::spec::{Answer, Spec};
-use crate::requests::QuorumChoice;
 
 impl Connection {
     /// Answers a command from the cache, subject to its barriers.
@@ -105,8 +104,8 @@ impl Connection {
             // The usual path decides whether such a command is refused, or runs on a key that merges.
             Keyspace::Quorum if spec.needs_register() => None,
             Keyspace::Quorum => {
-                let QuorumChoice { n, r, scope, .. } = self.session.caller.quorum_choice;
-                let (hit, value) = cluster.driver().find_last_write(key, n, r, scope)?;
+                let choice = self.session.caller.quorum_choice;
+                let (hit, value) = cluster.driver().find_last_write(key, choice)?;
                 let answer = answer(spec, arguments, |command| Some(command.run(&mut Slot::new(value, 0))))?;
                 Some((hit, answer))
             }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use dkvs::{Context, Edited};
 use dkvs_auth::Role;
 use dkvs_commands::{Command, Reply};
+use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::keyspace::RegisterName;
 use dkvs_transaction::machine::time;
@@ -15,7 +16,7 @@ use super::recent_writes::RecentWrites;
 use crate::front_end::FrontEnd;
 use crate::keyspace::quorum::{Fetched, Returns, UpdateAction, Updated};
 use crate::lock;
-use crate::requests::{Change, QuorumChoice};
+use crate::requests::Change;
 use crate::tracking::TrackedCommand;
 
 /// A connection as its commands see it: its role, its database, and its N, R and W. Commands read and write quorum keys
@@ -29,7 +30,7 @@ pub(crate) struct Caller {
     pub(crate) role: Option<Role>,
     /// The selected database.
     pub(crate) db: u8,
-    pub(crate) quorum_choice: QuorumChoice,
+    pub(crate) quorum_choice: Chosen,
     /// Set while `EXEC` runs, where `WAIT` does not block.
     pub(crate) is_in_exec: bool,
     /// Identifies the command in flight if `CLIENT TRACKING` concerns the keys that it reads or writes.
@@ -44,7 +45,7 @@ impl Caller {
             client_id,
             role: None,
             db: 0,
-            quorum_choice: QuorumChoice::default(),
+            quorum_choice: Chosen::default(),
             is_in_exec: false,
             tracked: None,
             recent_writes: Arc::default(),

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dkvs_auth::{Credential, Role};
 use dkvs_commands::{integer, is};
+use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_resp::{Reply, Version};
 use dkvs_transaction::failure::Failure;
 
 use crate::clients::{Client, DEFAULT_USER};
 use crate::commands::spec::Answer;
 use crate::keyspace::databases;
-use crate::requests::QuorumChoice;
 use crate::session::{Replies, Session};
 
 /// The Redis version that this front end emulates.
@@ -46,7 +46,7 @@ pub(crate) fn reset(session: &mut Session, _: &[Bytes]) -> Answer {
     session.version = Version::Two;
     session.replies = Replies::On;
     session.caller.role = None;
-    session.caller.quorum_choice = QuorumChoice::default();
+    session.caller.quorum_choice = Chosen::default();
     session.caller.db = 0;
     session.watch = None;
     session.subscriber = None;

@@ -19,7 +19,7 @@ use futures::{FutureExt, TryStreamExt};
 use super::listing::pages;
 use crate::commands::spec::Running;
 use crate::commands::tasks::start;
-use crate::requests::KeyPages;
+use crate::requests::{KeyPages, quorum_of};
 use crate::session::Caller;
 
 /// Timeout for the servers' counts. Many clients send `INFO` first, so it must not wait for down servers.
@@ -117,7 +117,7 @@ async fn quorum_keys(caller: &Caller) -> u64 {
     let home = datacenters.iter().find(|datacenter| Some(&datacenter.name) == home.as_ref());
     let copies = match home {
         Some(home) => home.copies,
-        None if datacenters.is_empty() => caller.quorum_choice.quorum(cluster).map_or(1, Quorum::n),
+        None if datacenters.is_empty() => quorum_of(caller.quorum_choice, cluster).map_or(1, Quorum::n),
         None => ring.copies(),
     };
     let mut servers = 0;

@@ -13,7 +13,7 @@ use super::quorum_values;
 use crate::commands::spec::{Answer, Running};
 use crate::commands::tasks::start;
 use crate::keyspace::quorum::plain;
-use crate::requests::Change;
+use crate::requests::{Change, quorum_of};
 use crate::session::{Caller, Session};
 
 /// `DKVS.GET key`: the context, and all siblings, latest first. A deletion is nil.
@@ -84,7 +84,7 @@ pub(crate) fn quorum(session: &mut Session, arguments: &[Bytes]) -> Answer {
         );
     }
     let cluster = &session.caller.front_end.cluster;
-    let quorum = choice.quorum(cluster)?;
+    let quorum = quorum_of(choice, cluster)?;
     let mut fields = [("n", quorum.n()), ("r", quorum.r()), ("w", quorum.w())]
         .map(|(name, number)| (name, Reply::count(number)))
         .to_vec();
@@ -102,7 +102,7 @@ pub(crate) fn explain(caller: &Caller, arguments: &[Bytes]) -> Result<Running, F
     let key = arguments[1].clone();
     start(async move {
         dkvs::check_key(&key)?;
-        caller.quorum_choice.quorum(&caller.front_end.cluster)?;
+        quorum_of(caller.quorum_choice, &caller.front_end.cluster)?;
         let n = caller.quorum_choice.n;
         let partition = Partition::of_key(&key);
         let ring = caller.front_end.cluster.ring();

@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::integer;
+use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use tokio::time::{Instant, timeout_at};
 
 use crate::commands::spec::Running;
 use crate::commands::tasks::each;
-use crate::requests::QuorumChoice;
+use crate::requests::quorum_of;
 use crate::session::{Caller, RecentWrites};
 
 /// Pause before retrying a read that missed its quorum.
@@ -37,7 +38,7 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
     let caller = caller.clone();
     // The command is not spawned as a task, so it is cancelled when the client leaves.
     Ok(Box::pin(async move {
-        let copies = caller.quorum_choice.quorum(&caller.front_end.cluster)?.n();
+        let copies = quorum_of(caller.quorum_choice, &caller.front_end.cluster)?.n();
         let wanted = usize::try_from(replicas).unwrap_or(0).min(copies - 1) + 1;
         let RecentWrites { keys: written, fewest_before, has_registers } =
             std::mem::take(&mut *caller.recent_writes());
@@ -68,7 +69,7 @@ pub(crate) fn wait(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Fail
 
 /// Reads a key until `wanted` owners agree. `None` if the deadline passes first.
 async fn confirm(caller: &Caller, key: &Bytes, wanted: usize, deadline: Option<Instant>) -> Option<usize> {
-    let choice = QuorumChoice { r: Some(wanted), ..caller.quorum_choice };
+    let choice = Chosen { r: Some(wanted), ..caller.quorum_choice };
     let read = async {
         while caller.front_end.quorum_client.clone().get(key.clone(), choice).await.is_err() {
             tokio::time::sleep(PAUSE).await;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs::{Client, Edited, Error, Got, Written};
 use dkvs_commands::Command;
+use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_metrics::{Budget, LenEstimate};
 use dkvs_transaction::backpressure::{BYTES_MAX, Backpressure, SHORT_LEN};
 use dkvs_transaction::failure::Failure;
@@ -19,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::read_order::ReadOrder;
 use crate::lock;
-use crate::requests::{Call, Change, QuorumChoice};
+use crate::requests::{Call, Change, get_with, merging_with, put_with, scoped};
 
 /// Each batch is charged at least this many bytes.
 const BATCH_LEN_MIN: usize = BYTES_MAX / 64;
@@ -60,9 +61,9 @@ impl QuorumClient {
         Arc::new(Self { batches: self.batches.clone(), ..Self::new(cluster, self.backpressure.clone()) })
     }
 
-    pub(crate) async fn get(self: Arc<Self>, key: Bytes, choice: QuorumChoice) -> Result<Got, Failure> {
+    pub(crate) async fn get(self: Arc<Self>, key: Bytes, choice: Chosen) -> Result<Got, Failure> {
         let began = Instant::now();
-        let get = || choice.get(&self.cluster, key.clone());
+        let get = || get_with(choice, &self.cluster, key.clone());
         let mut place = Some(self.read_order.enter());
         let permit =
             self.backpressure.try_admit_read().filter(|_| place.take_if(|it| it.is_first()).is_some());
@@ -101,7 +102,7 @@ impl QuorumClient {
     pub(super) async fn get_many(
         &self,
         keys: Vec<Bytes>,
-        choice: QuorumChoice,
+        choice: Chosen,
         mut found: impl FnMut(usize, Got) + Send,
     ) {
         let count = keys.len();
@@ -115,20 +116,20 @@ impl QuorumClient {
             total_len += len(&got);
             found(index, got);
         };
-        choice.scoped(&self.cluster).driver().try_get_each(keys, choice.n, choice.r, found).await;
+        scoped(choice, &self.cluster).driver().try_get_each(keys, choice.n, choice.r, found).await;
         self.batched_len.saw(total_len / count.max(1));
     }
 
-    pub(super) fn put(self: &Arc<Self>, change: Change, choice: QuorumChoice) -> Call<'static, Written> {
+    pub(super) fn put(self: &Arc<Self>, change: Change, choice: Chosen) -> Call<'static, Written> {
         let len = change.value.as_ref().map_or(0, Bytes::len);
         if len <= SHORT_LEN {
-            return choice.put(&self.cluster, change).into_future();
+            return put_with(choice, &self.cluster, change).into_future();
         }
         let this = self.clone();
         Box::pin(async move {
             let _permit = this.backpressure.admit_write(len).await;
             let timeout = this.backpressure.timeout;
-            retry(|| choice.put(&this.cluster, change.clone()).timeout(timeout).into_future()).await
+            retry(|| put_with(choice, &this.cluster, change.clone()).timeout(timeout).into_future()).await
         })
     }
 
@@ -136,12 +137,12 @@ impl QuorumClient {
     pub(super) async fn edit(
         &self,
         key: &Bytes,
-        choice: QuorumChoice,
+        choice: Chosen,
         commands: &[Command],
     ) -> Result<Edited, Error> {
         let permit = self.backpressure.admit_write(commands.iter().map(Command::carried_len).sum()).await;
         let timeout = permit.as_ref().map_or_else(|| self.cluster.timeout(), |permit| permit.timeout);
-        choice.merging(&self.cluster, key.clone()).timeout(timeout).run(commands).await
+        merging_with(choice, &self.cluster, key.clone()).timeout(timeout).run(commands).await
     }
 
     /// The cluster's time, in Unix milliseconds.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use dkvs::Edited;
 use dkvs_commands::{Command, CommandError, Reply};
 use dkvs_core::key_queue::KeyQueue;
+use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_transaction::failure::Failure;
 use tokio::sync::oneshot;
@@ -18,7 +19,6 @@ use tokio::sync::oneshot;
 use super::client::QuorumClient;
 use super::waiting::QueueName;
 use crate::lock;
-use crate::requests::QuorumChoice;
 
 /// The most bytes of arguments that different clients send together.
 const SHARED_LEN_MAX: usize = 64 << 10;
@@ -52,7 +52,7 @@ impl Edits {
     pub(crate) fn edit(
         self: &Arc<Self>,
         key: Bytes,
-        choice: QuorumChoice,
+        choice: Chosen,
         commands: Vec<Command>,
     ) -> impl Future<Output = Result<Edited, Failure>> + use<> {
         let (caller, edited) = oneshot::channel();

@@ -8,6 +8,7 @@ use dkvs::register::Kind;
 use dkvs::{Got, Version};
 use dkvs_commands::CommandError;
 use dkvs_driver::read::coalesce::{Batch, Coalescer};
+use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::reply_budget::{FREE_LEN_MAX, charge};
@@ -15,7 +16,6 @@ use tokio::sync::oneshot;
 
 use super::client::{QuorumClient, len};
 use super::waiting::{Outcome, answered, tell};
-use crate::requests::QuorumChoice;
 
 /// The result of a read. It counts against the budget until the last command that shares it drops it.
 pub(crate) struct Fetched {
@@ -27,7 +27,7 @@ pub(crate) struct Fetched {
 pub(crate) struct Reads {
     client: Arc<QuorumClient>,
     budget: Budget,
-    waiting: Coalescer<QuorumChoice, Reader>,
+    waiting: Coalescer<Chosen, Reader>,
 }
 
 type Reader = oneshot::Sender<Outcome<Fetched>>;
@@ -55,7 +55,7 @@ impl Reads {
     pub(crate) fn get(
         self: &Arc<Self>,
         key: &Bytes,
-        choice: QuorumChoice,
+        choice: Chosen,
     ) -> impl Future<Output = Result<Arc<Fetched>, Failure>> + use<> {
         let (reader, got) = oneshot::channel();
         if self.waiting.add(key, choice, reader) {
@@ -71,10 +71,7 @@ impl Reads {
         }
     }
 
-    async fn send(
-        self: Arc<Self>,
-        Batch { options: choice, keys, mut waiters, .. }: Batch<QuorumChoice, Reader>,
-    ) {
+    async fn send(self: Arc<Self>, Batch { options: choice, keys, mut waiters, .. }: Batch<Chosen, Reader>) {
         // Replies are sent in the order of the keys, so later values must not take the budget that earlier ones wait
         // for. Once the budget runs short, long values are left to the reads below, which keep that order.
         let found = |index: usize, got| {

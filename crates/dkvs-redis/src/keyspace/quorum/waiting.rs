@@ -5,16 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs::Error;
+use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_transaction::failure::Failure;
 use tokio::sync::oneshot;
-
-use crate::requests::QuorumChoice;
 
 /// Writes share a queue if they have the same key and the same choice of quorum.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct QueueName {
     pub(super) key: Bytes,
-    pub(super) choice: QuorumChoice,
+    pub(super) choice: Chosen,
 }
 
 // Only the key is hashed: it seldom has several queues, and its quorum would cost more to hash than its bytes.

@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use dkvs::{Error, Written};
 use dkvs_core::key_queue::KeyQueue;
+use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_transaction::failure::Failure;
 use futures::future::Either;
 use smallvec::SmallVec;
@@ -22,7 +23,7 @@ use super::reads::Reads;
 use super::updates::{self, Returns, Update, UpdateAction, Updated};
 use super::waiting::{Outcome, QueueName, answered, tell};
 use crate::lock;
-use crate::requests::{Change, QuorumChoice};
+use crate::requests::Change;
 
 /// Sends writes to the cluster.
 pub(crate) struct Writes {
@@ -65,7 +66,7 @@ impl Writes {
     pub(crate) fn put(
         self: &Arc<Self>,
         change: Change,
-        choice: QuorumChoice,
+        choice: Chosen,
     ) -> impl Future<Output = Result<Arc<Written>, Failure>> + use<> {
         // A value that is too long bypasses the queue. It must get its error, and in the queue a later write could
         // replace it unsent.
@@ -84,7 +85,7 @@ impl Writes {
     pub(crate) fn update(
         self: &Arc<Self>,
         key: Bytes,
-        choice: QuorumChoice,
+        choice: Chosen,
         returns: Returns,
         decide: Box<dyn Fn(Option<i64>) -> UpdateAction + Send>,
     ) -> impl Future<Output = Result<Arc<Updated>, Failure>> + use<> {
@@ -93,7 +94,7 @@ impl Writes {
         answered(updated)
     }
 
-    fn add(self: &Arc<Self>, key: Bytes, choice: QuorumChoice, command: WriteOrUpdate) {
+    fn add(self: &Arc<Self>, key: Bytes, choice: Chosen, command: WriteOrUpdate) {
         let name = QueueName { key, choice };
         let Some(first) = lock(&self.waiting).start_or_push(name.clone(), command) else { return };
         let mut round = WriteRound::default();
@@ -125,7 +126,7 @@ impl Writes {
     /// Answers the leading `writes` that are all values or all deletions. Only the last of them is sent, and the
     /// earlier ones, which it replaces, get its result. Values and deletions are kept apart, because a full disk
     /// accepts only deletions.
-    async fn write_some(&self, writes: &mut SmallVec<[Write; 1]>, choice: QuorumChoice) {
+    async fn write_some(&self, writes: &mut SmallVec<[Write; 1]>, choice: Chosen) {
         let is_deletion = |write: &Write| write.change.value.is_none();
         let alike = writes.iter().take_while(|write| is_deletion(write) == is_deletion(&writes[0])).count();
         let Write { change, writer } = writes.remove(alike - 1);
