@@ -35,28 +35,8 @@ const READS_AT_ONCE: usize = 4;
 const PATTERN_LEN_MAX: usize = 256;
 
 impl Browser {
-    /// Lists up to `limit` keys that begin with `prefix`. A key that exists throughout the listing is on exactly one
-    /// page. A key that equals the prefix comes first, so that finding a key by its full name needs no scan.
-    pub fn list<'a>(
-        &'a self,
-        prefix: &'a Bytes,
-        cursor: Option<&'a str>,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<SummaryPage, Error>> {
-        self.search(Search { names: Names::Prefix(prefix), kind: None }, cursor, limit)
-    }
-
-    /// Like [`Browser::list`], for the keys that match a glob pattern as in `SCAN … MATCH`.
-    pub fn list_matching<'a>(
-        &'a self,
-        pattern: &'a [u8],
-        cursor: Option<&'a str>,
-        limit: usize,
-    ) -> BoxFuture<'a, Result<SummaryPage, Error>> {
-        self.search(Search { names: Names::Pattern(pattern), kind: None }, cursor, limit)
-    }
-
-    /// Like [`Browser::list`], for any search. A key that exists throughout is listed or counted on exactly one page.
+    /// Lists up to `limit` keys that match a search. A key that exists throughout is listed or counted on exactly one
+    /// page. A key that equals a prefix comes first, so that finding a key by its full name needs no scan.
     pub fn search<'a>(
         &'a self,
         search: Search<'a>,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dkvs::register::BUNDLES;
 use dkvs::{Bytes, Partition};
-use dkvs_browse::{Space, Summary};
+use dkvs_browse::{Names, Search, Space, Summary};
 use dkvs_bulk::terminal::{Progress, escaped, grouped, note, one_line};
 use dkvs_bulk::{Cluster, PARTITIONS, name_json};
 use dkvs_commands::glob;
@@ -107,10 +107,8 @@ impl<W: Write> Lister<'_, W> {
         let browser = dkvs_browse::Browser::new(&self.cluster.client, self.space);
         let mut cursor: Option<String> = None;
         loop {
-            let list = || match self.pattern() {
-                Some(pattern) => browser.list_matching(pattern, cursor.as_deref(), PAGE_KEYS),
-                None => browser.list(&self.prefix, cursor.as_deref(), PAGE_KEYS),
-            };
+            let names = self.pattern().map_or(Names::Prefix(&self.prefix), Names::Pattern);
+            let list = || browser.search(Search { names, kind: None }, cursor.as_deref(), PAGE_KEYS);
             let page = self.cluster.retry(list).await.map_err(|error| self.failure(error))?;
             page.keys.iter().try_for_each(|summary| self.add_summary(summary, &progress))?;
             self.end_page(&mut progress, 0)?;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use dkvs::{Error, Partition};
-use dkvs_browse::{Browser, Contents, KeyKind, Paging, Space};
+use dkvs_browse::{Browser, Contents, KeyKind, Names, Paging, Search, Space};
 use dkvs_testkit::network::Link;
 use futures::TryStreamExt;
 use futures::future::try_join_all;
@@ -12,12 +12,16 @@ use crate::helpers::redis_stage::Redis;
 use crate::helpers::register_stage::play;
 use crate::helpers::stage::{LONG, Stage, layout};
 
+fn with_prefix(prefix: &Bytes) -> Search<'_> {
+    Search { names: Names::Prefix(prefix), kind: None }
+}
+
 /// All keys with the prefix, sorted.
 async fn list(browser: &Browser, prefix: &'static str, limit: usize) -> Vec<Bytes> {
     let mut keys = Vec::new();
     let mut cursor = None;
     loop {
-        let page = browser.list(&prefix.into(), cursor.as_deref(), limit).await.unwrap();
+        let page = browser.search(with_prefix(&prefix.into()), cursor.as_deref(), limit).await.unwrap();
         assert!(page.keys.len() <= limit);
         keys.extend(page.keys.into_iter().map(|summary| summary.key));
         cursor = page.next;
@@ -94,9 +98,12 @@ fn each_key_with_the_prefix_is_on_one_page_also_with_a_server_down() {
                 assert_eq!(list(&browser, "1", limit).await, with_prefix, "{space:?}");
             }
             assert_eq!(sorted(browser.names().try_collect().await.unwrap()), keys);
-            let exact = browser.list(&"1".into(), None, 1).await.unwrap();
+            let exact = browser.search(with_prefix(&"1".into()), None, 1).await.unwrap();
             assert_eq!((&exact.keys[0].key[..], exact.scanned), (&b"1"[..], 0));
-            assert!(matches!(browser.list(&Bytes::new(), Some("AAAx"), 1).await, Err(Error::Usage(_))));
+            assert!(matches!(
+                browser.search(with_prefix(&Bytes::new()), Some("AAAx"), 1).await,
+                Err(Error::Usage(_))
+            ));
         }
     });
 }
@@ -169,7 +176,7 @@ fn long_values_make_short_pages() {
         // A bundle lists its keys without reading long strings.
         for (space, page_lens) in [(Space::Keys, 1..=8), (Space::Database(16), 12..=12)] {
             let browser = dkvs_browse::Browser::new(&client, space);
-            let page_len = browser.list(&Bytes::new(), None, 50).await.unwrap().keys.len();
+            let page_len = browser.search(with_prefix(&Bytes::new()), None, 50).await.unwrap().keys.len();
             assert!(page_lens.contains(&page_len), "{space:?}: {page_len}");
             assert_eq!(list(&browser, "", 50).await, sorted(numbers(12)));
         }
@@ -194,7 +201,7 @@ fn a_search_in_a_bundle_uses_most_of_what_it_fetches() {
             repeat(&mut redis, "k", 300, &format!("'SET', i .. '{round}', ('v'):rep(4000)")).await;
         }
         let page = dkvs_browse::Browser::new(&client, Space::Database(16))
-            .list(&"none".into(), None, 50)
+            .search(with_prefix(&"none".into()), None, 50)
             .await
             .unwrap();
         assert!((500..1_500).contains(&page.scanned), "{}", page.scanned);
