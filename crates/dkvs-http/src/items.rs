@@ -14,7 +14,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use dkvs::items::{DeletedPage, Range};
-use dkvs::{Bytes, Error, Operation, Put, Written};
+use dkvs::{Durability, Bytes, Error, Operation, Put, Written};
 use dkvs_metrics::Outcome;
 use futures::{StreamExt, stream};
 use serde::Deserialize;
@@ -25,7 +25,7 @@ use crate::answer::{
     CONTEXT, Early, UNKNOWN, classify, context_text, error, error_json, failure, refused, usage, with_failure,
 };
 use crate::json_body::{Checked, NoString, Text, parsed};
-use crate::keys::{DurabilityLevel, KeyWriteQuery, check_unconditional, checked_context, scope};
+use crate::keys::{KeyWriteQuery, check_unconditional, checked_context, scope};
 use crate::range_json::page_json;
 use crate::request::{self, bytes_in_query, item_name, rest_of, settings, unescaped};
 use crate::syntax::Flag;
@@ -64,7 +64,7 @@ pub(crate) struct Ranging {
     scope: Option<String>,
     // Only for a delete.
     w: Option<usize>,
-    durability: Option<DurabilityLevel>,
+    durability: Option<Durability>,
     overwrite: Flag,
     /// Delete the whole partition, in place of bounds.
     all: Flag,
@@ -116,7 +116,7 @@ impl Ranging {
             range = range.w(w);
         }
         if let Some(level) = self.durability {
-            range = range.durability(level.into());
+            range = range.durability(level);
         }
         Ok(timeout::apply(head, range, Range::timeout))
     }

@@ -72,27 +72,9 @@ pub(crate) struct KeyWriteQuery {
     pub(crate) ttl: Option<f64>,
     /// When the value expires, in milliseconds since 1970.
     expires_ms: Option<u64>,
-    durability: Option<DurabilityLevel>,
+    durability: Option<Durability>,
     /// Replace all values, whether or not the client has seen them.
     pub(crate) overwrite: Flag,
-}
-
-#[derive(Clone, Copy, Debug, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(crate) enum DurabilityLevel {
-    Fsync,
-    Interval,
-    Memory,
-}
-
-impl From<DurabilityLevel> for Durability {
-    fn from(level: DurabilityLevel) -> Self {
-        match level {
-            DurabilityLevel::Fsync => Self::Fsync,
-            DurabilityLevel::Interval => Self::Interval,
-            DurabilityLevel::Memory => Self::Memory,
-        }
-    }
 }
 
 pub(crate) fn scope(name: &str) -> Result<Scope, Early> {
@@ -308,7 +290,7 @@ impl KeyWriteQuery {
             put = put.sloppy(sloppy);
         }
         if let Some(level) = self.durability {
-            put = put.durability(level.into());
+            put = put.durability(level);
         }
         if let Some(context) = context {
             put = put.context(&context);

@@ -11,7 +11,7 @@ use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use dkvs::register::{Collection, VALUE_LEN_MAX};
-use dkvs::{Bytes, Error, MergingKey, Operation};
+use dkvs::{Durability, Bytes, Error, MergingKey, Operation};
 use dkvs_commands::Readable;
 use dkvs_metrics::Outcome;
 use serde::Deserialize;
@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::answer::{CONTEXT, Early, error, usage};
 use crate::json_body::{Checked, NoString, Text, parsed};
-use crate::keys::{DurabilityLevel, check_unconditional, scope};
+use crate::keys::{check_unconditional, scope};
 use crate::request::{self, rest_of, settings};
 use crate::value_body::with_body;
 use crate::{FrontEnd, timeout};
@@ -36,7 +36,7 @@ pub(crate) struct Options {
     scope: Option<String>,
     // Only for changes.
     w: Option<usize>,
-    durability: Option<DurabilityLevel>,
+    durability: Option<Durability>,
     ttl: Option<f64>,
 }
 
@@ -159,7 +159,7 @@ impl Options {
             key = key.scope(scope(name)?);
         }
         if let Some(level) = self.durability {
-            key = key.durability(level.into());
+            key = key.durability(level);
         }
         Ok((kind, key.ttl(request::ttl(self.ttl)?)))
     }

@@ -376,6 +376,7 @@ pub enum Refusal {
 
 /// The minimum durability of a write before it is acknowledged. The server's own level applies if it is stronger.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Durability {
     /// Handed to the kernel, so it survives a process crash. The weakest level: it defers to the server's own.
     #[default]

@@ -70,28 +70,20 @@ impl Cluster {
     /// Reads the time anew, for the computation of expiries. An earlier reading would be behind if this machine has
     /// slept since.
     pub(crate) async fn exact_time(&self) -> Result<WallMs, Error> {
-        let reason = match self.retry(|| self.read_time(self.client.timeout())).await {
-            Ok(Some(time)) => return Ok(time),
-            Ok(None) => "Upgrade all servers".into(),
-            Err(Error::Cluster(error)) if is_transient(&error) => {
-                format!("That needs a majority of the servers: {error}")
-            }
-            Err(error) => return Err(error),
-        };
-        Err(Error::NotChanged(format!(
-            "keys with a time to live need the cluster's clock, which cannot be read. {reason}"
-        )))
+        match self.retry(|| self.read_time(self.client.timeout())).await {
+            Err(Error::Cluster(error)) if is_transient(&error) => Err(Error::NotChanged(format!(
+                "keys with a time to live need the cluster's clock, which cannot be read. That needs a majority of \
+                 the servers: {error}"
+            ))),
+            read => read,
+        }
     }
 
-    /// `None` if the servers cannot tell it.
-    async fn read_time(&self, timeout: Duration) -> Result<Option<WallMs>, dkvs::Error> {
+    async fn read_time(&self, timeout: Duration) -> Result<WallMs, dkvs::Error> {
         // Any register will do, and one without a value is the cheapest.
         let register = self.client.register(1, Bytes::from_static(b"dkvs:time")).timeout(timeout);
         let clock = register.driver().open().await?.snapshot().clock;
-        if clock.now == UNKNOWN_TIME {
-            return Ok(None);
-        }
         self.clock.set(Reading { earliest: clock.earliest, latest: clock.now, arrived: Instant::now() });
-        Ok(Some(clock.now))
+        Ok(clock.now)
     }
 }

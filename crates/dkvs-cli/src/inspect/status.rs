@@ -185,13 +185,8 @@ pub(super) async fn await_health(common: &Common) {
 /// they vote, and before they see each other as up again.
 fn unsettled(Answers { ring, reports, registers, change }: &Answers) -> Option<String> {
     // Registers, items and keys that merge work only once the servers have decided their first view (epoch 1). A
-    // cluster of old releases may never decide one, so it is not waited for.
-    let is_this_release =
-        |status: &Status| status.version.split('+').next() == Some(env!("CARGO_PKG_VERSION"));
-    // A cluster of one server needs no view.
-    let lacks_view = ring.epoch() == 0
-        && ring.servers().len() > 1
-        && reports.iter().filter_map(member).all(is_this_release);
+    // cluster of one server needs no view.
+    let lacks_view = ring.epoch() == 0 && ring.servers().len() > 1;
     let is_checking = registers.iter().flatten().any(|status| status.voting == Voting::Checking);
     let mut peers = reports.iter().filter_map(member).flat_map(|status| &status.peers);
     if lacks_view || is_checking || peers.any(|peer| peer.liveness != Liveness::Up) {
