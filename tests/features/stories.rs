@@ -62,6 +62,7 @@ mod health {
 }
 
 mod helpers {
+    pub(crate) mod commands;
     pub(crate) mod redis_stage;
     pub(crate) mod register_stage;
     pub(crate) mod stage;

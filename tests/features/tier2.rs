@@ -43,6 +43,7 @@ mod health {
 }
 
 mod helpers {
+    pub(crate) mod commands;
     pub(crate) mod load;
 }
 

@@ -18,9 +18,9 @@ use dkvs_proto::page::{PageIds, reachable};
 use dkvs_proto::register::Accepted;
 use dkvs_storage::Keyspace;
 use dkvs_testkit::network::Link;
-use dkvs_transaction::attempt::run_command;
 use tokio::time::sleep;
 
+use crate::helpers::commands::run_command;
 use crate::helpers::register_stage::{play, round, wall_ms};
 use crate::helpers::stage::{A_MOMENT, CLIENT, LONG, Stage, index, key_of, layout, play_with};
 use crate::registers::disks_stories::damage;

@@ -12,10 +12,10 @@ use dkvs_proto::message::client::{ClientAnswer, ClientRequest};
 use dkvs_proto::message::register::{Action, ReadRegisters};
 use dkvs_proto::message::{Answer, Request};
 use dkvs_storage::Keyspace;
-use dkvs_transaction::attempt::run_command;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use crate::helpers::commands::run_command;
 use crate::helpers::register_stage::{play, value};
 use crate::helpers::stage::{A_MOMENT, Stage, index, key_of, layout};
 

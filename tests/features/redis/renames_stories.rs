@@ -7,9 +7,9 @@ use bytes::Bytes;
 use dkvs::Register;
 use dkvs::register::Collection;
 use dkvs_commands::Command;
-use dkvs_transaction::attempt::run_command;
 use tokio::time::sleep;
 
+use crate::helpers::commands::run_command;
 use crate::helpers::redis_stage::Redis;
 use crate::helpers::register_stage::{play, value};
 use crate::helpers::stage::{key_of, layout};

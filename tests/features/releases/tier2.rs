@@ -13,9 +13,9 @@ use dkvs_proto::PROTOCOL;
 use dkvs_storage::{Batch, DataDir, DiskConfig, DiskStore, Durability, Keyspace, ScanLimit, Store};
 use dkvs_tests::redis::RedisFrontEnd;
 use dkvs_tests::{Cluster, GOLDEN, PATIENCE, Plan, SILENCE_MAX, WALL_MS, eventually, name};
-use dkvs_transaction::attempt::run_command;
 use futures::future::join_all;
 
+use crate::helpers::commands::run_command;
 use crate::helpers::load::Load;
 use crate::releases::helpers::{
     check, copy, format_of, has_all, has_keys_that_merge, has_paged_collections, has_registers, items,

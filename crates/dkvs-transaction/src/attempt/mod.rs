@@ -30,7 +30,6 @@
 //! - The proposer adds a grace period to a new expiry, for clocks that differ, unless the attempt took its time from
 //!   that proposer.
 
-mod command;
 mod commit;
 pub mod forecast;
 mod long_step;
@@ -48,7 +47,6 @@ use dkvs_driver::routing::window::WindowPermit;
 use dkvs_proto::message::register::Action;
 use tokio::time::Instant;
 
-pub use self::command::run_command;
 use self::commit::Commit;
 use self::forecast::{Forecast, SnapshotSource};
 use self::long_step::LongAttemptState;

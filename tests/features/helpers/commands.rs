@@ -1,4 +1,4 @@
-//! Runs one command of any class without a queue, as a client of the library does.
+//! Runs a command of any class without a front end.
 
 use std::future::ready;
 
@@ -7,11 +7,11 @@ use dkvs_commands::{Class, Command, Reply};
 use dkvs_driver::error::Error;
 use dkvs_driver::register::{Changed, RegisterDriver};
 
-use super::RegisterTransaction;
-use super::forecast::Forecast;
+use dkvs_transaction::attempt::RegisterTransaction;
+use dkvs_transaction::attempt::forecast::Forecast;
 
 /// Runs a command as a Redis client would: as a transaction if its reply may be long, and otherwise at the owners.
-pub async fn run_command(register: &RegisterDriver, command: &Command) -> Result<Changed<Reply>, Error> {
+pub(crate) async fn run_command(register: &RegisterDriver, command: &Command) -> Result<Changed<Reply>, Error> {
     if command.class() != Class::Long {
         return register.run(command).await;
     }
