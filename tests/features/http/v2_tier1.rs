@@ -1,6 +1,5 @@
 //! Writes and locks in `/v2`.
 
-use dkvs_commands::{Command, LockCommand, Reply};
 use dkvs_tests::http::{fleet_with_front_ends, http};
 use serde_json::json;
 
@@ -100,8 +99,7 @@ async fn a_lock_over_http_shares_its_queue_with_the_library() {
 
     assert_eq!(ask(1, "PUT", "bob&wait=0.01").status, 409, "ada has kept her place");
     assert!(ask(1, "PUT", "ada&wait=25").text().parse::<u64>().unwrap() > first_token);
-    let holder = register.driver().run(&Command::Lock(LockCommand::Holder)).await.unwrap();
-    assert_eq!(holder.result, Reply::Bulk("ada".into()));
+    assert_eq!(register.watch_holder().next().await.unwrap().unwrap().as_deref(), Some("ada"));
     assert_eq!(ask(2, "POST", "ada").status, 204);
     register.delete().await.unwrap();
     assert_eq!(ask(2, "PUT", "eve&ttl=600").status, 200);

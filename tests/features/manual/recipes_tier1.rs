@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use dkvs::register::{Collection, CommandError};
 use dkvs::{Bytes, Client, ClientConfig, Register, RegisterError};
-use dkvs_commands::{Command, LockCommand, Reply};
 use dkvs_tests::{Cluster, PATIENCE, SILENCE_MAX, eventually};
 use futures::TryStreamExt;
 use futures::future::try_join_all;
@@ -152,8 +151,7 @@ async fn a_lock_has_one_holder_whom_others_can_see_and_its_tokens_grow() {
     let contend = |me| {
         alone(lock, me, async move |token| {
             assert!(highest.swap(token, Ordering::Relaxed) < token);
-            let holder = lock.driver().run(&Command::Lock(LockCommand::Holder)).await.unwrap();
-            assert_eq!(holder.result, Reply::Bulk(String::from(me).into()));
+            assert_eq!(lock.watch_holder().next().await.unwrap().unwrap().as_deref(), Some(me));
         })
     };
     assert_eq!(try_join_all(["a", "b", "c"].map(contend)).await.unwrap(), [true; 3]);

@@ -33,18 +33,19 @@ struct RegisterWatcher<T> {
 impl RegisterDriver {
     /// Watches the values that follow the version `after`, or all from the current one on.
     pub fn watch_values(&self, after: Option<u64>) -> Watch<Option<Versioned>> {
-        self.watch_as(&Command::Fetch, after, Versioned::of)
+        self.watch_as(&Command::Fetch, false, after, Versioned::of)
     }
 
     /// Watches the reply of a read-only command: yields it now, and again for each later version of the register.
     pub fn watch_reply(&self, command: &Command) -> Watch<Reply> {
-        self.watch_as(command, None, |_, reply| Ok(reply))
+        self.watch_as(command, false, None, |_, reply| Ok(reply))
     }
 
-    /// Watches the reply of `command`.
-    fn watch_as<T: Send + 'static>(
+    /// Watches the reply of `command`. With `is_reply_only`, a new version with the same reply yields no item.
+    pub fn watch_as<T: Send + 'static>(
         &self,
         command: &Command,
+        is_reply_only: bool,
         after: Option<u64>,
         decode: Decode<T>,
     ) -> Watch<T> {
@@ -53,7 +54,7 @@ impl RegisterDriver {
             version,
             reply: if version == 0 { absent.clone() } else { Bytes::new() },
         });
-        let topic = self.topic(command, false);
+        let topic = self.topic(command, is_reply_only);
         Watch::of(RegisterWatcher { register: self.clone(), topic, decode, absent, shown })
     }
 
@@ -102,7 +103,7 @@ impl<T: Send + 'static> Watcher for RegisterWatcher<T> {
 
     fn show(&mut self, state: &State) -> Result<Option<T>, Error> {
         let next = state.register();
-        let ignores_version = next.reply == self.absent;
+        let ignores_version = self.topic.is_reply_only() || next.reply == self.absent;
         let is_same = |shown: RegisterState| {
             shown.version == next.version || ignores_version && shown.reply == next.reply
         };

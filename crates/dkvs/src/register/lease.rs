@@ -200,6 +200,6 @@ pub(super) fn standing(reply: &Reply) -> Result<LockStanding, Error> {
     LockStanding::of(reply).ok_or_else(not_a_lock)
 }
 
-fn not_a_lock() -> Error {
+pub(super) fn not_a_lock() -> Error {
     Error::Usage("the register has a value that is no lock: choose another name, or delete it".into())
 }

@@ -12,11 +12,12 @@ use dkvs_commands::{Command, LockCommand, LockStanding, Reply};
 use dkvs_driver::RegisterDriver;
 use dkvs_driver::error::{Error, too_many_waiters};
 use dkvs_driver::register::nonsense;
+use dkvs_driver::watch::Watch;
 use dkvs_driver::watch::state::{RegisterState, State};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::lease::{Contender, LockAnswer, LockGuard, RETRY_PAUSE, standing};
+use super::lease::{Contender, LockAnswer, LockGuard, RETRY_PAUSE, not_a_lock, standing};
 use super::{Register, RegisterError};
 
 const TTL_DEFAULT: Duration = Duration::from_secs(10);
@@ -40,6 +41,16 @@ impl Register {
     pub fn lock(&self) -> Lock {
         Lock { register: self.driver.clone(), ttl: TTL_DEFAULT, label: String::new(), waits: true }
     }
+
+    /// The [label](Lock::label) of the lock's holder, and then that of each later one. `None` while it is free.
+    pub fn watch_holder(&self) -> Watch<Option<String>> {
+        self.driver.watch_as(&Command::Lock(LockCommand::Holder), true, None, |_, reply| {
+            if let Reply::Bulk(label) = reply {
+                return Ok(Some(String::from_utf8_lossy(&label).into_owned()));
+            }
+            if reply == Reply::Nil { Ok(None) } else { Err(not_a_lock()) }
+        })
+    }
 }
 
 impl Lock {
@@ -49,7 +60,8 @@ impl Lock {
         self
     }
 
-    /// Sets the text by which observers identify the holder, such as a leader's address: one line of up to 256 bytes.
+    /// Sets the text by which [observers](Register::watch_holder) identify the holder, such as a leader's address: one
+    /// line of up to 256 bytes.
     pub fn label(mut self, label: impl Into<String>) -> Self {
         self.label = label.into();
         self

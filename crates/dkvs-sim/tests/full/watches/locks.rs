@@ -4,14 +4,13 @@ use std::cell::RefCell;
 
 use anyhow::Result;
 use dkvs::register::RegisterError;
-use dkvs_commands::{Command, LockCommand, Reply};
 use dkvs_sim::fleet::run;
 use dkvs_testkit::network::Link;
 use futures::future::try_join_all;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{MOMENT, SECOND};
+use super::{MOMENT, SECOND, next, stays_quiet};
 
 #[test]
 fn contenders_get_the_lock_in_the_order_of_their_arrival() -> Result<()> {
@@ -43,10 +42,10 @@ fn a_leader_stays_until_it_is_cut_off_and_learns_that_before_the_next_one_leads(
         let seat = |server| fleet.client(server).register(1, "leader");
         let first = seat(0).lock().label("first").await?;
         let second = spawn_local(seat(1).lock().label("second").into_future());
-        let (observer, holder) = (seat(2), Command::Lock(LockCommand::Holder));
-        assert_eq!(observer.driver().run(&holder).await?.result, Reply::Bulk("first".into()));
-        sleep(60 * SECOND).await;
-        assert!(!first.is_lost() && !second.is_finished());
+        let leaders = &mut seat(2).watch_holder();
+        assert_eq!(next(leaders, SECOND).await?.as_deref(), Some("first"));
+        stays_quiet(leaders, 60 * SECOND).await?;
+        assert!(!first.is_lost());
         fleet.divide(|server| server == 0, Link::Cut);
         timeout(8 * SECOND, first.lost()).await?;
         sleep(SECOND).await;
@@ -54,7 +53,7 @@ fn a_leader_stays_until_it_is_cut_off_and_learns_that_before_the_next_one_leads(
         let second = timeout(3 * SECOND, second).await???;
         assert!(second.token() > first.token());
         sleep(SECOND).await;
-        assert_eq!(observer.driver().run(&holder).await?.result, Reply::Bulk("second".into()));
+        assert_eq!(next(leaders, MOMENT).await?.as_deref(), Some("second"));
         fleet.divide(|server| server == 0, Link::Whole);
         sleep(5 * SECOND).await;
         assert!(matches!(first.release().await, Err(RegisterError::Conflict { .. })));
