@@ -14,7 +14,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use dkvs::items::{DeletedPage, Range};
-use dkvs::{Durability, Bytes, Error, Operation, Put, Written};
+use dkvs::{Bytes, Durability, Error, Operation, Put, Written};
 use dkvs_metrics::Outcome;
 use futures::{StreamExt, stream};
 use serde::Deserialize;

@@ -11,7 +11,7 @@ use axum::http::HeaderMap;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use dkvs::register::{Collection, VALUE_LEN_MAX};
-use dkvs::{Durability, Bytes, Error, MergingKey, Operation};
+use dkvs::{Bytes, Durability, Error, MergingKey, Operation};
 use dkvs_commands::Readable;
 use dkvs_metrics::Outcome;
 use serde::Deserialize;

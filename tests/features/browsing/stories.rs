@@ -90,12 +90,12 @@ fn each_key_with_the_prefix_is_on_one_page_also_with_a_server_down() {
             redis.ask(&format!("SET {} v", key.escape_ascii())).await;
         }
         stage.kill('B');
-        let with_prefix = Vec::from_iter(keys.iter().filter(|key| key.starts_with(b"1")).cloned());
+        let ones = Vec::from_iter(keys.iter().filter(|key| key.starts_with(b"1")).cloned());
         for space in [Space::Keys, Space::Items, Space::Database(1), Space::Database(16)] {
-            let browser = dkvs_browse::Browser::new(&client, space);
+            let browser = Browser::new(&client, space);
             for limit in [1, 7, 200] {
                 assert_eq!(list(&browser, "", limit).await, keys, "{space:?}");
-                assert_eq!(list(&browser, "1", limit).await, with_prefix, "{space:?}");
+                assert_eq!(list(&browser, "1", limit).await, ones, "{space:?}");
             }
             assert_eq!(sorted(browser.names().try_collect().await.unwrap()), keys);
             let exact = browser.search(with_prefix(&"1".into()), None, 1).await.unwrap();
@@ -136,7 +136,7 @@ fn the_pages_of_a_collection_have_each_element_once() {
         let mut redis = Redis::start(&client).await;
         for db in [1, 16] {
             redis.ask(&format!("SELECT {db}")).await;
-            let browser = dkvs_browse::Browser::new(&client, Space::Database(db));
+            let browser = Browser::new(&client, Space::Database(db));
             for (key, call) in [
                 ("hash", "'HSET', KEYS[1], i, ('v'):rep(200)"),
                 ("set", "'SADD', KEYS[1], i"),
@@ -175,7 +175,7 @@ fn long_values_make_short_pages() {
         }
         // A bundle lists its keys without reading long strings.
         for (space, page_lens) in [(Space::Keys, 1..=8), (Space::Database(16), 12..=12)] {
-            let browser = dkvs_browse::Browser::new(&client, space);
+            let browser = Browser::new(&client, space);
             let page_len = browser.search(with_prefix(&Bytes::new()), None, 50).await.unwrap().keys.len();
             assert!(page_lens.contains(&page_len), "{space:?}: {page_len}");
             assert_eq!(list(&browser, "", 50).await, sorted(numbers(12)));

@@ -11,7 +11,10 @@ use dkvs_transaction::attempt::RegisterTransaction;
 use dkvs_transaction::attempt::forecast::Forecast;
 
 /// Runs a command as a Redis client would: as a transaction if its reply may be long, and otherwise at the owners.
-pub(crate) async fn run_command(register: &RegisterDriver, command: &Command) -> Result<Changed<Reply>, Error> {
+pub(crate) async fn run_command(
+    register: &RegisterDriver,
+    command: &Command,
+) -> Result<Changed<Reply>, Error> {
     if command.class() != Class::Long {
         return register.run(command).await;
     }
