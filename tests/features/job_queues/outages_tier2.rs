@@ -80,7 +80,8 @@ impl Worker {
             Step::Cut | Step::Restart => {
                 matches!((self.library, self.queue), ("arq", _) | ("RQ" | "Celery", "busy"))
             }
-            Step::Freeze => false,
+            // arq gives a new connection one second, and ends if the freeze begins just when it needs one.
+            Step::Freeze => self.library == "arq",
         }
     }
 
