@@ -60,7 +60,8 @@ pub enum Error {
         /// The reason.
         reason: FailureReason,
     },
-    /// A get found siblings where the caller wanted [one value](crate::Got::value). Nothing was written.
+    /// A get found siblings where the caller wanted [one value](crate::quorum_keys::got::Got::value). Nothing was
+    /// written.
     #[error(transparent)]
     Siblings(#[from] Siblings),
     /// The put would exceed the limit on siblings. Nothing was written. Get the key, merge its siblings, and put the
@@ -143,8 +144,8 @@ impl Error {
         failed().next().is_some() && failed().all(is_corrupt)
     }
 
-    /// Whether this error ends a [`Watch`](crate::Watch): its arguments are wrong, there are too many watchers, or its
-    /// servers now form another cluster.
+    /// Whether this error ends a [`Watch`](crate::watch::Watch): its arguments are wrong, there are too many watchers,
+    /// or its servers now form another cluster.
     #[must_use]
     pub fn ends_watch(&self) -> bool {
         if let Self::Refused { reason, .. } | Self::Connect { reason, .. } = self {

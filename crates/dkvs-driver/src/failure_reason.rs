@@ -1,4 +1,4 @@
-//! Why one server has failed or refused a request. Each reason that the library or a front end acts on has a variant,
+//! Why one server has failed or refused a request. Each reason that a client or a front end acts on has a variant,
 //! so that no decision depends on a text.
 
 use dkvs_net::CallError;
@@ -50,7 +50,7 @@ pub enum FailureReason {
         "its servers now form another cluster, perhaps one that was rebuilt from a backup; connect again"
     )]
     ClusterReplaced,
-    /// The answer to a [`Get::if_short`](crate::Get::if_short) exceeds a datagram. That call then returns `None`.
+    /// The answer to a `Get::if_short` exceeds a datagram. That call then returns `None`.
     #[error("the answer does not fit a datagram")]
     LongAnswer,
     /// The answer has the wrong type.

@@ -8,7 +8,7 @@ use crate::error::Error;
 /// Checks a quorum key. Every operation does so before it sends anything; call this to validate several keys up front.
 ///
 /// # Errors
-/// [`Error::Usage`] if the key is empty or too long, or begins like the name of an [item](crate::items).
+/// [`Error::Usage`] if the key is empty or too long, or begins like the name of an item.
 pub fn check_key(key: &[u8]) -> Result<(), Error> {
     match key.len() {
         0 => Err(Error::Usage("the key is empty; it must have at least 1 byte".into())),

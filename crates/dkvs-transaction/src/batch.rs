@@ -78,8 +78,8 @@ pub(crate) struct Ran {
     pub(crate) chunks_owed: usize,
     /// How many keys the batch has deleted because they had expired.
     pub(crate) expired_count: u64,
-    /// The keyspace events, and the reads and writes of keys that clients cache, to [announce](super::notifications)
-    /// once the batch is committed.
+    /// The keyspace events, and the reads and writes of keys that clients cache, to
+    /// [announce](crate::hooks::Hooks::announce) once the batch is committed.
     pub(crate) notes: Vec<Note>,
 }
 

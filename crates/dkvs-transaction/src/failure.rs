@@ -278,7 +278,7 @@ impl From<ParseError> for Failure {
 }
 
 impl From<Error> for Failure {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the library's errors are not exhaustive")]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the driver's errors are not exhaustive")]
     fn from(error: Error) -> Self {
         let unavailable = |text| Self::new(FailureKind::Unavailable, text);
         match &error {
@@ -308,7 +308,7 @@ impl From<Error> for Failure {
             Error::Refused { .. } if error.kind() == ErrorKind::Overloaded => {
                 unavailable(format!("TRYAGAIN {error}"))
             }
-            // A command's own errors arrive as its reply, so here the client library has rejected a key, a value or a
+            // A command's own errors arrive as its reply, so here the driver has rejected a key, a value or a
             // commit.
             Error::Rejected(rejected)
                 if OVERSIZED.contains(rejected) || *rejected == CommandError::BundleFull =>

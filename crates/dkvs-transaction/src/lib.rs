@@ -16,8 +16,8 @@
 //! | committed | `step/commit.rs`, through `attempt/commit.rs`; `step/undecided.rs` if the outcome is unknown |
 //! | repeated | `step/mod.rs`, as the table in `step/repeat.rs` decides |
 //!
-//! The Redis front end calls [`Transactions`], and is called back through its [`hooks`].
-//! [`dkvs_commands::transaction`] follows one script through a page miss, a conflict and its commit.
+//! The Redis front end calls [`Transactions`], and is called back through its [`hooks`]. The client library uses only
+//! [`attempt`]. [`dkvs_commands::transaction`] follows one script through a page miss, a conflict and its commit.
 
 // The life of a transaction.
 pub mod attempt;

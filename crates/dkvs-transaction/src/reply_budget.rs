@@ -86,7 +86,7 @@ pub fn charge(budget: &Budget, len: usize) -> Option<Permit> {
     if len > FREE_LEN_MAX { Some(budget.charge(len)) } else { None }
 }
 
-/// Waits until the budget is no longer overdrawn, or fails after [`EXHAUSTED_MAX`].
+/// Waits until the budget is no longer overdrawn, or fails after `EXHAUSTED_MAX`.
 pub async fn admit(budget: &Budget) -> Result<(), Failure> {
     while let Some(since) = budget.overdrawn_since() {
         if since.elapsed() >= EXHAUSTED_MAX {

@@ -62,8 +62,8 @@ impl BusyKey {
     }
 
     /// Estimates a key's rate. Owners cannot distinguish the requests of a front end from those of *native* clients,
-    /// which use this library directly. So each front-end command is assumed to cause one read and one write, and only
-    /// the remaining requests count as native.
+    /// which use the client library directly. So each front-end command is assumed to cause one read and one write, and
+    /// only the remaining requests count as native.
     fn of(KeyTraffic { space, key, cut_hash, commands, reads, writes }: KeyTraffic) -> Self {
         let native = reads.saturating_sub(commands).saturating_add(writes.saturating_sub(commands));
         Self { space, key, is_cut: cut_hash.is_some(), per_minute: commands.saturating_add(native) }

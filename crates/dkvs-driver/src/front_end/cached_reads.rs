@@ -17,7 +17,7 @@ impl Driver {
         self.with_cache(|cache| cache.hits()).unwrap_or(0)
     }
 
-    /// Finds the key's [last write](crate::Got::last_write) in the cache. It is valid only once the hit is
+    /// Finds the key's last write in the cache. It is valid only once the hit is
     /// [confirmed](Self::confirm).
     #[must_use]
     pub fn find_last_write(&self, key: &[u8], asked: Chosen) -> Option<(Hit, Option<Value>)> {

@@ -38,7 +38,7 @@ pub struct RunChange {
     pub key: Bytes,
     /// The value for a key that has none, or `None` to delete the key.
     pub value: Option<NewValue>,
-    /// The idempotency key, as in [`Put::named`](crate::Put::named). A put that retries the change must use the same
+    /// The idempotency key, as in `Put::named`. A put that retries the change must use the same
     /// one.
     pub name: Option<u128>,
 }

@@ -41,7 +41,7 @@ pub struct Task {
     pub deadline: Instant,
     /// Set if signs of life from a slow server may extend the deadline.
     pub extension: Option<Extension>,
-    /// Whether an answer that exceeds a datagram ends the operation with [`long_answer`].
+    /// Whether an answer that exceeds a datagram ends the operation with `long_answer`.
     pub is_short_only: bool,
     /// Whether an owner in this process is preferred to the first owner as the coordinator.
     pub prefers_local: bool,

@@ -76,7 +76,7 @@ impl Driver {
         }
     }
 
-    /// A get for the library's own use. Settings that `chosen` and `sloppy` leave open take the client's defaults.
+    /// A get for the driver's own use. Settings that `chosen` and `sloppy` leave open take the client's defaults.
     pub fn get_within(
         &self,
         key: Bytes,

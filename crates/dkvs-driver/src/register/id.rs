@@ -24,7 +24,7 @@ const NAMED: u64 = 1 << 63;
 /// The most ids that are remembered as created but unused. An older id is treated as used, which is always safe.
 const UNUSED_MAX: usize = 4_096;
 
-/// Names a change, so that it can be repeated: see [`Change::id`](super::Change::id). Its text is hexadecimal.
+/// Names a change, so that it can be repeated: see `Change::id`. Its text is hexadecimal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OperationId {
     op: OpId,

@@ -1,6 +1,6 @@
 //! Sends commands to one proposer. Changes that begin at the same time share messages.
 //!
-//! [`super::early`] keeps a slow change from holding up the others in its message.
+//! `early.rs` keeps a slow change from holding up the others in its message.
 
 use std::pin::pin;
 

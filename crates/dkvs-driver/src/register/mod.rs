@@ -80,7 +80,7 @@ impl Versioned {
         Ok(value.map(|value| Self::new(value, version)))
     }
 
-    /// Like [`of`](Self::of), but an error in the reply is a rejection.
+    /// Like `of`, but an error in the reply is a rejection.
     pub fn of_fetch(read: Changed<Reply>) -> Result<Option<Self>, RegisterError> {
         if let Reply::Error(error) = read.result {
             return Err(RegisterError::Rejected(error));

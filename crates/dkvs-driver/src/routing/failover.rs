@@ -1,6 +1,6 @@
 //! The failover loop: tries one server after another, and follows a membership change on the way.
 //!
-//! Which server comes next, and whether there may be another attempt at all, depends on the [`Operation`]. A put must
+//! Which server comes next, and whether there may be another attempt at all, depends on the `Operation`. A put must
 //! not be applied twice (`quorum_keys/coordinate.rs`). A change of a register has an id, and is repeated until its
 //! deadline.
 

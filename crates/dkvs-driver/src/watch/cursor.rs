@@ -7,7 +7,7 @@ use std::str::FromStr;
 use crate::quorum_keys::context::Context;
 use crate::quorum_keys::got::Got;
 
-/// The state of a quorum key that a reader has, [to watch from](crate::Get::watch_after). Its text is the context, a
+/// The state of a quorum key that a reader has, to watch from with `Get::watch_after`. Its text is the context, a
 /// dot, and the number of values.
 ///
 /// A [`Context`] converts to the state before any of its values expired.

@@ -6,13 +6,13 @@
 //!   watcher ─┘                      └─> session ── parked ──> owner C
 //! ```
 //! A *session* keeps a request parked at one owner, which answers with a *notice* when its copy of a key changes. A
-//! key's [`feed`], the task that follows it for all its watchers, adopts a state once a read quorum has reported it. If
+//! key's `feed`, the task that follows it for all its watchers, adopts a state once a read quorum has reported it. If
 //! the owners differ for long, or too few of them are reachable, the feed reads the key instead. So notices only save
 //! time and traffic: a lost owner or a new ring causes more reads, but loses no state.
 //!
 //! Invariants:
-//! - A feed moves only to a state that [`order`] proves to be later, or that all owners hold. [`expiry`] has the rules
-//!   for states that differ only by what has expired.
+//! - A feed moves only to a state that `order.rs` proves to be later, or that all owners hold. `expiry.rs` has the
+//!   rules for states that differ only by what has expired.
 //! - A feed stops reading only while a read quorum of the owners reports its state, and no owner reports a later one.
 
 // The watchers of quorum keys. Those of registers are in `register/watch.rs`.

@@ -1,7 +1,7 @@
 //! What the watchers, feeds and sessions of one client share. A *feed* follows one key for all its watchers. A
 //! *session* receives one owner's *notices*, which report changes of its watched keys.
 //!
-//! Lock order: the [`Registry`] is always locked first.
+//! Lock order: the `Registry` is always locked first.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};

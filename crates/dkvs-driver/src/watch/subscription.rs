@@ -22,7 +22,7 @@ pub struct Subscription {
 
 impl Driver {
     /// Joins the topic's feed. A new feed begins with `known`, or else has no state until it is asked for a
-    /// [fresh](Subscription::fresh) one.
+    /// fresh one.
     pub fn subscribe(&self, topic: &Topic, known: Option<State>) -> Result<Subscription, Error> {
         let _permit = self.watching().watchers.try_take(1).ok_or_else(|| too_many_waiters("the key"))?;
         let mut registry = lock(&self.watching().registry);

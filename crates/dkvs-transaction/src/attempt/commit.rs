@@ -72,7 +72,7 @@ impl RegisterTransaction {
     ///
     /// # Errors
     /// [`Error::Unknown`] if the outcome is still unknown.
-    pub fn repeat(&mut self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
+    pub fn resend(&mut self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move {
             let mut commit =
                 self.undecided.take().ok_or_else(|| Error::Usage("no commit is undecided".into()))?;

@@ -1,4 +1,5 @@
-//! The attempts at a transaction on one register: any code, run in the client on a copy of the value.
+//! The attempts at a transaction on one register: any code, run in the client on a copy of the value. The client is a
+//! program that calls `Register::update`, or a front end, whose steps are one such transaction each.
 //!
 //! ```text
 //!   read ──> run the code ─┬─ unchanged ──> done: it was a read
@@ -18,7 +19,7 @@
 //! The copy of a large collection is its descriptor. An attempt that lacks pages begins again once they are fetched,
 //! and its commit carries its new pages. The fetched pages stay after a conflict, so the next attempt is quick.
 //!
-//! A transaction that is too large for that runs once, as a long step (`long_step.rs`).
+//! A transaction that is too large for that becomes a long step (`long_step.rs`), which waits for its pages.
 //!
 //! `read.rs` takes the snapshot, and `commit.rs` ends the attempt. Both follow the [`StepKind`].
 //!
@@ -121,7 +122,7 @@ impl RegisterTransaction {
         }
     }
 
-    /// Whether the outcome of the last attempt is unknown, and [`repeat`](Self::repeat) may yet learn it.
+    /// Whether the outcome of the last attempt is unknown, and [`resend`](Self::resend) may yet learn it.
     #[must_use]
     pub fn is_undecided(&self) -> bool {
         self.undecided.is_some()

@@ -1,7 +1,7 @@
 //! Hands the scripts of many keys to one [worker](crate::machine::workers) at a time.
 //!
 //! Most scripts take less time than waking a thread does. So one worker runs all that wait, and their results come back
-//! together. If that takes longer than [`DELAY_MAX`], the finished results are delivered, and another worker joins in.
+//! together. If that takes longer than `DELAY_MAX`, the finished results are delivered, and another worker joins in.
 //! So a slow script delays the others only for a moment.
 
 use std::collections::VecDeque;

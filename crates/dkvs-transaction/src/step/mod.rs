@@ -1,15 +1,15 @@
 //! Makes the attempts at the first transactions of a queue: it reads a snapshot, runs a batch, and commits the result.
 //!
-//! A *step* is a series of attempts that share one [`RegisterTransaction`], with its
-//! timeout, its fetched pages, and its *reservation*, during which the proposer holds back other changes. It ends when
-//! the [table](crate::step::repeat) decides anything but another read. Its [`StepRunner`] makes it either a short step,
-//! which runs in a batch, or a long one, which runs alone with higher limits.
+//! The attempts at one step share a [`RegisterTransaction`], with its timeout, its fetched pages, and its reservation,
+//! during which the proposer holds back other changes. The step ends when the [table](crate::step::repeat) decides
+//! anything but another read. Its [`StepRunner`] makes it either a short step, which runs in a batch, or a long one,
+//! which runs alone with higher limits.
 //!
-//! Two things repeat within an attempt, and never reach the table:
+//! Two repetitions never reach the table:
 //!
 //! | after | it repeats | in | until |
 //! |---|---|---|---|
-//! | a page miss | the commands, on the same snapshot | [`dkvs_driver::register::PageReader::run`] | it has all its pages |
+//! | a page miss | the attempt, on the same snapshot | [`dkvs_driver::register::PageReader::run`] | it has all its pages |
 //! | an unknown outcome | the same commit, which is applied once | [`undecided`] | nobody waits for it |
 
 mod commit;
@@ -25,7 +25,7 @@ use dkvs_commands::transaction::Changes;
 use dkvs_driver::register::RegisterSnapshot;
 use tokio::time::Instant;
 
-use self::repeat::{Attempt, Ended, Next, is_oversized, next};
+use self::repeat::{Circumstances, Ended, Next, is_oversized, next};
 use self::run::StepRunner;
 use crate::attempt::RegisterTransaction;
 use crate::backpressure::{FETCH_SHORT, LongPermit};
@@ -42,7 +42,7 @@ struct Step<'a> {
     runner: StepRunner<'a>,
     /// How many of the step's attempts were slow.
     slow_attempts: usize,
-    /// See [`Attempt::may_purge`].
+    /// See [`Circumstances::may_purge`].
     may_purge: bool,
 }
 
@@ -125,9 +125,9 @@ impl<'a> Step<'a> {
         Ok(self.commit(queue, &batch, ran).await)
     }
 
-    fn circumstances(&self, queue: &Queue<'_>) -> Attempt {
+    fn circumstances(&self, queue: &Queue<'_>) -> Circumstances {
         let kind = self.runner.kind();
-        Attempt {
+        Circumstances {
             kind,
             may_purge: self.may_purge,
             is_outpaced: self.slow_attempts >= kind.slow_attempts_max(),

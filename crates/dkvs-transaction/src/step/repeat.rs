@@ -40,7 +40,7 @@ const OUTPACED: Failure = Failure::of(
 
 /// The circumstances of an attempt.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Attempt {
+pub(crate) struct Circumstances {
     pub(crate) kind: StepKind,
     /// Whether the attempt's batch may also delete expired keys, so that those deletions may be the cause of a refusal.
     pub(crate) may_purge: bool,
@@ -108,7 +108,7 @@ pub(crate) enum WaitFor {
     Expiry,
 }
 
-pub(crate) fn next(attempt: &Attempt, ended: Ended) -> Next {
+pub(crate) fn next(attempt: &Circumstances, ended: Ended) -> Next {
     match ended {
         Ended::Decided { outcomes, chunks_owed } => attempt.reply(outcomes, chunks_owed),
 
@@ -145,7 +145,7 @@ impl Next {
     }
 }
 
-impl Attempt {
+impl Circumstances {
     fn fail(&self, count: usize, failure: Failure) -> Next {
         self.reply(vec![Err(failure); count], 0)
     }
@@ -174,15 +174,15 @@ mod tests {
     use crate::jobs::Applied;
 
     /// The first attempt at a batch on a register.
-    const SHORT: Attempt = Attempt {
+    const SHORT: Circumstances = Circumstances {
         kind: StepKind::Short,
         may_purge: false,
         is_outpaced: false,
         purge_chunks: Some(4),
         is_stopping: false,
     };
-    const LONG: Attempt = Attempt { kind: StepKind::Long, ..SHORT };
-    const WITH_PURGE: Attempt = Attempt { may_purge: true, ..SHORT };
+    const LONG: Circumstances = Circumstances { kind: StepKind::Long, ..SHORT };
+    const WITH_PURGE: Circumstances = Circumstances { may_purge: true, ..SHORT };
 
     const DONE: Outcome = Ok(Applied { results: None, replies_len: 0, effect: None });
     const OVERSIZED: Failure = Failure::of(FailureKind::Oversized, "ERR too large");
@@ -191,8 +191,8 @@ mod tests {
     const HELD: Failure = Failure::of(FailureKind::Held, "TRYAGAIN a long step runs");
     const AWAY: Failure = Failure::of(FailureKind::Unavailable, "CLUSTERDOWN the owners are away");
 
-    fn outpaced(attempt: Attempt) -> Attempt {
-        Attempt { is_outpaced: true, ..attempt }
+    fn outpaced(attempt: Circumstances) -> Circumstances {
+        Circumstances { is_outpaced: true, ..attempt }
     }
 
     fn decided(outcomes: &[Outcome]) -> Ended {
@@ -280,7 +280,7 @@ mod tests {
     fn transactions_wait_for_a_long_step_unless_their_server_is_stopping() {
         let held = Ended::Unavailable { count: 2, failure: HELD };
         assert_eq!(next(&SHORT, held.clone()), Next::Wait(WaitFor::LongStep));
-        assert_eq!(next(&Attempt { is_stopping: true, ..SHORT }, held), reply(&[Err(HELD), Err(HELD)]));
+        assert_eq!(next(&Circumstances { is_stopping: true, ..SHORT }, held), reply(&[Err(HELD), Err(HELD)]));
     }
 
     #[test]
@@ -288,7 +288,7 @@ mod tests {
         let full = [Err(BUNDLE_FULL)];
         assert_eq!(next(&SHORT, decided(&full)), Next::Purge { chunks: 4 });
         assert_eq!(next(&LONG, refused(1, BUNDLE_FULL)), Next::Purge { chunks: 4 });
-        assert_eq!(next(&Attempt { purge_chunks: None, ..SHORT }, decided(&full)), reply(&full));
+        assert_eq!(next(&Circumstances { purge_chunks: None, ..SHORT }, decided(&full)), reply(&full));
 
         let with_another = [Err(BUNDLE_FULL), DONE];
         assert_eq!(next(&SHORT, decided(&with_another)), reply(&with_another));

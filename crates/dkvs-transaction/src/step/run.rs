@@ -21,7 +21,7 @@ const SHORT_FETCHED_LEN_MAX: usize = 64 << 20;
 pub(crate) enum StepRunner<'a> {
     /// A short step repeats the attempt after each page miss. The permit covers the memory of long values.
     Short { _permit: Option<LongPermit> },
-    /// A long step runs once, on a thread of its own that waits for its pages.
+    /// A long step has a thread of its own, which waits for its pages.
     Long(LongStep<'a>),
 }
 

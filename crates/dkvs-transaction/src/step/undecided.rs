@@ -32,7 +32,7 @@ struct Undecided<'a> {
     /// Whether resending the commit may still reveal its outcome.
     can_be_learned: bool,
     write_wait_max: Duration,
-    /// The time since the commit's first attempt failed.
+    /// The time since the commit first failed.
     age: Duration,
 }
 
@@ -58,7 +58,7 @@ pub(crate) async fn await_outcome(
             return None;
         }
         sleep(RETRY_PAUSE).await;
-        sent = transaction.repeat().await;
+        sent = transaction.resend().await;
     }
     Some(sent)
 }

@@ -48,7 +48,7 @@ use crate::quorum_keys::put::{Put, Written};
 const WRITES_AT_ONCE: usize = 128;
 
 /// Encodes an item's partition key and sort key as one key, the item's *name*, for a client [with item
-/// names](Client::with_item_names).
+/// names](dkvs_driver::Driver::with_item_names).
 ///
 /// # Errors
 /// [`Error::Usage`] if one of the keys is empty or too long.

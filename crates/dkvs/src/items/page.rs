@@ -1,5 +1,5 @@
 //! Reads one page of a range. This is a get's quorum read applied to many keys at once, using a
-//! [scan](crate::read::scan).
+//! [scan](dkvs_driver::read::scan).
 //!
 //! ```text
 //!   client ──> A   sort keys, digests and values ──┐

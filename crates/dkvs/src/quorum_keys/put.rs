@@ -174,9 +174,9 @@ impl Put {
         self
     }
 
-    /// Prefers an owner [in this process](Client::link_locally) as the coordinator, which saves a hop. By default the
-    /// key's first owner coordinates, which orders most concurrent writes without a context. With several coordinators,
-    /// such writes become siblings more often.
+    /// Prefers an owner [in this process](dkvs_driver::Driver::link_locally) as the coordinator, which saves a hop. By
+    /// default the key's first owner coordinates, which orders most concurrent writes without a context. With several
+    /// coordinators, such writes become siblings more often.
     pub fn prefer_local(mut self) -> Self {
         self.prefers_local = true;
         self.driver.expect_local_puts();

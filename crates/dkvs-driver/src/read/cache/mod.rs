@@ -1,7 +1,7 @@
 //! A front end's cache of the results of quorum reads.
 //!
 //! An owner that has not changed a key would give the same answer again. So the front end only asks the owners of an
-//! entry which keys they have changed. One such request, a [`barrier`], serves all reads that have arrived before it is
+//! entry which keys they have changed. One such request, a `barrier`, serves all reads that have arrived before it is
 //! sent, like the read index of Raft (Ongaro 2014, §6.4).
 //!
 //! ```text
@@ -16,12 +16,12 @@
 //! Invariants:
 //! 1. A hit waits for a barrier to each owner of its entry. These barriers are sent after the read arrived.
 //! 2. A hit is valid only if its entry is still cached afterwards.
-//! 3. An entry is valid only if the [`feed`] of each owner has had no gap since before the entry's read was sent.
+//! 3. An entry is valid only if the `feed` of each owner has had no gap since before the entry's read was sent.
 //! 4. A fill begins with a placeholder. A change of the key removes that too, and the fill is then dropped.
 //! 5. A hit is valid only if no owner's clock has reached the expiry of its value.
 //!
-//! [`ReadCache`] sends nothing: [`barrier`] does that for it. [`gets`] and `register/cached.rs` answer reads from it.
-//! [`payoff`] decides what is worth caching, and no guarantee depends on that.
+//! `ReadCache` sends nothing: `barrier.rs` does that for it. `gets.rs` and `register/cached.rs` answer reads from it.
+//! `payoff.rs` decides what is worth caching, and no guarantee depends on that.
 
 mod barrier;
 pub mod entry;

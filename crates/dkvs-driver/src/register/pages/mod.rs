@@ -6,7 +6,7 @@
 //! seconds at a time.
 //!
 //! - [`reader`] fetches the pages that a command needs, or all of them.
-//! - [`download`] streams all entries in their order. [`pin_keeper`] renews its pins, so that it may take any time.
+//! - [`download`] streams all entries in their order. `pin_keeper.rs` renews its pins, so that it may take any time.
 //! - [`upload`] sends a tree to a register's owners, before one change stores its descriptor.
 //! - [`bundle_upload`] does that for all trees of a bundle.
 //! - [`key_sizes`] lists the keys of a bundle.
