@@ -32,7 +32,7 @@ struct Reading {
 }
 
 impl Clock {
-    /// The cluster's time, or else this machine's. It may label a file or a request, but must not judge an expiry.
+    /// See [`Cluster::timestamp`].
     pub(crate) fn timestamp(&self) -> WallMs {
         self.now(|reading| reading.latest).unwrap_or_else(local_time_ms)
     }
@@ -56,7 +56,7 @@ impl Cluster {
         self.clock.now(|reading| reading.earliest).unwrap_or(UNKNOWN_TIME)
     }
 
-    /// See [`Clock::timestamp`].
+    /// The cluster's time, or else this machine's. It may label a file or a request, but must not judge an expiry.
     #[must_use]
     pub fn timestamp(&self) -> WallMs {
         self.clock.timestamp()
