@@ -194,9 +194,9 @@ async fn open_restore(op: &RestoreOp, common: &Common) -> Result<Restore, Failur
 
 /// Prompts for confirmation, and fails unless the user agrees. The line editor reads Ctrl-C as a key, so no thread is
 /// left reading stdin when the interactive prompt returns.
-fn ask() -> Result<(), Failure> {
+pub(crate) fn ask(verb: &str) -> Result<(), Failure> {
     let editor = DefaultEditor::with_config(Config::builder().behavior(Behavior::PreferTerm).build());
-    match editor.and_then(|mut editor| editor.readline("Type yes to restore: ")) {
+    match editor.and_then(|mut editor| editor.readline(&format!("Type yes to {verb}: "))) {
         Ok(answer) if answer.trim().eq_ignore_ascii_case("yes") => Ok(()),
         Ok(_) | Err(ReadlineError::Eof) => Err(Failure::NotChanged("nothing was changed".into())),
         Err(ReadlineError::Interrupted) => Err(Failure::Interrupted { can_resume: false }),

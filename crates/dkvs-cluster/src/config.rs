@@ -8,7 +8,9 @@ use dkvs_commands::tree::PageLimits;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::eviction::Eviction;
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
-use dkvs_core::membership::view::{Db0, Wish};
+use dkvs_core::membership::view::Wish;
+use dkvs_core::numbering::Numbering;
+use dkvs_proto::message::admin::OldNumbers;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::quorum::{Quorum, QuorumError};
 use dkvs_core::ring::{Ring, ServerIndex};
@@ -86,8 +88,10 @@ pub struct ServerConfig {
     /// Caps the bytes of one sorted run in anti-entropy, which the peer's send window also limits. Only tests change
     /// it.
     pub run_len_max: usize,
-    /// The mode of Redis database 0 that this server's settings request; `None` follows the cluster.
-    pub redis_db0: Option<Db0>,
+    /// The numbering of the Redis databases that this server's data has. It counts only until the servers have met.
+    pub numbering: Numbering,
+    /// Tells what the Redis front end of the process does with the old numbering.
+    pub old_numbers: Arc<dyn Fn() -> OldNumbers + Send + Sync>,
     /// Which stored data may be evicted, and its budget.
     pub eviction: Eviction,
     /// Counts the keys that the servers of the process have evicted, for its Redis front end.
@@ -155,7 +159,8 @@ impl ServerConfig {
             page_limits: PageLimits::default(),
             change_log_len_max: 4_096,
             run_len_max: usize::MAX,
-            redis_db0: None,
+            numbering: Numbering::Bundles,
+            old_numbers: Arc::new(OldNumbers::default),
             eviction: Eviction::default(),
             evicted_keys: Arc::default(),
             refused_commands: Arc::new(Vec::new),
@@ -171,7 +176,7 @@ impl ServerConfig {
     }
 
     pub(crate) fn wish(&self) -> Wish {
-        Wish { protocol: self.protocol, db0: self.redis_db0 }
+        Wish { protocol: self.protocol, numbering: self.numbering }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Errors, with the texts of Redis. The first word of a text is its code.
 
+use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_core::register::VALUE_LEN_MAX;
 use dkvs_proto::message::refused::RefusalReason;
 use serde::{Deserialize, Serialize};
@@ -13,10 +14,6 @@ pub(crate) const LONG_REPLY_LEN_MAX: usize = 64 << 20;
 /// The most bytes that a command of a long step holds in memory at once: its arguments, its sources, its result or its
 /// reply.
 pub(crate) const LONG_STEP_LEN_MAX: usize = 256 << 20;
-
-/// The advice that ends each refusal of a step with several keys.
-pub const SEVERAL_KEYS_CURE: &str = "for several keys in one step, use database 16 (any of 16 to 31), or start all \
-                                     servers with --redis-db0 bundle";
 
 /// Why a command changed nothing. It holds no text, so that it fits a short reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -135,7 +132,7 @@ pub enum CommandError {
     #[error(
         "OOM this database is full: it takes no new work beyond 15/16 of its limit, which is 32 GiB, or 1 GiB \
          until all servers run release 0.5. 'dkvs-client largest' shows what fills it. Delete or trim those keys, or \
-         move some to another of the databases 16 to 31"
+         move some to another database"
     )]
     BundleFull,
     /// The name of a key in a bundle is too long.
@@ -221,7 +218,7 @@ pub enum ParseError {
     #[error("ERR offset is out of range")]
     Offset,
     /// The named command would change one key based on another.
-    #[error("ERR {0} takes one key here, in all its places: {SEVERAL_KEYS_CURE}")]
+    #[error("ERR {0} takes one key here, in all its places: for several keys in one step, {USE_BUNDLE}")]
     SeveralKeys(String),
     /// The named command has a `numkeys` below 1.
     #[error("ERR at least 1 input key is needed for '{0}' command")]

@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Write};
 
+use dkvs_core::numbering::Numbering;
 use dkvs_core::register::Value;
 use dkvs_proto::page::Descriptor;
 
@@ -12,7 +13,7 @@ const LETTERS: &str = "g$lshzxetdnKE";
 /// The classes that the letter `A` abbreviates: all before `n`.
 const ALL_CLASSES: &str = "g$lshzxetd";
 
-/// Set if the flags were set through database 0, as an alias of the bundle. The channel names then say 0.
+/// Set if the flags were set through database 0. It matters only while that is another name for database 16.
 const DB0_BIT: u16 = 1 << 15;
 
 /// What has happened to a key.
@@ -75,17 +76,14 @@ impl EventFlags {
         LETTERS.find(letter).is_some_and(|bit| self.0 & 1 << bit != 0)
     }
 
-    /// The database in the names of the channels of this bundle.
+    /// The database in the names of the channels of the bundle that is stored as `bundle`. A bundle with two numbers
+    /// has its flags under the one through which they were set.
     #[must_use]
-    pub fn channel_db(self, bundle: u8) -> u8 {
-        if self.0 & DB0_BIT == 0 { bundle } else { 0 }
-    }
-
-    /// The flags as seen through database `db`. A bundle that is also database 0 has two numbers, and its flags apply
-    /// only under the number through which they were set.
-    #[must_use]
-    pub fn under_name(self, db: u8) -> Self {
-        if (db == 0) == (self.0 & DB0_BIT != 0) { self } else { Self(0) }
+    pub fn channel_db(self, bundle: u8, numbering: Numbering) -> u8 {
+        match numbering.number_of_stored(bundle) {
+            0 if numbering.is_old() && self.0 & DB0_BIT == 0 => bundle,
+            number => number,
+        }
     }
 
     pub(crate) fn from_bits(bits: u16) -> Self {

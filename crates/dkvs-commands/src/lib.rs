@@ -59,7 +59,7 @@ pub use collections::{
 };
 pub use command::Command;
 pub use double::{Double, double_text};
-pub use error::{CommandError, ParseError, SEVERAL_KEYS_CURE, StreamError, TimedCommand};
+pub use error::{CommandError, ParseError, StreamError, TimedCommand};
 pub use events::{Event, EventFlags};
 pub use expiry::{Conditions, Lifetime, Time, Unit};
 pub use hyperloglog::HyperLogLog;

@@ -6,15 +6,15 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::causal::hlc::WallMs;
-use crate::membership::features::Db0;
-use crate::register::bundle::BUNDLES;
+use crate::keyspace::Keyspace;
+use crate::numbering::{self, LOW_NUMBERS, Numbering};
 
 /// Keys whose values may be deleted before they expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cache {
     /// All quorum keys, including items.
     QuorumKeys,
-    /// A database of Redis clients.
+    /// A database of Redis clients, by its number.
     Database(u8),
 }
 
@@ -40,31 +40,28 @@ pub struct EvictionGoal {
 
 /// A text that names no cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a cache is quorum, or the number of a database from 0 to 31")]
+#[error("a cache is quorum, or the number of a database from 0 to 31 or from 100 to 116")]
 pub struct CacheError;
 
 impl Eviction {
-    /// The caches, with database 0 replaced by the keys that it is an alias for in the mode `db0`. Each database in the
-    /// result holds registers, or is a bundle.
-    #[must_use]
-    pub fn resolved(&self, db0: Db0) -> Vec<Cache> {
-        self.caches.iter().map(|cache| cache.resolved(db0)).collect()
+    /// The keys of the caches. A number that names nothing yet is left out.
+    pub fn keyspaces(&self, numbering: Numbering) -> impl Iterator<Item = Keyspace> {
+        self.caches.iter().filter_map(move |cache| match cache {
+            Cache::QuorumKeys => Some(Keyspace::Quorum),
+            Cache::Database(number) => numbering.keyspace(*number),
+        })
     }
 
-    /// Like [`resolved`](Self::resolved), for a server whose `redis_db0` is `setting`, while the cluster's mode is
-    /// `db0`. If the two differ, a new setting is being rolled out. Then database 0 is left out, because it still holds
-    /// keys that the operator did not mean as a cache.
+    /// Whether values of these keys may be evicted.
     #[must_use]
-    pub fn in_effect(&self, db0: Db0, setting: Option<Db0>) -> Vec<Cache> {
-        let is_rolled_out = setting.is_none_or(|setting| setting == db0);
-        let caches = self.caches.iter().filter(|cache| is_rolled_out || **cache != Cache::Database(0));
-        caches.map(|cache| cache.resolved(db0)).collect()
+    pub fn covers(&self, keyspace: Keyspace, numbering: Numbering) -> bool {
+        self.keyspaces(numbering).any(|cache| cache == keyspace)
     }
 
-    /// Whether Redis clients may lose values of this database.
+    /// Whether another numbering would make other keys a cache.
     #[must_use]
-    pub fn covers(&self, db: u8, db0: Db0) -> bool {
-        self.resolved(db0).contains(&Cache::Database(db).resolved(db0))
+    pub fn has_low_numbers(&self) -> bool {
+        self.caches.iter().any(|cache| matches!(cache, Cache::Database(number) if LOW_NUMBERS.contains(number)))
     }
 }
 
@@ -82,19 +79,6 @@ impl EvictionGoal {
     }
 }
 
-impl Cache {
-    fn resolved(self, db0: Db0) -> Self {
-        if self != Self::Database(0) {
-            return self;
-        }
-        match db0 {
-            Db0::Quorum => Self::QuorumKeys,
-            Db0::Atomic => self,
-            Db0::Bundle => Self::Database(BUNDLES.start),
-        }
-    }
-}
-
 impl FromStr for Cache {
     type Err = CacheError;
 
@@ -102,7 +86,7 @@ impl FromStr for Cache {
         if text == "quorum" {
             return Ok(Self::QuorumKeys);
         }
-        text.parse().ok().filter(|db| *db < BUNDLES.end).map(Self::Database).ok_or(CacheError)
+        numbering::parse(text).map(Self::Database).map_err(|_| CacheError)
     }
 }
 

@@ -32,7 +32,9 @@ pub mod causal;
 
 pub mod item;
 
+pub mod keyspace;
 pub mod merging;
+pub mod numbering;
 
 pub mod eviction;
 

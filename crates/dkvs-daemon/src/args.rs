@@ -261,7 +261,7 @@ pub(crate) struct Flags {
     #[arg(long, value_enum, value_name = "LEVEL", help_heading = "Data")]
     pub(crate) durability: Option<DurabilityLevel>,
 
-    /// Treat these keys as a cache: quorum, or the number of a Redis database, 0 to 31; can be repeated
+    /// Treat these keys as a cache: quorum, or the number of a Redis database; can be repeated
     #[arg(long, value_name = "CACHE", value_delimiter = ',', help_heading = "Data")]
     #[arg(value_parser = |text: &str| text.parse().map(CacheName))]
     pub(crate) evict_from: Vec<CacheName>,
@@ -292,12 +292,11 @@ pub(crate) struct Flags {
     #[arg(long, value_name = "IP:PORT", help_heading = "Front ends")]
     pub(crate) redis: Option<String>,
 
-    /// The kind of keys in Redis database 0. It changes once all servers are set to the same kind, and no key moves
-    /// [default: as the cluster has it; quorum in a new one]
-    #[arg(long, value_enum, value_name = "KIND", help_heading = "Front ends")]
+    /// What Redis database 0 was under release 0.5.0. Only the first start after the upgrade reads it
+    #[arg(long, value_enum, value_name = "KIND", hide = true)]
     pub(crate) redis_db0: Option<Db0Mode>,
 
-    /// Let the keys of database 0 that match this pattern, such as 'rate:*', be counters, hashes and sets that merge;
+    /// Let the keys of database 100 that match this pattern, such as 'rate:*', be counters, hashes and sets that merge;
     /// can be repeated
     #[arg(long, value_name = "PATTERN", help_heading = "Front ends")]
     pub(crate) redis_merge_keys: Vec<String>,

@@ -13,7 +13,7 @@ use clap::ValueEnum;
 use dkvs_cluster::SiblingLimits;
 use dkvs_core::eviction::{Cache, CacheError};
 use dkvs_core::limits::VALUE_LEN_MAX_DEFAULT;
-use dkvs_core::membership::view::Db0;
+use dkvs_core::numbering::Db0;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::text;
 use dkvs_net::EndpointConfig;
@@ -137,15 +137,12 @@ impl TryFrom<toml::Value> for CacheName {
     }
 }
 
-/// `redis_db0`: the kind of keys in Redis database 0.
+/// `redis_db0` of release 0.5.0. It tells the migration of a data directory what Redis database 0 was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Db0Mode {
-    /// Quorum keys: the fastest, but SET NX and the like are refused, and INCR needs --redis-merge-keys
     Quorum,
-    /// Registers, as in the databases 1 to 15
     Atomic,
-    /// Another name for database 16, where one step can change several keys. It holds up to 32 GiB
     Bundle,
 }
 

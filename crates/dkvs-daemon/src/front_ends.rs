@@ -9,8 +9,7 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use dkvs::register::Db0;
-use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, ServerName};
+use dkvs::{Client, ClientConfig, EndpointConfig, HealthState, Numbering, ServerName};
 use dkvs_driver::read::cache::ReadCacheConfig;
 use dkvs_driver::register::PageMemory;
 use dkvs_metrics::Source;
@@ -27,9 +26,6 @@ use crate::{listen, stderr};
 
 /// The value of `redis` or `http` that disables the front end.
 const OFF: &str = "off";
-
-/// A further line of the banner.
-const DATABASE_ADVICE: &str = "\n          End your Redis URL with /16: database 0 is for plain GET and SET.";
 
 /// How many consecutive ports a local cluster tries for a front end.
 const PORT_TRIES: u16 = 100;
@@ -74,6 +70,8 @@ pub(crate) struct OwnServer {
     pub(crate) latest_clock: WallClock,
     /// The addresses of the other servers, as this server knows them.
     pub(crate) addresses: Addresses,
+    /// The numbering of the Redis databases that its data directory began with.
+    pub(crate) numbering: Numbering,
 }
 
 /// What a front end needs to start.
@@ -176,15 +174,7 @@ impl Setup {
                 let (scheme, tls) =
                     if is_encrypted { ("rediss", " --tls --cacert ca.crt") } else { ("redis", "") };
                 let password = if self.settings.keys().is_open() { "" } else { " -a CREDENTIAL" };
-                // The banner recommends a bundle, because most applications count, lock or run scripts, which a bundle
-                // handles as Redis does.
-                let (path, flag, advice) = match self.redis.db0 {
-                    Some(Db0::Atomic | Db0::Bundle) => ("", "", ""),
-                    Some(Db0::Quorum) | None => ("/16", " -n 16", DATABASE_ADVICE),
-                };
-                format!(
-                    "redis   {scheme}://{address}{path}  or  redis-cli -h {ip} -p {port}{flag}{tls}{password}{advice}"
-                )
+                format!("redis   {scheme}://{address}  or  redis-cli -h {ip} -p {port}{tls}{password}")
             }
             Protocol::Http => format!("http    http{}://{address}", if is_encrypted { "s" } else { "" }),
         }
@@ -245,7 +235,7 @@ impl Ports {
             ..EndpointConfig::default()
         };
         let value_len_max = settings.config.value_len_max;
-        let redis = redis_settings(settings, is_local);
+        let redis = redis_settings(settings, is_local, servers[0].numbering);
         let mut other_metrics: Vec<Arc<dyn Source>> = vec![Arc::new(stderr::Metrics)];
         if has_redis {
             other_metrics.push(redis.metrics.clone());
@@ -323,7 +313,7 @@ impl Drop for FrontEnd {
 
 /// The configuration of the Redis front end. `FLUSHALL` is allowed by default only in a local cluster, which is meant
 /// for experiments.
-fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
+fn redis_settings(settings: &Settings, is_local: bool, numbering: Numbering) -> dkvs_redis::Config {
     let config = &settings.config;
     dkvs_redis::Config {
         credentials: settings.keys().clone(),
@@ -332,8 +322,8 @@ fn redis_settings(settings: &Settings, is_local: bool) -> dkvs_redis::Config {
         idle_max: Some(Duration::from_millis(config.redis_idle_max_ms)).filter(|idle| !idle.is_zero()),
         request_bytes_max: settings.shares.redis_request_bytes_max,
         reply_bytes_max: settings.shares.redis_reply_bytes_max,
-        flush: config.redis_flush.unwrap_or(is_local),
-        db0: config.redis_db0.map(Into::into),
+        flush: config.redis_flush.or(is_local.then_some(true)),
+        numbering,
         merge_keys: config.redis_merge_keys.clone(),
         eviction: settings.eviction.clone(),
         evicted_keys: settings.evicted_keys.clone(),

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use dkvs_core::numbering::{Db0, Numbering};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use dkvs_cluster::{HostError, Hosted, ReplicaError, ServerConfig};
@@ -18,7 +19,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 
 use crate::advice::{store_advice, with_advice, with_migration_advice, with_store_advice};
 use crate::banner::Banner;
-use crate::config::millis;
+use crate::config::{Db0Mode, millis};
 use crate::front_ends::{FrontEnds, OwnServer};
 use crate::notify;
 use crate::reload::Reload;
@@ -30,19 +31,23 @@ pub(crate) enum Data {
         dir: DataDir,
         store: DiskStore,
         start: Start,
+        /// The numbering of the Redis databases that the directory began with.
+        numbering: Numbering,
     },
     /// In memory, lost when the process ends.
     Memory,
 }
 
 impl Data {
-    /// Opens the directory at `path` for the server called `owner`, and the store in it.
-    pub(crate) async fn open(path: PathBuf, owner: String, config: DiskConfig) -> anyhow::Result<Self> {
+    /// Opens the directory at `path` for the server called `owner`, and the store in it. `db0` is the setting
+    /// `redis_db0`, which only the migration of an earlier release's directory reads.
+    pub(crate) async fn open(path: PathBuf, owner: String, config: DiskConfig, db0: Option<Db0Mode>) -> anyhow::Result<Self> {
         // Opening runs on a blocking thread, because replaying the WAL may take a second.
-        spawn_blocking(move || Self::open_blocking(&path, &owner, &config)).await?
+        let db0 = db0.map_or(Db0::Quorum, Into::into);
+        spawn_blocking(move || Self::open_blocking(&path, &owner, &config, db0)).await?
     }
 
-    fn open_blocking(path: &Path, owner: &str, config: &DiskConfig) -> anyhow::Result<Self> {
+    fn open_blocking(path: &Path, owner: &str, config: &DiskConfig, db0: Db0) -> anyhow::Result<Self> {
         let began = Instant::now();
         let (dir, store, start) = match DataDir::open(path, owner) {
             Ok((dir, start)) => {
@@ -50,7 +55,7 @@ impl Data {
                 (dir, store, start)
             }
             Err(DataDirError::OlderFormat { .. }) => {
-                dkvs_migrate::migrate(path, owner, config).map_err(with_migration_advice)?
+                dkvs_migrate::migrate(path, owner, config, db0).map_err(with_migration_advice)?
             }
             Err(error) => return Err(with_advice(error)),
         };
@@ -64,7 +69,8 @@ impl Data {
                 "recovered after a crash, or after a copy of the data; no action needed"
             ),
         }
-        Ok(Self::Disk { dir, store, start })
+        let old = dir.old_db0(|name| Numbering::named(name).filter(|it| it.is_old())).map_err(with_advice)?;
+        Ok(Self::Disk { dir, store, start, numbering: old.unwrap_or(Numbering::Bundles) })
     }
 
     /// The membership view in the store, if it holds one.
@@ -78,7 +84,7 @@ impl Data {
 
     /// Closes data that no server has run on, and restores its clean-shutdown mark.
     pub(crate) async fn close(self) -> anyhow::Result<()> {
-        let Self::Disk { dir, store, start } = self else { return Ok(()) };
+        let Self::Disk { dir, store, start, .. } = self else { return Ok(()) };
         store.close().await?;
         drop(store);
         match start {
@@ -115,6 +121,7 @@ pub(crate) struct Running {
     /// Holds the directory's lock. `None` in memory.
     dir: Option<DataDir>,
     addresses: Addresses,
+    numbering: Numbering,
 }
 
 impl Running {
@@ -125,6 +132,9 @@ impl Running {
         mut config: ServerConfig,
     ) -> anyhow::Result<Self> {
         config.is_original = matches!(&data, Data::Disk { dir, .. } if dir.is_original());
+        if let Data::Disk { numbering, .. } = data {
+            config.numbering = numbering;
+        }
         let failed = |error| {
             let advice = match &error {
                 HostError::Replica(ReplicaError::Storage(error)) => store_advice(error),
@@ -134,7 +144,7 @@ impl Running {
             anyhow!("cannot start on {}: {error}{advice}", config.data_dir)
         };
         let (dir, store, start) = match data {
-            Data::Disk { dir, store, start } => (Some(dir), DynStore::from(store), start),
+            Data::Disk { dir, store, start, .. } => (Some(dir), DynStore::from(store), start),
             Data::Memory => (None, DynStore::from(MemoryStore::new()), Start::New),
         };
         // `mark_running` records that this directory is the original, and not a copy that may lack Paxos votes. A copy
@@ -154,7 +164,7 @@ impl Running {
         if is_copy {
             mark_running();
         }
-        Ok(Self { server, dir, addresses: config.addresses })
+        Ok(Self { server, dir, addresses: config.addresses, numbering: config.numbering })
     }
 
     pub(crate) fn local_addr(&self) -> SocketAddr {
@@ -181,6 +191,7 @@ impl Running {
             earliest_clock: self.server.earliest_clock(),
             latest_clock: self.server.cluster_clock(),
             addresses: self.addresses.clone(),
+            numbering: self.numbering,
         }
     }
 

@@ -213,6 +213,7 @@ impl Settings {
         let data_dir = data_dir.map(|path| std::path::absolute(path).unwrap_or(path.clone()));
         let tls = self.tls.clone();
         let redis_metrics = self.redis_metrics.clone();
+        let old_use = self.redis_metrics.clone();
         let inbox = self.redis_inbox.clone();
         Ok(ServerConfig {
             quorum: Quorum::with_defaults(Layout::new(ring.servers().clone()).copies_max(), n, r, w)
@@ -246,7 +247,7 @@ impl Settings {
             },
             data_dir: data_dir.map(|path| path.display().to_string()).unwrap_or_default(),
             certificate_expires: Arc::new(move || tls.as_ref()?.expires()),
-            redis_db0: self.config.redis_db0.map(Into::into),
+            old_numbers: Arc::new(move || old_use.old_numbers()),
             eviction: self.eviction.clone(),
             evicted_keys: self.evicted_keys.clone(),
             refused_commands: Arc::new(move || redis_metrics.refusals()),

@@ -194,6 +194,7 @@ impl Request {
                 | AdminRequest::DiskCapacity
                 | AdminRequest::Memory
                 | AdminRequest::EvictionGoal(_)
+                | AdminRequest::OldNumbers
                 | AdminRequest::Lag,
             ) => false,
             Self::Admin(
@@ -205,7 +206,8 @@ impl Request {
                 | AdminRequest::Change(_)
                 | AdminRequest::Recover { .. }
                 | AdminRequest::ExplainRegister { .. }
-                | AdminRequest::RecoverRegisters { .. },
+                | AdminRequest::RecoverRegisters { .. }
+                | AdminRequest::Renumber { .. },
             ) => true,
         }
     }

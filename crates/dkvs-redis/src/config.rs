@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use dkvs::register::Db0;
+use dkvs_core::numbering::Numbering;
 use dkvs_auth::Keys;
 use dkvs_core::eviction::Eviction;
 use dkvs_tls::Tls;
@@ -28,11 +28,11 @@ pub struct Config {
     pub credentials: Keys,
     /// The certificate. Without one, connections are not encrypted.
     pub tls: Option<Tls>,
-    /// Whether clients may delete all keys with `FLUSHALL` and `FLUSHDB`.
-    pub flush: bool,
-    /// The kind of keys that database 0 must have: quorum keys, registers or a bundle. `None` accepts the cluster's
-    /// choice.
-    pub db0: Option<Db0>,
+    /// Whether clients may delete all keys with `FLUSHALL` and `FLUSHDB`. `None` allows only `FLUSHDB` of a bundle, and
+    /// only in the present numbering.
+    pub flush: Option<bool>,
+    /// The numbering that the data of the front end's own server has. It counts only until the servers have met.
+    pub numbering: Numbering,
     /// Glob patterns of the quorum keys that merge, and so accept commands for counters and collections.
     pub merge_keys: Vec<String>,
     /// The servers' eviction settings. The front end itself evicts keys from the bundles that they name as caches.
@@ -58,8 +58,8 @@ impl Default for Config {
             reply_bytes_max: 512 * 1024 * 1024,
             credentials: Keys::open(),
             tls: None,
-            flush: false,
-            db0: None,
+            flush: None,
+            numbering: Numbering::Bundles,
             merge_keys: Vec::new(),
             eviction: Eviction::default(),
             evicted_keys: Arc::default(),

@@ -16,7 +16,7 @@ use dkvs_metrics::Budget;
 use dkvs_metrics::busy_keys::BusyKeys;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_proto::message::activity::FrontEndActivity;
-use dkvs_proto::message::refused::RefusalReason;
+use dkvs_proto::message::refused::{RefusalReason, USE_BUNDLE};
 use dkvs_transaction::backpressure::Backpressure;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::machine::workers::Workers;
@@ -60,7 +60,7 @@ pub(crate) struct FrontEnd {
     pub(crate) slow_log: Arc<SlowLog>,
     pub(crate) command_stats: Arc<CommandStats>,
     pub(crate) busy_keys: Arc<BusyKeys>,
-    /// The number of registers in each database, as `INFO` last estimated it.
+    /// The number of keys under each stored number, as `INFO` last estimated it.
     pub(crate) register_counts: Arc<[AtomicU64; BUNDLES.end as usize]>,
     /// Memory for replies.
     pub(crate) budget: Budget,
@@ -103,7 +103,7 @@ impl FrontEnd {
             backpressure.clone(),
             workers.clone(),
             cluster.driver().page_memory().unwrap_or_else(machine::page_memory),
-            BundleSizes::new(config.eviction.clone(), config.db0),
+            BundleSizes::new(config.eviction.clone()),
             Arc::new(audience),
         ));
         let registers = Arc::new(Registers::new(
@@ -119,7 +119,7 @@ impl FrontEnd {
             reads,
             backpressure,
             quorum_client,
-            databases: Databases::new(cluster.clone(), config.db0).into(),
+            databases: Databases::new(cluster.clone(), &config).into(),
             cluster,
             registers,
             blocked: Arc::new(Blocked::new(waiter_bytes.clone())),
@@ -132,7 +132,7 @@ impl FrontEnd {
             slow_log: Arc::new(SlowLog::new()),
             command_stats: Arc::new(command_stats),
             busy_keys: Arc::default(),
-            register_counts: Default::default(),
+            register_counts: Arc::new(std::array::from_fn(|_| AtomicU64::new(0))),
             budget,
             request_bytes: RequestBudget::new(config.request_bytes_max),
             waiter_bytes,
@@ -174,8 +174,7 @@ impl FrontEnd {
         if self.config.metrics.count_refusals(RefusalReason::QuorumKeys, command, 1) == 1 {
             tracing::warn!(
                 command,
-                "Redis database 0 refuses a command that needs registers: let the client end its Redis URL with \
-                 /16, or start all servers with --redis-db0 bundle"
+                "quorum keys refuse a Redis command that needs consistent keys: let the client {USE_BUNDLE}"
             );
         }
         Failure::needs_register(command)
@@ -243,7 +242,9 @@ impl FrontEnd {
     pub(crate) fn tick(&self) {
         self.clients.check(self.config.idle_max, &self.config.credentials);
         self.peers.held_up.tick();
-        self.config.metrics.set_long_steps(self.registers.transactions.long_steps.reports());
+        let numbering = self.databases.numbering();
+        self.config.metrics.set_long_steps(self.registers.transactions.long_steps.reports(), numbering);
+        self.config.metrics.old_use.tick();
         let commands = self.command_stats.total();
         let before = self.commands_at_tick.swap(commands, Ordering::Relaxed);
         self.commands_per_s.store(commands.saturating_sub(before), Ordering::Relaxed);

@@ -1,15 +1,15 @@
 //! The Redis front end of DKVS: lets Redis clients read and write the keys of a cluster.
 //!
 //! ```text
-//!   listener ──> connection ──> commands ─┬─> keyspace::quorum ───> quorum keys   database 0
-//!                    │                    ├─> keyspace::atomic ─┬─> registers     databases 1 to 15
-//!                 session                 │       │             └─> bundles       databases 16 to 31
+//!   listener ──> connection ──> commands ─┬─> keyspace::quorum ───> quorum keys   database 100
+//!                    │                    ├─> keyspace::atomic ─┬─> registers     databases 101 to 116
+//!                 session                 │       │             └─> bundles       databases 0 to 31
 //!                                         │       └─ dkvs-transaction: scripts, MULTI
 //!                                         └─> pubsub ──> peers ───> other front ends
 //! ```
 //! Commands behave as in Redis 7.2, as far as a leaderless store allows. Concurrent writes of a quorum key leave
 //! *siblings*, of which Redis clients see the latest. Commands that need agreement, such as `SETNX` and `LPOP`, run
-//! only on registers, which database 0 can be set to have too. `INCR`, `HSET` and others whose changes merge also run
+//! only on bundles and registers. `INCR`, `HSET` and others whose changes merge also run
 //! on the quorum keys that match `redis_merge_keys`. `docs/reference/redis-commands.md` lists all commands, and
 //! `redis-behavior.md` beside it how they differ from Redis.
 //!

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dkvs::register::BUNDLES;
+use dkvs_core::numbering::NUMBER_MAX;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_resp::ProtocolError;
 use tokio::time::timeout;
@@ -43,7 +43,7 @@ pub(crate) struct RequestPermit {
 
 impl RequestBudget {
     pub(crate) fn new(limit: usize) -> Self {
-        let by_database = (0..BUNDLES.end).map(|_| Budget::new(limit / 2)).collect();
+        let by_database = (0..=NUMBER_MAX).map(|_| Budget::new(limit / 2)).collect();
         Self { bytes: Budget::new(limit), overdraft: Budget::new(1), by_database }
     }
 

@@ -66,7 +66,7 @@ pub fn run_script(
 ) -> Result<Reply, Reply> {
     let invocation = Invocation {
         run_time: Default::default(),
-        may_flush: false,
+        flush_right: crate::session::FlushRight::SwitchedOff,
         script: Arc::new(Script::new(source)),
         keys: vec![key.clone()],
         arguments,

@@ -9,11 +9,11 @@
 use std::borrow::Cow;
 use std::fmt::Display;
 
-use dkvs_commands::{CommandError, ParseError, Reply as OperationReply, SEVERAL_KEYS_CURE};
+use dkvs_commands::{CommandError, ParseError, Reply as OperationReply};
 use dkvs_driver::Error;
 use dkvs_driver::error::{ErrorKind, QuorumKind};
 use dkvs_metrics::Outcome;
-use dkvs_proto::message::refused::RefusalReason;
+use dkvs_proto::message::refused::{RefusalReason, USE_BUNDLE};
 use dkvs_resp::Reply;
 
 /// The errors of the kind [`FailureKind::Oversized`].
@@ -127,7 +127,7 @@ impl Failure {
 
     /// The refusal of a step with several keys outside a bundle. Advice on the fix is appended to `text`.
     pub fn several_keys(text: impl Display) -> Self {
-        Self::refused(RefusalReason::SeveralKeys, format_args!("{text}: {SEVERAL_KEYS_CURE}"))
+        Self::refused(RefusalReason::SeveralKeys, format_args!("{text}: for several keys in one step, {USE_BUNDLE}"))
     }
 
     /// The command has too few or too many arguments.
@@ -150,7 +150,7 @@ impl Failure {
     /// The refusal, by quorum keys, of a command that needs an atomic read-modify-write.
     pub fn needs_register(command: &str) -> Self {
         let text =
-            format_args!("{command} needs a consistent key: end your Redis URL with /16 to use database 16");
+            format_args!("{command} needs a consistent key: {USE_BUNDLE}");
         Self::refused(RefusalReason::QuorumKeys, text)
     }
 

@@ -177,7 +177,7 @@ fn a_bundle_that_nobody_writes_gives_way_also_if_no_owner_has_a_front_end() {
         sleep(A_WHILE).await;
         fill(&mut select(&front_end, 1).await, 0..60).await;
         sleep(A_WHILE).await;
-        let kept = client.driver().bundle_key_count(client.driver().bundle_owners(16)[0], 16).await.unwrap();
+        let kept = client.driver().key_counts(client.driver().bundle_owners(16)[0]).await.unwrap().of(16);
         assert!(kept < 70, "{kept} of 80 keys are left");
     });
 }

@@ -33,7 +33,7 @@ fn set_keys(prefix: &str, count: usize, len: usize, ttl_ms: u64) -> String {
 
 /// Also the keys that have expired. Asking for them purges none.
 async fn stored_keys(client: &Client) -> u64 {
-    client.driver().bundle_key_count(client.driver().bundle_owners(16)[0], 16).await.unwrap()
+    client.driver().key_counts(client.driver().bundle_owners(16)[0]).await.unwrap().of(16)
 }
 
 fn play_with_small_bundles(story: impl AsyncFnOnce(&Stage)) {

@@ -213,6 +213,12 @@ For a new disk in the same server, name it twice:
         #[arg(long)]
         yes: bool,
     },
+    /// Make the Redis databases 0 to 15 of an upgraded cluster bundles, as in a new one; their keys go to 100 and above
+    Renumber {
+        /// Do not ask
+        #[arg(long)]
+        yes: bool,
+    },
 }
 
 /// An argument of `cluster copies`.
@@ -330,6 +336,7 @@ impl ClusterOp {
             | ClusterCommand::RemoveDatacenter { .. }
             | ClusterCommand::Copies { .. }
             | ClusterCommand::Set { .. }
+            | ClusterCommand::Renumber { .. }
             | ClusterCommand::Abort => Ok(()),
         }
     }

@@ -183,14 +183,14 @@ pub(super) async fn recover_registers(
 }
 
 /// The epoch that a command has started. An unknown outcome becomes [`Failure::UnknownChange`].
-fn begun(changed: Result<u64, dkvs::Error>) -> Result<u64, Failure> {
+pub(super) fn begun(changed: Result<u64, dkvs::Error>) -> Result<u64, Failure> {
     match changed {
         Err(dkvs::Error::Unknown(report)) => Err(Failure::UnknownChange(report)),
         changed => Ok(changed?),
     }
 }
 
-fn epoch_or_dry_run(epoch: Option<u64>) -> String {
+pub(super) fn epoch_or_dry_run(epoch: Option<u64>) -> String {
     epoch.map_or_else(|| "dry run".into(), |epoch| format!("epoch {epoch}"))
 }
 
@@ -296,7 +296,7 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
             let next = view.recovered(&lost, view.disks.clone()).map_err(refused)?;
             return Ok(Plan { operation: Operation::Recover, lost, next });
         }
-        ClusterCommand::Status { .. } => unreachable!("it changes nothing"),
+        ClusterCommand::Status { .. } | ClusterCommand::Renumber { .. } => unreachable!("it changes no server"),
     };
     let goal = goal.map_err(|error| Failure::NotChanged(error.to_string()))?;
     if matches!(command, ClusterCommand::Copies { .. }) && goal == *latest {

@@ -4,6 +4,8 @@ mod change;
 
 pub(crate) mod datacenters;
 
+mod renumber;
+
 mod status;
 
 use std::io::Write;
@@ -39,6 +41,9 @@ pub(crate) async fn run(
     refreshed?;
     if let ClusterCommand::Recover { registers: true, yes, .. } = op.command {
         return change::recover_registers(&client, yes, op.dry_run, out).await;
+    }
+    if let ClusterCommand::Renumber { yes } = op.command {
+        return renumber::run(&client, yes, op.dry_run, out).await;
     }
     change::run(&client, &op.command, op.dry_run, out).await
 }

@@ -46,7 +46,7 @@ async fn ask(
     )?;
     let report = client.explain_register(voter, db, "").await.ok()?;
     let bytes = report.state.filter(|state| state.kind.is_some())?.len;
-    let keys = client.driver().bundle_key_count(voter, db).await?;
+    let keys = client.driver().key_counts(voter).await?.of(db);
     let owners = owners.into_iter().filter_map(|owner| ring.servers().get(owner));
     let owners = owners.map(|entry| entry.name.to_string()).collect();
     Some(BundleStatus { db, keys, bytes, bytes_max: BUNDLE_LEN_MAX, owners })

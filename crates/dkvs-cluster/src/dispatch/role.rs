@@ -77,7 +77,9 @@ pub(super) fn permit(role: Role, request: &Request) -> Result<(), Refusal> {
             | AdminRequest::Registers
             | AdminRequest::RegisterCounts
             | AdminRequest::ExplainRegister { .. }
-            | AdminRequest::RecoverRegisters { .. },
+            | AdminRequest::RecoverRegisters { .. }
+            | AdminRequest::Renumber { .. }
+            | AdminRequest::OldNumbers,
         ) => Role::Admin,
         Request::Replica(_) => Role::Server,
     };

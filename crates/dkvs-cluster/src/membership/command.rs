@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use dkvs_core::membership::view::{ChangeError, Layout, View};
+use dkvs_core::numbering::Numbering;
 use dkvs_core::ring::servers::{NameError, ServerName};
 use dkvs_net::join::join_all_local;
 use dkvs_proto::message::Refusal;
@@ -60,6 +61,20 @@ impl Membership {
         let next = match view.with_registers_recovered() {
             Some(next) => self.with_disks(&view, next, &BTreeSet::new()).await.map(|(next, _)| next),
             None => Err("the cluster has no registers, or they were recovered 63 times already".into()),
+        };
+        self.propose(&view, next).await
+    }
+
+    /// Proposes a view with another numbering of the Redis databases.
+    pub(crate) async fn renumber(&self, epoch: u64, numbering: Numbering) -> AdminAnswer {
+        let view = match self.seen(epoch) {
+            Ok(view) => view,
+            Err(refusal) => return AdminAnswer::Refused(refusal),
+        };
+        let next = match view.renumbered(numbering) {
+            _ if view.features().numbering() == numbering => Ok(View::clone(&view)),
+            Some(next) => self.with_disks(&view, next, &BTreeSet::new()).await.map(|(next, _)| next),
+            None => Err("upgrade all servers first, and let a membership change end: see `cluster status`".into()),
         };
         self.propose(&view, next).await
     }

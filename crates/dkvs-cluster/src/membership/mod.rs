@@ -302,7 +302,7 @@ impl Membership {
         olds.find(|&server| server == peers.me || peers.is_up(server))
     }
 
-    /// Proposes a view that records the servers' disks, upgrades the protocol or changes the mode of database 0. Does
+    /// Proposes a view that records the servers' disks, upgrades the protocol or decides the first numbering. Does
     /// nothing unless this server is responsible for that and all servers reply.
     async fn try_upgrade(&self) {
         let view = self.views.view();

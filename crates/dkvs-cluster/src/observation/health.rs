@@ -22,7 +22,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::membership::view::Db0;
 use dkvs_core::register::DATABASES;
 use dkvs_core::register::state::EXPIRY_GRACE_MS;
 use dkvs_core::ring::machines::Exposure;
@@ -51,10 +50,6 @@ const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A certificate with less than 14 days left is reported as expiring.
 const CERTIFICATE_LEFT_MS_MIN: u64 = 14 * 86_400_000;
-
-/// The time after startup during which a differing `redis_db0` is not reported. Servers that restart together with a
-/// new setting have switched the cluster's mode by then.
-const VOTE_TIME: Duration = Duration::from_secs(3);
 
 /// The time between two rounds of TCP probes, in ping intervals.
 const PROBE_PINGS: u32 = 10;
@@ -130,8 +125,6 @@ struct Facts<'a> {
     /// The peers that must confirm that this server's disk has lost no votes, and whose answers are overdue. The server
     /// does not vote on registers without them.
     overdue_witnesses: Vec<&'a ServerName>,
-    /// The cluster's mode of Redis database 0, if this server is set to another.
-    other_db0: Option<Db0>,
     long_step: Option<LongStepReport>,
     exposure: Option<Exposure>,
 }
@@ -191,11 +184,6 @@ impl Monitor {
             has_lost_votes: replica.voting() == Voting::No,
             is_unrepaired: replica.check_up_to_date().is_err(),
             overdue_witnesses: overdue_witnesses.iter().collect(),
-            other_db0: Some(features.db0()).filter(|db0| {
-                features.has_met()
-                    && peers.now() > VOTE_TIME
-                    && self.config.redis_db0.is_some_and(|own| own != *db0)
-            }),
             long_step: self.published.lock().long_step.clone(),
             exposure: peers.exposure,
             is_behind: self.registers.is_behind(),
@@ -328,10 +316,6 @@ impl Facts<'_> {
         } else if !self.tcp_blocked.is_empty() {
             let reason = format!("only UDP reaches {}, so long values do not", listed(&self.tcp_blocked));
             Health::new(HealthState::TcpBlocked, reason)
-        } else if let Some(db0) = self.other_db0 {
-            let reason =
-                format!("the cluster's mode is {}, until all servers are set like this one", db0.name());
-            Health::new(HealthState::Db0Differs, reason)
         } else if self.is_filling {
             // `Filling` outranks all other states that are not faults, because a rolling restart waits for it to end.
             Health::new(HealthState::Filling, "it serves, and gets its keys from the other servers")
@@ -429,7 +413,6 @@ mod tests {
         let step = LongStepReport { id: 0, db: 16, age_ms: 5_000, script: String::new(), may_write: true };
         then(&|facts, _| facts.long_step = Some(step.clone()));
         then(&|facts, _| facts.is_filling = true);
-        then(&|facts, _| facts.other_db0 = Some(Db0::Atomic));
         then(&|facts, other| facts.tcp_blocked.push(other));
         then(&|facts, other| facts.overdue_witnesses.push(other));
         then(&|facts, _| facts.has_lost_votes = true);

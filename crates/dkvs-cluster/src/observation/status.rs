@@ -14,7 +14,7 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::admin::{
+use dkvs_proto::message::admin::{OldNumbers, 
     AdminAnswer, AdminRequest, HintReport, KeyReport, NEEDS_DATACENTERS, PeerReport, RingReport,
     ScopedDefaults, SiblingReport, StatusReport,
 };
@@ -88,6 +88,7 @@ impl Status {
             | AdminRequest::Change(_)
             | AdminRequest::Recover { .. }
             | AdminRequest::RecoverRegisters { .. }
+            | AdminRequest::Renumber { .. }
                 if self.owners.peers.check().is_err() =>
             {
                 // This server has left or is excluded. The client should ask another one.
@@ -97,6 +98,11 @@ impl Status {
             AdminRequest::Change(change) => self.membership.command(change).await,
             AdminRequest::Recover { epoch, lost } => self.membership.recover(epoch, &lost).await,
             AdminRequest::RecoverRegisters { epoch } => self.membership.recover_registers(epoch).await,
+            AdminRequest::Renumber { epoch, numbering } => self.membership.renumber(epoch, numbering).await,
+            AdminRequest::OldNumbers => {
+                let are_caches = self.config.eviction.has_low_numbers();
+                AdminAnswer::OldNumbers(OldNumbers { are_caches, ..(self.config.old_numbers)() })
+            }
             AdminRequest::Registers => AdminAnswer::Registers(self.registers.report()),
             AdminRequest::RegisterCounts => {
                 let Owners { peers, replica, .. } = &*self.owners;

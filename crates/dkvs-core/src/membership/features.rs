@@ -8,15 +8,14 @@
 //! ```text
 //!   BITS           MEANING
 //!   bits 0 to 6    the protocol
-//!        7         Redis database 0 is a bundle
+//!        7, 15     the numbering of the Redis databases
 //!        8 to 13   how often registers were recovered
 //!        14        no membership change has happened, although the epoch is above 1
-//!        15        Redis database 0 is atomic, or a bundle
 //! ```
 //!
-//! A server reports its own protocol and setting in the same way: see [`Wish`].
+//! A server reports its own protocol and numbering in the same way: see [`Wish`].
 
-use serde::{Deserialize, Serialize};
+use crate::numbering::{Db0, Numbering};
 
 /// The protocol of a new cluster, until its servers have [met](Features::has_met).
 pub const FIRST_PROTOCOL: u16 = 1;
@@ -36,6 +35,9 @@ pub const GAPS_PROTOCOL: u16 = 19;
 /// The protocol in which servers share the names of revoked clients.
 pub const REVOCATIONS_PROTOCOL: u16 = 19;
 
+/// The protocol in which the Redis databases 0 to 15 can be bundles.
+pub const NUMBERING_PROTOCOL: u16 = 19;
+
 const PROTOCOL: u16 = 0x7f;
 const BUNDLE: u16 = 1 << 7;
 const RECOVERIES_SHIFT: u32 = 8;
@@ -44,30 +46,12 @@ const FIRST_LAYOUT: u16 = 1 << 14;
 const ATOMIC: u16 = 1 << 15;
 
 /// The flags of a [`Wish`].
-const WISHES: [(u16, Db0); 3] = [(1 << 13, Db0::Bundle), (1 << 14, Db0::Quorum), (1 << 15, Db0::Atomic)];
-
-/// The kind of keys in Redis database 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Db0 {
-    /// Quorum keys.
-    Quorum,
-    /// Registers.
-    Atomic,
-    /// The keys of database 16, which is a bundle.
-    Bundle,
-}
-
-impl Db0 {
-    /// The mode's name in settings and JSON.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Quorum => "quorum",
-            Self::Atomic => "atomic",
-            Self::Bundle => "bundle",
-        }
-    }
-}
+const WISHES: [(u16, Numbering); 4] = [
+    (1 << 12, Numbering::Bundles),
+    (1 << 13, Numbering::Old(Db0::Bundle)),
+    (1 << 14, Numbering::Old(Db0::Quorum)),
+    (1 << 15, Numbering::Old(Db0::Atomic)),
+];
 
 /// The settings that all servers share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,23 +62,26 @@ pub struct ClusterSettings {
     /// The number of register *recoveries*. In a recovery, an operator lets all servers vote with the registers that
     /// they hold, even after a rollback or corruption.
     pub recoveries: u16,
-    /// The mode of Redis database 0.
-    pub redis_db0: Db0,
+    /// What the Redis databases 0 to 15 hold.
+    pub numbering: Numbering,
     /// Whether no membership change has happened, although the epoch is above 1.
     pub has_first_layout: bool,
 }
 
 impl ClusterSettings {
-    /// The settings after applying `wish`, which all servers share. The protocol never decreases, and the mode of
-    /// database 0 changes only once the servers have met.
+    /// The settings after applying `wish`, which all servers share. The protocol never decreases. A wish decides the
+    /// numbering only once, when the servers meet.
     #[must_use]
     pub fn granted(self, wish: Wish) -> Self {
         let protocol = self.protocol.max(wish.protocol);
-        let redis_db0 = match wish.db0 {
-            Some(wished) if protocol > FIRST_PROTOCOL => wished,
-            _ => self.redis_db0,
+        let numbering = match wish.numbering {
+            _ if self.numbering != Numbering::Undecided || protocol <= FIRST_PROTOCOL => self.numbering,
+            Numbering::Bundles if protocol >= NUMBERING_PROTOCOL => Numbering::Bundles,
+            Numbering::Old(db0) => Numbering::Old(db0),
+            // Some server has data of an earlier release, which served quorum keys until all had met.
+            Numbering::Bundles | Numbering::Undecided => Numbering::Old(Db0::Quorum),
         };
-        Self { protocol, redis_db0, ..self }
+        Self { protocol, numbering, ..self }
     }
 
     /// The settings after one more recovery. `None` if the servers have not met, or the count is at its limit.
@@ -109,10 +96,11 @@ impl ClusterSettings {
     #[must_use]
     pub fn encode(self) -> u16 {
         let layout = if self.has_first_layout { FIRST_LAYOUT } else { 0 };
-        let mode = match self.redis_db0 {
-            Db0::Quorum => 0,
-            Db0::Atomic => ATOMIC,
-            Db0::Bundle => ATOMIC | BUNDLE,
+        let mode = match self.numbering {
+            Numbering::Undecided | Numbering::Old(Db0::Quorum) => 0,
+            Numbering::Old(Db0::Atomic) => ATOMIC,
+            Numbering::Old(Db0::Bundle) => ATOMIC | BUNDLE,
+            Numbering::Bundles => BUNDLE,
         };
         self.protocol & PROTOCOL | self.recoveries << RECOVERIES_SHIFT | layout | mode
     }
@@ -130,10 +118,12 @@ impl Features {
         ClusterSettings {
             protocol: self.0 & PROTOCOL,
             recoveries: self.0 >> RECOVERIES_SHIFT & RECOVERIES_MAX,
-            redis_db0: match self.0 & (ATOMIC | BUNDLE) {
-                0 => Db0::Quorum,
-                ATOMIC => Db0::Atomic,
-                _ => Db0::Bundle,
+            numbering: match self.0 & (ATOMIC | BUNDLE) {
+                _ if self.0 & PROTOCOL <= FIRST_PROTOCOL => Numbering::Undecided,
+                0 => Numbering::Old(Db0::Quorum),
+                ATOMIC => Numbering::Old(Db0::Atomic),
+                BUNDLE => Numbering::Bundles,
+                _ => Numbering::Old(Db0::Bundle),
             },
             has_first_layout: self.0 & FIRST_LAYOUT != 0,
         }
@@ -158,10 +148,16 @@ impl Features {
         self.protocol() > FIRST_PROTOCOL
     }
 
-    /// See [`ClusterSettings::redis_db0`].
+    /// See [`ClusterSettings::numbering`].
+    #[must_use]
+    pub fn numbering(self) -> Numbering {
+        self.decode().numbering
+    }
+
+    /// To be removed.
     #[must_use]
     pub fn db0(self) -> Db0 {
-        self.decode().redis_db0
+        if let Numbering::Old(db0) = self.numbering() { db0 } else { Db0::Quorum }
     }
 
     /// See [`ClusterSettings::recoveries`].
@@ -177,35 +173,35 @@ impl Features {
     }
 }
 
-/// The protocol and the mode of database 0 that one server wants the view to have. [`Wish::and`] combines several
+/// The protocol and the numbering that one server wants the view to have. [`Wish::and`] combines several
 /// wishes into the one that all those servers share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wish {
     /// The newest protocol spoken.
     pub protocol: u16,
-    /// The setting for Redis database 0; `None` follows the view.
-    pub db0: Option<Db0>,
+    /// The numbering for a cluster whose servers have not met. Undecided if the server has no wish.
+    pub numbering: Numbering,
 }
 
 impl Wish {
-    /// Reads the number that a server reports: the protocol, and a flag for its setting.
+    /// Reads the number that a server reports: the protocol, and a flag for its numbering.
     #[must_use]
     pub fn from_bits(bits: u16) -> Self {
-        let db0 = WISHES.into_iter().find(|(flag, _)| bits & flag != 0).map(|(_, db0)| db0);
-        Self { protocol: bits & PROTOCOL, db0 }
+        let wished = WISHES.into_iter().find(|(flag, _)| bits & flag != 0);
+        Self { protocol: bits & PROTOCOL, numbering: wished.map_or(Numbering::Undecided, |(_, it)| it) }
     }
 
     /// Encodes the wish as the number that a server reports.
     #[must_use]
     pub fn bits(self) -> u16 {
-        let wished = WISHES.into_iter().find(|(_, db0)| self.db0 == Some(*db0));
+        let wished = WISHES.into_iter().find(|(_, numbering)| self.numbering == *numbering);
         self.protocol | wished.map_or(0, |(flag, _)| flag)
     }
 
-    /// The wish that two servers share: the lower protocol, and the mode of database 0 if they agree on it.
+    /// The wish that two servers share: the lower protocol, and the numbering if they agree on it.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
-        let db0 = if self.db0 == other.db0 { self.db0 } else { None };
-        Self { protocol: self.protocol.min(other.protocol), db0 }
+        let numbering = if self.numbering == other.numbering { self.numbering } else { Numbering::Undecided };
+        Self { protocol: self.protocol.min(other.protocol), numbering }
     }
 }

@@ -38,7 +38,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::membership::features::{ClusterSettings, Db0, FIRST_PROTOCOL, Features, Wish};
+use crate::membership::features::NUMBERING_PROTOCOL;
+pub use crate::membership::features::{ClusterSettings, FIRST_PROTOCOL, Features, Wish};
+use crate::numbering::Numbering;
 use crate::quorum::N_DEFAULT;
 use crate::ring::servers::{ServerEntry, ServerList, ServerName, ServersError, ServersFault};
 
@@ -410,6 +412,16 @@ impl View {
     #[must_use]
     pub fn with_registers_recovered(&self) -> Option<Self> {
         Some(self.next_with(self.settings().recovered()?))
+    }
+
+    /// The view with another numbering of the Redis databases. `None` during a membership change, and until all servers
+    /// know both numberings.
+    #[must_use]
+    pub fn renumbered(&self, numbering: Numbering) -> Option<Self> {
+        let is_ready = self.new.is_none() && self.features().speaks(NUMBERING_PROTOCOL);
+        let has_first_layout = self.epoch > 0 && self.is_first_layout();
+        (is_ready && numbering != Numbering::Undecided)
+            .then(|| self.next_with(ClusterSettings { numbering, has_first_layout, ..self.settings() }))
     }
 
     fn next_with(&self, settings: ClusterSettings) -> Self {

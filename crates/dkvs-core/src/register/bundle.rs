@@ -5,13 +5,13 @@ use std::ops::Range;
 
 use super::DATABASES;
 
-/// The databases that are bundles.
-pub const BUNDLES: Range<u8> = DATABASES..2 * DATABASES;
+/// The numbers under which bundles are stored. Users know them by [others](crate::numbering).
+pub const BUNDLES: Range<u8> = DATABASES..3 * DATABASES;
 
 /// Largest bundle, in bytes.
 pub const BUNDLE_LEN_MAX: u64 = 32 << 30;
 
-/// The key of the register that holds database `db`. Keys differ, so that bundles spread over the ring.
+/// The key of the register that holds the bundle stored as `db`. Keys differ, so that bundles spread over the ring.
 #[must_use]
 pub fn bundle_key(db: u8) -> [u8; 2] {
     [b'0' + db / 10, b'0' + db % 10]

@@ -165,7 +165,9 @@ fn asks_for_own_data(request: &AdminRequest) -> bool {
         | AdminRequest::RegisterCounts
         | AdminRequest::Change(_)
         | AdminRequest::Recover { .. }
-        | AdminRequest::RecoverRegisters { .. } => false,
+        | AdminRequest::RecoverRegisters { .. }
+        | AdminRequest::OldNumbers
+        | AdminRequest::Renumber { .. } => false,
     }
 }
 

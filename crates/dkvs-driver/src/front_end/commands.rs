@@ -1,5 +1,9 @@
 //! The registers that Redis commands run on: bundles, and those that do not wait for a long step.
 
+use std::time::Duration;
+
+use dkvs_core::keyspace::{Keyspace, RegisterName};
+use dkvs_core::numbering::Numbering;
 use bytes::Bytes;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::ring::position::Partition;
@@ -9,7 +13,23 @@ use crate::driver::Driver;
 use crate::register::RegisterDriver;
 
 impl Driver {
-    /// The register that holds all keys of database `db`, from 16 to 31: its [bundle](dkvs_core::register::bundle).
+    /// What the Redis databases 0 to 15 hold, as far as the client knows.
+    #[must_use]
+    pub fn numbering(&self) -> Numbering {
+        self.snapshot().ring.features().numbering()
+    }
+
+    /// The register that holds a key. A `timeout` of `None` is the client's usual one.
+    #[must_use]
+    pub fn register_named(&self, name: &RegisterName, timeout: Option<Duration>) -> RegisterDriver {
+        let register = match name.keyspace() {
+            Keyspace::Bundle(db) => self.bundle(db),
+            Keyspace::Registers(_) | Keyspace::Quorum => self.register(name.db, name.key.clone()),
+        };
+        register.with_timeout(timeout.unwrap_or_else(|| self.timeout()))
+    }
+
+    /// The register that holds all keys of the [bundle](dkvs_core::register::bundle) that is stored as `db`.
     #[must_use]
     pub fn bundle(&self, db: u8) -> RegisterDriver {
         let key = Bytes::copy_from_slice(&bundle_key(db));

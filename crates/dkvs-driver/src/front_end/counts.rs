@@ -16,7 +16,7 @@ use crate::driver::Driver;
 const PARTITIONS: u32 = 1 << 16;
 
 impl Driver {
-    /// Estimates the keys of each database, without reading any. `None` if the servers have not met, or
+    /// Estimates the keys under each stored number, without reading any. `None` if the servers have not met, or
     /// no server has counts within `time_max`. Needs the role admin.
     pub async fn register_counts(&self, time_max: Duration) -> Option<Vec<u64>> {
         let snapshot = &self.snapshot();
@@ -34,21 +34,16 @@ impl Driver {
             // The first owner that is up is the bundle's proposer, so its copy is the newest.
             let owners = &snapshot.ring.group(Partition::of_key(&bundle_key(db))).owners;
             let counts = owners.iter().find_map(|owner| servers[owner.as_usize()].as_ref());
-            sizes.push(counts.map_or(0, |counts| count_of(counts, db)));
+            sizes.push(counts.map_or(0, |counts| counts.of(db)));
         }
         Some(sizes)
     }
 
-    /// The number of keys in one server's copy of a bundle. `None` if the server does not report it. Needs the role
-    /// admin.
-    pub async fn bundle_key_count(&self, server: ServerIndex, db: u8) -> Option<u64> {
+    /// The numbers of keys in one server's copies. `None` if the server does not report them. Needs the role admin.
+    pub async fn key_counts(&self, server: ServerIndex) -> Option<RegisterCounts> {
         let answer = self.ask_admin(&self.snapshot(), server, AdminRequest::RegisterCounts).await;
-        if let Ok(AdminAnswer::RegisterCounts(counts)) = answer { Some(count_of(&counts, db)) } else { None }
+        if let Ok(AdminAnswer::RegisterCounts(counts)) = answer { Some(counts) } else { None }
     }
-}
-
-fn count_of(counts: &RegisterCounts, db: u8) -> u64 {
-    counts.databases.get(usize::from(db)).copied().unwrap_or(0)
 }
 
 /// Extrapolates each database's size. Servers that have not answered, and partitions that are not counted yet, are
@@ -57,7 +52,7 @@ fn estimate(servers: &[Option<RegisterCounts>], copies: usize) -> Option<Vec<u64
     let counted: u128 = servers.iter().flatten().map(|counts| u128::from(counts.partitions)).sum();
     let all = servers.len() as u128 * u128::from(PARTITIONS);
     let size = |db: u8| {
-        let held: u128 = servers.iter().flatten().map(|counts| u128::from(count_of(counts, db))).sum();
+        let held: u128 = servers.iter().flatten().map(|counts| u128::from(counts.of(db))).sum();
         // `held` is scaled from the counted partitions to all of them. Each key was counted once for each copy.
         u64::try_from((held * all).div_ceil(counted * copies as u128)).unwrap_or(u64::MAX)
     };

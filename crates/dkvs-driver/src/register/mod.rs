@@ -153,7 +153,7 @@ impl Decided {
 }
 
 impl Driver {
-    /// The register with this key in a database from 0 to 15. Its operations refuse any other database.
+    /// The register with this key in a namespace from 0 to 15. Its operations refuse any other.
     pub fn register<K>(&self, db: u8, key: impl IntoBytes<K>) -> RegisterDriver {
         // A caller must not be able to address the register that holds a bundle. So in a bundle's database the key is
         // replaced by the empty one, which operations refuse there.
@@ -259,14 +259,7 @@ impl std::fmt::Debug for RegisterDriver {
 }
 
 pub(crate) fn check_db(db: u8) -> Result<(), Error> {
-    if BUNDLES.contains(&db) {
-        return Err(Error::Usage(format!(
-            "registers are in databases 0 to {}. Database {db} is a bundle, whose keys only Redis clients reach: try \
-             redis-cli -n {db}",
-            DATABASES - 1
-        )));
-    }
-    let usage = || Error::Usage(format!("registers are in databases 0 to {}, not {db}", DATABASES - 1));
+    let usage = || Error::Usage(format!("the namespace of a register is from 0 to {}, not {db}", DATABASES - 1));
     if db < DATABASES { Ok(()) } else { Err(usage()) }
 }
 

@@ -6,6 +6,7 @@ pub use dkvs_core::membership::failure_detector::Liveness;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
+use dkvs_core::numbering::Numbering;
 use serde::{Deserialize, Serialize};
 
 use super::Refusal;
@@ -81,6 +82,26 @@ pub enum AdminRequest {
     Memory,
     /// How far the bundle of this database has to shrink to fit the server's eviction budget.
     EvictionGoal(u8),
+    /// What still depends on the old numbering at this server. Needs protocol 19.
+    OldNumbers,
+    /// Give the Redis databases 0 to 15 another meaning. Needs protocol 19.
+    Renumber {
+        /// The epoch that the operator has seen.
+        epoch: u64,
+        /// The numbering from now on.
+        numbering: Numbering,
+    },
+}
+
+/// What one server does with the Redis databases 0 to 15 of the old numbering.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OldNumbers {
+    /// Its Redis front end follows the old numbering.
+    pub are_offered: bool,
+    /// A Redis client has used one of them in the last minute, or waits in one.
+    pub are_used: bool,
+    /// Its `evict_from` names one of them.
+    pub are_caches: bool,
 }
 
 /// The requests about the view, as a client that knows datacenters sends them. A cluster with datacenters refuses their
@@ -141,7 +162,9 @@ impl AdminRequest {
             | Self::Activity
             | Self::DiskCapacity
             | Self::Memory
-            | Self::EvictionGoal(_) => self,
+            | Self::EvictionGoal(_)
+            | Self::OldNumbers
+            | Self::Renumber { .. } => self,
         }
     }
 
@@ -203,6 +226,8 @@ pub enum AdminAnswer {
     Memory(Option<MemoryReport>),
     /// The server's eviction goal for a bundle; `None` if no key of the bundle has to be evicted.
     EvictionGoal(Option<EvictionGoal>),
+    /// What still depends on the old numbering at the server.
+    OldNumbers(OldNumbers),
 }
 
 /// The memory of a process, which all its servers share.

@@ -79,8 +79,6 @@ pub enum HealthState {
     OtherRing,
     /// A state of a later release.
     Unknown,
-    /// The server's `redis_db0` differs from the cluster's mode, so its front end refuses that database.
-    Db0Differs,
     /// The disk was rolled back, so the server does not vote on registers. It serves quorum keys after their repair.
     NoVote,
     /// The server's wall clock differs from those of most others. Registers use the others' time meanwhile.
@@ -107,7 +105,6 @@ impl HealthState {
         Self::ClockOff,
         Self::LongStep,
         Self::Filling,
-        Self::Db0Differs,
         Self::TcpBlocked,
         Self::VoteWithheld,
         Self::NoVote,
@@ -133,7 +130,6 @@ impl HealthState {
             Self::LongStep => "long_step",
             Self::CertExpiring => "cert_expiring",
             Self::ClockOff => "clock_off",
-            Self::Db0Differs => "db0_differs",
             Self::NoVote => "no_vote",
             Self::VoteWithheld => "vote_withheld",
             Self::OtherCluster => "other_cluster",
@@ -162,7 +158,6 @@ impl HealthState {
             Self::LongStep => "runs a long script or transaction",
             Self::CertExpiring => "has a certificate that expires soon",
             Self::ClockOff => "has a clock that is off",
-            Self::Db0Differs => "refuses Redis database 0",
             Self::NoVote => "does not vote on registers",
             Self::VoteWithheld => "withholds its vote on registers",
             Self::OtherCluster => "has the data of another cluster",
@@ -198,7 +193,6 @@ impl HealthState {
             }
             Self::CertExpiring | Self::CertExpired => "Renew the certificate, and send the server SIGHUP",
             Self::ClockOff => "Synchronize its clock, as by NTP",
-            Self::Db0Differs => "Give all servers the same redis_db0, or leave it out on this one",
             Self::NoVote => {
                 "Start it on an empty data directory. If half or more of a key's owners are in this state, use \
                  'dkvs-client cluster recover --registers' instead"
@@ -256,7 +250,6 @@ impl HealthState {
                 | Self::ClockOff
                 | Self::TcpBlocked
                 | Self::CertExpired
-                | Self::Db0Differs
                 | Self::NoVote
                 | Self::VoteWithheld
         )

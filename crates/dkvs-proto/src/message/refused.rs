@@ -8,7 +8,7 @@ use super::register::RefusedCommand;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum RefusalReason {
-    /// The command needs a register, and database 0 has quorum keys.
+    /// The command needs a register or a bundle, and its database has quorum keys.
     QuorumKeys,
     /// The command needs several keys in one step.
     SeveralKeys,
@@ -19,6 +19,10 @@ pub enum RefusalReason {
     /// DKVS lacks the command or an option.
     Unsupported,
 }
+
+/// The cure for a command that only a bundle runs. It is right in both numberings.
+pub const USE_BUNDLE: &str = "use a database from 0 to 31, or from 16 to 31 in an upgraded cluster that 'dkvs-client \
+                              cluster renumber' has not changed yet";
 
 impl RefusalReason {
     const ALL: [Self; 5] =
@@ -40,13 +44,7 @@ impl RefusalReason {
     #[must_use]
     pub fn advice(self) -> &'static str {
         match self {
-            Self::QuorumKeys => {
-                "end the program's Redis URL with /16, or start all servers with --redis-db0 bundle. Without \
-                 job queues and scripts on several keys, --redis-db0 atomic does too"
-            }
-            Self::SeveralKeys => {
-                "let the program select database 16 (any of 16 to 31), or start all servers with --redis-db0 bundle"
-            }
+            Self::QuorumKeys | Self::SeveralKeys => USE_BUNDLE,
             Self::Limit => {
                 "a script ran too long, or something was too large, such as an element or message above 8 MiB, \
                  a string above 64 MiB, a collection near 1 GiB or a bundle near 32 GiB. That key keeps its old value"

@@ -33,8 +33,8 @@ impl Call {
     /// `db` is the database as the client has named it.
     pub(super) fn new(session: &Session, db: u8, spec: &'static Spec, words: &[Bytes]) -> Self {
         let may_write = session.caller.may_write();
-        let may_flush = session.front_end().config.flush;
-        let context = CallContext { db, seed: machine::random(), may_write, may_flush };
+        let flush_right = session.caller.flush_right(true);
+        let context = CallContext { db, seed: machine::random(), may_write, flush_right };
         Self { spec, words: words.to_vec(), context }
     }
 }

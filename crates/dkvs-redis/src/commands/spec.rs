@@ -11,6 +11,7 @@ use dkvs_transaction::failure::Failure;
 use dkvs_transaction::keyspace::Keyspace;
 use futures::future::BoxFuture;
 
+use crate::session::FlushRight;
 use crate::commands::plan::Plan;
 use crate::peers::drain::WhileDraining;
 use crate::session::{Caller, Session};
@@ -125,7 +126,7 @@ pub(crate) struct CallContext {
     pub(crate) db: u8,
     pub(crate) seed: u64,
     pub(crate) may_write: bool,
-    pub(crate) may_flush: bool,
+    pub(crate) flush_right: FlushRight,
 }
 
 /// How a command is ordered against the others in its pipeline.

@@ -80,18 +80,10 @@ impl Connection {
         front_end.command_stats.count_lookups(key_lookups(spec, arguments, answer));
         // Servers see only the commits of a bundle, so its commands are added to the metrics of this front end's own
         // server.
-        if self.selected_keyspace().is_some_and(|keyspace| !keyspace.owners_run_commands())
+        if self.cached_keyspace(self.session.caller.db).is_some_and(|keyspace| !keyspace.owners_run_commands())
             && let Some(requests) = front_end.config.inbox.server_requests()
         {
             requests.count_untimed(operation, outcome, 1);
-        }
-    }
-
-    /// `None` for database 0, until this connection has learned its mode.
-    fn selected_keyspace(&self) -> Option<Keyspace> {
-        match self.session.caller.db {
-            0 => self.db0.as_ref().and_then(|db0| db0.as_ref().ok().copied()),
-            db => Some(Keyspace::numbered(db)),
         }
     }
 
@@ -160,22 +152,16 @@ impl Connection {
         self.session.front_end().slow_log.push(candidate);
     }
 
-    /// The key space of a command's keys. `None` if it has no keys, or the mode of database 0 is not known yet.
+    /// The key space of a command's keys. `None` if it has no keys, or the numbering is not known yet.
     fn space_of(&mut self, spec: &Spec) -> Option<KeySpace> {
         spec.operation()?;
         if !spec.uses_database() && !matches!(spec.run, Execution::Script) {
             return Some(KeySpace::Keys);
         }
         let db = self.queue.as_ref().map_or(self.session.caller.db, |queue| queue.db);
-        if db != 0 {
-            return Some(KeySpace::Database(db));
-        }
-        if self.db0.is_none() {
-            self.db0 = self.session.front_end().databases.db0().map(Ok);
-        }
-        match self.db0.as_ref()?.as_ref().ok()? {
+        match self.known_keyspace(db)? {
             Keyspace::Quorum => Some(KeySpace::Keys),
-            Keyspace::Registers(db) | Keyspace::Bundle(db) => Some(KeySpace::Database(*db)),
+            Keyspace::Registers(db) | Keyspace::Bundle(db) => Some(KeySpace::Database(db)),
         }
     }
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::Support;
+use dkvs_core::numbering::{LOW_NUMBERS, Numbering};
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
@@ -22,6 +23,7 @@ use crate::commands::table::COMMANDS;
 use crate::commands::{merging, missing};
 use crate::connection::footprint::Footprint;
 use crate::connection::multi::Queue;
+use crate::keyspace::databases::keyspace_in;
 use crate::peers::drain::WhileDraining;
 use crate::scripts::eval::{parse_eval, start_keyless};
 use crate::session::Replies;
@@ -138,15 +140,31 @@ impl Connection {
 
     /// The keys of database `db`.
     pub(super) async fn keyspace(&mut self, db: u8) -> Result<Keyspace, Failure> {
-        if db != 0 {
-            return Ok(Keyspace::numbered(db));
+        if let Some(keyspace) = self.known_keyspace(db) {
+            return Ok(keyspace);
         }
-        let databases = &self.session.front_end().databases;
-        let db0 = match self.db0.take().or_else(|| databases.db0().map(Ok)) {
-            Some(db0) => db0,
-            None => Box::pin(databases.await_db0()).await,
+        let numbering = match self.numbering.take() {
+            Some(failed) => failed,
+            None => Box::pin(self.session.front_end().databases.await_numbering()).await,
         };
-        self.db0.insert(db0).clone()
+        keyspace_in(self.numbering.insert(numbering).clone()?, db)
+    }
+
+    /// Like [`Self::keyspace`], but `None` if that would wait or fail.
+    pub(super) fn known_keyspace(&mut self, db: u8) -> Option<Keyspace> {
+        if self.numbering.is_none() && LOW_NUMBERS.contains(&db) {
+            let front_end = self.session.front_end();
+            let numbering = Some(front_end.databases.numbering()).filter(|it| *it != Numbering::Undecided)?;
+            front_end.config.metrics.old_use.note(numbering);
+            self.numbering = Some(Ok(numbering));
+        }
+        self.cached_keyspace(db)
+    }
+
+    /// The keys of database `db`, as far as the present requests have needed them.
+    pub(super) fn cached_keyspace(&self, db: u8) -> Option<Keyspace> {
+        let numbering = if let Some(Ok(numbering)) = self.numbering { numbering } else { Numbering::Undecided };
+        numbering.keyspace(db)
     }
 
     /// The keys that a command works on while `db` is selected.
@@ -326,7 +344,7 @@ impl Connection {
         };
         let trace = Trace { script: Some(invocation.clone()), ..Trace::of(arguments) };
         let keyspace = match self.keyspace(db).await {
-            // A script without keys runs even while database 0 has no mode.
+            // A script without keys runs even while its database has no keyspace yet.
             Err(_) if !invocation.has_keys() => Ok(Keyspace::Quorum),
             keyspace => keyspace,
         };

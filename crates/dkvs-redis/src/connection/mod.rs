@@ -57,12 +57,12 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use dkvs_core::numbering::Numbering;
 use dkvs_metrics::busy_keys::Sampler;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::{Decoder, ProtocolError};
 use dkvs_tls::Stream;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::keyspace::Keyspace;
 use tokio::io::AsyncWriteExt;
 use tokio_util::codec::Decoder as _;
 use tokio_util::sync::CancellationToken;
@@ -92,9 +92,8 @@ pub(crate) struct Connection {
     session: Session,
     /// The commands since `MULTI`.
     queue: Option<Queue>,
-    /// The keyspace of database 0, cached so that requests that arrive together see one mode, and wait for it only
-    /// once.
-    db0: Option<Result<Keyspace, Failure>>,
+    /// The numbering, cached so that requests that arrive together see the same, and wait for it only once.
+    numbering: Option<Result<Numbering, Failure>>,
     under_way: VecDeque<UnderWay>,
     stopwatch: Stopwatch,
     sampler: Sampler,
@@ -148,7 +147,7 @@ impl Connection {
             session,
             stop,
             queue: None,
-            db0: None,
+            numbering: None,
             under_way: VecDeque::new(),
             value_len: VALUE_LEN_FIRST,
             has_sent_much: false,
@@ -212,7 +211,7 @@ impl Connection {
     /// Runs all requests that have arrived, and writes their replies.
     async fn run_arrived(&mut self) -> Result<(), End> {
         let mut has_run = false;
-        self.db0 = None;
+        self.numbering = None;
         // The replies to all earlier requests have been written, and with them the error of a failed `WATCH`.
         if let Some(Watch::Failed { is_error_sent }) = self.session.watch.as_deref_mut() {
             *is_error_sent = true;

@@ -54,7 +54,7 @@ impl Connection {
             (None, Some(RegisterName { db, key })) => {
                 // Copy the key, because a slice would pin the whole request buffer.
                 let name = RegisterName { db, key: Bytes::copy_from_slice(&key) };
-                let register = name.register(self.session.front_end().cluster.driver(), None);
+                let register = self.session.front_end().cluster.driver().register_named(&name, None);
                 Ok((name, Watched::Version(register.run(&FETCH_VERSION).await?.version)))
             }
         }

@@ -1,21 +1,20 @@
-//! Maps a database number to its keyspace.
-//!
-//! Databases 1 to 15 are registers, and 16 to 31 are bundles. The *mode* of database 0, which says whether it has
-//! quorum keys, registers or a bundle, is part of the cluster's view, which the front end follows. A front end whose
-//! setting contradicts the view refuses to serve database 0, because its clients expect another keyspace there.
+//! Follows the cluster's [numbering](dkvs_core::numbering), which maps the number of a database to its keyspace.
 
+use std::sync::{Arc, Mutex};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dkvs::Client;
-use dkvs::register::{BUNDLES, Db0};
 use dkvs_commands::integer;
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering::{Db0, LOW_NUMBERS, Numbering, is_database};
+use dkvs_proto::message::admin::OldNumbers;
 use dkvs_transaction::failure::{Failure, FailureKind};
-use dkvs_transaction::keyspace::Keyspace;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::peers::inbox::Inbox;
+use crate::config::Config;
+use crate::lock;
 use crate::requests::refresh;
 
 /// How often the front end fetches the view.
@@ -24,22 +23,39 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the front end fetches the view while commands wait for it.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long a command waits for all servers of a new cluster to contact each other, after which they decide the mode.
+/// How long a command waits for all servers of a new cluster to contact each other, which decides the numbering.
 const MEETING_MAX: Duration = Duration::from_secs(5);
 
-/// How long after its start a front end waits for the cluster to adopt the mode in its setting, before it reports a
-/// contradiction.
-const VOTE_MAX: Duration = Duration::from_secs(2);
+/// After a command, its old number counts as in use for this long.
+const IN_USE_FOR: Duration = Duration::from_secs(60);
 
-/// Follows the mode of database 0.
+const OUT_OF_RANGE: Failure = Failure::fixed("ERR DB index is out of range");
+
+const UNDECIDED: Failure = Failure::of(
+    FailureKind::Unavailable,
+    "TRYAGAIN a new cluster serves this database once all its servers have met: start the others",
+);
+
+/// Follows the numbering.
 pub(crate) struct Databases {
     cluster: Client,
-    setting: Option<Db0>,
-    started: Instant,
+    /// The numbering until the servers have met.
+    before_meeting: Numbering,
     /// Set after the first attempt to fetch the view. Before it, the client may know only a list of servers.
     has_asked: AtomicBool,
     /// Wakes [`Databases::follow`] early.
     is_awaited: Notify,
+}
+
+/// Records the use of the old numbering, which `dkvs-client cluster renumber` must not end under a running program.
+#[derive(Debug, Default)]
+pub(crate) struct OldUse {
+    is_offered: AtomicBool,
+    /// Whether a command has used it since the last [tick](Self::tick).
+    is_fresh: AtomicBool,
+    last: Mutex<Option<Instant>>,
+    /// Each command that waits for data in the databases 0 to 15 holds a clone.
+    waiters: Arc<()>,
 }
 
 /// Reads the argument of `SELECT`.
@@ -52,85 +68,105 @@ pub(crate) fn parse(text: &[u8]) -> Result<u8, Failure> {
             "value is out of range, value must between {min} and {max}"
         )));
     }
-    u8::try_from(number)
-        .ok()
-        .filter(|db| *db < BUNDLES.end)
-        .ok_or(Failure::fixed("ERR DB index is out of range"))
+    u8::try_from(number).ok().filter(|db| is_database(*db)).ok_or(OUT_OF_RANGE)
+}
+
+/// The keys of database `db`, in a numbering that [`Databases::await_numbering`] has returned for it.
+pub(crate) fn keyspace_in(numbering: Numbering, db: u8) -> Result<Keyspace, Failure> {
+    numbering.keyspace(db).ok_or(OUT_OF_RANGE)
 }
 
 impl Databases {
-    pub(crate) fn new(cluster: Client, setting: Option<Db0>) -> Self {
+    pub(crate) fn new(cluster: Client, config: &Config) -> Self {
+        // With one such server, the meeting can have no other result.
+        let is_certain = config.numbering == Numbering::Old(Db0::Quorum);
+        let before_meeting = if is_certain { config.numbering } else { Numbering::Undecided };
         let (has_asked, is_awaited) = Default::default();
-        Self { cluster, setting, started: Instant::now(), has_asked, is_awaited }
+        Self { cluster, before_meeting, has_asked, is_awaited }
     }
 
     /// Keeps the client's view fresh, and calls `refreshed` each time. It never returns.
-    pub(crate) async fn follow(&self, inbox: &Inbox, refreshed: impl Fn()) {
+    pub(crate) async fn follow(&self, config: &Config, refreshed: impl Fn()) {
         loop {
             // A server of this process may have an old view if it has just started or is not ready. Otherwise it is
             // asked first.
-            let is_current = self.has_asked.load(Ordering::Relaxed) && inbox.are_all_ready();
+            let is_current = self.has_asked.load(Ordering::Relaxed) && config.inbox.are_all_ready();
             refresh(&self.cluster, is_current).await;
             refreshed();
             self.has_asked.store(true, Ordering::Relaxed);
+            config.metrics.old_use.is_offered.store(self.numbering().is_old(), Ordering::Relaxed);
             let earliest = Instant::now() + POLL_INTERVAL;
             let _ = timeout(REFRESH_INTERVAL, self.is_awaited.notified()).await;
             sleep_until(earliest).await;
         }
     }
 
-    /// The keys of database 0, if the front end can serve it now.
-    pub(crate) fn db0(&self) -> Option<Keyspace> {
-        let mode = self.cluster.redis_db0();
-        let agrees =
-            self.has_asked.load(Ordering::Relaxed) && self.setting.is_none_or(|setting| setting == mode);
-        if !agrees {
-            return None;
+    /// The numbering, as far as the front end knows it now.
+    pub(crate) fn numbering(&self) -> Numbering {
+        match self.cluster.driver().numbering() {
+            _ if !self.has_asked.load(Ordering::Relaxed) => Numbering::Undecided,
+            Numbering::Undecided => self.before_meeting,
+            decided @ (Numbering::Bundles | Numbering::Old(_)) => decided,
         }
-        Some(match mode {
-            Db0::Quorum => Keyspace::Quorum,
-            Db0::Atomic => Keyspace::Registers(0),
-            Db0::Bundle => Keyspace::Bundle(BUNDLES.start),
-        })
     }
 
-    /// The keys of any database, if the front end can serve it now.
+    /// The keys of a database, if the front end can serve it now.
     pub(crate) fn keyspace(&self, db: u8) -> Option<Keyspace> {
-        if db == 0 { self.db0() } else { Some(Keyspace::numbered(db)) }
+        Numbering::Undecided.keyspace(db).or_else(|| self.numbering().keyspace(db))
     }
 
-    /// Like [`Databases::db0`], but waits briefly for a view that is about to be decided.
-    pub(crate) async fn await_db0(&self) -> Result<Keyspace, Failure> {
+    /// Like [`Databases::keyspace`], but waits briefly for a numbering that is about to be decided.
+    pub(crate) async fn await_keyspace(&self, db: u8) -> Result<Keyspace, Failure> {
+        let numbering = if LOW_NUMBERS.contains(&db) { self.await_numbering().await? } else { self.numbering() };
+        keyspace_in(numbering, db)
+    }
+
+    /// Waits briefly until the numbering is decided.
+    pub(crate) async fn await_numbering(&self) -> Result<Numbering, Failure> {
         let asked = Instant::now();
         loop {
-            if let Some(keyspace) = self.db0() {
-                return Ok(keyspace);
-            }
-            let is_decided = self.has_asked.load(Ordering::Relaxed) && self.cluster.has_registers();
-            if is_decided && self.started.elapsed() >= VOTE_MAX {
-                // The view may be about to change.
-                self.is_awaited.notify_one();
-                return Err(self.contradiction());
+            let numbering = self.numbering();
+            if numbering != Numbering::Undecided {
+                return Ok(numbering);
             }
             if asked.elapsed() >= MEETING_MAX {
-                return Err(Failure::of(
-                    FailureKind::Unavailable,
-                    "TRYAGAIN the cluster has not decided the mode of database 0 yet: all its servers must have met \
-                     once",
-                ));
+                return Err(UNDECIDED);
             }
             self.is_awaited.notify_one();
             sleep(POLL_INTERVAL).await;
         }
     }
+}
 
-    fn contradiction(&self) -> Failure {
-        let mode = self.cluster.redis_db0();
-        let theirs = mode.name();
-        let ours = self.setting.unwrap_or(mode).name();
-        Failure::other(format_args!(
-            "database 0 is in the mode {theirs} in this cluster, but this server is set to {ours}: start all servers \
-             with --redis-db0 {ours}, or this one without that setting (redis_db0)"
-        ))
+impl OldUse {
+    /// Records that a client has used a database from 0 to 15 in this numbering.
+    pub(crate) fn note(&self, numbering: Numbering) {
+        // All threads share the flag, so it is written only when it changes.
+        if numbering.is_old() && !self.is_fresh.load(Ordering::Relaxed) {
+            self.is_fresh.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Counts database `db` as used until the result is dropped.
+    pub(crate) fn while_waiting(&self, db: u8) -> Option<Arc<()>> {
+        LOW_NUMBERS.contains(&db).then(|| self.waiters.clone())
+    }
+
+    /// Dates the latest use. Commands leave that to this call, which saves them a look at the clock.
+    pub(crate) fn tick(&self) {
+        let mut last = lock(&self.last);
+        if self.is_fresh.swap(false, Ordering::Relaxed) || Arc::strong_count(&self.waiters) > 1 {
+            *last = Some(Instant::now());
+        }
+    }
+
+    pub(crate) fn report(&self) -> OldNumbers {
+        let last = lock(&self.last);
+        let is_recent = last.is_some_and(|last| last.elapsed() < IN_USE_FOR);
+        OldNumbers {
+            are_offered: self.is_offered.load(Ordering::Relaxed),
+            are_used: is_recent || self.is_fresh.load(Ordering::Relaxed),
+            are_caches: false,
+        }
     }
 }

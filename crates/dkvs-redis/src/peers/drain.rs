@@ -88,11 +88,6 @@ enum DrainState {
     },
 }
 
-/// Whether a front end should get no clients while its server is in this state.
-pub(crate) fn is_unfit(health: HealthState) -> bool {
-    !health.is_ready() || health == HealthState::Db0Differs
-}
-
 impl Reason {
     /// Judges a front end by its server's `health`, and by the servers of the ring that are in other processes.
     pub(crate) fn of(health: HealthState, ring: &Ring, peers: &[(&ServerName, Peer)]) -> Option<Self> {
@@ -105,7 +100,7 @@ impl Reason {
             Some(Self::Outside(health))
         } else if have_most_quorums(ring, &silent) {
             Some(Self::CutOff)
-        } else if is_unfit(health) && peers.iter().any(|(_, peer)| peer.takes_clients()) {
+        } else if !health.is_ready() && peers.iter().any(|(_, peer)| peer.takes_clients()) {
             // Sending clients away helps only if another server takes them.
             Some(Self::Unfit(health))
         } else {

@@ -11,7 +11,6 @@ use futures::future::{BoxFuture, Either};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::address::Address;
-use crate::peers::drain::is_unfit;
 use crate::peers::{Peers, carrier, number};
 use crate::pubsub;
 
@@ -48,7 +47,7 @@ impl Inbox {
     /// The health of the servers in this process. One fit server is enough.
     pub(crate) fn health(&self) -> HealthState {
         let states = self.servers.get().into_iter().flatten().filter_map(|server| server.health());
-        states.map(|health| health.state).min_by_key(|state| is_unfit(*state)).unwrap_or_default()
+        states.map(|health| health.state).min_by_key(|state| !state.is_ready()).unwrap_or_default()
     }
 
     pub(crate) fn are_all_ready(&self) -> bool {
@@ -123,7 +122,7 @@ impl Inbox {
                 FrontEndAnswer::Counts(Vec::new())
             }
             // An unfit front end hides its address, so that the others send no clients to it.
-            FrontEndAsk::Address if is_unfit(self.health()) => FrontEndAnswer::Absent,
+            FrontEndAsk::Address if !self.health().is_ready() => FrontEndAnswer::Absent,
             FrontEndAsk::Address => {
                 FrontEndAnswer::Address { host: address.host.clone(), port: address.port }
             }

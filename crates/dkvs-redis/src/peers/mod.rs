@@ -40,7 +40,7 @@ pub(crate) use self::outbox::Peer;
 use self::outbox::{Outbox, Way};
 use crate::address::Address;
 use crate::lock;
-use crate::peers::drain::{Reason, is_unfit};
+use crate::peers::drain::Reason;
 use crate::pubsub::Subscriptions;
 
 /// A subscription is confirmed after this time, even if a server that seems up has not acknowledged it.
@@ -54,7 +54,7 @@ const NOTICE_PAUSE: Duration = Duration::from_millis(20);
 
 pub(crate) struct Peers {
     pub(crate) held_up: Arc<HeldUp>,
-    cluster: Client,
+    pub(crate) cluster: Client,
     /// The local subscriptions, through which Sentinel clients are notified when a front end goes down.
     subscriptions: Arc<Subscriptions>,
     /// Knows the health of this front end's own server.
@@ -377,7 +377,7 @@ impl Peers {
     /// Announces a failover from `address` to Sentinel clients. Some clients switch to any sentinel that announces one.
     /// So a front end stays silent if it is sending its own clients away, or its server is not ready.
     fn note_down(self: &Arc<Self>, address: &Address) {
-        if self.drain_reason().is_none() && !is_unfit(self.inbox.health()) {
+        if self.drain_reason().is_none() && self.inbox.health().is_ready() {
             self.subscriptions.tell_failover(address);
         }
     }

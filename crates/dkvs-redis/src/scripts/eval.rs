@@ -46,7 +46,7 @@ pub(crate) async fn parse_eval(
         version: session.version,
         role: session.caller.role,
         db,
-        may_flush: front_end.config.flush,
+        flush_right: session.caller.flush_right(true),
         seed: machine::random(),
         run_time: Mutex::default(),
         subscriptions: front_end.subscriptions.clone(),

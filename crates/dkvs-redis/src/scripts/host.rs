@@ -156,10 +156,10 @@ impl<'a, 'p> Host<'a, 'p> {
     }
 
     fn call_context(&self) -> CallContext {
-        let Invocation { db, seed, role, is_read_only, may_flush, .. } = *self.invocation;
+        let Invocation { db, seed, role, is_read_only, flush_right, .. } = *self.invocation;
         let may_write = !is_read_only && role.is_none_or(|role| role >= Role::Write);
         // Each command gets another seed, so that two random draws of one script differ.
-        CallContext { db, seed: seed.wrapping_add(self.key_commands), may_write, may_flush }
+        CallContext { db, seed: seed.wrapping_add(self.key_commands), may_write, flush_right }
     }
 
     fn run_without_keys(&mut self, spec: &Spec, words: &[Bytes]) -> Result<Answer, Abort> {

@@ -35,6 +35,7 @@ use tokio::time::Instant;
 
 use self::host::Host;
 use self::reach::{Abort, Reach};
+use crate::session::FlushRight;
 use crate::lock;
 use crate::pubsub::Subscriptions;
 
@@ -47,7 +48,7 @@ pub(crate) struct Invocation {
     pub(crate) version: Version,
     pub(crate) role: Option<Role>,
     pub(crate) db: u8,
-    pub(crate) may_flush: bool,
+    pub(crate) flush_right: FlushRight,
     /// The random seed. Each attempt draws the same numbers, so that it needs the pages that were fetched for the
     /// attempt before.
     pub(crate) seed: u64,

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use dkvs::{Context, Edited};
+use dkvs_core::numbering::Numbering;
 use dkvs_auth::Role;
 use dkvs_commands::{Command, Reply};
 use dkvs_driver::routing::snapshot::Chosen;
@@ -18,6 +19,14 @@ use crate::keyspace::quorum::{Fetched, Returns, UpdateAction, Updated};
 use crate::lock;
 use crate::requests::Change;
 use crate::tracking::TrackedCommand;
+
+/// Whether a client may flush a database.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FlushRight {
+    Granted,
+    NeedsAdmin,
+    SwitchedOff,
+}
 
 /// A connection as its commands see it: its role, its database, and its N, R and W. Commands read and write quorum keys
 /// through it, and it notes their writes for `WAIT`.
@@ -132,12 +141,26 @@ impl Caller {
 
     /// Whether the selected database is a *cache*: `evict_from` names it, so its values may be evicted.
     pub(crate) fn is_in_cache(&self) -> bool {
-        self.front_end.config.eviction.covers(self.db, self.front_end.cluster.redis_db0())
+        let numbering = self.front_end.cluster.driver().numbering();
+        numbering.keyspace(self.db).is_some_and(|keyspace| self.front_end.config.eviction.covers(keyspace, numbering))
     }
 
     /// The register of the selected database, if that is a bundle.
     pub(crate) fn shared_register(&self) -> Option<RegisterName> {
         self.front_end.databases.keyspace(self.db)?.shared_register()
+    }
+
+    /// Whether the client may delete all keys of a bundle, or else of any database. An upgrade alone must not make a
+    /// refused flush real, so the old numbering has no exception for bundles.
+    pub(crate) fn flush_right(&self, is_bundle: bool) -> FlushRight {
+        let is_own_cache = is_bundle && self.front_end.databases.numbering() == Numbering::Bundles;
+        if !is_own_cache && self.role.is_some_and(|role| role < Role::Admin) {
+            FlushRight::NeedsAdmin
+        } else if self.front_end.config.flush.unwrap_or(is_own_cache) {
+            FlushRight::Granted
+        } else {
+            FlushRight::SwitchedOff
+        }
     }
 
     pub(crate) fn note_register_change(&self) {

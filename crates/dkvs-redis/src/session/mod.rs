@@ -10,7 +10,7 @@ use dkvs_resp::Version;
 use dkvs_transaction::jobs::Watched;
 use dkvs_transaction::keyspace::RegisterName;
 
-pub(crate) use self::caller::Caller;
+pub(crate) use self::caller::{Caller, FlushRight};
 pub(crate) use self::recent_writes::RecentWrites;
 pub(crate) use self::tracker::{Tracker, TrackingMode};
 use crate::clients::Client;

@@ -70,7 +70,7 @@ impl Tracking {
             has_unfollowed: AtomicBool::new(false),
             gone: Mutex::default(),
             has_chores: Notify::new(),
-            has_new_keys: Default::default(),
+            has_new_keys: std::array::from_fn(|_| Notify::new()),
             readers: AtomicUsize::new(0),
             admitted: AtomicU64::new(0),
         })

@@ -12,6 +12,7 @@
 //!   LOCK     empty; locked by the running process; never rewritten, renamed or given other permissions
 //!   OWNER    one line: the name of the server that owns the data
 //!   FORMAT   one line: the version of the layout; written last, so a directory without it was never in use
+//!   DB0      only after a migration, one line: what the earlier release had in Redis database 0
 //!   CLEAN    from a clean stop to the next start: a census of LOCK and store/
 //!   RUN      the inode, birth time and mtime of store/RUN, an empty file that each start makes anew
 //!   store/   the files of the store
@@ -53,7 +54,7 @@ use crate::files::{self, Dir, LOST_AND_FOUND, TEMPORARY, create_dir, sync_dir, s
 use crate::{StoreError, creation, disk_store};
 
 /// The version of the layout this program reads and writes.
-pub const FORMAT_VERSION: u32 = 11;
+pub const FORMAT_VERSION: u32 = 12;
 
 /// Where an operator keeps the old data of a server that is refilled, on the same disk.
 const SET_ASIDE: &str = "dkvs-old";
@@ -61,6 +62,7 @@ const SET_ASIDE: &str = "dkvs-old";
 const LOCK: &str = "LOCK";
 const OWNER: &str = "OWNER";
 const FORMAT: &str = "FORMAT";
+const DB0: &str = "DB0";
 const CLEAN: &str = "CLEAN";
 const RUN: &str = "RUN";
 const STORE: &str = "store";
@@ -165,6 +167,21 @@ impl DataDir {
     /// Durably changes the directory's format. Releases that do not know it refuse the directory from now on.
     pub fn write_format(&self, format: u32) -> Result<(), DataDirError> {
         self.write(FORMAT, &format!("{format}\n"))
+    }
+
+    /// Durably notes what Redis database 0 was under the earlier release that wrote the directory.
+    pub fn write_old_db0(&self, mode: &str) -> Result<(), DataDirError> {
+        self.write(DB0, &format!("{mode}\n"))
+    }
+
+    /// Reads the note of [`write_old_db0`](Self::write_old_db0). `None` if no earlier release has used the directory.
+    pub fn old_db0<T>(&self, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, DataDirError> {
+        if !exists(&self.path.join(DB0))? {
+            return Ok(None);
+        }
+        let expected = "quorum, atomic or bundle";
+        let (path, text) = self.read(DB0, expected)?;
+        parse(text.trim()).map(Some).ok_or(DataDirError::Garbage { path, expected })
     }
 
     /// The directory itself.

@@ -13,8 +13,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use dkvs_commands::transaction::chunks_added;
-use dkvs_core::eviction::{Cache, Eviction, EvictionGoal};
-use dkvs_core::membership::view::Db0;
+use dkvs_core::eviction::{Eviction, EvictionGoal};
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::register::bundle::BUNDLES;
 use dkvs_proto::page::Descriptor;
 use futures::future::join_all;
@@ -45,7 +46,6 @@ const MEASURING_MAX: Duration = Duration::from_millis(250);
 /// What all threads of a front end know of the sizes of the bundles.
 pub struct BundleSizes {
     eviction: Eviction,
-    db0_setting: Option<Db0>,
     states: [Mutex<BundleState>; BUNDLES.end as usize],
 }
 
@@ -68,9 +68,9 @@ struct BundleState {
 }
 
 impl BundleSizes {
-    /// Begins with the server's settings for eviction and for database 0.
-    pub fn new(eviction: Eviction, db0_setting: Option<Db0>) -> Arc<Self> {
-        Arc::new(Self { eviction, db0_setting, states: Default::default() })
+    /// Begins with the server's settings for eviction.
+    pub fn new(eviction: Eviction) -> Arc<Self> {
+        Arc::new(Self { eviction, states: std::array::from_fn(|_| Mutex::default()) })
     }
 
     fn state(&self, db: u8) -> MutexGuard<'_, BundleState> {
@@ -93,7 +93,7 @@ impl Transactions {
 
     /// Reads the size of a bundle. In an outage it returns the last known size.
     pub async fn measure(&self, bundle: &RegisterName) -> BundleLen {
-        let opened = timeout(MEASURING_MAX, bundle.register(&self.cluster, None).open()).await;
+        let opened = timeout(MEASURING_MAX, self.cluster.register_named(bundle, None).open()).await;
         let measured = &mut self.bundle_sizes.state(bundle.db).measured;
         if let Ok(Ok(opened)) = opened {
             measured.last = len_of(opened.slot.value.as_ref().and_then(Descriptor::of));
@@ -104,19 +104,19 @@ impl Transactions {
 
     /// Evicts from the bundles that are caches. Returns only if the settings name no such bundle.
     pub async fn evict_in_background(self: Arc<Self>) {
-        // Database 0 may become a bundle later.
-        let bundles = BUNDLES.filter(|db| self.bundle_sizes.eviction.covers(*db, Db0::Bundle));
+        // The numbering may change later.
+        let numberings = [Numbering::Bundles, Numbering::Old(Db0::Bundle)];
+        let eviction = &self.bundle_sizes.eviction;
+        let bundles = BUNDLES.filter(|db| numberings.iter().any(|it| eviction.covers(Keyspace::Bundle(*db), *it)));
         join_all(bundles.map(|db| self.keep_evicting(db))).await;
     }
 
     /// Whether a register is a bundle that is a cache.
     pub(crate) fn evicts_from(&self, name: &RegisterName) -> bool {
-        let BundleSizes { eviction, db0_setting, .. } = &*self.bundle_sizes;
+        let eviction = &self.bundle_sizes.eviction;
         !eviction.caches.is_empty()
             && name.keyspace().shared_register().is_some()
-            && eviction
-                .in_effect(self.cluster.ring().features().db0(), *db0_setting)
-                .contains(&Cache::Database(name.db))
+            && eviction.covers(name.keyspace(), self.cluster.numbering())
     }
 
     /// The goals of a register's next purge. It has none unless it is a cache.

@@ -18,12 +18,14 @@
 
 pub(crate) mod eviction;
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::eviction::EvictionGoal;
-use dkvs_core::register::bundle::BUNDLES;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
 use tokio::time::sleep;
@@ -81,17 +83,20 @@ impl Transactions {
 
     /// Purges the bundles that no client touches. It never returns.
     pub async fn purge_in_background(self: Arc<Self>) {
-        join_all(BUNDLES.map(|db| self.keep_purging(db))).await;
-    }
-
-    async fn keep_purging(self: &Arc<Self>, db: u8) {
+        let mut tasks = JoinSet::new();
+        let mut purges = BTreeMap::<u8, AbortHandle>::new();
         loop {
             sleep(BACKGROUND_PAUSE).await;
-            let mut has_more = self.is_on_duty(db) && self.has_keys(db).await;
-            while has_more {
-                has_more = self.purge_behind(&RegisterName::of_bundle(db)).await;
+            while tasks.try_join_next().is_some() {}
+            purges.retain(|_, purge| !purge.is_finished());
+            for db in self.bundles_to_purge().await {
+                purges.entry(db).or_insert_with(|| tasks.spawn(self.clone().purge_all(db)));
             }
         }
+    }
+
+    async fn purge_all(self: Arc<Self>, db: u8) {
+        while self.purge_behind(&RegisterName::of_bundle(db)).await {}
     }
 
     /// Runs one purge behind the transactions that wait. Returns whether more can be purged.
@@ -123,14 +128,24 @@ impl Transactions {
         self.hooks.is_first_among(&mut order.filter_map(|index| Some(&servers.get(index)?.name)))
     }
 
-    /// Whether the bundle has keys. It asks a single owner, so that an unused bundle costs no quorum read.
-    async fn has_keys(&self, db: u8) -> bool {
-        for owner in self.cluster.bundle_owners(db) {
-            if let Some(count) = self.cluster.bundle_key_count(owner, db).await {
-                return count > 0;
+    /// The bundles in this front end's care that have keys. It asks each server at most once, and only one owner about
+    /// each bundle, so unused bundles cost nothing.
+    async fn bundles_to_purge(&self) -> Vec<u8> {
+        let mut answers = BTreeMap::new();
+        let mut bundles = Vec::new();
+        for db in self.cluster.numbering().stored_bundles().filter(|db| self.is_on_duty(*db)) {
+            for owner in self.cluster.bundle_owners(db) {
+                let answer = match answers.entry(owner) {
+                    Entry::Occupied(answer) => answer.into_mut(),
+                    Entry::Vacant(unasked) => unasked.insert(self.cluster.key_counts(owner).await),
+                };
+                if let Some(counts) = answer {
+                    bundles.extend((counts.of(db) > 0).then_some(db));
+                    break;
+                }
             }
         }
-        false
+        bundles
     }
 }
 

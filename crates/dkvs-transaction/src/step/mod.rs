@@ -67,7 +67,7 @@ impl Transactions {
     async fn wait_for_memory(&self, queue: &Queue<'_>) -> Result<Option<LongPermit>, Failure> {
         // Only long values wait for the reply budget. For those, this read returns the length instead of the value.
         if self.backpressure.replies.is_overdrawn() {
-            let read = queue.name.register(&self.cluster, None).run(&FETCH_SHORT).await?;
+            let read = self.cluster.register_named(&queue.name, None).run(&FETCH_SHORT).await?;
             if matches!(read.result, Reply::Integer(_)) {
                 reply_budget::admit(&self.backpressure.replies).await?;
             }
@@ -88,7 +88,7 @@ impl<'a> Step<'a> {
         let permit = transactions.wait_for_memory(queue).await;
         let permit = permit.map_err(|failure| Next::failure(queue.waiting.len(), failure))?;
         let register =
-            queue.name.register(&transactions.cluster, permit.as_ref().map(|permit| permit.timeout));
+            transactions.cluster.register_named(&queue.name, permit.as_ref().map(|permit| permit.timeout));
         let forecast = lock(&transactions.forecasts).take(&queue.name);
         let (transaction, runner) = match switch {
             None => (

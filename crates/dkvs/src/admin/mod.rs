@@ -6,3 +6,4 @@ pub mod datacenters;
 pub(crate) mod health;
 pub(crate) mod inspect;
 pub mod machines;
+mod numbering;

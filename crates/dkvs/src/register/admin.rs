@@ -1,6 +1,7 @@
 //! Status and repair of registers, for operators: what a cluster and its servers report about them.
 
-use dkvs_core::membership::view::{Db0, Features};
+use dkvs_core::membership::view::Features;
+use dkvs_core::numbering::Db0;
 use dkvs_core::register::bundle::BUNDLES;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;

@@ -22,15 +22,14 @@ mod bundles;
 
 pub(crate) mod metrics;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::eviction::Cache;
-use dkvs_core::register::bundle::BUNDLES;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_replica::{ReplicaError, Seen, Victim};
 use tokio::time::{Instant, sleep};
 
@@ -63,7 +62,7 @@ pub(crate) struct Evictor {
 /// The caches that are in effect.
 struct Caches {
     /// The caches that store one record per key, unlike bundles.
-    records: Vec<Cache>,
+    records: Vec<Keyspace>,
     bundles: Vec<u8>,
 }
 
@@ -90,10 +89,10 @@ impl Evictor {
     }
 
     fn caches(&self) -> Caches {
-        let db0 = self.coordinator.owners.peers.ring.features().decode().redis_db0;
-        let mut records = self.config.eviction.in_effect(db0, self.config.redis_db0);
-        let bundles = BUNDLES.filter(|db| records.contains(&Cache::Database(*db))).collect();
-        records.retain(|cache| !matches!(cache, Cache::Database(db) if BUNDLES.contains(db)));
+        let numbering = self.coordinator.owners.peers.ring.features().numbering();
+        let caches = BTreeSet::from_iter(self.config.eviction.keyspaces(numbering));
+        let bundles = caches.iter().filter_map(|cache| Some(cache.shared_register()?.db)).collect();
+        let records = caches.into_iter().filter(|cache| cache.shared_register().is_none()).collect();
         Caches { records, bundles }
     }
 

@@ -4,7 +4,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use dkvs_core::membership::view::Db0;
 use dkvs_metrics::memory::{self, Share};
 use dkvs_metrics::{Budget, Gauge, Level, Metric, Value, to_f64};
 use dkvs_proto::message::register::{Outcome, RefusedCommand, RegistersReport};
@@ -205,7 +204,7 @@ impl Registers {
             unknown: metrics.unknown.load(Ordering::Relaxed),
             conflicts: metrics.conflicts.load(Ordering::Relaxed),
             refused_rounds: metrics.refused_rounds.load(Ordering::Relaxed),
-            redis_db0: self.config.redis_db0.filter(|db0| *db0 != Db0::Bundle),
+            redis_db0: None,
             refused_commands: refused.map(|(name, count)| RefusedCommand { name, count }).collect(),
         }
     }

@@ -1,7 +1,7 @@
 //! The reports that a server gives operators about its registers.
 
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::membership::view::Db0;
+use dkvs_core::numbering::Db0;
 use dkvs_core::register::{Ballot, Kind, Round};
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +53,7 @@ pub struct RegistersReport {
     pub conflicts: u64,
     /// Paxos rounds that ended because an acceptor refused them.
     pub refused_rounds: u64,
-    /// The server's setting for Redis database 0. Never [`Db0::Bundle`], which older clients cannot decode.
+    /// Only servers of protocol 18 set it.
     pub redis_db0: Option<Db0>,
     /// The commands that the server's Redis front end has refused: see [`RefusedCommand::command_and_reason`].
     #[serde(with = "wire::list")]
@@ -69,6 +69,14 @@ pub struct RegisterCounts {
     /// this server's copy. The list may end before bundles that the server lacks.
     #[serde(with = "wire::list")]
     pub databases: Vec<u64>,
+}
+
+impl RegisterCounts {
+    /// The keys that are stored under this number.
+    #[must_use]
+    pub fn of(&self, db: u8) -> u64 {
+        self.databases.get(usize::from(db)).copied().unwrap_or(0)
+    }
 }
 
 /// A Redis command that was refused.

@@ -164,7 +164,7 @@ pub(crate) fn dbsize(bundle: &mut WorkingCopy<'_>, _: &[Bytes], _: CallContext) 
 }
 
 pub(crate) fn flushdb(bundle: &mut WorkingCopy<'_>, words: &[Bytes], context: CallContext) -> Answer {
-    check_flush(context.may_flush, words)?;
+    check_flush(context.flush_right, words)?;
     bundle.flush();
     Ok(Reply::OK)
 }

@@ -3,7 +3,8 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
-use dkvs::register::BUNDLES;
+use dkvs_core::numbering::REDIS_DATABASES;
+use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_commands::{EventFlags, glob, integer, is};
 use dkvs_resp::{BULK_LEN_MAX, Reply};
 use dkvs_transaction::failure::Failure;
@@ -50,7 +51,7 @@ fn parameters(caller: &Caller) -> Vec<(&'static str, String)> {
         ("appendonly", "no".into()),
         ("cluster-enabled", "no".into()),
         ("daemonize", "no".into()),
-        ("databases", BUNDLES.end.to_string()),
+        ("databases", REDIS_DATABASES.end.to_string()),
         ("latency-monitor-threshold", "0".into()),
         ("maxclients", front_end.config.connections_max.to_string()),
         ("maxmemory", bytes_max.to_string()),
@@ -78,13 +79,17 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
             }
             // Only a client that names the parameter waits for it, and gets an error if it cannot be read.
             if name == EVENTS && typed.is_some() {
-                await_keyspace(&caller).await?;
+                caller.front_end.databases.await_keyspace(caller.db).await?;
             }
             if name == EVENTS
                 && let Some(bundle) = caller.shared_register()
             {
                 match caller.front_end.registers.event_flags(&bundle).await {
-                    Ok(flags) => value = flags.under_name(caller.db).to_string(),
+                    Ok(flags) if flags.channel_db(bundle.db, caller.front_end.databases.numbering()) == caller.db => {
+                        value = flags.to_string();
+                    }
+                    // The flags were set under the bundle's other number.
+                    Ok(_) => {}
                     Err(failure) if typed.is_some() => return Err(failure),
                     // Monitors ask for all parameters with a pattern. In an outage they still get the others, without
                     // this one.
@@ -110,7 +115,7 @@ pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
     let caller = caller.clone();
     start(async move {
         if pairs.iter().step_by(2).any(|name| is(name, EVENTS)) {
-            await_keyspace(&caller).await?;
+            caller.front_end.databases.await_keyspace(caller.db).await?;
         }
         let Changes { numbers, events } = Changes::parse(&caller, &pairs)?;
         if let Some((bundle, flags)) = caller.shared_register().zip(events) {
@@ -122,15 +127,6 @@ pub(crate) fn set(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
         caller.front_end.slow_log.trim();
         Ok(Reply::OK)
     })
-}
-
-/// Waits for the mode of database 0, if that is selected. A front end that has just started does not know yet whether
-/// it is a bundle.
-async fn await_keyspace(caller: &Caller) -> Result<(), Failure> {
-    if caller.db == 0 {
-        caller.front_end.databases.await_db0().await?;
-    }
-    Ok(())
 }
 
 /// What a `CONFIG SET` asks for.
@@ -172,7 +168,7 @@ impl<'a> Changes<'a> {
 }
 
 fn parse_events(caller: &Caller, text: &[u8]) -> Result<EventFlags, Failure> {
-    let failed = |reason| failed(EVENTS.as_bytes(), reason);
+    let failed = |reason: &str| failed(EVENTS.as_bytes(), reason);
     if text.contains(&b'm') {
         return Err(Failure::unsupported(failed("DKVS has no event for a key miss: leave out the m")));
     }
@@ -180,10 +176,7 @@ fn parse_events(caller: &Caller, text: &[u8]) -> Result<EventFlags, Failure> {
     let flags = flags
         .ok_or_else(|| Failure::other(failed("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")))?;
     if !flags.is_empty() && caller.shared_register().is_none() {
-        return Err(Failure::unsupported(failed(
-            "only a bundle has keyspace notifications: end your Redis URL with /16 to use database 16, or start all \
-             servers with --redis-db0 bundle",
-        )));
+        return Err(Failure::unsupported(failed(&format!("only a bundle has keyspace notifications: {USE_BUNDLE}"))));
     }
     Ok(flags)
 }

@@ -51,7 +51,7 @@ pub(crate) fn copy(caller: &Caller, db: u8, arguments: &[Bytes]) -> Result<Runni
     let front_end = caller.front_end.clone();
     caller.note_register_change();
     start(async move {
-        match if to.db == 0 { front_end.databases.await_db0().await? } else { Keyspace::numbered(to.db) } {
+        match front_end.databases.await_keyspace(to.db).await? {
             Keyspace::Quorum => return Err(front_end.refuse("COPY")),
             Keyspace::Bundle(_) => return Err(CopyRequest::BEYOND_BUNDLE),
             Keyspace::Registers(_) => {}

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs::register::{BUNDLES, Db0};
+use dkvs_core::numbering::REDIS_DATABASES;
 use dkvs::types::Placed;
 use dkvs::{Partition, Quorum};
 use dkvs_resp::Reply;
@@ -46,18 +46,23 @@ pub(crate) fn dbsize(caller: &Caller, keyspace: Keyspace, _: &[Bytes]) -> Result
     })
 }
 
-/// Estimates the keys of each database.
-pub(super) async fn estimate_all(caller: &Caller) -> [u64; BUNDLES.end as usize] {
-    let (quorum_keys, ()) = tokio::join!(quorum_keys(caller), update_registers(caller));
-    let mut counts = caller.front_end.register_counts.each_ref().map(|count| count.load(Ordering::Relaxed));
-    match caller.front_end.cluster.redis_db0() {
-        Db0::Quorum => counts[0] = quorum_keys,
-        Db0::Atomic => {}
-        // Databases 0 and 16 are the same bundle here. Tools add all databases up, so its keys are reported only under
-        // 0.
-        Db0::Bundle => counts[0] = std::mem::take(&mut counts[usize::from(BUNDLES.start)]),
-    }
-    counts
+/// Estimates the keys of the databases 0 to 31 and of the selected one. Tools add them up, so keys with two numbers
+/// appear under the lower one only.
+pub(super) async fn estimate_all(caller: &Caller) -> Vec<(u8, u64)> {
+    let front_end = &caller.front_end;
+    let numbering = front_end.databases.numbering();
+    let is_shown = |db: u8| REDIS_DATABASES.contains(&db) || db == caller.db;
+    let databases = Vec::from_iter(numbering.databases().filter(|(db, _)| is_shown(*db)));
+    let has_quorum_keys = databases.iter().any(|(_, keyspace)| *keyspace == Keyspace::Quorum);
+    let quorum_keys = async { if has_quorum_keys { quorum_keys(caller).await } else { 0 } };
+    let (quorum_keys, ()) = tokio::join!(quorum_keys, update_registers(caller));
+    let count = |keyspace| match keyspace {
+        Keyspace::Quorum => quorum_keys,
+        Keyspace::Registers(db) | Keyspace::Bundle(db) => {
+            front_end.register_counts[usize::from(db)].load(Ordering::Relaxed)
+        }
+    };
+    databases.into_iter().map(|(db, keyspace)| (db, count(keyspace))).collect()
 }
 
 fn sample(caller: &Caller, keyspace: Keyspace) -> KeyPages {

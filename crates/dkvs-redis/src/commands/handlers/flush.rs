@@ -4,12 +4,13 @@
 //! Each page is deleted as one run. Keys that the run does not delete are then deleted one by one, with retries. Any
 //! delete may also remove a value that was written since the flush began.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::Durability;
-use dkvs::register::BUNDLES;
+use dkvs_core::numbering::REDIS_DATABASES;
 use dkvs_commands::{Command, is};
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_driver::listing::Listing;
@@ -28,7 +29,7 @@ use crate::commands::execute::run_operation;
 use crate::commands::spec::Running;
 use crate::commands::tasks::{all_written, each, start};
 use crate::requests::{Change, refresh};
-use crate::session::Caller;
+use crate::session::{Caller, FlushRight};
 
 /// How long a delete is retried after its first failure.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
@@ -45,15 +46,15 @@ struct Flush<'a> {
 
 /// `FLUSHDB [ASYNC | SYNC]`
 pub(crate) fn flushdb(caller: &Caller, keyspace: Keyspace, arguments: &[Bytes]) -> Result<Running, Failure> {
-    check_flush(caller.front_end.config.flush, arguments)?;
+    check_flush(caller.flush_right(keyspace.shared_register().is_some()), arguments)?;
     let caller = caller.clone();
     start(async move { flush(&caller, keyspace).await.map(|()| Reply::OK) })
 }
 
-/// `FLUSHALL [ASYNC | SYNC]`: flushes all databases. If database 0 has registers or a bundle, the quorum keys belong to
-/// no database, and so are not deleted.
+/// `FLUSHALL [ASYNC | SYNC]`: flushes the databases 0 to 31 and the selected one. So it spares the keys and locks of
+/// DKVS's own clients, unless the old numbering has them there.
 pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failure> {
-    check_flush(caller.front_end.config.flush, arguments)?;
+    check_flush(caller.flush_right(false), arguments)?;
     let caller = caller.clone();
     start(async move {
         let cluster = &caller.front_end.cluster;
@@ -61,28 +62,29 @@ pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, 
         if !cluster.has_registers() {
             refresh(cluster, false).await;
         }
-        let db0 = caller.front_end.databases.await_db0().await?;
-        let others = 1..if cluster.has_registers() { BUNDLES.end } else { 1 };
-        let others = others.map(Keyspace::numbered).filter(|other| *other != db0);
-        let keyspaces: Vec<_> = others.chain([db0]).collect();
+        let numbering = caller.front_end.databases.await_numbering().await?;
+        let keyspaces = REDIS_DATABASES.chain([caller.db]).filter_map(|db| numbering.keyspace(db));
+        // A cluster whose servers have not met has only quorum keys.
+        let keyspaces = BTreeSet::from_iter(keyspaces.filter(|it| cluster.has_registers() || *it == Keyspace::Quorum));
         all_written(each(keyspaces, |keyspace| flush(&caller, keyspace)).await)?;
         Ok(Reply::OK)
     })
 }
 
-pub(super) fn check_flush(is_allowed: bool, arguments: &[Bytes]) -> Result<(), Failure> {
+pub(super) fn check_flush(right: FlushRight, arguments: &[Bytes]) -> Result<(), Failure> {
     match &arguments[1..] {
         [] => {}
         [option] if is(option, "ASYNC") || is(option, "SYNC") => {}
         _ => return Err(Failure::SYNTAX),
     }
-    if !is_allowed {
-        return Err(Failure::refused(
+    match right {
+        FlushRight::Granted => Ok(()),
+        FlushRight::NeedsAdmin => Err(Failure::forbidden("flushdb")),
+        FlushRight::SwitchedOff => Err(Failure::refused(
             RefusalReason::FlushOff,
             "deleting all keys is switched off: start the server with --redis-flush, or set redis_flush = true",
-        ));
+        )),
     }
-    Ok(())
 }
 
 async fn flush(caller: &Caller, keyspace: Keyspace) -> Result<(), Failure> {

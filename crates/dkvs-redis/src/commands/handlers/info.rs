@@ -218,6 +218,6 @@ fn cpu_times() -> String {
 /// The section `Keyspace`: a field for each database that has keys.
 async fn keyspace(caller: &Caller) -> String {
     let counts = estimate_all(caller).await;
-    let counts = counts.iter().enumerate().filter(|(_, count)| **count > 0);
+    let counts = counts.into_iter().filter(|(_, count)| *count > 0);
     counts.map(|(db, count)| format!("db{db}:keys={count},expires=0,avg_ttl=0 ")).collect()
 }

@@ -55,7 +55,7 @@ fn move_value(
         let _charge = reply_budget::charge(&front_end.budget, value.bytes.len());
         let permit = front_end.backpressure.admit_write(value.bytes.len()).await;
         let timeout = permit.as_ref().map(|permit| permit.timeout);
-        let [source, target] = [from, to].map(|name| name.register(front_end.cluster.driver(), timeout));
+        let [source, target] = [from, to].map(|name| front_end.cluster.driver().register_named(&name, timeout));
         match rename::rename(&source, &value, &target, replaces).await? {
             Renamed::Moved => Ok(true),
             Renamed::TargetTaken => Ok(false),

@@ -46,7 +46,8 @@ async fn find_and_kill(caller: &Caller) -> Answer {
     let front_end = &caller.front_end;
     let (mut steps, unasked) = find(front_end).await;
     if !steps.iter().any(|(_, step)| step.is_script()) {
-        return Err(not_busy(steps.first().map(|(_, step)| step), unasked));
+        let numbering = caller.front_end.databases.numbering();
+        return Err(not_busy(steps.first().map(|(_, step)| numbering.number_of_stored(step.db)), unasked));
     }
     steps.retain(|(_, step)| step.is_script() && (caller.may_write() || !step.may_write));
     keep_likeliest(&mut steps, stored_db(caller));
@@ -101,12 +102,9 @@ async fn kill_one(front_end: &FrontEnd, (server, step): &Found) -> Answer {
     if is_killed { Ok(Reply::OK) } else { Err(TOO_LATE) }
 }
 
-fn not_busy(other_step: Option<&LongStepReport>, unasked: Option<String>) -> Failure {
+fn not_busy(db_of_other_step: Option<u8>, unasked: Option<String>) -> Failure {
     let mut sentences = vec!["NOTBUSY No scripts in execution right now.".to_owned()];
-    sentences
-        .extend(other_step.map(|step| {
-            format!("A long command or MULTI runs in database {}, and ends by itself.", step.db)
-        }));
+    sentences.extend(db_of_other_step.map(|db| format!("A long command or MULTI runs in database {db}, and ends by itself.")));
     sentences.extend(unasked);
     Failure::new(FailureKind::Invalid, sentences.join(" "))
 }

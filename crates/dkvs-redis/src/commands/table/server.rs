@@ -112,7 +112,7 @@ pub(super) const CONNECTION: &[Spec] = &[
     row("reset", "", TALK, NONE, Session(connection::reset),
         "Brings this connection into its first state").before_auth().while_listening().never_queued(),
     row("select", "number", TALK, NONE, Session(connection::select),
-        "Chooses a database: 16 to 31 are bundles, 1 to 15 have registers, and 0 has quorum keys by default"),
+        "Chooses a database: 0 to 31 are bundles, 100 has quorum keys, and 101 to 116 have registers"),
 ];
 
 #[rustfmt::skip]
@@ -153,9 +153,9 @@ pub(super) const SERVER: &[Spec] = &[
         "Counts the keys of the database. Over 10,000 it is an estimate").counts_as(Operation::List)
         .in_bundle(bundled::dbsize).quick(),
     row("flushall", "[ASYNC|SYNC]", WRITE, NONE, Keys(All, Own(flush::flushall)),
-        "Deletes all keys, if redis_flush allows it").role(Role::Admin).counts_as(Operation::Delete),
+        "Deletes the keys of the databases 0 to 31 and of the selected one, if redis_flush allows it").role(Role::Admin).counts_as(Operation::Delete),
     row("flushdb", "[ASYNC|SYNC]", WRITE, NONE, Keys(All, Database(flush::flushdb)),
-        "Deletes the keys of the database, if redis_flush allows it").role(Role::Admin).counts_as(Operation::Delete)
+        "Deletes the keys of the database").counts_as(Operation::Delete)
         .in_bundle(bundled::flushdb),
     family("function", FUNCTION_SUBCOMMANDS, Subcommand, "Has commands about functions"),
     row("info", "[section ...]", TALK, NONE, Keys(All, Own(info::info)), "Describes the server and its load"),

@@ -22,7 +22,7 @@ impl Registers {
     ) -> Result<Changed<Reply>, Failure> {
         let _permit = self.long_reads.acquire().await;
         reply_budget::admit(&self.backpressure.replies).await?;
-        let mut opened = name.register(&self.cluster, None).open().await?;
+        let mut opened = self.cluster.register_named(&name, None).open().await?;
         let snapshot = opened.snapshot();
         let run = |pages: AttemptPages| {
             let snapshot = snapshot.clone();

@@ -108,7 +108,7 @@ impl Registers {
         } else {
             let permit = self.backpressure.admit_write(command.carried_len()).await;
             let timeout = permit.as_ref().map(|permit| permit.timeout);
-            name.register(&self.cluster, timeout).unless_held().run(command).await?
+            self.cluster.register_named(&name, timeout).unless_held().run(command).await?
         };
         let is_too_long = matches!(ran.result, Reply::Error(CommandError::ReplyTooLong));
         // Boxed, so that this rare path does not enlarge every command's future.
@@ -129,7 +129,7 @@ impl Registers {
     }
 
     async fn read_value(&self, name: &RegisterName, command: &Command) -> Result<Changed<Reply>, Failure> {
-        let mut read = name.register(&self.cluster, None).run(&FETCH_SHORT).await?;
+        let mut read = self.cluster.register_named(&name, None).run(&FETCH_SHORT).await?;
         if let Reply::Whole(value) = &mut read.result {
             // Reading a value does not depend on the time.
             read.result = command.run(&mut Slot::new(value.take(), 0));
@@ -138,7 +138,7 @@ impl Registers {
         let Reply::Integer(len) = read.result else { return Ok(read) };
         let len = usize::try_from(len).unwrap_or(0).min(read_len_max(command));
         let permit = self.backpressure.admit_read(len).await?;
-        Ok(name.register(&self.cluster, Some(permit.timeout)).run(command).await?)
+        Ok(self.cluster.register_named(&name, Some(permit.timeout)).run(command).await?)
     }
 }
 

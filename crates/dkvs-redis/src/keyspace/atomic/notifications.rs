@@ -45,7 +45,7 @@ struct SetFlags(EventFlags);
 impl Registers {
     /// `CONFIG GET notify-keyspace-events`
     pub(crate) async fn event_flags(&self, bundle: &RegisterName) -> Result<EventFlags, Failure> {
-        Ok(EventFlags::of(bundle.register(&self.cluster, None).open().await?.slot.value.as_ref()))
+        Ok(EventFlags::of(self.cluster.register_named(bundle, None).open().await?.slot.value.as_ref()))
     }
 
     /// `CONFIG SET notify-keyspace-events`
@@ -130,17 +130,18 @@ impl Audience {
 
     async fn publish_events(&self, db: u8, notes: &[Note]) {
         let peers = &self.peers;
+        let numbering = peers.cluster.driver().numbering();
         for note in notes {
             match note {
                 Note::Event(event, key, flags) => {
-                    for message in messages(db, *event, key, *flags) {
+                    for message in messages(flags.channel_db(db, numbering), *event, key, *flags) {
                         peers.wait_for_outboxes(&message.topic).await;
                         drop(peers.publish(message));
                     }
                 }
                 // Without a key, each channel is the prefix of those that the lost events had.
                 Note::EventsLost(event, flags) => {
-                    for message in messages(db, *event, b"", *flags) {
+                    for message in messages(flags.channel_db(db, numbering), *event, b"", *flags) {
                         drop(
                             peers.publish(
                                 Gap { prefix: message.topic.name, age: Duration::ZERO }.into_message(),
@@ -170,12 +171,11 @@ fn no_loop(notes: Notes<'_>, index: usize) -> Option<&TrackedCommand> {
 
 /// The messages that the flags ask for.
 fn messages(
-    bundle: u8,
+    db: u8,
     event: Event,
     key: &[u8],
     flags: EventFlags,
 ) -> impl Iterator<Item = Published> + use<> {
-    let db = flags.channel_db(bundle);
     let message = |kind: &str, subject: &[u8], payload: &[u8]| {
         let name = [format!("__{kind}@{db}__:").as_bytes(), subject].concat().into();
         Published {

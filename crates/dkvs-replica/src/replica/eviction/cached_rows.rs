@@ -17,7 +17,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
-use dkvs_core::eviction::Cache;
+use dkvs_core::keyspace;
 use dkvs_proto::register::Head;
 use dkvs_storage::Keyspace;
 
@@ -34,7 +34,7 @@ const ROW_LEN: usize = 64;
 const EXPIRING: u8 = Due::Expiring as u8;
 
 pub(in crate::replica) struct CachedRows {
-    caches: Vec<Cache>,
+    caches: Vec<Keyspace>,
     /// The known rows. They may include some beyond `complete_until`, since a commit may add a row while a scan passes
     /// its position.
     rows: BTreeSet<Bytes>,
@@ -47,7 +47,7 @@ impl Replica {
     /// The next rows of these caches, from memory if possible.
     pub(super) async fn rows_of_registers(
         &self,
-        caches: &[Cache],
+        caches: &[keyspace::Keyspace],
         after: Bytes,
     ) -> Result<RowPage, ReplicaError> {
         if let Some(page) = self.with_cached_rows(caches, |cached| cached.page_after(&after)) {
@@ -77,7 +77,7 @@ impl Replica {
         }
     }
 
-    fn with_cached_rows<A>(&self, caches: &[Cache], work: impl FnOnce(&mut CachedRows) -> A) -> A {
+    fn with_cached_rows<A>(&self, caches: &[keyspace::Keyspace], work: impl FnOnce(&mut CachedRows) -> A) -> A {
         let cached = &mut self.state.borrow_mut().registers.cached_rows;
         cached.take_if(|cached| cached.caches != caches);
         work(cached.get_or_insert_with(|| CachedRows::new(caches)))
@@ -85,7 +85,7 @@ impl Replica {
 }
 
 impl CachedRows {
-    fn new(caches: &[Cache]) -> Self {
+    fn new(caches: &[keyspace::Keyspace]) -> Self {
         Self {
             caches: caches.to_vec(),
             rows: BTreeSet::new(),
@@ -164,8 +164,8 @@ fn expiring(row: &Bytes) -> Option<Bytes> {
     Some(row.slice(1..))
 }
 
-fn is_in(caches: &[Cache], row: &[u8]) -> bool {
-    row.get(size_of::<WallMs>() + PARTITION_LEN).is_some_and(|db| caches.contains(&Cache::Database(*db)))
+fn is_in(caches: &[keyspace::Keyspace], row: &[u8]) -> bool {
+    row.get(size_of::<WallMs>() + PARTITION_LEN).is_some_and(|db| caches.contains(&keyspace::Keyspace::Registers(*db)))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dkvs_core::causal::hlc::WallMs;
 use dkvs_core::causal::record::Record;
-use dkvs_core::eviction::Cache;
+use dkvs_core::keyspace;
 use dkvs_core::merging::MergedValue;
 use dkvs_storage::{Keyspace, ScanLimit};
 use futures::{StreamExt, stream};
@@ -69,16 +69,16 @@ impl Replica {
     /// keep all later values from being chosen.
     pub async fn victims(
         self: &Rc<Self>,
-        caches: &[Cache],
+        caches: &[keyspace::Keyspace],
         len: u64,
         has_majority: &dyn Fn(&[u8]) -> bool,
     ) -> Result<Vec<Victim>, ReplicaError> {
         let mut choice = VictimChoice::new(len);
-        if caches.contains(&Cache::QuorumKeys) {
+        if caches.contains(&keyspace::Keyspace::Quorum) {
             let read = async |_, key| self.key_as_victim(key).await;
             choose(&mut choice, async |after| self.rows_of_keys(after).await, read).await?;
         }
-        if caches.iter().any(|cache| *cache != Cache::QuorumKeys) {
+        if caches.iter().any(|cache| *cache != keyspace::Keyspace::Quorum) {
             let read = async |row: Bytes, name: Bytes| {
                 if has_majority(&name) { self.register_as_victim(&row, name).await } else { None }
             };

@@ -6,7 +6,7 @@
 //! that is being scanned may be missed, which does not matter for a budget.
 
 use bytes::Bytes;
-use dkvs_core::eviction::Cache;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_core::register::DATABASES;
 use dkvs_core::ring::position::Partition;
 use dkvs_storage::{Contents, ScanLimit, StoreError};
@@ -29,12 +29,12 @@ pub(in crate::replica) struct LiveBytes {
 
 impl Replica {
     /// The live bytes of these caches. The first call scans them. If it is cancelled, a later call resumes the scan.
-    pub async fn cache_bytes(&self, caches: &[Cache]) -> Result<u64, ReplicaError> {
+    pub async fn cache_bytes(&self, caches: &[Keyspace]) -> Result<u64, ReplicaError> {
         let mut sum = 0;
-        if caches.contains(&Cache::QuorumKeys) {
+        if caches.contains(&Keyspace::Quorum) {
             sum += self.live_bytes(RecordKind::QuorumKey).await?[0];
         }
-        for db in (0..DATABASES).filter(|db| caches.contains(&Cache::Database(*db))) {
+        for db in (0..DATABASES).filter(|db| caches.contains(&Keyspace::Registers(*db))) {
             sum += self.live_bytes(RecordKind::Register).await?[usize::from(db)];
         }
         Ok(sum)

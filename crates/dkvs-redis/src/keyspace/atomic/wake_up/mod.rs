@@ -80,7 +80,7 @@ impl Registers {
         name: RegisterName,
         command: Command,
     ) -> BoxStream<'static, Result<Reply, Failure>> {
-        let register = name.register(&self.cluster, None);
+        let register = self.cluster.register_named(&name, None);
         if name.keyspace().owners_run_commands() && !command.is_for_streams() {
             return register.watch_reply(&command).err_into().boxed();
         }

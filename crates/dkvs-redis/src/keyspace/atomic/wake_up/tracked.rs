@@ -64,7 +64,7 @@ impl Registers {
             if !tracking.has_keys_in(db) {
                 tracking.until_added(db).await;
             }
-            let register = RegisterName::of_bundle(db).register(&self.cluster, None);
+            let register = self.cluster.register_named(&RegisterName::of_bundle(db), None);
             let comparer = BundleComparer::default();
             let keys = TrackedKeys { tracking, db, register, comparer, state: None, last_serial: 0 };
             // Boxed, to keep the task of idle bundles small.

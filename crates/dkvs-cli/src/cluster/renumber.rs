@@ -1,0 +1,128 @@
+//! `cluster renumber`: ends the old numbering of the Redis databases, unless something still depends on it.
+
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+
+use dkvs::{Client, Numbering, OldNumbers, ServerName};
+use dkvs_bulk::terminal::{grouped, note};
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::membership::features::NUMBERING_PROTOCOL;
+use dkvs_core::numbering::LOW_NUMBERS;
+use futures::future::{join_all, try_join_all};
+use serde::Serialize;
+use tokio::time::{sleep, timeout};
+
+use super::change::{begun, epoch_or_dry_run};
+use crate::bulk::ask;
+use crate::failure::Failure;
+use crate::output::{Format, Output};
+
+/// How long the command waits for all Redis front ends to follow the new numbering. They look once a second.
+const SPREADING_MAX: Duration = Duration::from_secs(10);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A database whose keys get another number.
+#[derive(Serialize)]
+struct Move {
+    from: u8,
+    to: u8,
+    /// An estimate.
+    keys: u64,
+}
+
+pub(super) async fn run(
+    client: &Client,
+    is_sure: bool,
+    is_dry_run: bool,
+    out: &mut Output<impl Write>,
+) -> Result<(), Failure> {
+    let ring = client.ring();
+    let numbering = ring.features().numbering();
+    if numbering == Numbering::Bundles {
+        let words = "the databases 0 to 31 are bundles already";
+        return out.summary(words, &serde_json::json!({"ok": true, "epoch": ring.epoch(), "moves": []}));
+    }
+    if !ring.features().speaks(NUMBERING_PROTOCOL) {
+        let reason = "upgrade and start all servers first: 'dkvs-client status' shows their releases";
+        return Err(Failure::NotChanged(reason.into()));
+    }
+    let moves = moves(client, numbering).await?;
+    if out.format() != Format::Json {
+        note(&plan(&moves));
+    }
+    check_unused(client).await?;
+    if !is_sure && !is_dry_run {
+        if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+            return Err(Failure::NotChanged("add --yes to renumber the databases".into()));
+        }
+        ask("renumber")?;
+        // The answer may have taken long.
+        check_unused(client).await?;
+    }
+    let epoch = if is_dry_run { None } else { Some(renumber(client, ring.epoch()).await?) };
+    let words = format!("{}: the databases 0 to 31 are bundles", epoch_or_dry_run(epoch));
+    out.summary(&words, &serde_json::json!({"ok": true, "epoch": epoch, "moves": moves}))
+}
+
+/// The databases 0 to 15 that have keys, with their new numbers.
+async fn moves(client: &Client, old: Numbering) -> Result<Vec<Move>, Failure> {
+    let (counts, (ring, statuses)) =
+        tokio::join!(client.driver().register_counts(client.timeout()), client.statuses(client.timeout()));
+    let counts = counts.ok_or_else(|| Failure::NotChanged("the servers still count their keys: try again".into()))?;
+    let copies: u64 = statuses.iter().flatten().map(|status| status.keys).sum();
+    let moved = |from| {
+        let keyspace = old.keyspace(from)?;
+        let keys = match keyspace {
+            Keyspace::Quorum => copies.div_ceil(ring.copies() as u64),
+            Keyspace::Registers(db) | Keyspace::Bundle(db) => *counts.get(usize::from(db))?,
+        };
+        Some(Move { from, to: Numbering::Bundles.number(keyspace)?, keys })
+    };
+    Ok(LOW_NUMBERS.filter_map(moved).filter(|moved| moved.keys > 0).collect())
+}
+
+fn plan(moves: &[Move]) -> String {
+    let mut text = String::from("the databases 0 to 15 become empty bundles, and no key is deleted");
+    for Move { from, to, keys } in moves {
+        text += &format!("\n  the keys of database {from} (about {}) stay in database {to}", grouped(*keys));
+    }
+    text
+}
+
+/// Refuses while a program or a setting would get other keys under its number.
+async fn check_unused(client: &Client) -> Result<(), Failure> {
+    let ring = client.ring();
+    let names = || ring.servers().iter().map(|entry| &entry.name);
+    let reports = try_join_all(names().map(|name| client.old_numbers(name.clone()))).await?;
+    let first = |has: fn(&OldNumbers) -> bool| names().zip(&reports).find(|(_, report)| has(report));
+    if let Some((name, _)) = first(|report| report.are_caches) {
+        return Err(Failure::NotChanged(format!(
+            "evict_from of {name} names a database from 0 to 15: give it the new number, and restart the server"
+        )));
+    }
+    if let Some((name, _)) = first(|report| report.are_used) {
+        return Err(Failure::NotChanged(format!(
+            "a Redis client of {name} has used a database from 0 to 15 in the last minute: give its URL the new \
+             number or stop it, and wait a minute. CLIENT LIST shows the clients"
+        )));
+    }
+    Ok(())
+}
+
+/// Changes the numbering, and waits until a program that starts next finds the new one at each server.
+async fn renumber(client: &Client, epoch: u64) -> Result<u64, Failure> {
+    let epoch = begun(client.renumber(epoch, Numbering::Bundles).await)?;
+    let follow = async |name: &ServerName| {
+        let following = async {
+            while !client.old_numbers(name.clone()).await.is_ok_and(|report| !report.are_offered) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        if timeout(SPREADING_MAX, following).await.is_err() {
+            note(&format!("{name} has not confirmed the new numbers: look at 'dkvs-client status'"));
+        }
+    };
+    join_all(client.ring().servers().iter().map(|entry| follow(&entry.name))).await;
+    Ok(epoch)
+}
