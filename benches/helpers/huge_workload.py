@@ -45,9 +45,7 @@ LONG_COMMANDS = """
     HGETALL hash, HKEYS hash, HVALS hash, HRANDFIELD hash {hundredth}, HRANDFIELD hash -{all} WITHVALUES,
     HSCAN hash 0 MATCH absent COUNT {all}, ZRANGE zset 0 {tenth} WITHSCORES, ZRANGE zset 0 -1,
     ZRANDMEMBER zset {hundredth}, ZUNION 1 zset, ZINTER 2 zset zset, ZINTERCARD 1 zset, ZDIFF 2 zset absent,
-    ZUNIONSTORE zset 1 zset, ZINTERSTORE zset 1 zset, ZDIFFSTORE zset 1 zset, ZRANGESTORE zset zset 0 -1,
-    COPY list copy, RENAME copy renamed, UNLINK renamed, COPY hash copy, RENAMENX copy renamed, DEL renamed,
-    COPY zset copy, DEL copy"""
+    ZUNIONSTORE zset 1 zset, ZINTERSTORE zset 1 zset, ZDIFFSTORE zset 1 zset, ZRANGESTORE zset zset 0 -1"""
 
 # These come after the backup, which so has the full size.
 REMOVALS = """

@@ -24,7 +24,7 @@ async function session(RESP) {
     for (const key of [keys].flat()) found.add(key);
   }
   assert.equal(found.size, 1000);
-  assert.deepEqual(await client.multi().set('m', '1').get('m').del('m').exec(), ['OK', '1', 1]);
+  assert.deepEqual(await client.multi().get('name').strLen('name').exec(), ['Ada', 3]);
   await assert.rejects(client.incr('counter'), /consistent key/);
   assert.equal(await client.del(['name', 'nothing']), 1);
   assert.equal(await client.get('name'), null);

@@ -32,7 +32,7 @@ for protocol in (2, 3):
     assert [client for client in r.client_list() if client["name"] == "me"]
     assert abs(r.time()[0] - time.time()) < 60
     with r.pipeline(transaction=True) as p:
-        assert p.set("p", 1).get("p").delete("p").execute() == [True, "1", 1]
+        assert p.get("name").strlen("name").execute() == ["Ada", 3]
     with r.pipeline(transaction=False) as p:
         for number in range(1000):
             p.set(f"many:{number}", number)

@@ -115,7 +115,6 @@ mod redis {
     mod neighbors_stories;
     mod options_stories;
     mod read_cache_stories;
-    mod renames_stories;
     mod resends_stories;
     mod transactions_stories;
 }

@@ -43,7 +43,6 @@ const OPERATION_MAX: Duration = Duration::from_secs(30);
 #[derive(Clone)]
 pub(crate) struct FrontEnd {
     pub(crate) cluster: Client,
-    pub(crate) backpressure: Backpressure,
     pub(crate) quorum_client: Arc<QuorumClient>,
     pub(crate) reads: Arc<Reads>,
     pub(crate) writes: Arc<Writes>,
@@ -106,18 +105,13 @@ impl FrontEnd {
             BundleSizes::new(config.eviction.clone(), config.db0),
             Arc::new(audience),
         ));
-        let registers = Arc::new(Registers::new(
-            cluster.driver().clone(),
-            backpressure.clone(),
-            transactions,
-            tracking.clone(),
-        ));
+        let registers =
+            Arc::new(Registers::new(cluster.driver().clone(), backpressure, transactions, tracking.clone()));
         let reads = Reads::new(quorum_client.clone(), budget.clone());
         Self {
             writes: Writes::new(quorum_client.clone(), reads.clone(), cluster.value_len_max()),
             edits: Edits::new(quorum_client.clone(), cluster.value_len_max()),
             reads,
-            backpressure,
             quorum_client,
             databases: Databases::new(cluster.clone(), config.db0).into(),
             cluster,

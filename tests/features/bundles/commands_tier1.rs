@@ -41,10 +41,11 @@ async fn each_refusal_for_several_keys_names_the_cure() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = open(&cluster).await;
     let refused = "WATCH a b|RPOPLPUSH a b|BRPOPLPUSH a b 0|MSETNX a 1 b 2|BITOP NOT a b|SORT a STORE b|\
+        RENAME a b|RENAMENX a b|COPY a b|MULTI; SET a 1; SET b 1; EXEC|\
         EVAL \"return redis.call('get','a')\" 0";
     for db in [0, 1] {
         for command in refused.split('|') {
-            let reply = front_end.select(db).await.ask(command).await;
+            let reply = front_end.select(db).await.last(command).await;
             assert!(reply.contains("use database 16"), "{command} in {db}: {reply}");
         }
     }

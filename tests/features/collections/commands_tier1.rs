@@ -21,14 +21,11 @@ async fn commands_on_keys_know_collections_and_refusals_tell_the_reason() {
         ("LMOVE l other LEFT LEFT", "ERR LMOVE takes one key here"),
         ("BRPOPLPUSH l l 0", "ERR BRPOPLPUSH does not work in this database"),
         ("EVAL \"return redis.call('BLPOP', KEYS[1], 0)\" 1 none", "nil"),
-        ("RENAME l h", "OK"),
-        ("COPY h h", "ERR source and destination objects are the same"),
-        ("COPY h h DB 0", "ERR COPY needs a consistent key"),
-        ("COPY h h DB 2", "1"),
+        ("RENAME l h", "ERR RENAME does not work in this database"),
+        ("COPY l h", "ERR COPY does not work in this database"),
         ("SET h v", "OK"),
         ("TYPE h", "string"),
-        ("SELECT 2", "OK"),
-        ("LRANGE h 0 -1", "[a, b]"),
+        ("LRANGE l 0 -1", "[a, b]"),
         ("SADD s a b", "2"),
     ];
     for (command, expected) in table {
@@ -66,13 +63,13 @@ async fn a_collection_of_each_kind_is_read_through_another_front_end() {
 }
 
 #[tokio::test]
-async fn a_collection_above_a_megabyte_takes_scripts_transactions_scans_and_copies() {
+async fn a_collection_above_a_megabyte_takes_scripts_transactions_and_scans() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
     let mut client = front_end.select(1).await;
     let fill = "EVAL \"for i = ARGV[1], ARGV[2] do redis.call('ZADD', KEYS[1], i, string.rep('x', 9000) .. i) end\" 1";
     let pop_some = "EVAL \"local n = 0 for i = 1, 20 do n = n + redis.call('ZREM', KEYS[1], \
-                    redis.call('ZRANDMEMBER', KEYS[1])) end return n\" 1 c";
+                    redis.call('ZRANDMEMBER', KEYS[1])) end return n\" 1 z";
     let table = [
         (&format!("{fill} z 1 150; {fill} z 151 300; ZCARD z")[..], "300"),
         ("ZADD z 0 first 999 last; ZRANK z last", "301"),
@@ -81,13 +78,12 @@ async fn a_collection_above_a_megabyte_takes_scripts_transactions_scans_and_copi
         ("EVAL \"redis.call('ZPOPMIN', KEYS[1]) redis.call('GET', 'other')\" 1 z", "ERR a script may touch…"),
         ("ZUNION 1 z", "ERR the collection is too large to be read as one value…"),
         ("LCS z z", "ERR The specified keys must contain string values"),
-        ("PEXPIREAT z 33177117420000; COPY z b; RENAME b c; PEXPIRETIME c", "33177117420000"),
+        ("PEXPIREAT z 33177117420000; PEXPIRETIME z", "33177117420000"),
         (pop_some, "20"),
-        ("EXISTS b", "0"),
-        ("ZCARD c", "280"),
+        ("ZCARD z", "280"),
     ];
     client.check(&table).await;
-    assert_eq!(client.ask("ZRANGE z 0 -1").await.split(", ").count(), 300);
+    assert_eq!(client.ask("ZRANGE z 0 -1").await.split(", ").count(), 280);
     let mut scanned = 0;
     let mut cursor = "0".to_owned();
     while scanned == 0 || cursor != "0" {
@@ -96,5 +92,5 @@ async fn a_collection_above_a_megabyte_takes_scripts_transactions_scans_and_copi
         cursor = part[1..].split(',').next().unwrap().to_owned();
         scanned += part.split(", ").count() / 2;
     }
-    assert_eq!(scanned, 300);
+    assert_eq!(scanned, 280);
 }

@@ -54,10 +54,8 @@ async fn a_read_of_several_streams_delivers_nothing_if_one_lacks_the_group() {
             "XGROUP CREATE b g 0; XREADGROUP GROUP g c STREAMS a b > >",
             "[[a, [[1-0, [f, v]]]], [b, [[2-0, [f, v]]]]]",
         ),
-        (
-            "MULTI; XREADGROUP GROUP g c BLOCK 0 STREAMS a >; XREAD BLOCK 0 STREAMS a b $ $; EXEC",
-            "[nil, nil]",
-        ),
+        ("MULTI; XREADGROUP GROUP g c BLOCK 0 STREAMS a >; EXEC", "[nil]"),
+        ("MULTI; XREAD BLOCK 0 STREAMS a b $ $; EXEC", "[nil]"),
         ("EVAL \"return redis.call('xread','streams','a',0)\" 1 a", "[[a, [[1-0, [f, v]]]]]"),
     ];
     for db in [1, 16] {

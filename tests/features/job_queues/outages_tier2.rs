@@ -34,7 +34,7 @@ struct Library {
 
 const LIBRARIES: [Library; 10] = [
     Library { name: "Huey", program: "outages.py", modules: &["huey"], db: 1 },
-    Library { name: "Sidekiq", program: "outages.rb", modules: &["sidekiq"], db: 2 },
+    Library { name: "Sidekiq", program: "outages.rb", modules: &["sidekiq"], db: 24 },
     Library { name: "Celery", program: "outages.py", modules: &["celery"], db: 16 },
     Library { name: "RQ", program: "outages.py", modules: &["rq"], db: 17 },
     Library { name: "Dramatiq", program: "outages.py", modules: &["dramatiq"], db: 18 },

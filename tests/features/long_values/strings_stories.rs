@@ -24,11 +24,10 @@ fn redis_clients_and_browsers_see_a_string_and_its_pages_go_with_it() {
         for db in [1, 16] {
             let table = [
                 (&*format!("SELECT {db}"), "+OK"),
-                ("SETRANGE a 1099999 x", ":1100000"),
-                ("EVAL \"return redis.call('APPEND', KEYS[1], 'yz')\" 1 a", ":1100002"),
-                ("COPY a b", ":1"),
-                ("SETBIT a 9 1", ":0"),
-                ("RENAME a c", "+OK"),
+                ("SETRANGE c 1099999 x", ":1100000"),
+                ("EVAL \"return redis.call('APPEND', KEYS[1], 'yz')\" 1 c", ":1100002"),
+                ("SETRANGE b 1099999 xyz", ":1100002"),
+                ("SETBIT c 9 1", ":0"),
                 ("EXPIRE c 9999", ":1"),
                 ("BITCOUNT c", ":15"),
                 ("GETBIT b 9", ":0"),

@@ -171,7 +171,6 @@ async fn the_longest_elements_take_every_way() {
         ("RPUSH l a @; LSET l 0 @; LINSERT l BEFORE @ @", "3"),
         ("LINDEX l 1", "@"),
         ("LMOVE l l LEFT RIGHT", "@"),
-        ("COPY l m; RENAME m n; LREM n 2 @; BLPOP n 0", "[n, @]"),
         ("MULTI; RPOP l; RPUSH l @; EXEC", "[@, 3]"),
         ("HSETNX h f @; HSET h g 1; HGET h f", "@"),
         ("HDEL h g; HSCAN h 0 COUNT 1", "[0, [f, @]]"),
@@ -190,6 +189,7 @@ async fn the_longest_elements_take_every_way() {
     let bundle = &mut front_end.select(16).await;
     check_long(bundle, &long, &everywhere).await;
     let across = [
+        ("COPY l m; RENAME m n; LREM n 2 @; BLPOP n 0", "[n, @]"),
         ("BLMOVE l o LEFT LEFT 0; LPOP o", "@"),
         ("SADD s @; SMOVE s t @; SUNIONSTORE u s t; SMEMBERS u", "[@]"),
     ];
@@ -202,7 +202,7 @@ async fn the_longest_strings_take_every_way() {
     let front_end = RedisFrontEnd::open(&cluster).await;
     let long = "01234567".repeat(STRING_LEN_MAX / 8);
     let table = [
-        ("SET a @; COPY a b; RENAME b c; GET c", "@"),
+        ("SET c @; GET c", "@"),
         ("MULTI; DEL c; APPEND c @; GETDEL c; EXEC", "[1, 67108864, @]"),
         ("EVAL redis.call('SET',KEYS[1],ARGV[1])return#redis.call('GET',KEYS[1]) 1 a @", "67108864"),
         ("DEL a; SETBIT a 536870911 1; BITPOS a 1 -9000000", "536870911"),
@@ -210,4 +210,6 @@ async fn the_longest_strings_take_every_way() {
     for db in [1, 16] {
         check_long(&mut front_end.select(db).await, &long, &table).await;
     }
+    check_long(&mut front_end.select(16).await, &long, &[("SET a @; COPY a b; RENAME b c; GET c", "@")])
+        .await;
 }

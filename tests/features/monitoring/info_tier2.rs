@@ -33,7 +33,8 @@ const ON_STRINGS: &str = "\
     SET s 0|SET e \"\"|SET t v EX 1000|GET s|GET s; GET s; GET s|GET e|GET no|MGET s no no s e|MGET no|EXISTS s no s|\
     EXISTS no|TOUCH s no|STRLEN s|STRLEN no|GETRANGE s 0 9|GETRANGE no 0 9|TTL s|TTL t|TTL no|PTTL no|EXPIRETIME no|\
     TYPE s|TYPE no|GETEX s|GETEX no|OBJECT ENCODING s|OBJECT ENCODING no|MEMORY USAGE s|DEL no|EXPIRE no 9|DBSIZE|\
-    KEYS no*|PING; ECHO a|NOSUCHCOMMAND|GET|MULTI; GET s; GET no; EXEC|MULTI; GET s; DISCARD|PUBLISH news a|\
+    KEYS no*|PING; ECHO a|NOSUCHCOMMAND|GET|MULTI; GET s; TTL s; EXEC|\
+    MULTI; GET no; EXEC|MULTI; GET s; DISCARD|PUBLISH news a|\
     EVAL \"return redis.call('PING')\" 0";
 
 /// Pipelines for registers and bundles.

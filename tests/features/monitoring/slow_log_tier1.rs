@@ -106,7 +106,7 @@ async fn each_command_is_logged_once_whichever_way_it_runs() {
             vec!["SET a 1; GET a; SET b 2; GET b; EVAL return(1) 0; COMMAND COUNT; UNSUBSCRIBE"];
         // The later ones find the key in the cache.
         pipelines.extend(["GET a; GET a"; 20]);
-        pipelines.extend(["MULTI; SET a 1; GET a; PING; EXEC", "MULTI; SET a 1; GET b; EXEC"]);
+        pipelines.extend(["MULTI; GET a; TTL a; PING; EXEC", "MULTI; SET a 1; PING; EXEC"]);
         if db > 0 {
             pipelines.push("RPUSH l 1; BLPOP l 0; XREAD STREAMS s 0; EVAL return(1) 1 a; WATCH a");
         }

@@ -92,8 +92,11 @@ fn an_invalidation_comes_after_the_read_and_before_the_reply_to_the_clients_own_
         for db in [0, 1, 16] {
             let mut redis = tracker(&front_end, db, "").await;
             assert_eq!(talk(&mut redis, "GET a; SET a 1; GET a; DEL a").await, "_ !a +OK 1 !a :1", "{db}");
-            assert_eq!(talk(&mut redis, "GET a; MULTI; SET a 2; SET a 3; EXEC").await, "_ +OK !a *2 +OK +OK");
+            assert_eq!(talk(&mut redis, "GET a; MULTI; SET a 3; UNWATCH; EXEC").await, "_ +OK !a *2 +OK +OK");
             assert_eq!(talk(&mut redis, "GET a; FLUSHDB").await, "3 !a +OK", "{db}");
+            if db == 0 {
+                continue;
+            }
             let read_and_write = talk(&mut redis, "MULTI; GET a; SET a 4; EXEC").await
                 + " "
                 + &news(&mut redis, A_MOMENT / 10).await;

@@ -61,23 +61,6 @@ async fn many_connections_through_several_front_ends_count_exactly() {
 }
 
 #[tokio::test]
-async fn concurrent_renames_lose_no_value_and_only_one_claims_a_key() {
-    let cluster = Cluster::start(Plan::of(3)).await;
-    let front_ends = join_all((0..2).map(|_| RedisFrontEnd::open(&cluster))).await;
-    let (mut one, mut other) = (front_ends[0].select(1).await, front_ends[1].select(1).await);
-    for _ in 0..10 {
-        one.last("DEL mine yours; MSET a 1 b 2 job 3").await;
-        tokio::join!(one.ask("RENAME a b"), other.ask("RENAME b a"));
-        assert_ne!(one.ask("EXISTS a b").await, "0");
-        let mut claims =
-            <[_; 2]>::from(tokio::join!(one.ask("RENAMENX job mine"), other.ask("RENAMENX job yours")));
-        claims.sort();
-        assert_eq!(claims, ["1", "ERR no such key"]);
-        assert_eq!(one.ask("EXISTS job mine yours").await, "1");
-    }
-}
-
-#[tokio::test]
 async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
     let cluster = Cluster::start(Plan::of(3)).await;
     let front_end = RedisFrontEnd::open(&cluster).await;
@@ -88,7 +71,7 @@ async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
         (&*appends, "0123456789"),
         ("MSETNX a 1 b 2", "ERR MSETNX takes one key here…"),
         ("WATCH a b", "ERR WATCH takes one key here…"),
-        ("MULTI; SET a 1; EXEC", "EXECABORT Transaction discarded because of: a WATCH has failed"),
+        ("MULTI; SET a 1; EXEC", "EXECABORT Transaction discarded because of: a WATCH has failed…"),
         ("WATCH a b", "ERR WATCH takes one key here…"),
         ("WATCH a; MULTI; GET a; EXEC", "[nil]"),
         ("SET end 1 PXAT 9223372036854775807; EXPIRETIME end", "9223372036854776"),
@@ -103,7 +86,7 @@ async fn what_cannot_be_one_step_is_refused_and_changes_nothing() {
         ("DELIFEQ lock me", "1"),
         ("SETRANGE a 4096 x; LCS a a", "ERR Insufficient memory…"),
         ("SETRANGE a 67108864 x", "ERR string exceeds maximum allowed size…"),
-        ("SETRANGE a 1048575 x; RENAME a long; STRLEN long", "1048576"),
+        ("SETRANGE long 1048575 x; STRLEN long", "1048576"),
         (&format!("MGET{}", " long".repeat(257)), "ERR the values have more than…"),
         (&format!("MULTI; SETRANGE long 0 x; MGET{}; EXEC", " long".repeat(257)), "EXECABORT…"),
         ("GETRANGE long 0 0", "\0"),
@@ -234,28 +217,59 @@ async fn quorum_keys_count_what_they_refuse() {
         ("SET n 1 EX 10 NX", "ERR SET NX needs…"),
         ("SET n 1 GET NX XX", "ERR syntax error"),
         ("WATCH n", "ERR WATCH needs…"),
-        ("RENAME n m", "ERR RENAME needs…"),
         ("EXISTS n", "0"),
     ];
     front_end.connect().await.check(&table).await;
-    let counts = [("INCR", 2), ("RENAME", 1), ("SET NX", 1), ("WATCH", 1)];
+    let counts = [("INCR", 2), ("SET NX", 1), ("WATCH", 1)];
     assert_eq!(metrics.refusals(), counts.map(|(name, count)| (name.to_owned(), count)));
 }
 
 #[tokio::test]
-async fn no_command_of_a_batch_overtakes_an_earlier_one() {
-    let cluster = Cluster::start(Plan::of(3)).await;
-    let front_ends = [RedisFrontEnd::open(&cluster).await, RedisFrontEnd::open(&cluster).await];
-    for db in [0, 1] {
-        let mut a = front_ends[0].select(db).await;
-        let mut b = front_ends[1].select(db).await;
-        for round in 0..20 {
-            let steps = |own, other| format!("MULTI; SET {own}{round} up; GET {other}{round}; EXEC");
-            let [of_a, of_b] = [steps("a", "b"), steps("b", "a")];
-            let replies = tokio::join!(a.last(&of_a), b.last(&of_b));
-            assert!(replies.0 == "[OK, up]" || replies.1 == "[OK, up]", "database {db}: {replies:?}");
-        }
+async fn a_transaction_is_one_step_or_has_no_effect() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let config = Config { flush: true, ..Config::default() };
+    let metrics = Arc::clone(&config.metrics);
+    let front_end = RedisFrontEnd::open_with(&cluster, patient(), config).await;
+    let refused = [
+        (0, "SET a 1; SET b 1", "these commands cannot be one step"),
+        (0, "SET a 1; EXPIRE a 100", "these commands cannot be one step"),
+        (0, "GET a; GET b", "these commands cannot be one step"),
+        (1, "INCR a; INCR b", "these commands cannot be one step"),
+        (1, "INCR a; DBSIZE", "these commands cannot be one step"),
+        (1, "MSET a 1 b 1; EXPIRE a 100", "these commands cannot be one step"),
+        (1, "INCR a; SELECT 2; INCR a", "a transaction cannot reach several databases"),
+        (16, "INCR a; SELECT 17; INCR a", "a transaction cannot reach several databases"),
+        (16, "FLUSHALL; INCR a", "FLUSHALL cannot be part of a larger step"),
+    ];
+    for (db, commands, reason) in refused {
+        let refusal = format!("EXECABORT Transaction discarded because of: {reason}…");
+        let table = [(&*format!("MULTI; {commands}; EXEC"), &*refusal), ("EXISTS a b", "0")];
+        front_end.select(db).await.check(&table).await;
     }
+    assert_eq!(metrics.refusals(), [("EXEC/several_keys".to_owned(), 9)]);
+
+    let one_step = [
+        ("MULTI; PING; MSET a 1 b 2; ECHO done; EXEC", "[PONG, OK, done]"),
+        ("MULTI; GET a; PTTL a; EXEC", "[1, -1]"),
+        ("MULTI; PING; EXEC", "[PONG]"),
+    ];
+    for db in [0, 1, 16] {
+        front_end.select(db).await.check(&one_step).await;
+    }
+}
+
+#[tokio::test]
+async fn a_refused_watch_aborts_the_next_transaction_only() {
+    let cluster = Cluster::start(Plan::of(1)).await;
+    let front_end = RedisFrontEnd::open(&cluster).await;
+    let aborted = "EXECABORT Transaction discarded because of: a WATCH has failed…";
+    let table = [
+        ("WATCH a; MULTI; SET a 1; EXEC", aborted),
+        ("WATCH a b; MULTI; SET a 1; EXEC", aborted),
+        ("MULTI; GET a; EXEC", "[nil]"),
+        ("WATCH a; UNWATCH; MULTI; SET a 1; EXEC", "[OK]"),
+    ];
+    front_end.select(0).await.check(&table).await;
 }
 
 #[tokio::test]
@@ -275,6 +289,7 @@ async fn every_refusal_of_what_redis_does_is_counted() {
         ("MSETNX a 1 b 2".into(), "MSETNX/several_keys"),
         ("SELECT 0; WATCH a b".into(), "WATCH/several_keys"),
         ("WATCH a; MULTI; SET b 1; EXEC".into(), "EXEC/several_keys"),
+        ("RENAME a b".into(), "RENAME/several_keys"),
         ("FLUSHDB".into(), "FLUSHDB/flush_off"),
         ("SETRANGE a 67108864 x".into(), "SETRANGE/limit"),
         (format!("MULTI; GET a; RPUSH a {huge}; EXEC"), "RPUSH/limit"),

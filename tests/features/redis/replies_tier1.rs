@@ -13,7 +13,7 @@ async fn wait_without_a_time_limit_lasts_until_the_owners_hold_the_write() {
     assert_eq!(client.ask("SET a 1").await, "OK");
     client.send("MULTI\r\nWAIT 2 0\r\nEXEC\r\n").await;
     for expected in ["OK", "QUEUED", "[1]"] {
-        assert_eq!(client.reply().await, expected, "a batch does not wait");
+        assert_eq!(client.reply().await, expected, "a transaction does not wait");
     }
 
     client.send("WAIT 2 0\r\n").await;

@@ -15,13 +15,14 @@ use rand::{RngExt, SeedableRng};
 const COMMANDS: &str = include_str!("../../clients/replies.txt");
 const SCRIPT_COMMANDS: &str = include_str!("../../clients/script_replies.txt");
 const ATOMIC_COMMANDS: &str = include_str!("../../clients/atomic_replies.txt");
+const BUNDLE_COMMANDS: &str = include_str!("../../clients/bundle_replies.txt");
 
 /// Patterns of random commands. `K` stands for a key, `V` for a value, `N` for a small number, `T` for a time.
 const PATTERNS: &str = "GET K|SET K V|SET K V NX|SET K V XX GET|SET K V KEEPTTL|\
     SET K V GET PXAT T|SETNX K V|GETSET K V|\
     GETDEL K|GETEX K PXAT T|GETEX K PERSIST|APPEND K V|STRLEN K|SETRANGE K N V|GETRANGE K N N|INCR K|DECRBY K V|\
     INCRBYFLOAT K V|INCRBYFLOAT K N.N|INCRBYFLOAT K NeN|DEL K K|EXISTS K K|MGET K K|MSET K V K V|PEXPIREAT K T GT|\
-    PEXPIREAT K T LT|PEXPIRETIME K|PERSIST K|RENAME K K|RENAMENX K K|LCS K K IDX";
+    PEXPIREAT K T LT|PEXPIRETIME K|PERSIST K|LCS K K IDX";
 
 /// Requests that break the protocol, and some that only look so.
 const ODD_REQUESTS: [&str; 15] = [
@@ -166,9 +167,14 @@ async fn replies_are_those_of_redis_byte_for_byte() {
     };
     for version in [2, 3] {
         let random = random_commands(version);
-        for (db, commands) in
-            [(0, COMMANDS), (1, COMMANDS), (1, ATOMIC_COMMANDS), (1, SCRIPT_COMMANDS), (1, &random)]
-        {
+        for (db, commands) in [
+            (0, COMMANDS),
+            (1, COMMANDS),
+            (1, ATOMIC_COMMANDS),
+            (1, SCRIPT_COMMANDS),
+            (1, &random),
+            (16, BUNDLE_COMMANDS),
+        ] {
             let mut clients = [RawClient::connect(redis).await, front_end.connect().await];
             for client in &mut clients {
                 client.send(format!("FLUSHALL\r\nSELECT {db}\r\nHELLO {version}\r\n")).await;

@@ -185,18 +185,3 @@ async fn a_pipeline_on_one_key_keeps_its_order_and_shares_its_syncs() {
     }
     assert!(proposed < 300, "600 changes took {proposed} commands");
 }
-
-#[tokio::test]
-async fn neighbors_with_one_key_are_one_step_in_a_batch() {
-    let cluster = Cluster::start(Plan::of(3)).await;
-    let front_ends = join_all((0..3).map(|_| RedisFrontEnd::open(&cluster))).await;
-    let count = async |front_end: &RedisFrontEnd| {
-        let mut client = front_end.select(1).await;
-        for _ in 0..15 {
-            let replies = client.last("MULTI; INCR n; GET n; GET other; EXEC").await;
-            let replies = Vec::from_iter(replies[1..].split(", "));
-            assert_eq!(replies[0], replies[1]);
-        }
-    };
-    join_all(front_ends.iter().map(count)).await;
-}

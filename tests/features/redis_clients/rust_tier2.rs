@@ -23,8 +23,10 @@ async fn redis_rs_works() {
         assert_eq!(connection.del::<_, i32>(&["a", "b", "c"]).await.unwrap(), 2);
 
         let mut pipeline = redis::pipe();
-        pipeline.atomic().set("a", 5).ignore().get("a").exists("b");
+        pipeline.set("a", 5).ignore().get("a").exists("b");
         assert_eq!(pipeline.query_async::<(i32, bool)>(&mut connection).await.unwrap(), (5, false));
+        let refused = pipeline.atomic().query_async::<()>(&mut connection).await.unwrap_err();
+        assert!(refused.to_string().contains("cannot be one step"), "{refused}");
 
         let refused = connection.incr::<_, _, i32>("a", 1).await.unwrap_err();
         assert!(

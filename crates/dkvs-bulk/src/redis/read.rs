@@ -235,7 +235,10 @@ async fn watch_for_pieces(source: &Source, found: &Measured) -> Result<bool, Err
     let reply_len_max = source.budget().await?.reply_len_max;
     match error_in(&source.redis.reply_to(&[b"WATCH", &found.key]).await?) {
         None => Ok(true),
-        Some(_) if found.reply_len() <= reply_len_max => Ok(false),
+        // The source may be DKVS, where a refused `WATCH` aborts the next transaction.
+        Some(_) if found.reply_len() <= reply_len_max => {
+            source.redis.reply_to(&[b"UNWATCH"]).await.map(|_| false)
+        }
         Some(reason) => Err(needs_watch(&source.redis.peer, &found.key, &reason)),
     }
 }

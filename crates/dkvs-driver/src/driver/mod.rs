@@ -389,7 +389,7 @@ impl Driver {
     }
 
     /// How long a server may be silent, out of the `time` of an operation.
-    pub fn silence(&self, time: Duration) -> Duration {
+    pub(crate) fn silence(&self, time: Duration) -> Duration {
         (time / SILENCE_SHARE).min(self.inner.config.silence_max)
     }
 

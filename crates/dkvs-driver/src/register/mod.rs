@@ -275,7 +275,7 @@ fn found(version: Option<u64>) -> String {
 }
 
 /// The error for a reply whose type does not fit its command.
-pub fn unexpected(reply: &Reply) -> Error {
+pub(crate) fn unexpected(reply: &Reply) -> Error {
     if let Reply::Error(error) = reply { Error::Rejected(*error) } else { nonsense() }
 }
 

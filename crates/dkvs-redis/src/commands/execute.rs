@@ -57,8 +57,6 @@ pub(crate) fn begin(
             let plan = merging::admitted(&caller.front_end, spec, plan)?;
             run(caller, keyspace, plan)
         }
-        (Handler::Sequence(_), Keyspace::Quorum) => Err(caller.front_end.refuse(&spec.name.to_uppercase())),
-        (Handler::Sequence(start), Keyspace::Registers(db)) => start(caller, db, arguments),
         (Handler::Reads(planner), Keyspace::Quorum) => run(caller, keyspace, planner(arguments)?),
         (
             Handler::Reads(planner) | Handler::Both(planner, _) | Handler::Atomic(planner),
@@ -176,6 +174,20 @@ pub(crate) fn run_operation(
             Either::Right(async move { registers.run(RegisterName { db, key }, command).await }.boxed())
         }
     }
+}
+
+/// Runs commands on a quorum key in one step. They must all be reads, or else all merge.
+pub(crate) async fn run_on_quorum_key(
+    caller: Caller,
+    key: Bytes,
+    commands: Vec<Command>,
+) -> Result<Vec<OperationReply>, Failure> {
+    if commands.iter().any(|command| command.class() != Class::Read) {
+        return caller.edit(key, commands).await;
+    }
+    let got = caller.get(&key).await?;
+    let mut slot = slot(&got, &caller.front_end.cluster);
+    Ok(commands.iter().map(|command| command.run(&mut slot)).collect())
 }
 
 /// A quorum key as commands see it.

@@ -110,8 +110,6 @@ pub(crate) enum Handler {
     Both(Planner, Start),
     /// Has only a plan. Quorum keys run it if both the plan and its keys [merge](super::merging), and else refuse it.
     Atomic(Planner),
-    /// Changes registers of the given database one after the other, so not atomically. Quorum keys refuse it.
-    Sequence(fn(&Caller, u8, &[Bytes]) -> Result<Running, Failure>),
 }
 
 pub(crate) type Start = fn(&Caller, &[Bytes]) -> Result<Running, Failure>;
@@ -294,7 +292,7 @@ impl Spec {
 
     /// Whether plain quorum keys refuse it. Keys that [merge](super::merging) run some of these commands.
     pub(crate) fn needs_register(&self) -> bool {
-        matches!(self.run, Execution::Watch | Execution::Keys(_, Handler::Atomic(_) | Handler::Sequence(_)))
+        matches!(self.run, Execution::Watch | Execution::Keys(_, Handler::Atomic(_)))
     }
 
     /// Whether it works on the keys of the selected database.

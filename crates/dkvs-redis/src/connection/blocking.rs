@@ -229,7 +229,6 @@ impl Connection {
                 let finish = Box::new(move |replies: &[OperationReply]| reply_to(&read, replies));
                 finished(front_end, finish, std::mem::take(replies)).await
             }
-            (Ok(_), command) if command.is_move() && self.session.caller.is_in_exec => Ok(Reply::Null),
             (Ok(_), _) => Ok(Reply::NullArray),
         }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use dkvs_commands::Support;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
-use dkvs_transaction::failure::Failure;
+use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use tokio::time::Instant;
 
@@ -116,12 +116,13 @@ impl Connection {
         self.answer(Ok(Reply::Status("QUEUED".into()))).await
     }
 
-    /// Rejects a command. Inside `MULTI`, that also makes `EXEC` abort.
+    /// Rejects a command. If it is inside `MULTI` or is a `WATCH`, that also makes `EXEC` abort.
     async fn reject(&mut self, spec: Option<&'static Spec>, failure: Failure) -> Result<(), End> {
         if let Some(spec) = spec {
             self.session.front_end().note_failure(spec.name, &failure);
         }
         let is_exec = spec.is_some_and(|spec| matches!(spec.run, Execution::Exec));
+        let is_watch = spec.is_some_and(|spec| matches!(spec.run, Execution::Watch));
         let failure = match &mut self.queue {
             _ if is_exec => {
                 self.end_multi();
@@ -129,6 +130,11 @@ impl Connection {
             }
             Some(queue) => {
                 queue.is_broken = true;
+                failure
+            }
+            // After an error that Redis has too, such as a missing argument, `EXEC` runs as it does there.
+            None if is_watch && failure.kind() != FailureKind::Invalid => {
+                self.fail_watch();
                 failure
             }
             None => failure,

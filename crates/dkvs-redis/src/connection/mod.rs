@@ -28,8 +28,6 @@ mod blocking;
 
 mod transaction;
 
-mod repeats;
-
 mod multi;
 
 mod watch;
@@ -106,9 +104,6 @@ pub(crate) struct Connection {
     has_sent_much: bool,
     /// Whether a write command has succeeded in the current pipeline.
     has_written: bool,
-    /// Whether a command has failed because of an outage. A non-atomic `EXEC` resets this when it begins, and skips its
-    /// remaining commands once it is set.
-    has_met_outage: bool,
     presence: Presence,
     newcomer: Newcomer,
     stop: CancellationToken,
@@ -153,7 +148,6 @@ impl Connection {
             value_len: VALUE_LEN_FIRST,
             has_sent_much: false,
             has_written: false,
-            has_met_outage: false,
             presence: Presence::default(),
             newcomer: Newcomer::default(),
         }

@@ -12,11 +12,10 @@ use super::{Connection, End};
 use crate::commands::spec::Answer;
 
 impl Connection {
-    /// Records an outage, and closes the connection if that should replace the error reply.
+    /// Closes the connection if that should replace the error reply of an outage.
     pub(super) async fn end_if_down(&mut self, answer: &Answer) -> Result<(), End> {
         let Err(failure) = answer else { return Ok(()) };
         let is_outage = matches!(failure.kind(), FailureKind::Unavailable | FailureKind::Unknown);
-        self.has_met_outage |= is_outage;
         // Libraries resend the whole pipeline after a closed connection, so closing is safe only if none of its writes
         // has succeeded.
         if is_outage

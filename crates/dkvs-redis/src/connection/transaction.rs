@@ -1,15 +1,15 @@
-//! `EXEC`: runs the commands that `MULTI` has queued.
+//! `EXEC`: runs the commands that `MULTI` has queued as one step, or refuses them all.
 //!
-//! If all queued commands that touch a key touch the same register, they run as one transaction on it. Otherwise they
-//! are a *batch* of separate steps, which others may see half done. A batch cannot honor a `WATCH`, so it is refused if
-//! a key is watched. In a batch, neighbors with the same register, or the same key that merges, are still one step.
-//! Each step waits for the one before, except in a [long series](super::repeats) of the same command on different keys.
-//! All keys of a bundle are one register. Commands without a key, such as `PUBLISH`, run after the transaction.
+//! | the commands with keys | run as |
+//! |---|---|
+//! | share a register or a bundle | one transaction, which also checks a `WATCH` |
+//! | share a key that merges | one edit |
+//! | only read, and share a quorum key | one get |
+//! | are only one, or none | they would without `MULTI` |
 //!
-//! A command that exceeds a [limit](Failure::is_limit) of DKVS discards the whole transaction. It discards a batch only
-//! if the arguments show the excess before anything runs.
+//! Commands without a key, such as `PUBLISH`, run after the step. A command that exceeds a [limit](Failure::is_limit)
+//! of DKVS discards the whole transaction.
 
-use std::collections::VecDeque;
 use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +17,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Class, Command};
 use dkvs_proto::message::edit::COMMANDS_MAX;
+use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::jobs::{Done, Job, Procedure, Watched};
 use dkvs_transaction::keyspace::{Keyspace, RegisterName};
+use dkvs_transaction::reply_budget::Charged;
 use tokio::time::Instant;
 
 use super::activity::LONG_REPLY_LEN;
 use super::pacing::pace_commands;
-use super::repeats::{SingleKeyCommand, concurrent_len};
 use super::{Connection, End};
+use crate::commands::execute::run_on_quorum_key;
 use crate::commands::handlers::pubsub;
 use crate::commands::handlers::scripting::load_script;
 use crate::commands::job::{RegisterJob, reply_of};
@@ -38,29 +40,32 @@ use crate::session::Watch;
 use crate::slow_log::ranking::Blame;
 use crate::tracking::TrackedCommand;
 
-/// A batch sends the replies that are ready at this interval. Otherwise the client of a long batch would time out, and
-/// might send it again.
-const BATCH_SILENCE_MAX: Duration = Duration::from_millis(100);
+const WATCH_FAILED: Failure =
+    Failure::fixed("ERR a WATCH has failed: do what its error says, and begin again with WATCH");
 
-/// The error for the rest of a batch after an outage. Those commands would overtake the failed one, and each would wait
-/// for its own timeout.
-const AFTER_OUTAGE: Failure = Failure::of(
-    FailureKind::Unavailable,
-    "TRYAGAIN nothing was done, because an earlier command of the transaction has found its servers away or overloaded",
+const SEVERAL_DATABASES: Failure = Failure::of(
+    FailureKind::Refused(RefusalReason::SeveralKeys),
+    "ERR a transaction cannot reach several databases: keep all its keys in the same one",
 );
 
 /// How `EXEC` runs a queued command.
 enum ExecPart {
     /// The command works on one register.
     Job(RegisterJob),
-    /// The command works on this key that merges.
-    Edit(Bytes, Command, Finish),
+    /// The command is one operation on this quorum key.
+    Quorum(Bytes, Command, Finish),
     /// The command's arguments are invalid.
     Wrong(Failure),
-    /// The command touches no key, and runs after the transaction.
+    /// The command touches no key, and runs after the step.
     Keyless,
-    /// The command cannot be part of a transaction.
+    /// The command cannot share a step with another one.
     Alone,
+}
+
+/// What a step runs on.
+enum Target {
+    Register(RegisterName, Option<Watched>),
+    QuorumKey(Bytes),
 }
 
 /// Where a command of a transaction gets its reply.
@@ -76,50 +81,29 @@ impl ExecPart {
     }
 }
 
+/// Classifies a command on quorum keys.
+fn quorum_part(spec: &Spec, arguments: &[Bytes]) -> ExecPart {
+    match spec.planner().map(|planner| planner(arguments)) {
+        Some(Ok(Plan { operations, finish })) => match operations.into_inner() {
+            Ok([KeyOperation { key, command, count: 1 }]) => ExecPart::Quorum(key, command, finish),
+            Ok(_) | Err(_) => ExecPart::Alone,
+        },
+        // Parsing checks the size limits of registers. Those do not apply to quorum keys, so only other errors are
+        // final.
+        Some(Err(failure)) if !failure.is_limit() => ExecPart::Wrong(failure),
+        Some(Err(_)) | None => ExecPart::Alone,
+    }
+}
+
+/// The commands that touch keys.
+fn with_keys(parts: &[(ExecPart, Queued)]) -> impl Iterator<Item = &(ExecPart, Queued)> {
+    parts.iter().filter(|(part, _)| !matches!(part, ExecPart::Wrong(_) | ExecPart::Keyless))
+}
+
 /// The register, if the watched one and those of all commands are the same.
-fn only_register(
-    watched: Option<RegisterName>,
-    parts: &VecDeque<(ExecPart, Queued)>,
-) -> Option<RegisterName> {
-    let name = watched.or_else(|| parts.iter().find_map(|(part, _)| part.name().cloned()))?;
-    let fits = |part: &ExecPart| {
-        !matches!(part, ExecPart::Alone | ExecPart::Edit(..)) && part.name().is_none_or(|own| *own == name)
-    };
-    if parts.iter().all(|(part, _)| fits(part)) { Some(name) } else { None }
-}
-
-/// The key, if several commands at the front share a key that merges, and at least one of them changes it.
-fn shared_edit(parts: &VecDeque<(ExecPart, Queued)>) -> Option<Bytes> {
-    let (ExecPart::Edit(key, ..), _) = parts.front()? else { return None };
-    let is_change = commands_on(key, parts).any(|command| command.class() != Class::Read);
-    if is_change && commands_on(key, parts).count() > 1 { Some(key.clone()) } else { None }
-}
-
-/// The commands at the front that have this key, as far as they fit an edit.
-fn commands_on<'a>(
-    key: &'a Bytes,
-    parts: &'a VecDeque<(ExecPart, Queued)>,
-) -> impl Iterator<Item = &'a Command> {
-    parts.iter().take(COMMANDS_MAX).map_while(move |(part, _)| {
-        let ExecPart::Edit(own, command, _) = part else { return None };
-        if own == key { Some(command) } else { None }
-    })
-}
-
-/// Describes a command for the search for [repeated commands](super::repeats). `None` unless it has exactly one key.
-fn single_key_command((part, queued): &(ExecPart, Queued)) -> Option<SingleKeyCommand<'_>> {
-    let Queued { spec, arguments, .. } = queued;
-    let key = match part {
-        ExecPart::Job(job) => &job.register.key,
-        ExecPart::Edit(key, ..) => key,
-        ExecPart::Alone => {
-            let mut keys = spec.keys.of(arguments);
-            keys.next().filter(|_| keys.next().is_none())?
-        }
-        ExecPart::Wrong(_) | ExecPart::Keyless => return None,
-    };
-    let script = if matches!(spec.run, Execution::Script) { Some(&arguments[1][..]) } else { None };
-    Some(SingleKeyCommand { name: spec.name, script, key })
+fn only_register(watched: Option<&RegisterName>, parts: &[(ExecPart, Queued)]) -> Option<RegisterName> {
+    let name = watched.or_else(|| parts.iter().find_map(|(part, _)| part.name()))?;
+    with_keys(parts).all(|(part, _)| part.name() == Some(name)).then(|| name.clone())
 }
 
 /// Splits the parts into the jobs to run, and the source of each command's reply.
@@ -132,8 +116,12 @@ async fn take_jobs(parts: Vec<(ExecPart, Queued)>) -> (Vec<Job>, Vec<(ReplySourc
                 jobs.push(job);
                 ReplySource::Job(finish)
             }
+            ExecPart::Quorum(key, command, finish) => {
+                jobs.push(Job::Command { key, command, count: 1 });
+                ReplySource::Job(Some(finish))
+            }
             ExecPart::Wrong(failure) => ReplySource::Wrong(failure),
-            ExecPart::Keyless | ExecPart::Alone | ExecPart::Edit(..) => ReplySource::RunAfterwards,
+            ExecPart::Keyless | ExecPart::Alone => ReplySource::RunAfterwards,
         };
         sources.push((source, queued));
         pace_commands(sources.len()).await;
@@ -186,12 +174,10 @@ impl Connection {
         let (name, watched) = match watch.map(|watch| *watch) {
             None => (None, None),
             Some(Watch::Register(name, watched)) => (Some(name), Some(watched)),
-            Some(Watch::Failed { .. }) => {
-                return self.answer(Err(Failure::other("a WATCH has failed").aborting())).await;
-            }
+            Some(Watch::Failed { .. }) => return self.answer(Err(WATCH_FAILED.aborting())).await,
         };
         self.flush_pipeline().await?;
-        let mut parts = VecDeque::with_capacity(queue.commands.len());
+        let mut parts = Vec::with_capacity(queue.commands.len());
         for queued in queue.commands {
             let part = self.part(&queued).await;
             if let ExecPart::Wrong(failure) = &part
@@ -199,24 +185,26 @@ impl Connection {
             {
                 return self.answer_to(queued.spec.name, Err(failure.aborting())).await;
             }
-            parts.push_back((part, queued));
+            parts.push((part, queued));
             pace_commands(parts.len()).await;
         }
-        match only_register(name, &parts) {
-            // A single command on a register needs no transaction to be atomic. So it falls through to the last arm,
-            // which saves a round trip.
-            Some(name) if watched.is_some() || parts.len() > 1 || !name.keyspace().owners_run_commands() => {
-                self.transact(name, parts.into(), watched, true).await
-            }
-            None if matches!(watched, Some(Watched::Revisions(_))) => {
-                self.answer_to("exec", Err(Failure::ACROSS_DATABASES.aborting())).await
-            }
-            None if watched.is_some() => {
-                let reason = Failure::several_keys("after WATCH all commands must have the watched key");
-                self.answer_to("exec", Err(reason.aborting())).await
-            }
-            None | Some(_) => self.batch(parts).await,
+        // A single command on a register needs no transaction to be atomic, and saves a round trip without one.
+        if let Some(name) = only_register(name.as_ref(), &parts)
+            && (watched.is_some() || parts.len() > 1 || !name.keyspace().owners_run_commands())
+        {
+            return self.transact(Target::Register(name, watched), parts).await;
         }
+        if watched.is_none() {
+            if with_keys(&parts).count() <= 1 {
+                return self.run_in_order(parts).await;
+            }
+            if let Some(key) = self.only_quorum_key(&parts) {
+                return self.transact(Target::QuorumKey(key), parts).await;
+            }
+        }
+        let commands = with_keys(&parts).map(|(_, queued)| queued).collect();
+        let refusal = self.refusal(name.as_ref(), commands).await;
+        self.answer_to("exec", Err(refusal.aborting())).await
     }
 
     async fn part(&mut self, Queued { spec, db, arguments }: &Queued) -> ExecPart {
@@ -245,7 +233,7 @@ impl Connection {
             return if spec.operation().is_some() { ExecPart::Alone } else { ExecPart::Keyless };
         }
         let keyspace = match self.keyspace(*db).await {
-            Ok(Keyspace::Quorum) => return self.quorum_part(spec, arguments),
+            Ok(Keyspace::Quorum) => return quorum_part(spec, arguments),
             Ok(keyspace) => keyspace,
             Err(_) => return ExecPart::Alone,
         };
@@ -264,125 +252,94 @@ impl Connection {
         }
     }
 
-    /// Classifies a command on quorum keys. Only keys that merge can run several commands in one step.
-    fn quorum_part(&self, spec: &Spec, arguments: &[Bytes]) -> ExecPart {
-        match spec.planner().map(|planner| planner(arguments)) {
-            Some(Ok(Plan { operations, finish })) => match operations.into_inner() {
-                Ok([KeyOperation { key, command, count: 1 }])
-                    if command.merges() && self.session.front_end().merges(&key) =>
-                {
-                    ExecPart::Edit(key, command, finish)
-                }
-                Ok(_) | Err(_) => ExecPart::Alone,
-            },
-            // Parsing checks the size limits of registers. Those do not apply to quorum keys, so only other errors are
-            // final.
-            Some(Err(failure)) if !failure.is_limit() => ExecPart::Wrong(failure),
-            Some(Err(_)) | None => ExecPart::Alone,
+    /// The key, if all commands have the same quorum key, and fit one get or one edit.
+    fn only_quorum_key(&self, parts: &[(ExecPart, Queued)]) -> Option<Bytes> {
+        let (ExecPart::Quorum(key, ..), _) = with_keys(parts).next()? else { return None };
+        let mut commands = Vec::new();
+        for (part, _) in with_keys(parts) {
+            let ExecPart::Quorum(own, command, _) = part else { return None };
+            if own != key {
+                return None;
+            }
+            commands.push(command);
         }
+        let is_get = commands.iter().all(|command| command.class() == Class::Read);
+        let is_edit = commands.len() <= COMMANDS_MAX
+            && commands.iter().all(|command| command.merges())
+            && self.session.front_end().merges(key);
+        (is_get || is_edit).then(|| key.clone())
     }
 
-    /// Runs the commands in order: each begins when the one before has taken effect, unless both belong to a long
-    /// series.
-    async fn batch(&mut self, mut parts: VecDeque<(ExecPart, Queued)>) -> Result<(), End> {
-        // Replies are sent while later commands still run. So all keys that the batch writes are invalidated in the
-        // clients' caches before it begins.
+    /// Says why the commands cannot be one step, and what to do.
+    async fn refusal(&mut self, watched: Option<&RegisterName>, commands: Vec<&Queued>) -> Failure {
+        let mut shared = watched.map(RegisterName::keyspace);
+        for Queued { spec, db, .. } in commands {
+            if !spec.uses_database() && !matches!(spec.run, Execution::Script) {
+                let name = spec.name.to_uppercase();
+                let text = format!("{name} cannot be part of a larger step: send it outside MULTI");
+                return Failure::refused(RefusalReason::SeveralKeys, text);
+            }
+            match self.keyspace(*db).await {
+                Ok(keyspace) if *shared.get_or_insert(keyspace) == keyspace => {}
+                Ok(_) => return SEVERAL_DATABASES,
+                Err(failure) => return failure,
+            }
+        }
+        Failure::several_keys(match watched {
+            Some(_) => "after WATCH all commands must have the watched key",
+            None => "these commands cannot be one step in this database",
+        })
+    }
+
+    /// Runs commands of which at most one has keys.
+    async fn run_in_order(&mut self, parts: Vec<(ExecPart, Queued)>) -> Result<(), End> {
+        // No invalidation can be sent within the array of replies, so the written keys are invalidated before it.
         self.track_step(parts.iter().map(|(_, queued)| queued), None);
         self.deliver_before_step().await?;
         self.begin_replies(parts.len());
-        self.has_met_outage = false;
-        let mut sent_at = Instant::now();
-        // The number of commands at the front that need not wait for each other.
-        let mut concurrent_left = 0;
-        for index in 0.. {
+        for (index, (part, queued)) in parts.into_iter().enumerate() {
             pace_commands(index).await;
-            if sent_at.elapsed() >= BATCH_SILENCE_MAX {
-                // The batch continues even if its client has disconnected.
-                let _ = self.write().await;
-                sent_at = Instant::now();
-            }
-            if self.has_met_outage
-                && parts.front().is_some_and(|(part, _)| !matches!(part, ExecPart::Keyless))
-            {
-                parts.pop_front();
-                self.answer(Err(AFTER_OUTAGE)).await?;
-                continue;
-            }
-            if let Some(key) = shared_edit(&parts) {
-                self.edit(key, &mut parts).await?;
-                continue;
-            }
-            if concurrent_left == 0 {
-                concurrent_left = concurrent_len(parts.iter().map(single_key_command));
-            }
-            concurrent_left -= 1;
-            let Some((part, queued)) = parts.pop_front() else { break };
-            let neighbors = parts
-                .iter()
-                .take_while(|(next, _)| next.name().is_some() && next.name() == part.name())
-                .count();
-            match part.name().cloned() {
-                Some(name) if neighbors > 0 => {
-                    self.flush_pipeline().await?;
-                    let step = iter::once((part, queued)).chain(parts.drain(..neighbors)).collect();
-                    self.transact(name, step, None, false).await?;
-                }
-                None | Some(_) => {
-                    self.execute_queued(queued).await?;
-                    // A pipeline would let commands on other keys overtake this one.
-                    if concurrent_left == 0 && !matches!(part, ExecPart::Keyless) {
-                        self.flush_pipeline().await?;
-                    }
-                }
+            if let ExecPart::Wrong(failure) = part {
+                let answer = Err(failure);
+                self.count_answer(queued.spec, &queued.arguments, &answer, Duration::ZERO);
+                self.answer_to(queued.spec.name, answer).await?;
+            } else {
+                self.execute_queued(queued).await?;
             }
         }
         self.flush_pipeline().await
     }
 
-    /// Runs the commands at the front that have this key as one edit.
-    async fn edit(&mut self, key: Bytes, parts: &mut VecDeque<(ExecPart, Queued)>) -> Result<(), End> {
-        self.flush_pipeline().await?;
-        let begun = Instant::now();
-        let mut commands = Vec::new();
-        let mut finishes = Vec::new();
-        let len = commands_on(&key, parts).count();
-        let ranked = (0..len).max_by_key(|&index| len_of(&parts[index].1));
-        for (part, queued) in parts.drain(..len) {
-            if let ExecPart::Edit(_, command, finish) = part {
-                commands.push(command);
-                finishes.push((finish, queued));
+    /// Runs the jobs in one step. There are no results if a watched key has changed.
+    async fn run_step(
+        &mut self,
+        target: Target,
+        jobs: Vec<Job>,
+    ) -> Result<Charged<Option<Vec<Done>>>, Failure> {
+        match target {
+            Target::Register(name, watched) => {
+                self.session.caller.note_register_change();
+                let transactions = self.session.front_end().registers.transactions.clone();
+                let tracked = self.session.caller.tracked.clone().map(TrackedCommand::boxed);
+                self.attend(transactions.transact(name, jobs, watched, tracked)).await
+            }
+            Target::QuorumKey(key) => {
+                let command = |job| if let Job::Command { command, .. } = job { Some(command) } else { None };
+                let commands = jobs.into_iter().filter_map(command).collect();
+                let replies =
+                    self.attend(run_on_quorum_key(self.session.caller.clone(), key, commands)).await?;
+                Ok((Some(replies.into_iter().map(Done::Command).collect()), None))
             }
         }
-        let replies = self.attend(self.session.caller.edit(key, commands)).await;
-        self.track_step(finishes.iter().map(|(_, queued)| queued), self.session.caller.tracked.as_ref());
-        let took = begun.elapsed();
-        for (index, (finish, Queued { spec, arguments, .. })) in finishes.into_iter().enumerate() {
-            let blame = if Some(index) == ranked { Blame::Unknown } else { Blame::Companion };
-            self.blame_if_slow(spec, &arguments, took, blame);
-            let answer =
-                replies.as_ref().map_err(Failure::clone).and_then(|replies| finish(&replies[index..=index]));
-            self.count_answer(spec, &arguments, &answer, begun.elapsed());
-            self.answer_to(spec.name, answer).await?;
-        }
-        Ok(())
     }
 
-    /// Runs the jobs among `parts` in one step. `is_whole` means that `parts` are all commands of the `EXEC`.
-    async fn transact(
-        &mut self,
-        name: RegisterName,
-        parts: Vec<(ExecPart, Queued)>,
-        watched: Option<Watched>,
-        is_whole: bool,
-    ) -> Result<(), End> {
+    /// Runs the commands with keys in one step, and then the others.
+    async fn transact(&mut self, target: Target, parts: Vec<(ExecPart, Queued)>) -> Result<(), End> {
         let front_end = self.session.caller.front_end.clone();
         let begun = Instant::now();
         let scripts = scripts_in(&parts);
         let (jobs, parts) = take_jobs(parts).await;
-        self.session.caller.note_register_change();
-        let tracked = self.session.caller.tracked.clone().map(TrackedCommand::boxed);
-        let transacted =
-            self.attend(front_end.registers.transactions.transact(name, jobs, watched, tracked)).await;
+        let transacted = self.run_step(target, jobs).await;
         self.track_step(parts.iter().map(|(_, queued)| queued), self.session.caller.tracked.as_ref());
         self.deliver_before_step().await?;
         // The commands run as one step, so each is charged the time of the whole step.
@@ -399,23 +356,16 @@ impl Connection {
             Ok((None, _)) => return self.answer(Ok(Reply::NullArray)).await,
             Err(failure) => {
                 front_end.note_failure("exec", &failure);
-                let answer = Err(if is_whole && failure.is_limit() { failure.aborting() } else { failure });
-                let replies_len = if is_whole { 1 } else { parts.len() };
+                let answer = Err(if failure.is_limit() { failure.aborting() } else { failure });
                 for (index, (_, queued)) in parts.into_iter().enumerate() {
                     self.count_answer(queued.spec, &queued.arguments, &answer, begun.elapsed());
                     self.blame_if_slow(queued.spec, &queued.arguments, took, blame_at(index));
                     pace_commands(index).await;
                 }
-                for index in 0..replies_len {
-                    pace_commands(index).await;
-                    self.answer(answer.clone()).await?;
-                }
-                return Ok(());
+                return self.answer(answer).await;
             }
         };
-        if is_whole {
-            self.begin_replies(parts.len());
-        }
+        self.begin_replies(parts.len());
         let mut results = results.into_iter();
         for (index, (source, queued)) in parts.into_iter().enumerate() {
             pace_commands(index).await;

@@ -21,16 +21,14 @@ type WatchedRegister = (RegisterName, Watched);
 impl Connection {
     /// `WATCH key [key …]`
     pub(super) async fn watch(&mut self, keys: &[Bytes]) -> Answer {
-        let is_one_key = keys.iter().all(|key| *key == keys[0]);
-        let keyspace = match self.keyspace(self.session.caller.db).await {
-            Ok(Keyspace::Quorum) if is_one_key => return Err(self.session.front_end().refuse("WATCH")),
-            Ok(Keyspace::Quorum) => return Err(several_keys()),
-            keyspace => keyspace,
-        };
         // A client may send `EXEC` before it reads an error from here, so the watch is marked as failed until it
         // succeeds.
-        let before = self.session.watch.replace(Box::new(Watch::Failed { is_error_sent: false }));
-        let keyspace = keyspace?;
+        let before = self.fail_watch();
+        let keyspace = match self.keyspace(self.session.caller.db).await? {
+            Keyspace::Quorum if keys.iter().any(|key| *key != keys[0]) => return Err(several_keys()),
+            Keyspace::Quorum => return Err(self.session.front_end().refuse("WATCH")),
+            keyspace @ (Keyspace::Registers(_) | Keyspace::Bundle(_)) => keyspace,
+        };
         let earlier = watched_so_far(before.map(|watch| *watch))?;
         let (name, watched) = match keyspace.shared_register() {
             Some(bundle) => self.watch_in_bundle(bundle, keys, earlier).await?,
@@ -38,6 +36,11 @@ impl Connection {
         };
         self.session.watch = Some(Box::new(Watch::Register(name, watched)));
         Ok(Reply::OK)
+    }
+
+    /// Makes the next `EXEC` abort. Returns what was watched before.
+    pub(super) fn fail_watch(&mut self) -> Option<Box<Watch>> {
+        self.session.watch.replace(Box::new(Watch::Failed { is_error_sent: false }))
     }
 
     /// Notes the version of the only key.

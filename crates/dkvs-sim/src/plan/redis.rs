@@ -69,8 +69,6 @@ pub enum Form {
     Multi,
     /// `WATCH`, a read, and `MULTI`. Only appends have this form; other requests become plain.
     Watch,
-    /// `COPY` to a key of its own, and a read of that. Only reads have this form.
-    Copy,
 }
 
 /// The type that holds the tokens of a journal.
@@ -193,7 +191,7 @@ impl RedisPlan {
             ..PageLimits::default()
         };
         let mut forms = vec![Form::Plain];
-        for form in [Form::Plain, Form::Script, Form::Multi, Form::Copy] {
+        for form in [Form::Plain, Form::Script, Form::Multi] {
             forms.extend(std::iter::repeat_n(form, *pick(&[0, 1, 2], random)));
         }
         let redis = Self {
@@ -275,8 +273,7 @@ impl RedisPlan {
     pub(super) fn with_stream(self, plan: &Plan) -> Self {
         let random = &mut seed::random(plan.seed, "stream", 0);
         let bundle = random.random_bool(0.5).then(|| random.random_range(BUNDLES));
-        let mut redis = self.with_collections(plan);
-        redis.forms.retain(|form| *form != Form::Copy);
+        let redis = self.with_collections(plan);
         Self {
             keys: vec![(Name { db: bundle.unwrap_or(DB), ..name(0) }, KeyUse::Stream)],
             bundle: bundle.map(Name::of_bundle),

@@ -57,7 +57,7 @@ pub(super) fn commands(request: Request, form: Form) -> Vec<Words> {
         Step::MoveElement(Route { from, to }) => match form {
             Form::Script | Form::TimedScript => eval(MOVE, words(&format!("list:{from} list:{to}"))),
             Form::Blocking => plain(format!("BLMOVE list:{from} list:{to} LEFT RIGHT 0.2")),
-            Form::Plain | Form::Multi | Form::Watch | Form::Copy => {
+            Form::Plain | Form::Multi | Form::Watch => {
                 plain(format!("LMOVE list:{from} list:{to} LEFT RIGHT"))
             }
         },

@@ -54,11 +54,6 @@ impl Order {
             (Form::Plain, _) => vec![on_key(name, arguments)],
             (Form::Blocking, _) => vec![on_key("BLPOP", vec!["0.2".into()])],
             (Form::Multi, _) => multi(vec![on_key(name, arguments), on_key(probe, probe_arguments)]),
-            (Form::Copy, _) => {
-                let copy = format!("copy-{}", self.token);
-                let read = [vec![name.to_owned(), copy.clone()], arguments].concat();
-                vec![on_key("COPY", vec![copy.clone()]), read, vec!["DEL".into(), copy]]
-            }
             (Form::Watch, None) => vec![on_key("WATCH", vec![]), on_key(name, arguments)],
             (Form::Watch, Some(before)) => {
                 let after = before.iter().map(|token| text(*token)).chain(arguments).collect();
@@ -136,9 +131,6 @@ impl Order {
 
     /// The outcome that the replies to [`commands`](Self::commands) stand for.
     pub(super) fn outcome(&self, replies: &[Reply]) -> Outcome {
-        if self.form == Form::Copy {
-            return self.outcome_of_copy(replies);
-        }
         let is_error = |reply: &&Reply| matches!(reply, Reply::Error(_));
         // A read after a failed `WATCH` is of no use.
         let failed_watch = replies.first().filter(|_| self.form == Form::Watch).filter(is_error);
@@ -157,17 +149,6 @@ impl Order {
         }
         let answer = self.answer(reply).filter(|_| !replies.iter().any(|reply| is_error(&reply)));
         answer.map_or_else(|| Outcome::Malformed(format!("{replies:?}")), Outcome::Done)
-    }
-
-    /// The checkers do not know which faults excuse the copy's own key. So only a copy that can be read counts.
-    fn outcome_of_copy(&self, replies: &[Reply]) -> Outcome {
-        match replies {
-            [_, Reply::Array(elements), _] if elements.is_empty() => Outcome::Aborted,
-            [Reply::Integer(1), read @ (Reply::Array(_) | Reply::Bulk(_)), _] => self
-                .main_answer(read)
-                .map_or_else(|| Outcome::Malformed(format!("{replies:?}")), Outcome::Done),
-            _ => Outcome::Aborted,
-        }
     }
 
     fn answer(&self, reply: &Reply) -> Option<Answer> {

@@ -29,7 +29,7 @@ pub(super) fn commands(key: &str, request: Request, form: Form) -> Vec<Words> {
             vec![[vec!["EVAL".into(), RUN.into(), "1".into(), key.into()], command].concat()]
         }
         Form::Multi => vec![words("MULTI"), command, words("EXEC")],
-        Form::Plain | Form::Blocking | Form::Watch | Form::Copy => vec![command],
+        Form::Plain | Form::Blocking | Form::Watch => vec![command],
     }
 }
 

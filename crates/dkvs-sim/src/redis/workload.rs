@@ -203,8 +203,7 @@ impl Worker {
             (Form::Plain, Request::Pop) if self.shared.plan.watches => Form::Blocking,
             // Only a script can give the next score, and the reply to `HSET` tells no place.
             (_, Request::Append(_)) if plan.shape == Shape::SortedSet => Form::Script,
-            (Form::Plain | Form::Copy, Request::Append(_)) if plan.shape == Shape::Hash => Form::Multi,
-            (Form::Copy, _) if request != Request::Read => Form::Plain,
+            (Form::Plain, Request::Append(_)) if plan.shape == Shape::Hash => Form::Multi,
             (form, _) => form,
         };
         Order { name, kind, request, form, watched: None, shape: plan.shape, token }

@@ -25,7 +25,7 @@ pub(crate) async fn on_key(redis: &mut DuplexStream, key: usize, commands: &str)
 fn commands_that_need_agreement_stay_refused_with_their_cure() -> Result<()> {
     let refused = "SET 1 NX; SET 1 XX; SET 1 GET; SET 1 KEEPTTL; SETNX 1; HSETNX a 1; GETSET 1; GETDEL; APPEND a; \
         ZADD NX 1 a; ZADD GT 1 a; ZADD INCR 1 a; ZINCRBY 1 a; INCRBYFLOAT 1; HINCRBYFLOAT a 1; LPUSH a; SPOP; ZPOPMIN; \
-        BZPOPMIN 1; WATCH; RENAME merge:1; MSETNX 1; SETBIT 1 1";
+        BZPOPMIN 1; WATCH; MSETNX 1; SETBIT 1 1";
     run(3, async |fleet| {
         let mut redis = fleet.connect(0);
         for command in refused.split("; ") {

@@ -6,7 +6,7 @@ use anyhow::Result;
 use dkvs_sim::fleet::{Fleet, run};
 use dkvs_testkit::network::Link;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::fleet::ask;
 
@@ -161,69 +161,6 @@ fn a_script_that_replies_with_a_status_does_not_wait_for_its_register() -> Resul
         let reply = timeout(3 * SECOND, ask(redis, "EVAL \"return redis.call('SET', KEYS[1], 2)\" 1 page"));
         let reply = reply.await??;
         assert!(reply.starts_with("-UNKNOWN"), "{reply}");
-        Ok(())
-    })
-}
-
-#[test]
-fn a_batch_stops_at_the_first_command_that_meets_an_outage() -> Result<()> {
-    run(3, async |fleet| {
-        let redis = &mut writer(fleet, 1).await?;
-        link(fleet, Link::Cut);
-        let sets: String = (0..10).map(|key| format!("SET a{key} 1; INCR b{key}; ")).collect();
-        let replies = until_closed(redis, &format!("MULTI; {sets}ECHO a; EXEC; QUIT")).await?;
-        assert!(replies.ends_with(&format!("{} $1 a +OK", " -TRYAGAIN".repeat(19))), "{replies}");
-        Ok(())
-    })
-}
-
-#[test]
-fn a_long_batch_is_never_silent_for_long() -> Result<()> {
-    run(3, async |fleet| {
-        let redis = &mut writer(fleet, 1).await?;
-        link(fleet, Link::Slow(SECOND / 50));
-        let sets: String = (0..50).map(|key| format!("SET a{key} 1\r\nSETEX b{key} 99 1\r\n")).collect();
-        redis.write_all(format!("MULTI\r\n{sets}EXEC\r\nQUIT\r\n").as_bytes()).await?;
-        let mut replies = Vec::new();
-        while timeout(SECOND, redis.read_buf(&mut replies)).await?? > 0 {}
-        assert_eq!(String::from_utf8(replies)?.matches("+OK").count(), 102);
-        Ok(())
-    })
-}
-
-#[test]
-fn a_long_run_in_a_batch_takes_few_round_trips() -> Result<()> {
-    let delay = SECOND / 50;
-    let script = "EVAL \"return redis.call('SET', KEYS[1], 1)\" 1 #";
-    for (db, command) in [(0, "SET # 1"), (1, "SET # 1"), (1, script)] {
-        run(3, async |fleet| {
-            let redis = &mut writer(fleet, 1).await?;
-            assert_eq!(ask(redis, &format!("SELECT {db}")).await?, "+OK");
-            link(fleet, Link::Slow(delay));
-            let commands = Vec::from_iter((0..100).map(|key| command.replace('#', &key.to_string())));
-            let began = Instant::now();
-            let replies = until_closed(redis, &format!("MULTI; {}; EXEC; QUIT", commands.join("; "))).await?;
-            assert_eq!(replies.matches("+OK").count(), 102, "{replies}");
-            // One after the other, they would take a hundred round trips.
-            assert!(began.elapsed() < 20 * 2 * delay, "{command} in {db}: {:?}", began.elapsed());
-            Ok(())
-        })?;
-    }
-    Ok(())
-}
-
-#[test]
-fn the_last_command_of_a_run_does_not_begin_after_the_others_have_met_an_outage() -> Result<()> {
-    run(3, async |fleet| {
-        let redis = &mut writer(fleet, 1).await?;
-        link(fleet, Link::Cut);
-        let sets: String = (0..20).map(|key| format!("SET {key} 1\r\n")).collect();
-        redis.write_all(format!("MULTI\r\n{sets}EXEC\r\nQUIT\r\n").as_bytes()).await?;
-        let mut replies = String::new();
-        timeout(10 * SECOND, redis.read_to_string(&mut replies)).await??;
-        let is_skipped = |reply: &str| reply.contains("an earlier command of the transaction");
-        let errors = replies.lines().filter(|reply| reply.starts_with('-'));
-        assert_eq!(Vec::from_iter(errors.map(is_skipped)), [&[false; 19][..], &[true]].concat(), "{replies}");
         Ok(())
     })
 }

@@ -29,7 +29,7 @@ pub(super) struct Verdict {
 }
 
 /// Commands that are useless on a single key, and so need a bundle.
-const ONLY_IN_BUNDLES: [&str; 3] = ["bitop", "blmove", "brpoplpush"];
+const ONLY_IN_BUNDLES: [&str; 6] = ["bitop", "blmove", "brpoplpush", "copy", "rename", "renamenx"];
 
 impl Verdict {
     pub(super) fn of(survey: &Survey, url: &RedisUrl, files: &TlsFiles) -> Self {
@@ -140,7 +140,7 @@ impl Verdict {
                     };
                     self.caveats.push(format!(
                         "no bundle has space for database {number}, with about {} MiB, so its keys become registers. \
-                         There a MULTI on several keys is not atomic, and a script may touch only one key{uses}",
+                         There a MULTI or a script may touch only one key{uses}",
                         grouped(database.bundled_len >> 20)
                     ));
                 }

@@ -6,7 +6,6 @@
 //!
 //! A silent owner may only be busy. It drops out at once if the others are a majority, and otherwise after the timeout.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -23,7 +22,6 @@ use dkvs_proto::page::{Page, PageId, PageIds, Walk, WalkStep};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
-use super::reader::PageReader;
 use crate::error::{Error, OwnerReport, no_read_quorum};
 use crate::failure_reason::FailureReason;
 use crate::register::{RegisterDriver, RegisterError};
@@ -49,16 +47,6 @@ pub struct Receivers {
     start: Instant,
     /// The kind of write, which decides whether a nearly full disk accepts the next pages.
     pub effect: Effect,
-}
-
-/// Where the pages of an upload come from.
-pub enum UploadSource<'a> {
-    /// Pages that this client has built.
-    Memory(PageMap),
-    /// The owners of another register.
-    Owners(&'a mut PageReader),
-    /// Like `Owners`, but skips the subtrees of the pages in the set, and adds the pages that it copies to the set.
-    Rest(&'a mut PageReader, &'a mut BTreeSet<PageId>),
 }
 
 impl Upload {
@@ -113,10 +101,16 @@ impl Receivers {
     }
 
     /// Uploads the tree below `root`.
-    pub async fn write_tree(&mut self, root: PageId, mut source: UploadSource<'_>) -> Result<(), Error> {
+    async fn write_tree(&mut self, root: PageId, mut all: PageMap) -> Result<(), Error> {
         let mut walk = Walk::new(root);
-        while let Some(pages) = source.next(&mut walk).await? {
-            self.write(root, pages).await?;
+        while let Some(step) = walk.step() {
+            match step {
+                WalkStep::Fetch(ids) => {
+                    let pages = take_some(&mut all, &ids);
+                    walk.fetched(ids, pages);
+                }
+                WalkStep::Store(pages) => self.write(root, pages).await?,
+            }
         }
         Ok(())
     }
@@ -190,15 +184,11 @@ impl RegisterDriver {
     pub async fn upload_value(&self, value: &mut Value) -> Result<(), RegisterError> {
         let ids = self.new_page_ids().await?;
         let (root, pages) = paginate(value, ids).map_err(RegisterError::Rejected)?;
-        Ok(self.upload(root, UploadSource::Memory(pages)).await?)
+        Ok(self.upload(root, pages).await?)
     }
 
-    pub(crate) fn upload<'a>(
-        &'a self,
-        root: PageId,
-        source: UploadSource<'a>,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move { Receivers::of(self).await?.write_tree(root, source).await })
+    fn upload(&self, root: PageId, pages: PageMap) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { Receivers::of(self).await?.write_tree(root, pages).await })
     }
 
     /// Ids for new pages. Fails unless the cluster supports pages.
@@ -221,33 +211,6 @@ impl RegisterDriver {
                 }
                 answer => return answer.map(drop),
             }
-        }
-    }
-}
-
-impl UploadSource<'_> {
-    /// The next pages to store.
-    async fn next(&mut self, walk: &mut Walk) -> Result<Option<Vec<Page>>, Error> {
-        loop {
-            let mut ids = match walk.step() {
-                Some(WalkStep::Fetch(ids)) => ids,
-                Some(WalkStep::Store(pages)) => return Ok(Some(pages)),
-                None => return Ok(None),
-            };
-            let pages = match self {
-                Self::Owners(reader) => reader.ask(&ids, Bytes::new()).await?,
-                Self::Rest(reader, copied) => {
-                    ids.retain(|id| !copied.contains(id));
-                    if ids.is_empty() {
-                        continue;
-                    }
-                    let pages = reader.ask(&ids, Bytes::new()).await?;
-                    copied.extend(pages.iter().map(Page::id));
-                    pages
-                }
-                Self::Memory(all) => take_some(all, &ids),
-            };
-            walk.fetched(ids, pages);
         }
     }
 }

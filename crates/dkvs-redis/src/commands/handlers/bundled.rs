@@ -9,7 +9,6 @@ use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::procedure_limits::SHORT_STEP_KEYS_MAX;
 
-use super::copy::CopyRequest;
 use super::flush::check_flush;
 use super::listing::{ScanRequest, too_many_keys};
 use super::values::{pairs, with_key};
@@ -60,18 +59,6 @@ pub(crate) fn rename(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallConte
         bundle.rename(&words[1], &words[2])?;
     }
     Ok(if replaces { Reply::OK } else { Reply::Integer((!is_taken).into()) })
-}
-
-pub(crate) fn copy(bundle: &mut WorkingCopy<'_>, words: &[Bytes], context: CallContext) -> Answer {
-    let CopyRequest { from, to, replaces } = CopyRequest::parse(context.db, words)?;
-    if to.db != from.db {
-        return Err(CopyRequest::BEYOND_BUNDLE);
-    }
-    let copies = (!bundle.has(&to.key)? || replaces) && bundle.has(&from.key)?;
-    if copies {
-        bundle.copy(&from.key, &to.key)?;
-    }
-    Ok(Reply::Integer(copies.into()))
 }
 
 pub(crate) fn msetnx(bundle: &mut WorkingCopy<'_>, words: &[Bytes], _: CallContext) -> Answer {

@@ -15,7 +15,6 @@ pub(crate) mod listing;
 pub(crate) mod pubsub;
 pub(crate) mod quorum_expiry;
 pub(crate) mod quorum_values;
-pub(crate) mod rename;
 pub(crate) mod script_kill;
 pub(crate) mod scripting;
 pub(crate) mod sentinel;

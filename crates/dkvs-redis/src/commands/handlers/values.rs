@@ -108,7 +108,7 @@ pub(crate) fn with_key(key: Bytes, popped: Reply, is_nested: bool) -> Reply {
     }
 }
 
-/// `BLMOVE`, `BRPOPLPUSH`, `BITOP` and `PFMERGE` outside a bundle.
+/// Refuses a command such as `RENAME` or `BLMOVE` outside a bundle.
 pub(crate) fn needs_bundle(arguments: &[Bytes]) -> Result<Plan, Failure> {
     Err(Failure::needs_bundle(&String::from_utf8_lossy(&arguments[0])))
 }

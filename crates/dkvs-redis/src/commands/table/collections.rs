@@ -162,5 +162,5 @@ const fn pop(
 
 const fn blocking_move(name: &'static str, usage: &'static str) -> Spec {
     let help = "Moves an element to another list, or waits for one. Needs a bundle";
-    Spec { run: Keys(All, Atomic(values::needs_bundle)), ..pop(name, usage, BLOCKING, TWO, help).one_key() }
+    Spec { run: NEEDS_BUNDLE, ..pop(name, usage, BLOCKING, TWO, help).one_key() }
 }

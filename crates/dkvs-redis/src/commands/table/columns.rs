@@ -9,7 +9,7 @@ pub(super) use crate::commands::spec::Access::{All, Change, Publish, Read, Repla
 pub(super) use crate::commands::spec::Execution::{
     Commands, Discard, Exec, Keys, Multi, Script, Session, Subcommand, Subscribe, Unsubscribe, Watch,
 };
-pub(super) use crate::commands::spec::Handler::{Atomic, Both, Database, Own, Reads, Sequence};
+pub(super) use crate::commands::spec::Handler::{Atomic, Both, Database, Own, Reads};
 use crate::commands::spec::{Execution, KeyPositions};
 pub(super) use crate::commands::spec::{Flags, Spec, row};
 pub(super) use crate::peers::drain::WhileDraining::{Closes, Fails, FailsIfAlone};
@@ -52,6 +52,8 @@ pub(super) const READS_ANY: Execution = Keys(Read, Reads(values::one));
 pub(super) const READS: Execution = Keys(Read, Atomic(values::one));
 pub(super) const CHANGES: Execution = Keys(Change, Atomic(values::one));
 pub(super) const CHANGES_SEVERAL: Execution = Keys(Change, Atomic(values::several));
+/// For commands that only a bundle runs.
+pub(super) const NEEDS_BUNDLE: Execution = Keys(All, Atomic(values::needs_bundle));
 /// For commands whose keys follow a `numkeys`. The pipeline does not know these keys, so it orders the command against
 /// all others.
 pub(super) const COUNTED: Execution = Keys(All, Atomic(values::several));

@@ -3,7 +3,7 @@
 use super::columns::*;
 use crate::commands::handlers::{
     bundled, copy, extensions, hyperloglogs, introspection, lcs, listing, quorum_expiry, quorum_values,
-    rename, values, wait,
+    values, wait,
 };
 
 #[rustfmt::skip]
@@ -61,7 +61,7 @@ pub(super) const BITMAP: &[Spec] = &[
     row("bitfield", "key [GET type offset|SET type offset value|INCRBY type offset number|OVERFLOW WRAP|SAT|FAIL ...]",
         WRITE_NEW, FIRST, CHANGES, "Reads and changes integers within a string"),
     row("bitfield_ro", "key [GET type offset ...]", READ, FIRST, READS, "Reads integers within a string"),
-    row("bitop", "operation destination key [key ...]", WRITE_NEW, BUT_FIRST, Keys(All, Atomic(values::needs_bundle)),
+    row("bitop", "operation destination key [key ...]", WRITE_NEW, BUT_FIRST, NEEDS_BUNDLE,
         "Combines the bits of strings, and stores the result. Needs a bundle").one_key().in_bundle(bundled::bitop),
     row("bitpos", "key bit [start [end [BYTE|BIT]]]", READ_ALL, FIRST, READS, "Finds the first bit that is 0, or 1"),
     row("getbit", "key offset", READ, FIRST, READS, "Gets a bit of a string"),
@@ -73,14 +73,14 @@ pub(super) const HYPERLOGLOG: &[Spec] = &[
     row("pfadd", "key [element ...]", WRITE_NEW, FIRST, CHANGES, "Adds elements to a HyperLogLog"),
     row("pfcount", "key [key ...]", READ_ALL, EACH, Keys(Read, Atomic(hyperloglogs::pfcount)),
         "Estimates how many different elements these HyperLogLogs have together"),
-    row("pfmerge", "destination [source ...]", WRITE_NEW, EACH, Keys(All, Atomic(values::needs_bundle)),
+    row("pfmerge", "destination [source ...]", WRITE_NEW, EACH, NEEDS_BUNDLE,
         "Adds HyperLogLogs to another. Needs a bundle").one_key().in_bundle(hyperloglogs::pfmerge),
 ];
 
 #[rustfmt::skip]
 pub(super) const GENERIC: &[Spec] = &[
-    row("copy", "source destination [DB number] [REPLACE]", WRITE_NEW, TWO, Keys(Change, Sequence(copy::copy)),
-        "Copies a value to another key. It is one step in a bundle").in_bundle(bundled::copy),
+    row("copy", "source destination [DB number] [REPLACE]", WRITE_NEW, TWO, NEEDS_BUNDLE,
+        "Copies a value to another key. Needs a bundle").one_key().in_bundle(copy::copy),
     row("del", "key [key ...]", WRITE, EACH, Keys(Change, Both(values::del, quorum_values::del)),
         "Deletes keys, and counts those that existed").counts_as(Operation::Delete).quick(),
     row("exists", "key [key ...]", READ, EACH, Keys(Read, Reads(values::exists)), "Counts the keys that exist").quick(),
@@ -103,11 +103,10 @@ pub(super) const GENERIC: &[Spec] = &[
         "Tells after how many milliseconds a value expires. -1: never, -2: no value"),
     row("randomkey", "", READ_ALL, NONE, Keys(All, Database(listing::randomkey)),
         "Chooses any key").counts_as(Operation::List).in_bundle(bundled::randomkey),
-    row("rename", "key newkey", WRITE, TWO, Keys(Change, Sequence(rename::rename)),
-        "Moves a value to another key. Needs a register, and is one step in a bundle")
-        .in_bundle(bundled::rename).quick(),
-    row("renamenx", "key newkey", WRITE, TWO, Keys(Change, Sequence(rename::renamenx)),
-        "Is RENAME, unless the new key has a value. Needs a register").in_bundle(bundled::rename).quick(),
+    row("rename", "key newkey", WRITE, TWO, NEEDS_BUNDLE,
+        "Moves a value to another key. Needs a bundle").one_key().in_bundle(bundled::rename).quick(),
+    row("renamenx", "key newkey", WRITE, TWO, NEEDS_BUNDLE,
+        "Is RENAME, unless the new key has a value. Needs a bundle").one_key().in_bundle(bundled::rename).quick(),
     row("scan", "cursor [MATCH pattern] [COUNT count] [TYPE type]", READ_ALL, NONE, Keys(All, Database(listing::scan)),
         "Lists some keys, and the cursor for the next ones").counts_as(Operation::List).in_bundle(bundled::scan),
     row("sort", "key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE key]", READ_COUNTED,

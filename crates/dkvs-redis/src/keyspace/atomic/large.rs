@@ -1,12 +1,11 @@
-//! Work on large collections that is too much for one request: long replies, and copies.
+//! Replies from large collections that are too long for one request.
 
-use dkvs::register::{Changed, Value};
+use dkvs::register::Changed;
 use dkvs_commands::transaction::AttemptPages;
 use dkvs_commands::{Command, Reply};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::keyspace::RegisterName;
 use dkvs_transaction::reply_budget;
-use dkvs_transaction::reply_budget::Charged;
 
 use super::Registers;
 
@@ -37,23 +36,5 @@ impl Registers {
         };
         let reply = opened.reader.run(run).await??;
         Ok(opened.with_result(reply))
-    }
-
-    /// Reads a value so that a command can store it under the name `to`. The pages of a large collection are copied
-    /// to the owners of that name.
-    pub(crate) async fn fetch_for(
-        &self,
-        from: &RegisterName,
-        to: &RegisterName,
-    ) -> Result<Charged<Option<Value>>, Failure> {
-        reply_budget::admit(&self.backpressure.replies).await?;
-        let mut opened = from.register(&self.cluster, None).open().await?;
-        to.register(&self.cluster, None).copy_pages(&mut opened).await?;
-        let value = opened.slot.value;
-        let charge = reply_budget::charge(
-            &self.backpressure.replies,
-            value.as_ref().map_or(0, |value| value.bytes.len()),
-        );
-        Ok((value, charge))
     }
 }

@@ -12,7 +12,6 @@
 
 mod large;
 mod notifications;
-pub(crate) mod rename;
 mod wake_up;
 
 use std::sync::Arc;
