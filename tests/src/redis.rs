@@ -26,7 +26,7 @@ impl RedisFrontEnd {
     /// Starts a front end for a cluster, with the long timeouts of tests.
     pub async fn open(cluster: &Cluster) -> Self {
         let client = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
-        Self::open_with(cluster, client, Config { flush: true, ..Config::default() }).await
+        Self::open_with(cluster, client, Config { flush: Some(true), ..Config::default() }).await
     }
 
     /// Starts a front end with these settings. The cluster's clocks are set to now, because Redis
@@ -42,7 +42,7 @@ impl RedisFrontEnd {
     pub async fn with_credentials(cluster: &Cluster) -> Self {
         let client = ClientConfig { timeout: PATIENCE, ..ClientConfig::default() };
         let credentials = Keys::server(secrets(), ["eve".into()].into());
-        Self::open_with(cluster, client, Config { credentials, flush: true, ..Config::default() }).await
+        Self::open_with(cluster, client, Config { credentials, flush: Some(true), ..Config::default() }).await
     }
 
     /// Starts the front end of one server, which the front ends of the others reach for pub/sub.

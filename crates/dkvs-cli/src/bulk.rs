@@ -158,7 +158,7 @@ async fn restore(op: &RestoreOp, common: &Common, out: &mut Output<impl Write>) 
     } else if plan.only_adds() && until_ctrl_c(restore.is_cluster_empty()).await? {
         Pass::Fill
     } else if can_ask {
-        ask().map(|()| Pass::Overwrite)?
+        ask("restore").map(|()| Pass::Overwrite)?
     } else {
         let changes = plan.changes_in_words();
         return Err(Failure::NotChanged(format!(

@@ -1,8 +1,7 @@
 //! Errors, with the texts of Redis. The first word of a text is its code.
 
-use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_core::register::VALUE_LEN_MAX;
-use dkvs_proto::message::refused::RefusalReason;
+use dkvs_proto::message::refused::{RefusalReason, USE_BUNDLE};
 use serde::{Deserialize, Serialize};
 
 /// The limit for a reply that a server makes.

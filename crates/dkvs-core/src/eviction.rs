@@ -61,7 +61,9 @@ impl Eviction {
     /// Whether another numbering would make other keys a cache.
     #[must_use]
     pub fn has_low_numbers(&self) -> bool {
-        self.caches.iter().any(|cache| matches!(cache, Cache::Database(number) if LOW_NUMBERS.contains(number)))
+        self.caches
+            .iter()
+            .any(|cache| matches!(cache, Cache::Database(number) if LOW_NUMBERS.contains(number)))
     }
 }
 

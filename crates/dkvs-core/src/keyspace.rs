@@ -1,6 +1,7 @@
 //! The keys of the cluster, and where a database stores them.
 //!
-//! Users name a keyspace by its [number](crate::numbering). The databases differ in a few questions, and [`Keyspace`] answers them:
+//! Users name a keyspace by its [number](crate::numbering). The databases differ in a few questions, and [`Keyspace`]
+//! answers them:
 //!
 //! | question | quorum keys | registers | a bundle |
 //! |---|---|---|---|

@@ -8,8 +8,8 @@
 //! | 101 to 115 | the registers of the namespaces 1 to 15 | 1 to 15 |
 //! | 116 | the registers of the namespace 0 | 0 |
 //!
-//! A cluster that a release before 0.6.0 has founded keeps the *old numbering* until its operator ends it. There 1 to 15
-//! are the registers of these namespaces, and 0 depends on a [mode](Db0). All other numbers mean the same in every
+//! A cluster that a release before 0.6.0 has founded keeps the *old numbering* until its operator ends it. There 1 to
+//! 15 are the registers of these namespaces, and 0 depends on a [mode](Db0). All other numbers mean the same in every
 //! cluster.
 
 use std::ops::Range;

@@ -7,11 +7,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use dkvs_core::numbering::{Db0, Numbering};
 use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use dkvs_cluster::{HostError, Hosted, ReplicaError, ServerConfig};
 use dkvs_core::membership::view::View;
+use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::ring::servers::ServerName;
 use dkvs_net::{Addresses, Bound};
 use dkvs_storage::{DataDir, DataDirError, DiskConfig, DiskStore, DynStore, MemoryStore, Start, Store};
@@ -41,7 +41,12 @@ pub(crate) enum Data {
 impl Data {
     /// Opens the directory at `path` for the server called `owner`, and the store in it. `db0` is the setting
     /// `redis_db0`, which only the migration of an earlier release's directory reads.
-    pub(crate) async fn open(path: PathBuf, owner: String, config: DiskConfig, db0: Option<Db0Mode>) -> anyhow::Result<Self> {
+    pub(crate) async fn open(
+        path: PathBuf,
+        owner: String,
+        config: DiskConfig,
+        db0: Option<Db0Mode>,
+    ) -> anyhow::Result<Self> {
         // Opening runs on a blocking thread, because replaying the WAL may take a second.
         let db0 = db0.map_or(Db0::Quorum, Into::into);
         spawn_blocking(move || Self::open_blocking(&path, &owner, &config, db0)).await?

@@ -71,6 +71,11 @@ pub(crate) struct Settings {
 impl Settings {
     /// Checks all ranges, and loads the cluster key and the certificate.
     pub(crate) fn new(mut config: Config, memory: Memory) -> anyhow::Result<Self> {
+        if config.redis_db0.is_some() {
+            tracing::warn!(
+                "the setting redis_db0 counts only at the first start after an upgrade from 0.5.0: remove it"
+            );
+        }
         // Shells leave the ~ in --data-dir=~/dkvs alone.
         config.paths().try_for_each(|(key, path)| check_path(key, path, Path::new("")))?;
         within("value_len_max", config.value_len_max, 1..=RECORD_LEN_MAX)?;

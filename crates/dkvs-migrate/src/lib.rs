@@ -58,8 +58,8 @@ const FORMAT_BEFORE_ITEMS: u32 = 4;
 
 /// Opens the directory of the server `owner` and its store, and gives them the present format. Blocks.
 ///
-/// It is for a directory that [`DataDir::open`] has refused as too old. `db0` is what Redis database 0 was under the earlier
-/// release. A lone server stores no view that would tell.
+/// It is for a directory that [`DataDir::open`] has refused as too old. `db0` is what Redis database 0 was under the
+/// earlier release. A lone server stores no view that would tell.
 pub fn migrate(
     path: &Path,
     owner: &str,

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use dkvs_core::numbering::Numbering;
 use dkvs_auth::Keys;
 use dkvs_core::eviction::Eviction;
+use dkvs_core::numbering::Numbering;
 use dkvs_tls::Tls;
 
 use crate::address::Address;

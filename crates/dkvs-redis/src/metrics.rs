@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use dkvs_proto::message::admin::OldNumbers;
-use dkvs_core::numbering::Numbering;
 use dkvs::Operation;
+use dkvs_core::numbering::Numbering;
 use dkvs_driver::front_end::cache_metrics::ReadCacheMetrics;
 use dkvs_metrics::{Budget, Metric, Outcome, Permit, Requests, Source, Value, to_f64};
+use dkvs_proto::message::admin::OldNumbers;
 use dkvs_proto::message::front_end::LongStepReport;
 use dkvs_proto::message::refused::RefusalReason;
 

@@ -127,7 +127,10 @@ impl Failure {
 
     /// The refusal of a step with several keys outside a bundle. Advice on the fix is appended to `text`.
     pub fn several_keys(text: impl Display) -> Self {
-        Self::refused(RefusalReason::SeveralKeys, format_args!("{text}: for several keys in one step, {USE_BUNDLE}"))
+        Self::refused(
+            RefusalReason::SeveralKeys,
+            format_args!("{text}: for several keys in one step, {USE_BUNDLE}"),
+        )
     }
 
     /// The command has too few or too many arguments.
@@ -149,8 +152,7 @@ impl Failure {
 
     /// The refusal, by quorum keys, of a command that needs an atomic read-modify-write.
     pub fn needs_register(command: &str) -> Self {
-        let text =
-            format_args!("{command} needs a consistent key: {USE_BUNDLE}");
+        let text = format_args!("{command} needs a consistent key: {USE_BUNDLE}");
         Self::refused(RefusalReason::QuorumKeys, text)
     }
 

@@ -35,7 +35,6 @@ pub mod tracked;
 // What transactions share with the front end's other commands.
 pub mod backpressure;
 pub mod failure;
-pub mod keyspace;
 pub mod machine;
 pub mod procedure_limits;
 pub mod reply_budget;

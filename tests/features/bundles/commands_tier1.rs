@@ -8,7 +8,7 @@ use futures::future::join_all;
 
 async fn open(cluster: &Cluster) -> RedisFrontEnd {
     let patient = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
-    RedisFrontEnd::open_with(cluster, patient, Config { flush: true, ..Config::default() }).await
+    RedisFrontEnd::open_with(cluster, patient, Config { flush: Some(true), ..Config::default() }).await
 }
 
 #[tokio::test]

@@ -107,7 +107,7 @@ impl Redis {
     }
 
     async fn on(client: &Client, machine: StoryMachine) -> Self {
-        Self::with_config(client, machine, Config { flush: true, ..Config::default() }).await
+        Self::with_config(client, machine, Config { flush: Some(true), ..Config::default() }).await
     }
 
     async fn with_config(client: &Client, machine: StoryMachine, mut config: Config) -> Self {

@@ -153,8 +153,9 @@ async fn without_a_majority_a_change_is_never_acknowledged() {
 async fn front_ends_follow_the_mode_of_database_0_or_refuse_it() {
     let plan = Plan { configure: |config| config.redis_db0 = Some(Db0::Atomic), ..Plan::of(3) };
     let cluster = Cluster::start(plan).await;
-    let open =
-        |db0| RedisFrontEnd::open_with(&cluster, patient(), Config { db0, flush: true, ..Config::default() });
+    let open = |db0| {
+        RedisFrontEnd::open_with(&cluster, patient(), Config { db0, flush: Some(true), ..Config::default() })
+    };
     let (set, against) = (open(Some(Db0::Atomic)).await, open(Some(Db0::Quorum)).await);
     let mut client = eventually("registers in database 0", || async {
         let mut client = set.connect().await;
@@ -227,7 +228,7 @@ async fn quorum_keys_count_what_they_refuse() {
 #[tokio::test]
 async fn a_transaction_is_one_step_or_has_no_effect() {
     let cluster = Cluster::start(Plan::of(1)).await;
-    let config = Config { flush: true, ..Config::default() };
+    let config = Config { flush: Some(true), ..Config::default() };
     let metrics = Arc::clone(&config.metrics);
     let front_end = RedisFrontEnd::open_with(&cluster, patient(), config).await;
     let refused = [

@@ -213,7 +213,7 @@ async fn a_scan_finds_each_key_once_while_others_come_and_go() {
     // On a busy machine, the 500 deletions of FLUSHALL can keep servers silent for seconds.
     let patient = ClientConfig { timeout: PATIENCE, silence_max: PATIENCE, ..ClientConfig::default() };
     let front_end =
-        RedisFrontEnd::open_with(&cluster, patient, Config { flush: true, ..Config::default() }).await;
+        RedisFrontEnd::open_with(&cluster, patient, Config { flush: Some(true), ..Config::default() }).await;
     let (mut client, mut other) = (front_end.connect().await, front_end.connect().await);
     let pairs: String = (0..500).map(|number| format!(" stays:{number} 1")).collect();
     assert_eq!(client.ask(&format!("MSET{pairs}")).await, "OK");

@@ -296,7 +296,9 @@ fn plan(status: &ClusterStatus, command: &ClusterCommand) -> Result<Plan, Failur
             let next = view.recovered(&lost, view.disks.clone()).map_err(refused)?;
             return Ok(Plan { operation: Operation::Recover, lost, next });
         }
-        ClusterCommand::Status { .. } | ClusterCommand::Renumber { .. } => unreachable!("it changes no server"),
+        ClusterCommand::Status { .. } | ClusterCommand::Renumber { .. } => {
+            unreachable!("it changes no server")
+        }
     };
     let goal = goal.map_err(|error| Failure::NotChanged(error.to_string()))?;
     if matches!(command, ClusterCommand::Copies { .. }) && goal == *latest {

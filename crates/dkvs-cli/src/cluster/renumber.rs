@@ -69,7 +69,8 @@ pub(super) async fn run(
 async fn moves(client: &Client, old: Numbering) -> Result<Vec<Move>, Failure> {
     let (counts, (ring, statuses)) =
         tokio::join!(client.driver().register_counts(client.timeout()), client.statuses(client.timeout()));
-    let counts = counts.ok_or_else(|| Failure::NotChanged("the servers still count their keys: try again".into()))?;
+    let counts =
+        counts.ok_or_else(|| Failure::NotChanged("the servers still count their keys: try again".into()))?;
     let copies: u64 = statuses.iter().flatten().map(|status| status.keys).sum();
     let moved = |from| {
         let keyspace = old.keyspace(from)?;
@@ -94,7 +95,7 @@ fn plan(moves: &[Move]) -> String {
 async fn check_unused(client: &Client) -> Result<(), Failure> {
     let ring = client.ring();
     let names = || ring.servers().iter().map(|entry| &entry.name);
-    let reports = try_join_all(names().map(|name| client.old_numbers(name.clone()))).await?;
+    let reports = try_join_all(names().map(|name| client.old_numbers(name))).await?;
     let first = |has: fn(&OldNumbers) -> bool| names().zip(&reports).find(|(_, report)| has(report));
     if let Some((name, _)) = first(|report| report.are_caches) {
         return Err(Failure::NotChanged(format!(
@@ -115,7 +116,7 @@ async fn renumber(client: &Client, epoch: u64) -> Result<u64, Failure> {
     let epoch = begun(client.renumber(epoch, Numbering::Bundles).await)?;
     let follow = async |name: &ServerName| {
         let following = async {
-            while !client.old_numbers(name.clone()).await.is_ok_and(|report| !report.are_offered) {
+            while !client.old_numbers(name).await.is_ok_and(|report| !report.are_offered) {
                 sleep(POLL_INTERVAL).await;
             }
         };

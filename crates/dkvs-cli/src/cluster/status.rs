@@ -422,7 +422,8 @@ mod tests {
         ] {
             let lines: Vec<_> = letters.chars().map(|letter| format!("{letter} 1 8\n")).collect();
             let layout = Layout::new(parse(&lines.concat(), "test").unwrap());
-            let wish = dkvs_core::membership::view::Wish { protocol: 1, numbering: dkvs::Numbering::Undecided };
+            let wish =
+                dkvs_core::membership::view::Wish { protocol: 1, numbering: dkvs::Numbering::Undecided };
             let view = View::first(layout.clone()).granted(wish).unwrap();
             let view =
                 view.changed(layout, &lost.chars().map(name).collect(), view.disks.clone()).unwrap_or(view);

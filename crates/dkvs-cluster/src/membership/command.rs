@@ -74,7 +74,9 @@ impl Membership {
         let next = match view.renumbered(numbering) {
             _ if view.features().numbering() == numbering => Ok(View::clone(&view)),
             Some(next) => self.with_disks(&view, next, &BTreeSet::new()).await.map(|(next, _)| next),
-            None => Err("upgrade all servers first, and let a membership change end: see `cluster status`".into()),
+            None => {
+                Err("upgrade all servers first, and let a membership change end: see `cluster status`".into())
+            }
         };
         self.propose(&view, next).await
     }

@@ -14,8 +14,8 @@ use dkvs_core::merkle::EntryHash;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
 use dkvs_proto::message::Refusal;
-use dkvs_proto::message::admin::{OldNumbers, 
-    AdminAnswer, AdminRequest, HintReport, KeyReport, NEEDS_DATACENTERS, PeerReport, RingReport,
+use dkvs_proto::message::admin::{
+    AdminAnswer, AdminRequest, HintReport, KeyReport, NEEDS_DATACENTERS, OldNumbers, PeerReport, RingReport,
     ScopedDefaults, SiblingReport, StatusReport,
 };
 use dkvs_proto::message::health::HealthState;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_core::numbering::Numbering;
-use bytes::Bytes;
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::ring::position::Partition;
 use dkvs_core::ring::servers::ServerIndex;

@@ -259,7 +259,8 @@ impl std::fmt::Debug for RegisterDriver {
 }
 
 pub(crate) fn check_db(db: u8) -> Result<(), Error> {
-    let usage = || Error::Usage(format!("the namespace of a register is from 0 to {}, not {db}", DATABASES - 1));
+    let usage =
+        || Error::Usage(format!("the namespace of a register is from 0 to {}, not {db}", DATABASES - 1));
     if db < DATABASES { Ok(()) } else { Err(usage()) }
 }
 

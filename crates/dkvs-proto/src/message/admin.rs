@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use dkvs_core::eviction::EvictionGoal;
 pub use dkvs_core::membership::failure_detector::Liveness;
+use dkvs_core::numbering::Numbering;
 use dkvs_core::quorum::scope::Scope;
 use dkvs_core::ring::RingId;
 use dkvs_core::ring::servers::ServerIndex;
-use dkvs_core::numbering::Numbering;
 use serde::{Deserialize, Serialize};
 
 use super::Refusal;

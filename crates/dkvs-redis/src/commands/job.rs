@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::Command;
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::{Done, Job, Returned};
-use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 
 use super::call::Call;
 use super::plan::{Finish, KeyOperation, Plan, finished};

@@ -5,16 +5,15 @@ use dkvs::Operation;
 use dkvs_auth::Role;
 use dkvs_commands::transaction::WorkingCopy;
 use dkvs_commands::{Support, integer, is};
+use dkvs_core::keyspace::Keyspace;
 use dkvs_proto::message::front_end::TopicKind;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::keyspace::Keyspace;
 use futures::future::BoxFuture;
 
-use crate::session::FlushRight;
 use crate::commands::plan::Plan;
 use crate::peers::drain::WhileDraining;
-use crate::session::{Caller, Session};
+use crate::session::{Caller, FlushRight, Session};
 
 pub(crate) type Answer = Result<Reply, Failure>;
 

@@ -9,12 +9,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_metrics::Outcome;
 use dkvs_metrics::busy_keys::KeyUse;
 use dkvs_proto::message::activity::{KeySpace, SlowCommand};
 use dkvs_resp::Reply;
 use dkvs_transaction::jobs::Procedure;
-use dkvs_transaction::keyspace::Keyspace;
 use dkvs_transaction::machine::time;
 use tokio::time::Instant;
 
@@ -80,7 +80,9 @@ impl Connection {
         front_end.command_stats.count_lookups(key_lookups(spec, arguments, answer));
         // Servers see only the commits of a bundle, so its commands are added to the metrics of this front end's own
         // server.
-        if self.cached_keyspace(self.session.caller.db).is_some_and(|keyspace| !keyspace.owners_run_commands())
+        if self
+            .cached_keyspace(self.session.caller.db)
+            .is_some_and(|keyspace| !keyspace.owners_run_commands())
             && let Some(requests) = front_end.config.inbox.server_requests()
         {
             requests.count_untimed(operation, outcome, 1);

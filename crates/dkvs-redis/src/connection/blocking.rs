@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dkvs_commands::{BlockingPop, Reply as OperationReply, StreamRead};
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use futures::poll;
 use tokio::time::{Instant, sleep};
 
@@ -78,6 +78,8 @@ impl Connection {
             && !self.session.caller.is_in_exec
             && let Some(timeout) = blocking.command.timeout()
         {
+            let _in_use =
+                self.session.front_end().config.metrics.old_use.while_waiting(self.session.caller.db);
             self.write().await?;
             tried = self.wait_and_try(&mut blocking, ticket, begun, timeout).await?;
         }

@@ -14,8 +14,8 @@ use std::future::poll_fn;
 use bytes::Bytes;
 use dkvs::Client;
 use dkvs_commands::{Class, Command, Reply as OperationReply, Slot};
+use dkvs_core::keyspace::Keyspace;
 use dkvs_driver::read::cache::entry::Hit;
-use dkvs_transaction::keyspace::Keyspace;
 use dkvs_transaction::reply_budget::{Charged, charge};
 
 use super::Connection;

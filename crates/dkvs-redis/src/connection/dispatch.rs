@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::Support;
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_core::numbering::{LOW_NUMBERS, Numbering};
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
-use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use tokio::time::Instant;
 
 use super::io::WRITE_LEN;
@@ -169,7 +169,8 @@ impl Connection {
 
     /// The keys of database `db`, as far as the present requests have needed them.
     pub(super) fn cached_keyspace(&self, db: u8) -> Option<Keyspace> {
-        let numbering = if let Some(Ok(numbering)) = self.numbering { numbering } else { Numbering::Undecided };
+        let numbering =
+            if let Some(Ok(numbering)) = self.numbering { numbering } else { Numbering::Undecided };
         numbering.keyspace(db)
     }
 

@@ -4,8 +4,8 @@
 //! error, which a single Redis never sends. In the other databases an outage hits only some keys, so a connection stays
 //! useful, and gets the error.
 
+use dkvs_core::keyspace::{Keyspace, Outage};
 use dkvs_transaction::failure::FailureKind;
-use dkvs_transaction::keyspace::{Keyspace, Outage};
 
 use super::under_way::{Stage, UnderWay};
 use super::{Connection, End};

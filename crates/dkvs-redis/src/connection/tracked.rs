@@ -3,11 +3,11 @@
 //! the replies. Keys outside bundles are called *unfollowed*, because the front end does not see what other front ends
 //! write to them.
 
-use dkvs_proto::message::refused::USE_BUNDLE;
 use bytes::Bytes;
 use dkvs::Operation;
+use dkvs_core::keyspace::Keyspace;
+use dkvs_proto::message::refused::USE_BUNDLE;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::keyspace::Keyspace;
 
 use super::Connection;
 use super::io::WRITE_LEN;
@@ -44,7 +44,9 @@ impl Connection {
         if is_redirected && spec.is_read() && !self.is_followed(db) {
             // Clients with a redirect treat each invalidation as a change. But unfollowed keys are also invalidated by
             // a timer, which would report changes that never happened.
-            return Err(Failure::unsupported(format_args!("with REDIRECT, only the keys of a bundle are tracked: {USE_BUNDLE}")));
+            return Err(Failure::unsupported(format_args!(
+                "with REDIRECT, only the keys of a bundle are tracked: {USE_BUNDLE}"
+            )));
         }
         Ok(())
     }

@@ -16,12 +16,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Class, Command};
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_proto::message::edit::COMMANDS_MAX;
 use dkvs_proto::message::refused::RefusalReason;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::jobs::{Done, Job, Procedure, Watched};
-use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use dkvs_transaction::reply_budget::Charged;
 use tokio::time::Instant;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_driver::read::cache::entry::Hit;
 use dkvs_metrics::Permit;
 use dkvs_resp::Version;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::Procedure;
-use dkvs_transaction::keyspace::Keyspace;
 use tokio::time::Instant;
 
 use super::footprint::Footprint;

@@ -2,10 +2,10 @@
 //! revision is a random number that changes with each write of its key.
 
 use bytes::Bytes;
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::{Done, Job, Revisions, Watched};
-use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 
 use super::Connection;
 use crate::commands::spec::Answer;

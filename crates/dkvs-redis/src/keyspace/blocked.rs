@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Command, Reply, StreamRead};
+use dkvs_core::keyspace::RegisterName;
 use dkvs_metrics::{Budget, Permit};
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::keyspace::RegisterName;
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use tokio::sync::Notify;

@@ -1,7 +1,7 @@
 //! Follows the cluster's [numbering](dkvs_core::numbering), which maps the number of a database to its keyspace.
 
-use std::sync::{Arc, Mutex};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dkvs::Client;
@@ -117,7 +117,8 @@ impl Databases {
 
     /// Like [`Databases::keyspace`], but waits briefly for a numbering that is about to be decided.
     pub(crate) async fn await_keyspace(&self, db: u8) -> Result<Keyspace, Failure> {
-        let numbering = if LOW_NUMBERS.contains(&db) { self.await_numbering().await? } else { self.numbering() };
+        let numbering =
+            if LOW_NUMBERS.contains(&db) { self.await_numbering().await? } else { self.numbering() };
         keyspace_in(numbering, db)
     }
 

@@ -1,4 +1,4 @@
-//! Runs commands on the keys of the cluster. [`Keyspace`](dkvs_transaction::keyspace::Keyspace) says how the databases
+//! Runs commands on the keys of the cluster. [`Keyspace`](dkvs_core::keyspace::Keyspace) says how the databases
 //! differ.
 
 pub(crate) mod atomic;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dkvs_commands::{BlockingPop, Items, Reply};
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_metrics::Permit;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::{Done, Job};
-use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use dkvs_transaction::reply_budget::Charged;
 use tokio::runtime::Handle;
 

@@ -7,13 +7,13 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use dkvs_commands::{Reply, StreamRead};
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_net::join::join_all;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::streams::{
     CommandBuilder, STEP_CHANGED_LEN_MAX, enough_len, has_error, needs_check,
 };
 use dkvs_transaction::jobs::{Done, Job};
-use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 
 use crate::keyspace::atomic::Registers;
 use crate::tracking::TrackedCommand;

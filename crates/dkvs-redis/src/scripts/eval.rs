@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_lua::SHA_LEN;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::Job;
-use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use dkvs_transaction::machine;
 
 use super::{Invocation, Keyless};

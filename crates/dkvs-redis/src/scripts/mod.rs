@@ -35,9 +35,9 @@ use tokio::time::Instant;
 
 use self::host::Host;
 use self::reach::{Abort, Reach};
-use crate::session::FlushRight;
 use crate::lock;
 use crate::pubsub::Subscriptions;
+use crate::session::FlushRight;
 
 /// One `EVAL`, with what it needs of its caller.
 pub(crate) struct Invocation {

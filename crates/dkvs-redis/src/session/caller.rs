@@ -4,12 +4,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use dkvs::{Context, Edited};
-use dkvs_core::numbering::Numbering;
 use dkvs_auth::Role;
 use dkvs_commands::{Command, Reply};
+use dkvs_core::keyspace::RegisterName;
+use dkvs_core::numbering::Numbering;
 use dkvs_driver::routing::snapshot::Chosen;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::keyspace::RegisterName;
 use dkvs_transaction::machine::time;
 use futures::future::BoxFuture;
 
@@ -142,7 +142,9 @@ impl Caller {
     /// Whether the selected database is a *cache*: `evict_from` names it, so its values may be evicted.
     pub(crate) fn is_in_cache(&self) -> bool {
         let numbering = self.front_end.cluster.driver().numbering();
-        numbering.keyspace(self.db).is_some_and(|keyspace| self.front_end.config.eviction.covers(keyspace, numbering))
+        numbering
+            .keyspace(self.db)
+            .is_some_and(|keyspace| self.front_end.config.eviction.covers(keyspace, numbering))
     }
 
     /// The register of the selected database, if that is a bundle.

@@ -6,9 +6,9 @@ mod tracker;
 
 use std::sync::Arc;
 
+use dkvs_core::keyspace::RegisterName;
 use dkvs_resp::Version;
 use dkvs_transaction::jobs::Watched;
-use dkvs_transaction::keyspace::RegisterName;
 
 pub(crate) use self::caller::{Caller, FlushRight};
 pub(crate) use self::recent_writes::RecentWrites;

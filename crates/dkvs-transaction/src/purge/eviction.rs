@@ -14,14 +14,13 @@ use std::time::Duration;
 
 use dkvs_commands::transaction::chunks_added;
 use dkvs_core::eviction::{Eviction, EvictionGoal};
-use dkvs_core::keyspace::Keyspace;
+use dkvs_core::keyspace::{Keyspace, RegisterName};
 use dkvs_core::numbering::{Db0, Numbering};
 use dkvs_core::register::bundle::BUNDLES;
 use dkvs_proto::page::Descriptor;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::keyspace::RegisterName;
 use crate::{Transactions, lock};
 
 /// The pause between two rounds. It matches the pause between an owner's eviction passes.
@@ -107,7 +106,8 @@ impl Transactions {
         // The numbering may change later.
         let numberings = [Numbering::Bundles, Numbering::Old(Db0::Bundle)];
         let eviction = &self.bundle_sizes.eviction;
-        let bundles = BUNDLES.filter(|db| numberings.iter().any(|it| eviction.covers(Keyspace::Bundle(*db), *it)));
+        let bundles =
+            BUNDLES.filter(|db| numberings.iter().any(|it| eviction.covers(Keyspace::Bundle(*db), *it)));
         join_all(bundles.map(|db| self.keep_evicting(db))).await;
     }
 

@@ -24,16 +24,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_core::eviction::EvictionGoal;
+use dkvs_core::keyspace::RegisterName;
 use futures::future::BoxFuture;
-use tokio::task::{AbortHandle, JoinSet};
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self};
+use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 
 use crate::Transactions;
 use crate::failure::Failure;
 use crate::jobs::{Done, Job, PURGE_CHUNKS_MAX, QueuedTransaction, Results, StepSize, Transaction};
-use crate::keyspace::RegisterName;
 use crate::queue::Queue;
 use crate::reply_budget::Charged;
 

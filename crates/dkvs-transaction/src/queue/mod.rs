@@ -13,10 +13,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Mutex;
 
 use dkvs_core::key_queue::KeyQueue;
+use dkvs_core::keyspace::RegisterName;
 use tokio::time::sleep;
 
 use crate::jobs::{PURGE_CHUNKS_MAX, QueuedTransaction, StepSize};
-use crate::keyspace::RegisterName;
 use crate::lock;
 use crate::long_step::TICK;
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dkvs_commands::{Command, Reply};
+use dkvs_core::keyspace::RegisterName;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -11,7 +12,6 @@ use super::{PurgeBudget, Queue};
 use crate::attempt::forecast::Forecast;
 use crate::failure::Failure;
 use crate::jobs::{Done, Job, Outcome, QueuedTransaction, Results, StepSize, Transaction, Watched};
-use crate::keyspace::RegisterName;
 use crate::reply_budget::Charged;
 use crate::step::repeat::{Next, WaitFor};
 use crate::tracked::Tracked;

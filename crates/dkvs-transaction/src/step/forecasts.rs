@@ -6,9 +6,9 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use dkvs_core::keyspace::RegisterName;
 
 use crate::attempt::forecast::Forecast;
-use crate::keyspace::RegisterName;
 
 const GENERATION_BYTES_MAX: usize = 8 << 20;
 

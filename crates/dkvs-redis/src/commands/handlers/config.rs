@@ -3,9 +3,9 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
+use dkvs_commands::{EventFlags, glob, integer, is};
 use dkvs_core::numbering::REDIS_DATABASES;
 use dkvs_proto::message::refused::USE_BUNDLE;
-use dkvs_commands::{EventFlags, glob, integer, is};
 use dkvs_resp::{BULK_LEN_MAX, Reply};
 use dkvs_transaction::failure::Failure;
 
@@ -85,7 +85,10 @@ pub(crate) fn get(caller: &Caller, arguments: &[Bytes]) -> Result<Running, Failu
                 && let Some(bundle) = caller.shared_register()
             {
                 match caller.front_end.registers.event_flags(&bundle).await {
-                    Ok(flags) if flags.channel_db(bundle.db, caller.front_end.databases.numbering()) == caller.db => {
+                    Ok(flags)
+                        if flags.channel_db(bundle.db, caller.front_end.databases.numbering())
+                            == caller.db =>
+                    {
                         value = flags.to_string();
                     }
                     // The flags were set under the bundle's other number.
@@ -176,7 +179,9 @@ fn parse_events(caller: &Caller, text: &[u8]) -> Result<EventFlags, Failure> {
     let flags = flags
         .ok_or_else(|| Failure::other(failed("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")))?;
     if !flags.is_empty() && caller.shared_register().is_none() {
-        return Err(Failure::unsupported(failed(&format!("only a bundle has keyspace notifications: {USE_BUNDLE}"))));
+        return Err(Failure::unsupported(failed(&format!(
+            "only a bundle has keyspace notifications: {USE_BUNDLE}"
+        ))));
     }
     Ok(flags)
 }

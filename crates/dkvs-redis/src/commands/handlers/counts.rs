@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dkvs_core::numbering::REDIS_DATABASES;
 use dkvs::types::Placed;
 use dkvs::{Partition, Quorum};
+use dkvs_core::keyspace::Keyspace;
+use dkvs_core::numbering::REDIS_DATABASES;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::keyspace::Keyspace;
 use futures::{FutureExt, TryStreamExt};
 
 use super::listing::pages;

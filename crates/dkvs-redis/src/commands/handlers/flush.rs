@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dkvs::Durability;
-use dkvs_core::numbering::REDIS_DATABASES;
 use dkvs_commands::{Command, is};
+use dkvs_core::keyspace::{Keyspace, RegisterName};
+use dkvs_core::numbering::REDIS_DATABASES;
 use dkvs_driver::front_end::write_run::RunChange;
 use dkvs_driver::listing::Listing;
 use dkvs_driver::listing::walk::KeyWalk;
@@ -21,7 +22,6 @@ use dkvs_proto::message::run::RunOutcome;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::jobs::Job;
-use dkvs_transaction::keyspace::{Keyspace, RegisterName};
 use futures::StreamExt;
 use tokio::time::{Instant, sleep};
 
@@ -65,7 +65,8 @@ pub(crate) fn flushall(caller: &Caller, arguments: &[Bytes]) -> Result<Running, 
         let numbering = caller.front_end.databases.await_numbering().await?;
         let keyspaces = REDIS_DATABASES.chain([caller.db]).filter_map(|db| numbering.keyspace(db));
         // A cluster whose servers have not met has only quorum keys.
-        let keyspaces = BTreeSet::from_iter(keyspaces.filter(|it| cluster.has_registers() || *it == Keyspace::Quorum));
+        let keyspaces =
+            BTreeSet::from_iter(keyspaces.filter(|it| cluster.has_registers() || *it == Keyspace::Quorum));
         all_written(each(keyspaces, |keyspace| flush(&caller, keyspace)).await)?;
         Ok(Reply::OK)
     })

@@ -6,11 +6,11 @@
 use bytes::Bytes;
 use dkvs::Partition;
 use dkvs_commands::{Command, KeyCommand, Reply as OperationReply, cursor, glob, integer, is};
+use dkvs_core::keyspace::Keyspace;
 use dkvs_driver::listing::Listing;
 use dkvs_driver::listing::walk::KeyWalk;
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::keyspace::Keyspace;
 use dkvs_transaction::machine;
 use dkvs_transaction::procedure_limits::KEYS_MAX;
 use dkvs_transaction::reply_budget::ReplyValues;

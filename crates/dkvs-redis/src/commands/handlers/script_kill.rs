@@ -4,10 +4,10 @@
 
 use bytes::Bytes;
 use dkvs::ServerName;
+use dkvs_core::keyspace::Keyspace;
 use dkvs_proto::message::front_end::{FrontEndAnswer, FrontEndAsk, LongStepReport};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::{Failure, FailureKind};
-use dkvs_transaction::keyspace::Keyspace;
 use futures::future::join_all;
 
 use crate::commands::spec::{Answer, Running};
@@ -104,7 +104,10 @@ async fn kill_one(front_end: &FrontEnd, (server, step): &Found) -> Answer {
 
 fn not_busy(db_of_other_step: Option<u8>, unasked: Option<String>) -> Failure {
     let mut sentences = vec!["NOTBUSY No scripts in execution right now.".to_owned()];
-    sentences.extend(db_of_other_step.map(|db| format!("A long command or MULTI runs in database {db}, and ends by itself.")));
+    sentences.extend(
+        db_of_other_step
+            .map(|db| format!("A long command or MULTI runs in database {db}, and ends by itself.")),
+    );
     sentences.extend(unasked);
     Failure::new(FailureKind::Invalid, sentences.join(" "))
 }

@@ -3,8 +3,8 @@
 use dkvs::register::Changed;
 use dkvs_commands::transaction::AttemptPages;
 use dkvs_commands::{Command, Reply};
+use dkvs_core::keyspace::RegisterName;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::keyspace::RegisterName;
 use dkvs_transaction::reply_budget;
 
 use super::Registers;
@@ -21,7 +21,7 @@ impl Registers {
     ) -> Result<Changed<Reply>, Failure> {
         let _permit = self.long_reads.acquire().await;
         reply_budget::admit(&self.backpressure.replies).await?;
-        let mut opened = self.cluster.register_named(&name, None).open().await?;
+        let mut opened = self.cluster.register_named(name, None).open().await?;
         let snapshot = opened.snapshot();
         let run = |pages: AttemptPages| {
             let snapshot = snapshot.clone();

@@ -18,13 +18,13 @@ use std::sync::Arc;
 
 use dkvs::register::{Changed, VALUE_LEN_MAX};
 use dkvs_commands::{Class, Command, CommandError, Lifetime, Reply, Slot, StringCommand};
+use dkvs_core::keyspace::RegisterName;
 use dkvs_core::register::SHORT_STRING_LEN_MAX;
 use dkvs_driver::Driver;
 use dkvs_transaction::Transactions;
 use dkvs_transaction::backpressure::{Backpressure, FETCH_SHORT};
 use dkvs_transaction::failure::{Failure, FailureKind};
 use dkvs_transaction::jobs::{Done, Job};
-use dkvs_transaction::keyspace::RegisterName;
 use dkvs_transaction::machine::workers::Workers;
 use dkvs_transaction::reply_budget::{self, Charged};
 use tokio::sync::Semaphore;
@@ -107,7 +107,7 @@ impl Registers {
         } else {
             let permit = self.backpressure.admit_write(command.carried_len()).await;
             let timeout = permit.as_ref().map(|permit| permit.timeout);
-            self.cluster.register_named(&name, timeout).unless_held().run(command).await?
+            self.cluster.register_named(name, timeout).unless_held().run(command).await?
         };
         let is_too_long = matches!(ran.result, Reply::Error(CommandError::ReplyTooLong));
         // Boxed, so that this rare path does not enlarge every command's future.
@@ -128,7 +128,7 @@ impl Registers {
     }
 
     async fn read_value(&self, name: &RegisterName, command: &Command) -> Result<Changed<Reply>, Failure> {
-        let mut read = self.cluster.register_named(&name, None).run(&FETCH_SHORT).await?;
+        let mut read = self.cluster.register_named(name, None).run(&FETCH_SHORT).await?;
         if let Reply::Whole(value) = &mut read.result {
             // Reading a value does not depend on the time.
             read.result = command.run(&mut Slot::new(value.take(), 0));
@@ -137,7 +137,7 @@ impl Registers {
         let Reply::Integer(len) = read.result else { return Ok(read) };
         let len = usize::try_from(len).unwrap_or(0).min(read_len_max(command));
         let permit = self.backpressure.admit_read(len).await?;
-        Ok(self.cluster.register_named(&name, Some(permit.timeout)).run(command).await?)
+        Ok(self.cluster.register_named(name, Some(permit.timeout)).run(command).await?)
     }
 }
 

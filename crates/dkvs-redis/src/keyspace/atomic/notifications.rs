@@ -16,12 +16,12 @@ use bytes::Bytes;
 use dkvs::ServerName;
 use dkvs_commands::transaction::{Note, WorkingCopy};
 use dkvs_commands::{Event, EventFlags};
+use dkvs_core::keyspace::RegisterName;
 use dkvs_proto::message::front_end::{Published, Topic, TopicKind};
 use dkvs_resp::Reply;
 use dkvs_transaction::failure::Failure;
 use dkvs_transaction::hooks::{CommitStatus, Hooks, Notes};
 use dkvs_transaction::jobs::{Job, Procedure, Returned};
-use dkvs_transaction::keyspace::RegisterName;
 use futures::future::BoxFuture;
 use tokio::task::coop::consume_budget;
 
@@ -170,12 +170,7 @@ fn no_loop(notes: Notes<'_>, index: usize) -> Option<&TrackedCommand> {
 }
 
 /// The messages that the flags ask for.
-fn messages(
-    db: u8,
-    event: Event,
-    key: &[u8],
-    flags: EventFlags,
-) -> impl Iterator<Item = Published> + use<> {
+fn messages(db: u8, event: Event, key: &[u8], flags: EventFlags) -> impl Iterator<Item = Published> + use<> {
     let message = |kind: &str, subject: &[u8], payload: &[u8]| {
         let name = [format!("__{kind}@{db}__:").as_bytes(), subject].concat().into();
         Published {

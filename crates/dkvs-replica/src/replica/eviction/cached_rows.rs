@@ -34,7 +34,7 @@ const ROW_LEN: usize = 64;
 const EXPIRING: u8 = Due::Expiring as u8;
 
 pub(in crate::replica) struct CachedRows {
-    caches: Vec<Keyspace>,
+    caches: Vec<keyspace::Keyspace>,
     /// The known rows. They may include some beyond `complete_until`, since a commit may add a row while a scan passes
     /// its position.
     rows: BTreeSet<Bytes>,
@@ -77,7 +77,11 @@ impl Replica {
         }
     }
 
-    fn with_cached_rows<A>(&self, caches: &[keyspace::Keyspace], work: impl FnOnce(&mut CachedRows) -> A) -> A {
+    fn with_cached_rows<A>(
+        &self,
+        caches: &[keyspace::Keyspace],
+        work: impl FnOnce(&mut CachedRows) -> A,
+    ) -> A {
         let cached = &mut self.state.borrow_mut().registers.cached_rows;
         cached.take_if(|cached| cached.caches != caches);
         work(cached.get_or_insert_with(|| CachedRows::new(caches)))
@@ -165,7 +169,8 @@ fn expiring(row: &Bytes) -> Option<Bytes> {
 }
 
 fn is_in(caches: &[keyspace::Keyspace], row: &[u8]) -> bool {
-    row.get(size_of::<WallMs>() + PARTITION_LEN).is_some_and(|db| caches.contains(&keyspace::Keyspace::Registers(*db)))
+    row.get(size_of::<WallMs>() + PARTITION_LEN)
+        .is_some_and(|db| caches.contains(&keyspace::Keyspace::Registers(*db)))
 }
 
 #[cfg(test)]

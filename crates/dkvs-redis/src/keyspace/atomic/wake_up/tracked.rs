@@ -21,9 +21,9 @@ use std::time::Duration;
 
 use dkvs::register::{BUNDLES, Value};
 use dkvs_commands::transaction::{AttemptPages, BundleComparer};
+use dkvs_core::keyspace::RegisterName;
 use dkvs_driver::RegisterDriver;
 use dkvs_transaction::failure::Failure;
-use dkvs_transaction::keyspace::RegisterName;
 use futures::future::join_all;
 use tokio::time::sleep;
 

@@ -1,3 +1,0 @@
-//! Reexports.
-
-pub use dkvs_core::keyspace::{Keyspace, Outage, RegisterName};
