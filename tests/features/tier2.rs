@@ -142,6 +142,7 @@ mod registers {
 
 mod releases {
     pub(crate) mod helpers;
+    mod numbering_tier2;
     mod rolling_tier2;
     mod tier2;
     mod versions_tier2;

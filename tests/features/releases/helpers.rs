@@ -81,7 +81,8 @@ pub(crate) async fn has_all(fleet: &mut Fleet, golden: &str) -> i64 {
             ..8 => 4,
             8 => 5,
             9 => 7,
-            10.. => 9,
+            10 | 11 => 9,
+            12.. => 11,
         };
         assert_eq!(client.largest_collections().await.unwrap().collections.len(), trees);
     }

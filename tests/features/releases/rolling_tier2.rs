@@ -11,8 +11,17 @@ use dkvs_tests::redis::RawClient;
 use dkvs_tests::tools::say;
 use dkvs_tests::{PATIENCE, eventually};
 
+/// The folder with the programs of the last release. Without it, the test is skipped.
+pub(super) fn last_release() -> Option<PathBuf> {
+    let folder = std::env::var_os("DKVS_LAST_RELEASE").map(PathBuf::from);
+    if folder.is_none() {
+        say("SKIPPED: DKVS_LAST_RELEASE names no folder with the programs of the last release");
+    }
+    folder
+}
+
 /// The first line of a command's reply. The command is repeated after an error, as a restart may cause one.
-async fn ask(front_end: SocketAddr, db: u8, command: &str) -> String {
+pub(super) async fn ask(front_end: SocketAddr, db: u8, command: &str) -> String {
     let attempt = async || {
         let mut client = RawClient::connect(front_end).await;
         client.try_send(format!("SELECT {db}\r\n{command}\r\n")).await.ok()?;
@@ -52,9 +61,7 @@ async fn write_and_read(front_ends: &[SocketAddr], keys: &mut Vec<String>) {
 
 #[tokio::test]
 async fn old_and_new_servers_share_all_kinds_of_keys_until_the_cluster_has_the_new_protocol() {
-    let Some(last_release) = std::env::var_os("DKVS_LAST_RELEASE").map(PathBuf::from) else {
-        return say("SKIPPED: DKVS_LAST_RELEASE names no folder with the programs of the last release");
-    };
+    let Some(last_release) = last_release() else { return };
     let directory = tempfile::tempdir().unwrap();
     let mut fleet = Fleet::new(&last_release.join("dkvs-server"), directory.path(), 3, "");
     let front_ends = fleet.configure_redis();

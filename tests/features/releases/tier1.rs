@@ -15,8 +15,12 @@ async fn has_redis_keys(fleet: &mut Fleet, golden: &str) {
     let redis = fleet.configure_redis()[0];
     fleet.start(&[0]);
     has_bundle(redis).await;
+    // Only a directory that began with format 12 has bundles under the low numbers.
+    let low = if format_in(golden) >= 12 { ["zero", "nil", "fifteen"] } else { ["green", "42", "nil"] };
+    let table = [("GET color", low[0]), ("SELECT 1; GET counter", low[1]), ("SELECT 15; GET color", low[2])];
+    RawClient::connect(redis).await.check(&table).await;
     if format_in(golden) >= 9 {
-        has_streams(redis, 1).await;
+        has_streams(redis, 101).await;
         has_streams(redis, 17).await;
     }
     if format_in(golden) >= 10 {
@@ -82,7 +86,7 @@ async fn has_streams(redis: SocketAddr, db: u8) {
 /// Reads across the ends of chunks also pin their length.
 async fn has_long_strings(redis: SocketAddr) {
     let table = [
-        ("SELECT 1; STRLEN long-string", "1048580"),
+        ("SELECT 101; STRLEN long-string", "1048580"),
         ("GETRANGE long-string 8190 8195", "border"),
         ("APPEND long-string !; GETRANGE long-string -5 -1", "last!"),
         ("SELECT 18; GETRANGE paged 8190 8195", "border"),
@@ -110,6 +114,7 @@ fn data_of_every_format_opens_whole() {
         "store-9",
         "store-10",
         "store-11",
+        "store-12",
     ];
     let goldens =
         layouts.into_iter().flat_map(|layout| ["stopped", "killed"].map(|how| format!("{layout}/{how}")));
@@ -127,7 +132,7 @@ fn data_of_every_format_opens_whole() {
             has_redis_keys(&mut fleet, &golden).await;
         }
         check(&fleet);
-        assert_eq!(format_of(&fleet), "11\n");
+        assert_eq!(format_of(&fleet), "12\n");
         if before == "1\n" {
             assert_eq!(fs::metadata(fleet.data(0)).unwrap().mode() & 0o777, 0o700);
         }

@@ -101,7 +101,7 @@ fn a_migration_of_tables_that_is_interrupted_at_any_step_loses_nothing() {
             fs::remove_dir_all(store.join("trees/meta")).unwrap();
         }
         has_all(&mut fleet, GOLDEN).await;
-        assert!(!store.join("trees").exists() && format_of(&fleet) == "11\n", "step {step}");
+        assert!(!store.join("trees").exists() && format_of(&fleet) == "12\n", "step {step}");
     };
     side_by_side(0..3, opens);
 }

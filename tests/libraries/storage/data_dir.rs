@@ -57,7 +57,7 @@ fn a_missing_directory_is_created_with_those_above_it_and_is_new() {
     assert_eq!(start, Start::New);
     assert_eq!(dir.store_path(), path.join("store"));
     assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o700);
-    assert_eq!(fs::read_to_string(path.join("FORMAT")).unwrap(), "11\n");
+    assert_eq!(fs::read_to_string(path.join("FORMAT")).unwrap(), "12\n");
     assert_eq!(fs::read_to_string(path.join("OWNER")).unwrap(), "127.0.0.1 1234\n");
 }
 
@@ -105,7 +105,7 @@ fn a_directory_of_format_2_is_upgraded_in_place_by_its_owner_only() {
     assert_eq!(content(&path), before);
     let (_dir, _store, start) = migrate(&path, OWNER, &DiskConfig::default(), Db0::Quorum).unwrap();
     assert_eq!(start, Start::Clean);
-    assert_eq!(fs::read_to_string(path.join("FORMAT")).unwrap(), "11\n");
+    assert_eq!(fs::read_to_string(path.join("FORMAT")).unwrap(), "12\n");
     assert!(path.join("store/tables/1").exists());
 }
 
@@ -211,12 +211,12 @@ fn a_file_in_place_of_the_directory_is_refused() {
 fn a_newer_format_is_refused_with_both_versions_and_the_remedy() {
     let (_above, path) = fresh();
     stop_cleanly(&path);
-    fs::write(path.join("FORMAT"), "12\n").unwrap();
+    fs::write(path.join("FORMAT"), "13\n").unwrap();
     assert_eq!(
         refusal(&path),
         format!(
-            "data directory {} has format 12 (see its file FORMAT), which is too new for this dkvs-server: \
-             the newest format it can read is 11. Use a newer dkvs-server",
+            "data directory {} has format 13 (see its file FORMAT), which is too new for this dkvs-server: \
+             the newest format it can read is 12. Use a newer dkvs-server",
             path.display()
         )
     );
