@@ -88,7 +88,7 @@ fn plan(moves: &[Move]) -> String {
     for Move { from, to, keys } in moves {
         text += &format!("\n  the keys of database {from} (about {}) stay in database {to}", grouped(*keys));
     }
-    text
+    text + "\nthe role write may then use FLUSHDB in the databases 0 to 31, unless redis_flush is false"
 }
 
 /// Refuses while a program or a setting would get other keys under its number.
