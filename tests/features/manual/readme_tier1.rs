@@ -111,6 +111,7 @@ fn the_session_in_the_readme_goes_as_it_says_and_every_command_of_the_pages_is_u
     let commands: BTreeSet<&str> = pages.iter().flat_map(|page| page.split('`')).filter(is_command).collect();
     assert!(commands.len() > 30, "{commands:?}");
     for command in commands {
+        let command = command.replace("redis://HOST:6379", &redis);
         let mut arguments: Vec<&str> =
             command.split_whitespace().skip(1).take_while(|word| *word != ">").collect();
         for argument in &mut arguments {
@@ -119,7 +120,6 @@ fn the_session_in_the_readme_goes_as_it_says_and_every_command_of_the_pages_is_u
                 "PORT" | "WITH-PORT" => &nobody,
                 "HOST:PORT" => &address,
                 "A:1234,B:1234" => &addresses,
-                "redis://HOST:6379" => &redis,
                 "COUNT" => "64",
                 "N" => "3",
                 "NAME" => "rack-1",

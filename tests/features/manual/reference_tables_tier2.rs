@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use dkvs::ClientConfig;
+use dkvs_core::numbering::QUORUM_KEYS;
 use dkvs_redis::Config;
 use dkvs_tests::fleet::Fleet;
 use dkvs_tests::http::http;
@@ -15,6 +16,9 @@ const COMMANDS: &str = include_str!("../../../docs/reference/redis-commands.md")
 const LIMITS: &str = include_str!("../../../docs/reference/limits.md");
 
 const MIB: usize = 1 << 20;
+
+const BUNDLE: u8 = 0;
+const REGISTERS: u8 = 101;
 
 /// Valid arguments, and the commands that take them. `@a` and `@b` are keys. A command that is not here has no key.
 const EXAMPLES: &str = "\
@@ -69,7 +73,7 @@ const SCRIPT: &str = r#""redis.call('get', KEYS[1]) redis.call('get', KEYS[2])""
 /// The page's cells for these say whether a transaction is atomic, which the tests of transactions check.
 const TRANSACTIONS: [&str; 3] = ["DISCARD", "EXEC", "MULTI"];
 
-/// A front end whose keys merge in database 0 if they begin with `merges:`.
+/// A front end whose quorum keys merge if they begin with `merges:`.
 async fn front_end(cluster: &Cluster) -> RedisFrontEnd {
     let client = ClientConfig { timeout: PATIENCE, silence_max: SILENCE_MAX, ..ClientConfig::default() };
     let config = Config { merge_keys: vec!["merges:*".into()], ..Config::default() };
@@ -155,7 +159,7 @@ async fn each_command_runs_where_the_table_says() {
         for name in names(row[1]).into_iter().filter(|name| !TRANSACTIONS.contains(name)) {
             let request =
                 example(name).map(|request| request.replace("@script", SCRIPT).replace("@sha", &sha));
-            for (db, claim) in [0, 1, 16].into_iter().zip(&row[2..]) {
+            for (db, claim) in [BUNDLE, QUORUM_KEYS, REGISTERS].into_iter().zip(&row[2..]) {
                 let found = match &request {
                     Some(request) => cell_of(&mut client, db, name, request).await,
                     None => "yes",
@@ -173,7 +177,7 @@ async fn each_command_runs_where_the_table_says() {
 async fn the_tables_tell_known_commands_from_unknown_ones() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = front_end(&cluster).await;
-    let mut client = front_end.select(16).await;
+    let mut client = front_end.select(BUNDLE).await;
 
     let served = client.ask("COMMAND LIST").await.to_uppercase();
     let served: BTreeSet<&str> =
@@ -229,15 +233,15 @@ async fn keys_and_values_end_at_their_limits() {
     assert_stated("a key,", "32,768 bytes");
     assert_stated("the value of a quorum key", "8 MiB");
     assert_stated("a [string]", "64 MiB");
-    for db in [0, 1, 16] {
+    for db in [BUNDLE, QUORUM_KEYS, REGISTERS] {
         let client = &mut front_end.select(db).await;
         assert_redis_limit(client, 32_768, |len| command("SET", [text(len), text(1)])).await;
     }
-    assert_redis_limit(&mut front_end.select(0).await, 8 * MIB, |len| command("SET long", [text(len)])).await;
+    assert_redis_limit(&mut front_end.select(QUORUM_KEYS).await, 8 * MIB, |len| command("SET long", [text(len)])).await;
 
     assert_stated("an element of", "8 MiB");
     assert_stated("a counter", "signed 64-bit");
-    for db in [1, 16] {
+    for db in [BUNDLE, REGISTERS] {
         let client = &mut front_end.select(db).await;
         assert_redis_limit(client, 8 * MIB, |len| command("RPUSH list", [text(len)])).await;
         assert_redis_limit(client, 8 * MIB, |len| command("SADD set", [text(len)])).await;
@@ -251,7 +255,7 @@ async fn keys_and_values_end_at_their_limits() {
         client.check(&[(&format!("INCRBY count {largest}"), &largest), ("INCR count", "ERR…")]).await;
     }
 
-    let client = &mut front_end.select(0).await;
+    let client = &mut front_end.select(QUORUM_KEYS).await;
     assert_stated("a set or hash that [merges]", "1,024 elements");
     assert_redis_limit(client, 1_024, |count| command("SADD merges:set", numbers(count))).await;
     assert_stated("the siblings of a key", "| 100 ");
@@ -266,18 +270,18 @@ async fn keys_and_values_end_at_their_limits() {
 async fn redis_commands_end_at_their_limits() {
     let cluster = Cluster::start(Plan::of(1)).await;
     let front_end = front_end(&cluster).await;
-    let client = &mut front_end.select(16).await;
+    let client = &mut front_end.select(BUNDLE).await;
     assert_stated("a [script]", "1 MiB of source");
     assert_redis_limit(client, MIB, |len| command("EVAL", ["--".to_owned() + &text(len - 2), "0".into()]))
         .await;
     assert_stated("a published message", "8 MiB");
     assert_redis_limit(client, 8 * MIB, |len| command("PUBLISH c", [text(len - 1)])).await;
-    assert_stated("bundles", "16 to 31");
+    assert_stated("bundles", "0 to 31");
     assert_redis_limit(client, 31, |db| command("SELECT", [db.to_string()])).await;
 
     assert_stated("the keys of a blocking pop", "1,024");
     assert_stated("the entries that one `XREADGROUP`", "10,000");
-    for db in [1, 16] {
+    for db in [BUNDLE, REGISTERS] {
         let client = &mut front_end.select(db).await;
         assert_eq!(client.ask("RPUSH 0 element").await, "1");
         assert_redis_limit(client, 1_024, |count| command("BLPOP", numbers(count).chain(["1".into()]))).await;
@@ -333,7 +337,7 @@ fn http_requests_end_at_their_limits() {
     assert_stated("the partition key and the sort key", "1,024 bytes");
     in_url(1_024, &|len| format!("PUT /v2/items/{}/sort?overwrite", text(len)));
     in_url(1_024, &|len| format!("PUT /v2/items/partition/{}?overwrite", text(len)));
-    assert_stated("databases of registers", "16, numbered from 0");
+    assert_stated("namespaces of registers", "16, numbered from 0");
     in_url(15, &|db| format!("PUT /v2/registers/{db}/key"));
     assert_stated("a TTL", "100 years");
     in_url(100 * 365 * 86_400, &|seconds| format!("PUT /v2/keys/key?overwrite&ttl={seconds}"));
