@@ -237,7 +237,10 @@ async fn keys_and_values_end_at_their_limits() {
         let client = &mut front_end.select(db).await;
         assert_redis_limit(client, 32_768, |len| command("SET", [text(len), text(1)])).await;
     }
-    assert_redis_limit(&mut front_end.select(QUORUM_KEYS).await, 8 * MIB, |len| command("SET long", [text(len)])).await;
+    assert_redis_limit(&mut front_end.select(QUORUM_KEYS).await, 8 * MIB, |len| {
+        command("SET long", [text(len)])
+    })
+    .await;
 
     assert_stated("an element of", "8 MiB");
     assert_stated("a counter", "signed 64-bit");

@@ -12,7 +12,7 @@ use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use dkvs::{Client, ClientConfig, EndpointConfig};
+use dkvs::{Client, ClientConfig, EndpointConfig, Numbering};
 use dkvs_auth::{Keys, Role};
 use dkvs_core::register::bundle::bundle_key;
 use dkvs_core::register::{name_of, partition_of};
@@ -43,7 +43,7 @@ const CLIENTS: [(&str, &str, &str); 5] = [
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// The database of the manual's connection lines.
-const BUNDLE: u8 = 16;
+const BUNDLE: u8 = 0;
 
 /// The group of the server that is cut off.
 const GROUP: u32 = 4_242;
@@ -77,8 +77,9 @@ impl Servers {
         write_key(directory.path(), &secrets());
         let count = if fault == Fault::Removed { 4 } else { 3 };
         // The worst case: clients begin at the first server, which also is the proposer of their bundle.
+        let stored = Numbering::Bundles.keyspace(BUNDLE).unwrap().db();
+        let partition = partition_of(&name_of(stored, &bundle_key(stored)));
         // The ring follows from the ports, so this takes a few tries.
-        let partition = partition_of(&name_of(BUNDLE, &bundle_key(BUNDLE)));
         let mut fleet = loop {
             let fleet =
                 Fleet::new(&binary("dkvs-server"), directory.path(), count, "cluster_key = \"cluster.key\"");
